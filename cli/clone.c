@@ -8,7 +8,6 @@
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "cli/access/daemon_access.h"
-#include "cli/access/guest_freeze.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/cluster/vm.h"
 #include "cli/cluster/vm_clone.h"
@@ -275,31 +274,19 @@ static void clone_note(const char *text)
     fprintf(stderr, "%s\n", text);
 }
 
-static int clone_freeze(void *freeze, struct error *err)
-{
-    return guest_freeze_begin(freeze, err);
-}
-
-static void clone_thaw(void *freeze)
-{
-    guest_freeze_end(freeze);
-}
-
 static int clone_here(const struct clone_options *o, const char *machine, const char *snapshot,
                       struct error *err)
 {
     // With the memory, a clone also has the data that the guest hasn't written yet.
-    struct guest_freeze freeze = {.common = &o->common,
-                                  .machine = machine,
-                                  .choice = o->disks_only ? FREEZE_AUTO : FREEZE_OFF};
+    struct machine_freeze freeze = {.runtime_dir = o->common.runtime_dir,
+                                    .machine = machine,
+                                    .choice = o->disks_only ? FREEZE_AUTO : FREEZE_OFF};
     const struct template_request request = {.runtime_dir = o->common.runtime_dir,
                                              .machine = machine,
                                              .snapshot = snapshot,
                                              .disks_only = o->disks_only,
                                              .note = isatty(STDERR_FILENO) ? clone_note : NULL,
-                                             .freeze = clone_freeze,
-                                             .thaw = clone_thaw,
-                                             .opaque = &freeze};
+                                             .freeze = &freeze};
     struct clone_batch b = {.options = o, .stem = o->name ? o->name : machine};
     if (!name_is_free(machine) || (snapshot && !saved_machine_exists(request.runtime_dir, machine)))
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)",

@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "base/cleanup.h"
-#include "cli/access/guest_freeze.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/host/image.h"
@@ -16,16 +15,6 @@ struct commit_options {
     struct common_options common;
     bool quiet;
 };
-
-static int commit_freeze(void *freeze, struct error *err)
-{
-    return guest_freeze_begin(freeze, err);
-}
-
-static void commit_thaw(void *freeze)
-{
-    guest_freeze_end(freeze);
-}
 
 // An import goes by a file's contents, and the guest can write any header to its disk.
 static int commit_check_disk(const struct disk_config *disk, struct error *err)
@@ -92,13 +81,11 @@ static int commit_here(const struct runtime_dir *dir, const char *name, void *op
                        struct error *err)
 {
     const struct commit_options *o = opaque;
-    struct guest_freeze freeze = {.common = &o->common, .machine = name};
+    struct machine_freeze freeze = {.runtime_dir = o->common.runtime_dir, .machine = name};
     const struct template_request request = {.runtime_dir = o->common.runtime_dir,
                                              .machine = name,
                                              .disks_only = true,
-                                             .freeze = commit_freeze,
-                                             .thaw = commit_thaw,
-                                             .opaque = &freeze};
+                                             .freeze = &freeze};
     struct clone_template copy = {0};
     struct image_store store;
     auto_config struct machine_config config = {0};

@@ -81,16 +81,6 @@ static int backups_reach_machine(const struct snapshot_home *home, struct backup
                                    : error_set(err, unknown.disk.code, "%s", unknown.disk.message);
 }
 
-static int backups_freeze(void *display, struct error *err)
-{
-    return guest_freeze_begin(&((struct backup_display *)display)->freeze, err);
-}
-
-static void backups_thaw(void *display)
-{
-    guest_freeze_end(&((struct backup_display *)display)->freeze);
-}
-
 int backups_make_here(const struct backup_options *o, const struct backup_target *target,
                       const char *name, json_t **summary, json_t *rules, struct error *err)
 {
@@ -99,8 +89,8 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
     struct backups_machine machine = {.record = -1};
     auto_display struct backup_display display;
     backup_display_begin(&display, IMAGE_STEP_BACK_UP);
-    display.freeze =
-        (struct guest_freeze){.common = &o->common, .machine = name, .choice = o->freeze};
+    struct machine_freeze freeze = {
+        .runtime_dir = o->common.runtime_dir, .machine = name, .choice = o->freeze};
     int r = backups_reach_machine(home, &machine, err);
     const struct backup_request request = {.target = target,
                                            .name = name,
@@ -111,8 +101,7 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
                                            .is_declared_real = o->is_declared_real,
                                            .slows_guest = o->slow_guest,
                                            .buffer_size = o->buffer,
-                                           .freeze = backups_freeze,
-                                           .thaw = backups_thaw,
+                                           .freeze = &freeze,
                                            .observer = display.observer};
     if (!r)
         r = backup_make(&request, summary, err);

@@ -3,6 +3,7 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "cli/access/agent_access.h"
 #include "cli/backups/backups.h"
 #include "cli/kill.h"
 #include "host/machines/machine_log.h"

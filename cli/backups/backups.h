@@ -3,7 +3,7 @@
 
 #include <signal.h>
 
-#include "cli/access/guest_freeze.h"
+#include "cli/options.h"
 #include "cli/text/image_progress.h"
 #include "host/backups/backup_restore.h"
 
@@ -51,7 +51,6 @@ struct backup_display {
     char what[2 * NAME_LIMIT + 2];
     uint64_t next_ns;
     struct sigaction actions[BACKUP_END_SIGNALS]; // from before
-    struct guest_freeze freeze;
 };
 #define auto_display __attribute__((cleanup(backup_display_end)))
 void backup_display_begin(struct backup_display *display, enum image_step step);

@@ -5,7 +5,7 @@
 #include "api/streams/snapshot_stream.h"
 #include "base/files/whole_file.h"
 #include "base/units.h"
-#include "cli/access/guest_freeze.h"
+#include "cli/access/freeze_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/snapshots/snapshots.h"
@@ -67,9 +67,9 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     if (status != OPTIONS_GO)
         return status;
     int r = machine_access_find(command, &o.common, arguments[0], &err);
-    struct guest_freeze freeze = {.common = &o.common, .machine = arguments[0], .choice = o.freeze};
     if (r == 0 && !o.file)
-        return snapshots_take(command, &freeze, arguments[1], o.disks_only);
+        return snapshots_take(command, &o.common, arguments[0], arguments[1], o.disks_only,
+                              o.freeze);
     if (r == 0 && o.disks_only)
         return options_usage_error(command,
                                    "--disks-only needs a named snapshot: a file has no disks");
@@ -78,10 +78,12 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     if (r == 0)
         r = machine_link_open(&link, &o.common, arguments[0], &err);
     if (r == 0) {
-        r = guest_freeze_begin(&freeze, &err);
+        struct freeze_access access;
+        freeze_access_init(&access, &o.common, arguments[0], o.freeze);
+        r = machine_freeze_begin(&access.freeze, &err);
         if (r == 0)
             r = snapshot_to(&link, o.file, &result, &err);
-        guest_freeze_end(&freeze);
+        machine_freeze_end(&access.freeze);
         machine_link_close(&link);
     }
     if (r < 0)

@@ -26,37 +26,27 @@
 
 // ---- ferry snapshot MACHINE SNAPSHOT ----
 
-static int snapshots_freeze(void *freeze, struct error *err)
+int snapshots_take(const struct subcommand *command, const struct common_options *common,
+                   const char *machine, const char *name, bool disks_only,
+                   enum freeze_choice choice)
 {
-    return guest_freeze_begin(freeze, err);
-}
-
-static void snapshots_thaw(void *freeze)
-{
-    guest_freeze_end(freeze);
-}
-
-int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
-                   bool disks_only)
-{
-    const struct common_options *common = freeze->common;
     struct runtime_dir dir;
     struct error err = {0};
     int r = common->in_cluster
-                ? vm_snapshots_change(common, "vm.snapshot.create", freeze->machine, name,
+                ? vm_snapshots_change(common, "vm.snapshot.create", machine, name,
                                       json_pack("{s:b, s:s}", "disks_only", disks_only, "freeze",
-                                                freeze_choice_names[freeze->choice]),
+                                                freeze_choice_names[choice]),
                                       &err)
                 : runtime_dir_open(&dir, common->runtime_dir, &err);
     if (!r && !common->in_cluster) {
+        struct machine_freeze freeze = {
+            .choice = choice, .runtime_dir = common->runtime_dir, .machine = machine};
         const struct machine_snapshot request = {.dir = &dir,
                                                  .runtime_dir = common->runtime_dir,
-                                                 .machine = freeze->machine,
+                                                 .machine = machine,
                                                  .name = name,
                                                  .disks_only = disks_only,
-                                                 .freeze = snapshots_freeze,
-                                                 .thaw = snapshots_thaw,
-                                                 .opaque = freeze};
+                                                 .freeze = &freeze};
         r = machine_snapshot_take(&request, &err);
         runtime_dir_close(&dir);
     }

@@ -1,15 +1,16 @@
 // Named snapshots, which include the machine's disks: `ferry snapshot web before-upgrade`.
 #pragma once
 
-#include "cli/access/guest_freeze.h"
 #include "cli/options.h"
+#include "host/guest/machine_freeze.h"
 
 // Finds `ferry snapshot ls`, `rm`, `verify`, `export` and `import`. Returns NULL for other words,
 // which may be names of machines.
 const struct subcommand *snapshots_command(const char *word);
-// Makes a snapshot of the machine of `freeze`, wherever it is. Returns the command's exit status.
-int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
-                   bool disks_only);
+// Makes a snapshot of a machine, wherever it is. Returns the command's exit status.
+int snapshots_take(const struct subcommand *command, const struct common_options *common,
+                   const char *machine, const char *name, bool disks_only,
+                   enum freeze_choice choice);
 // Makes a second machine `name` from a snapshot. Without `disks_only`, starts the copy, and removes
 // it if that fails.
 int snapshots_clone(const struct subcommand *command, const struct common_options *common,

@@ -113,16 +113,6 @@ static bool backup_worker_must_give_way(void *opaque)
     return worker->gives_way;
 }
 
-static int backup_worker_freeze(void *opaque, struct error *err)
-{
-    return snapshot_op_freeze(&((struct backup_worker *)opaque)->op, err);
-}
-
-static void backup_worker_thaw(void *opaque)
-{
-    machine_freeze_end(&((struct backup_worker *)opaque)->op.freeze);
-}
-
 static int backup_worker_read_machine(struct backup_worker *worker, const json_t *options,
                                       struct error *err)
 {
@@ -138,8 +128,7 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
         .is_declared_real = json_is_true(json_object_get(options, "is_declared_real")),
         .slows_guest = json_is_true(json_object_get(options, "slow_guest")),
         .buffer_size = json_field_number(options, "buffer"),
-        .freeze = backup_worker_freeze,
-        .thaw = backup_worker_thaw,
+        .freeze = &op->freeze,
         .observer = {backup_worker_progress, backup_worker_note, backup_worker_must_give_way,
                      worker},
     };

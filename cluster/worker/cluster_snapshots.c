@@ -223,23 +223,21 @@ static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *e
     return r;
 }
 
-// The machine thaws the file systems when the connection ends.
-int snapshot_op_freeze(void *opaque, struct error *err)
+static enum freeze_choice snapshot_op_freeze_choice(const struct snapshot_op *op)
 {
-    struct snapshot_op *op = opaque;
-    const char *choice = json_field_text(op->request, "freeze");
-    struct error why = {0};
-    if (strcmp(choice, "off") == 0)
-        return 0;
-    int r = machine_freeze_begin(&op->freeze, &op->dir, op->config.name, &why);
-    return r && strcmp(choice, "on") == 0
-               ? error_set(err, why.code, "freezing the file systems: %s", why.message)
-               : 0;
+    const char *name = json_field_text(op->request, "freeze");
+    if (strcmp(name, freeze_choice_names[FREEZE_OFF]) == 0)
+        return FREEZE_OFF;
+    return strcmp(name, freeze_choice_names[FREEZE_ON]) == 0 ? FREEZE_ON : FREEZE_AUTO;
 }
 
 int snapshot_op_connect(struct snapshot_op *op, struct error *err)
 {
-    int r = runtime_dir_open(&op->dir, json_field_text(op->request, "runtime_dir"), err);
+    const char *runtime_dir = json_field_text(op->request, "runtime_dir");
+    op->freeze = (struct machine_freeze){.choice = snapshot_op_freeze_choice(op),
+                                         .runtime_dir = runtime_dir,
+                                         .machine = op->config.name};
+    int r = runtime_dir_open(&op->dir, runtime_dir, err);
     if (r)
         return r;
     r = machine_client_connect(&op->dir, op->config.name, ACCESS_TIMEOUT_MS, &op->client, err);
@@ -252,7 +250,6 @@ static void snapshot_op_disconnect(struct snapshot_op *op)
 {
     if (!op->client)
         return;
-    machine_freeze_end(&op->freeze);
     control_client_close(op->client);
     op->client = NULL;
     runtime_dir_close(&op->dir);
@@ -264,7 +261,7 @@ static int snapshot_op_copy_running(struct snapshot_op *op, struct snapshot_copy
     bool memory = !json_is_true(json_object_get(op->request, "disks_only"));
     int r = snapshot_op_connect(op, err);
     if (!r)
-        r = snapshot_copy_running(copy, op->client, memory, snapshot_op_freeze, op, err);
+        r = snapshot_copy_running(copy, op->client, memory, &op->freeze, err);
     snapshot_op_disconnect(op);
     return r;
 }

@@ -18,7 +18,7 @@ struct snapshot_op {
     struct snapshot_dir location;
     struct control_client *client; // NULL until snapshot_op_connect()
     struct runtime_dir dir;
-    struct machine_freeze freeze;
+    struct machine_freeze freeze; // as the request's "freeze" says; set by snapshot_op_connect()
 };
 
 // `request` is as for cluster_snapshots_ask(), and must outlive `op`. Close `op` even after a
@@ -30,8 +30,6 @@ void snapshot_op_close(struct snapshot_op *op);
 int snapshot_op_prepare_disks(struct snapshot_op *op, struct error *err);
 // Connects to the running machine.
 int snapshot_op_connect(struct snapshot_op *op, struct error *err);
-// Freezes the guest's file systems as the request's "freeze" says. `opaque` is the snapshot_op.
-int snapshot_op_freeze(void *opaque, struct error *err);
 // Makes the snapshot op->name in `home`.
 int snapshot_op_save(struct snapshot_op *op, const struct snapshot_home *home, struct error *err);
 // Runs `work` as the machine's only job, in a process that continues in the background if it takes

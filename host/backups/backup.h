@@ -20,6 +20,7 @@
 #include "host/backups/backup_line.h"
 #include "host/backups/backup_observer.h"
 #include "host/backups/backup_target.h"
+#include "host/guest/machine_freeze.h"
 #include "host/snapshots/snapshots.h"
 
 #define BACKUP_RECORD_FILE "machine.json"
@@ -38,9 +39,7 @@ struct backup_request {
     bool is_declared_real;               // a person says so, although the copy seems stale
     bool slows_guest;                    // instead of failing if the last changes don't fit
     uint64_t buffer_size;                // bytes for the last changes; 0: the default
-    // Called just before and after the moment of the backup, with observer.opaque. May be NULL.
-    int (*freeze)(void *opaque, struct error *err);
-    void (*thaw)(void *opaque);
+    struct machine_freeze *freeze;       // for the moment of the backup; may be NULL
     struct backup_observer observer;
 };
 

@@ -181,16 +181,15 @@ static int making_put(void *opaque, unsigned index, uint64_t offset, const uint8
 
 static int making_freeze(void *opaque, struct error *err)
 {
-    const struct backup_request *request = ((struct making *)opaque)->request;
-    return request->freeze ? request->freeze(request->observer.opaque, err) : 0;
+    const struct making *m = opaque;
+    return machine_freeze_begin(m->request->freeze, err);
 }
 
 static void making_thaw(void *opaque)
 {
     struct making *m = opaque;
     m->time_ns = clock_realtime_ns();
-    if (m->request->thaw)
-        m->request->thaw(m->request->observer.opaque);
+    machine_freeze_end(m->request->freeze);
 }
 
 // Returns 1 if a map of changes has proved wrong.

@@ -312,12 +312,6 @@ static int template_of_snapshot(struct clone_template *t, const struct template_
 
 // ---- the template of a machine as it is now ----
 
-static int template_freeze(void *opaque, struct error *err)
-{
-    const struct template_request *request = opaque;
-    return request->freeze ? request->freeze(request->opaque, err) : 0;
-}
-
 // `client` is NULL if the machine doesn't run.
 static int template_copy_machine(struct clone_template *t, const struct template_request *request,
                                  const struct snapshot_home *home, struct control_client *client,
@@ -327,11 +321,8 @@ static int template_copy_machine(struct clone_template *t, const struct template
     int r = snapshot_copy_begin(&copy, home, home->config, OWN_SNAPSHOT, err);
     copy.is_elsewhere = true;
     if (!r)
-        r = client ? snapshot_copy_running(&copy, client, t->has_memory, template_freeze,
-                                           (void *)request, err)
+        r = client ? snapshot_copy_running(&copy, client, t->has_memory, request->freeze, err)
                    : snapshot_copy_stopped(&copy, err);
-    if (request->thaw)
-        request->thaw(request->opaque);
     r = snapshot_copy_end(&copy, r, err);
     if (r)
         return r;

@@ -5,6 +5,7 @@
 #pragma once
 
 #include "host/disks/inventory_templates.h"
+#include "host/guest/machine_freeze.h"
 
 // An open template, which can't be deleted. Initialise with {0}.
 struct clone_template {
@@ -24,9 +25,7 @@ struct template_request {
     const char *snapshot; // NULL: the machine as it is now
     bool disks_only;
     void (*note)(const char *text); // optional: is told about steps that can take long
-    // Optional, for a running machine: called just before and after the template's point in time.
-    int (*freeze)(void *opaque, struct error *err);
-    void (*thaw)(void *opaque);
+    struct machine_freeze *freeze;  // optional, for a running machine
     // Optional: called when the machine has been copied. An error discards the template.
     int (*approve)(void *opaque, struct error *err);
     void *opaque;

@@ -30,9 +30,8 @@ static int machine_snapshot_copy(const struct machine_snapshot *request,
                                 &config, request->name, err);
         if (!r)
             r = client ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze,
-                                               request->opaque, err)
+                                               err)
                        : snapshot_copy_stopped(&copy, err);
-        request->thaw(request->opaque);
         r = snapshot_copy_end(&copy, r, err);
     }
     machine_config_free(&config);

@@ -3,6 +3,7 @@
 
 #include <jansson.h>
 
+#include "host/guest/machine_freeze.h"
 #include "vmm/runtime_dir.h"
 
 struct machine_snapshot {
@@ -11,12 +12,8 @@ struct machine_snapshot {
     const char *machine, *name;
     bool disks_only;
     bool with_hardware; // for a restore, as in struct snapshot_home
-    bool stays_paused; // after a restore, even if the guest ran when the snapshot was taken
-    // For a new snapshot. freeze() is the `prepare` of snapshot_copy_running(). thaw() is called
-    // after the copying, even if freeze() wasn't.
-    int (*freeze)(void *opaque, struct error *err);
-    void (*thaw)(void *opaque);
-    void *opaque;
+    bool stays_paused;  // after a restore, even if the guest ran when the snapshot was taken
+    struct machine_freeze *freeze; // for a new snapshot; may be NULL
 };
 
 // Returns 0 or -errno with a message.

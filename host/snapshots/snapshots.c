@@ -325,8 +325,7 @@ static int snapshots_ask(struct snapshot_copy *copy, struct control_client *clie
 }
 
 int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
-                          int (*prepare)(void *opaque, struct error *err), void *opaque,
-                          struct error *err)
+                          struct machine_freeze *freeze, struct error *err)
 {
     json_t *result = NULL, *file;
     char byte = 0;
@@ -348,12 +347,13 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
     if (pause_socket < 0)
         return pause_socket;
     // If the machine closes the socket, its answer has the reason.
-    r = recv(pause_socket, &byte, 1, 0) == 1 ? prepare(opaque, err) : 0;
+    r = recv(pause_socket, &byte, 1, 0) == 1 ? machine_freeze_begin(freeze, err) : 0;
     if (!r)
         send(pause_socket, &byte, 1, MSG_NOSIGNAL);
     close(pause_socket);
     struct error ignored = {0};
     int answer = control_client_await(client, &result, r ? &ignored : err);
+    machine_freeze_end(freeze);
     copy->was_running = json_is_true(json_object_get(result, "running"));
     json_array_foreach (copy->files, i, file) {
         // The machine's process may be hostile: it must not choose what a restore replaces.

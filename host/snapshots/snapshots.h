@@ -26,6 +26,7 @@
 
 #include "base/control/control_client.h"
 #include "base/error.h"
+#include "host/guest/machine_freeze.h"
 #include "vmm/config/machine_config.h"
 
 // Where the snapshots of a machine are.
@@ -74,12 +75,10 @@ struct snapshot_copy {
 // with a message.
 int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *home,
                         const struct machine_config *config, const char *name, struct error *err);
-// Lets a machine copy its files while it runs, and its memory and devices if `memory` is set. Calls
-// `prepare` when most data is copied, just before the point in time of the snapshot. If `prepare`
-// fails, the snapshot fails.
+// Lets a machine copy its files while it runs, and its memory and devices if `memory` is set.
+// The guest's file systems are frozen only for the last changes. `freeze` may be NULL.
 int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
-                          int (*prepare)(void *opaque, struct error *err), void *opaque,
-                          struct error *err);
+                          struct machine_freeze *freeze, struct error *err);
 // Copies the files of a machine that doesn't run. Fails if another process writes to them.
 int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err);
 // Makes the snapshot durable, and gives it its name; or removes it if `result` is an error. The

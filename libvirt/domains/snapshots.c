@@ -42,7 +42,7 @@ enum {
     LIST_EXTERNAL = 0x200,
     LIST_ALL_FLAGS = 0x7ff,
 };
-enum { AS_COUNT, AS_NAMES, AS_REFERENCES, FREEZE_MS = 20000, XML_SECURE = 1 };
+enum { AS_COUNT, AS_NAMES, AS_REFERENCES, XML_SECURE = 1 };
 
 #define HOME_OF(call, domain) SNAPSHOTS_OF((call)->runtime_dir, (domain)->machine)
 
@@ -243,31 +243,6 @@ static int domain_snapshots_check(struct libvirt_call *call, const struct domain
                : 0;
 }
 
-struct domain_freeze {
-    const struct domain *domain;
-    bool is_required;
-    struct agent_client *agent;
-};
-
-static int domain_snapshots_freeze(void *opaque, struct error *err)
-{
-    struct domain_freeze *freeze = opaque;
-    if (!freeze->is_required)
-        return 0;
-    int r = agent_client_connect(freeze->domain->client, true, FREEZE_MS, &freeze->agent, err)
-                ?: agent_client_call(freeze->agent, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL,
-                                     err);
-    return r ? error_prefix(err, "freezing the file systems") : 0;
-}
-
-// The machine thaws the file systems at the end of the connection.
-static void domain_snapshots_thaw(void *opaque)
-{
-    const struct domain_freeze *freeze = opaque;
-    if (freeze->agent)
-        agent_client_close(freeze->agent);
-}
-
 static int domain_snapshots_take(struct libvirt_call *call, struct domain *domain,
                                  const struct xml_node *root)
 {
@@ -275,16 +250,16 @@ static int domain_snapshots_take(struct libvirt_call *call, struct domain *domai
     snprintf(now, sizeof(now), "%lld", (long long)time(NULL));
     const char *label = *xml_text(root, "name") ? xml_text(root, "name") : now;
     domain_derive_name(label, false, name);
-    struct domain_freeze freeze = {.domain = domain, .is_required = call->flags & CREATE_QUIESCE};
+    struct machine_freeze freeze = {.choice = call->flags & CREATE_QUIESCE ? FREEZE_ON : FREEZE_OFF,
+                                    .runtime_dir = call->runtime_dir,
+                                    .machine = domain->machine};
     const struct machine_snapshot request = {.dir = call->dir,
                                              .runtime_dir = call->runtime_dir,
                                              .machine = domain->machine,
                                              .name = name,
                                              .disks_only = xml_is(root, "memory/@snapshot", "no"),
-                                             .freeze = domain_snapshots_freeze,
-                                             .thaw = domain_snapshots_thaw,
-                                             .opaque = &freeze};
-    if ((freeze.is_required && domain_check_running(call, domain)) ||
+                                             .freeze = &freeze};
+    if ((freeze.choice == FREEZE_ON && domain_check_running(call, domain)) ||
         machine_snapshot_take(&request, call->err))
         return -EINVAL;
     const json_t *made = json_list_find(domain_snapshots_read(call, domain), "name", name);
