@@ -14,6 +14,7 @@
 #include "base/bytes.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/files/file_watch.h"
 #include "base/files/replace_file.h"
 #include "base/ids.h"
 #include "base/io_thread.h"
@@ -533,6 +534,35 @@ START_TEST(files_are_replaced_whole)
 }
 END_TEST
 
+START_TEST(each_part_of_a_stamp_counts)
+{
+    const struct file_stamp others[] = {{9, 2, 3, 4}, {1, 9, 3, 4}, {1, 2, 9, 4}, {1, 2, 3, 9}};
+    const struct file_stamp stamp = {1, 2, 3, 4}, same = stamp;
+    char text[FILE_STAMP_TEXT_SIZE], other[FILE_STAMP_TEXT_SIZE];
+    ck_assert(file_stamp_equal(&stamp, &same));
+    ck_assert(!file_stamp_equal(&stamp, &others[_i]));
+    ck_assert_str_ne(file_stamp_format(&stamp, text), file_stamp_format(&others[_i], other));
+}
+END_TEST
+
+START_TEST(a_write_with_the_old_time_is_noticed)
+{
+    char path[] = "/tmp/ferry-stamp-XXXXXX";
+    const struct timespec times[] = {{.tv_sec = 1}, {.tv_sec = 1}};
+    struct file_watch watch = {.paths = {path}};
+    const int fd = mkstemp(path);
+    ck_assert_int_eq(futimens(fd, times), 0);
+    ck_assert(file_watch_changed(&watch));
+    ck_assert(!file_watch_changed(&watch));
+    ck_assert_int_eq(write(fd, "new", 3), 3);
+    ck_assert_int_eq(futimens(fd, times), 0);
+    ck_assert(file_watch_changed(&watch));
+    close(fd);
+    unlink(path);
+    ck_assert(file_watch_changed(&watch));
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("base");
@@ -556,6 +586,8 @@ int main(void)
     tcase_add_test(tests, log_limit_counts_by_the_minute);
     tcase_add_test(tests, log_writes_one_line);
     tcase_add_test(tests, files_are_replaced_whole);
+    tcase_add_loop_test(tests, each_part_of_a_stamp_counts, 0, 4);
+    tcase_add_test(tests, a_write_with_the_old_time_is_noticed);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -34,7 +34,7 @@ says "a missing folder" 1 "*share '*nowhere': No such file*" ferry run two --sha
 [ "$(id -u)" = 0 ] && refusal="there is no network named 'nowhere'" || refusal="named networks need root"
 says "a missing network" 1 "*$refusal*" ferry run two --net nowhere
 check "all that without a request" [ ! -s "$web/.requests" ]
-says "a program that is missing" 1 "*passt isn't installed*" env PATH="$(dirname "$(command -v ferry)")" ferry run two
+says "a program that is missing" 1 "*needs passt, which isn't installed*" env PATH="$(dirname "$(command -v ferry)")" ferry run two
 # ferry remembers what it has found out about this host's KVM.
 mkdir -m 700 "$work/partial"
 echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$work/partial/.fact-ring0"

@@ -69,5 +69,7 @@ python3 tests/machine/cli/fake_agent.py "$FERRY_RUNTIME_DIR/inner/console.sock" 
 at_exit "kill $!"
 await grep -q connected "$work/agent.log"
 says "addresses from the agent" 0 "*ipv4*" virsh domifaddr inner --source agent
+check "a snapshot with --quiesce" virsh snapshot-create-as inner quiet --quiesce --memspec snapshot=no
+check "has frozen and thawed the file systems" grep -q '^guest-fsfreeze-thaw' "$work/agent.log"
 passing || sed 's/^/# /' "$work/events"
 finish
