@@ -12,18 +12,21 @@ has_ended() { sleep 2 && domain_is debian "shut off"; }
 
 # Each boot adds its host to a file and to a UEFI variable. With ferry, the guest then waits for a listener on its host.
 cat >"$work/visit" <<'END'
+exec >/dev/ttyS0 2>&1
 mount -o remount,rw /
-mount -t efivarfs efivarfs /sys/firmware/efi/efivars
+kill -s RTMIN+21 1 # systemd stops its animation on the console
 variable=/sys/firmware/efi/efivars/Hosts-6f1c2a10-5d3e-4b6a-9c77-0123456789ab
+value() { cat $variable | tail -c +5; } # efivarfs can't seek
 host=$(cat /sys/class/dmi/id/sys_vendor)
 echo "$host" >>/root/hosts
-hosts="$(tail -c +5 $variable)$host,"
+hosts="$(value)$host,"
 chattr -i $variable
 printf '\7\0\0\0%s' "$hosts" >/root/variable && cat /root/variable >$variable
 modprobe virtio_net
-ip address add 192.168.122.20/24 dev eth0 && ip link set eth0 up
-echo "disk:" $(cat /root/hosts) "variable: $(tail -c +5 $variable)." >/dev/ttyS0
-until [ "$host" != ferry ] || echo >/dev/tcp/192.168.122.1/7000; do sleep 2; done
+card=$(ls /sys/class/net | grep -vx lo)
+ip address add 192.168.122.20/24 dev $card && ip link set $card up || exit
+echo "disk:" $(cat /root/hosts) "variable: $(value)."
+until [ "$host" != ferry ] || echo 2>/dev/null >/dev/tcp/192.168.122.1/7000; do sleep 2; done
 END
 printf '%s\n' '[Unit]' DefaultDependencies=no Wants=visit.service >"$work/default.target"
 printf '%s\n' '[Unit]' DefaultDependencies=no SuccessAction=poweroff-force FailureAction=poweroff-force \
@@ -60,12 +63,13 @@ for host in a b; do
 done
 a=\$(cat /tmp/a.uri) b=\$(cat /tmp/b.uri)
 export FERRY_RUNTIME_DIR=/run/a FERRY_DATA_DIR=$images/a
-is_reached() { until ping -c 1 -W 5 192.168.122.20 >/dev/null; do sleep 5; done; }
+is_reached() { timeout 1500 sh -c 'until ping -c 1 -W 5 192.168.122.20 >/dev/null; do sleep 5; done'; }
+trap 'ferry logs debian | tail -n 30' EXIT
 virsh -c "\$a" define $images/debian.xml
 virsh -c "\$a" dominfo debian
 virsh -c "\$a" start debian
 is_reached
-ferry logs debian | grep "disk: "
+until ferry logs debian | grep "disk: "; do sleep 5; done
 virsh -c "\$a" snapshot-create-as debian before
 virsh -c "\$a" migrate --live debian "\$b" tcp://127.0.0.1
 is_reached
