@@ -240,7 +240,8 @@ static int exec_by_agent(const struct subcommand *command, const struct exec_opt
 static int exec_open_files(struct exec_options *o, const char *name, struct error *err)
 {
     auto_config struct machine_config config = {0};
-    const bool has_files = o->files.inputs.count || o->files.outputs.count || o->command.report;
+    const bool has_files = o->files.inputs.count || o->files.outputs.count || o->command.report ||
+                           o->command.variable_file_count;
     int r = has_files ? guest_access_read_shares(&o->common, name, &config, err) : 0;
     return r ? r : run_files_open(&o->files, &o->command, &config, err);
 }

@@ -26,6 +26,7 @@
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
 #include "cli/text/start_phases.h"
+#include "host/machines/host_path.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/machine_spawn.h"
@@ -342,6 +343,10 @@ static int run_complete_config(struct run_options *o, struct error *err)
     json_decref(o->cpu_time);
     if (!r)
         r = machine_options_make_absolute(config, err);
+    if (!r)
+        r = host_path_check_machine(config, err);
+    if (!r)
+        r = host_path_check(o->new_machine.options.login.user_data, config, err);
     if (!r)
         r = image_check_disks(config, err);
     // ferryd's descriptions are complete.

@@ -16,6 +16,7 @@
 #include "cli/guest/guest_access.h"
 #include "cli/guest/stop_signals.h"
 #include "cli/text/start_phases.h"
+#include "host/machines/host_path.h"
 #include "host/machines/login.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/ssh_server.h"
@@ -271,6 +272,24 @@ static int cp_by_program(const struct ssh_options *o, const char *name, const ch
     return r == -EINTR ? stop_signals_status() : r;
 }
 
+// scp follows each link, also those that the guest makes in a shared folder during the copy.
+static int cp_check_for_scp(const struct ssh_options *o, const char *name, const char *guest_path,
+                            bool from_machine, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    struct error why = {0};
+    const char *entry = basename(guest_path);
+    const bool is_one_entry = from_machine && entry[strspn(entry, ".~")];
+    int r = guest_access_read_shares(&o->common, name, &config, err);
+    if (r || host_path_check_unshared(o->common.arguments[from_machine], is_one_entry ? entry : "*",
+                                      &config, &why) == 0)
+        return r;
+    return error_set(err, why.code,
+                     "%s. This copy needs scp, which would follow the guest's links there: copy "
+                     "inside the guest, or use another directory",
+                     why.message);
+}
+
 static int cp(const struct subcommand *command, void *values, struct error *err)
 {
     struct ssh_options *o = values;
@@ -296,6 +315,8 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     if (!r && !(from_machine && strpbrk(guest_path, "*?")) &&
         guest_access_is_possible(&o->common, name))
         return cp_by_program(o, name, guest_path, from_machine, err);
+    if (!r)
+        r = cp_check_for_scp(o, name, guest_path, from_machine, err);
     if (!r)
         r = find_way(command, o, name, &way, err);
     if (r)

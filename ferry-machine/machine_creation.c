@@ -20,6 +20,7 @@
 #include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/host_path.h"
 #include "host/machines/image_check.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
@@ -431,7 +432,9 @@ static void machine_creation_load_secret(const struct process *p)
 
 int machine_creation_machine(struct process *p, struct error *err)
 {
-    int prepared = tuning_check_host(p->config, err) ?: activate_disks(p, err);
+    int prepared = host_path_check_machine(p->config, err);
+    if (!prepared)
+        prepared = tuning_check_host(p->config, err) ?: activate_disks(p, err);
     if (p->request->lease)
         p->ssh_port = p->saving.former_ssh_port;
     if (!prepared && p->request->lease)

@@ -270,12 +270,23 @@ static int restore_add_cards(const struct restoring *restoring, struct claimed_s
     return r;
 }
 
+// A tenant may be able to write to its repository, and must not get more than vm.create grants.
+static bool restore_trusts_placement(const struct restoring *restoring)
+{
+    return restore_is_of_operators(restoring) || restore_accepts_settings(restoring->call);
+}
+
 static void restore_note_claims(const struct restoring *restoring,
                                 const struct claimed_settings *claims)
 {
     const bool is_accepted = restore_accepts_settings(restoring->call);
     auto_free char *options =
         claimed_settings_format(claims, is_accepted ? CONFIG_NETS : CLAIMS_IN_CLUSTER);
+    if (!restore_trusts_placement(restoring) &&
+        constraints_need_operator(json_object_get(restoring->extra, "placement")))
+        json_array_append_new(restoring->notes,
+                              json_string("the backup's raised priority, or its exclusion from "
+                                          "balancing, needs an operator's `ferry set`"));
     if (claims->closed_cards)
         json_array_append_new(restoring->notes,
                               json_string("a card that doesn't get its network reaches nothing"));
@@ -646,6 +657,17 @@ static int restore_choose_names(struct restoring *restoring)
     return 0;
 }
 
+static json_t *restore_take_placement(const struct restoring *restoring)
+{
+    json_t *placement = json_deep_copy(json_object_get(restoring->extra, "placement"));
+    if (restore_trusts_placement(restoring))
+        return placement;
+    if (json_integer_value(json_object_get(placement, "priority")) > 0)
+        json_object_del(placement, "priority");
+    json_object_del(placement, "balance");
+    return placement;
+}
+
 static int restore_take_backup(struct restoring *restoring, const json_t *backup)
 {
     struct api_call *call = restoring->call;
@@ -670,7 +692,7 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
         return error_set(&call->err, EINVAL,
                          "--net: the machine in the backup has only %u network cards",
                          restoring->hardware.card_count);
-    const json_t *placement = json_object_get(restoring->extra, "placement");
+    json_auto_t *placement = restore_take_placement(restoring);
     auto_config struct machine_config guest = {0};
     if (guest_hardware_apply(&restoring->hardware, CONFIG_GUEST_SETTINGS, &guest, &call->err) ||
         constraints_check(placement, &guest, &call->err))

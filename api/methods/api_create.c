@@ -65,8 +65,7 @@ static int check_tenant_request(struct api_call *call)
     const json_t *placement = json_object_get(call->params, "placement");
     if (!call->caller->tenant[0])
         return 0;
-    if (json_integer_value(json_object_get(placement, "priority")) > 0 ||
-        json_is_false(json_object_get(placement, "balance")))
+    if (constraints_need_operator(placement))
         return error_set(&call->err, EPERM,
                          "a tenant can't raise a machine's priority, or exclude it from balancing: "
                          "ask an operator of the cluster");

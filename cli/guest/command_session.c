@@ -57,6 +57,7 @@ int command_option_add_variables(void *options, const char *path, struct error *
     int r = fd < 0 ? -errno : bounded_read(fd, GUEST_MESSAGE_LIMIT, &text, &length);
     if (r)
         return error_set_errno(err, -r, "'%s'", path);
+    o->variable_paths[o->variable_file_count] = path;
     o->variable_files[o->variable_file_count++] = text;
     for (char *rest = text, *line; !r && (line = strsep(&rest, "\n"));) {
         line += strspn(line, " \t");

@@ -10,6 +10,7 @@ enum { COMMAND_VARIABLES_LIMIT = 256, COMMAND_FILES_LIMIT = 16 };
 struct command_options {
     const char *environment[COMMAND_VARIABLES_LIMIT + 1]; // NAME=VALUE; ends with NULL
     char *variable_files[COMMAND_FILES_LIMIT]; // the contents, into which `environment` points
+    const char *variable_paths[COMMAND_FILES_LIMIT];
     unsigned variable_file_count;
     const char *user, *directory;
     const char *report, *image_digest; // for command_report.h; each may be NULL

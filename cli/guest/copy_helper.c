@@ -12,7 +12,7 @@
 #include "base/guest_link/file_tree.h"
 #include "base/sandbox/helper_process.h"
 #include "base/wait_ready.h"
-#include "cli/guest/host_path.h"
+#include "host/machines/host_path.h"
 
 enum { UNDO_S = 5 }; // for an interrupted helper, which removes its unfinished file
 

@@ -5,8 +5,8 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
-#include "cli/guest/host_path.h"
 #include "cli/report/run_report.h"
+#include "host/machines/host_path.h"
 
 int run_files_add(void *opaque, const char *text, struct error *err)
 {
@@ -94,6 +94,9 @@ int run_files_open(struct run_files *files, struct command_options *options,
                    const struct machine_config *config, struct error *err)
 {
     struct run_file file;
+    for (unsigned i = 0; i < options->variable_file_count; i++)
+        if (host_path_check(options->variable_paths[i], config, err) != 0)
+            return error_prefix(err, "--env-file");
     for (unsigned i = 0; i < files->inputs.count; i++) {
         run_file_parse(&file, options, files->inputs.texts[i]);
         if (copy_helper_open_source(&files->inputs.helpers[i], file.host, config, err) != 0)

@@ -134,6 +134,12 @@ int constraints_check(const json_t *placement, const struct machine_config *conf
     return config ? constraints_check_machine(config, err) : 0;
 }
 
+bool constraints_need_operator(const json_t *placement)
+{
+    return json_integer_value(json_object_get(placement, "priority")) > 0 ||
+           json_is_false(json_object_get(placement, "balance"));
+}
+
 // ---- reading ----
 
 int32_t constraints_priority(const char *placement)

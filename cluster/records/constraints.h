@@ -19,6 +19,8 @@ enum { PRIORITY_LIMIT = 1000 }; // and as far below 0
 // Validates the constraints that a client has sent. `placement` and `config` may be NULL.
 int constraints_check(const json_t *placement, const struct machine_config *config,
                       struct error *err);
+// Whether the rules raise the machine's priority or exclude it from balancing, which tenants can't.
+bool constraints_need_operator(const json_t *placement);
 
 // Returns the priority in the text of a machine's `placement`, which may be NULL. That is quick if
 // it has none.

@@ -1,6 +1,7 @@
 #include "cluster/records/path_policy.h"
 
 #include <ctype.h>
+#include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -317,6 +318,9 @@ void path_policy_protect(json_t *facts, const char *file)
 
 static int confine(const char *directory, const char *file, char out[PATH_MAX], struct error *err)
 {
+    // path_open() would refuse it, too, but a plain stat() would tell the size of any file.
+    if (fnmatch("?(*/)..?(/*)", file, FNM_EXTMATCH) == 0)
+        return error_set(err, EPERM, "'%.60s': the path must stay in the offered directory", file);
     int r = confined_path_make(directory, file, out);
     return r == -EPERM
                ? error_set(err, EPERM, "'%.60s': this file name is reserved for ferry", file)

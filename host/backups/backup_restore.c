@@ -16,6 +16,7 @@
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/machines/copy_identity.h"
+#include "host/machines/host_path.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/removal_proof.h"
@@ -757,6 +758,8 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err)
                 ?: saved_machine_read(runtime_dir, name, &config, err);
+    if (!r)
+        r = host_path_check_machine(&config, err);
     if (r)
         return r;
     r = restoring_describe_one(backup, number, runtime_dir, name, &added, err);

@@ -13,6 +13,7 @@
 #include "host/backups/backup_priority.h"
 #include "host/backups/source_internal.h"
 #include "host/disks/qcow2_contents.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/snapshots/saved_changes.h"
 
@@ -146,7 +147,8 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                          "'%s' was started by an older version of ferry, which can't track changes "
                          "for a backup: stop and start the machine, or migrate it",
                          home->machine);
-    int r = b->blob ? 0 : error_set(err, ENOMEM, "out of memory");
+    int r =
+        b->blob ? host_path_check_machine(config, err) : error_set(err, ENOMEM, "out of memory");
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         source->disks[i].why_omitted = backup_source_why_omitted(b, &b->disks[i]);
         if (!source->disks[i].why_omitted)

@@ -13,6 +13,7 @@
 #include "devices/block/rbd_address.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/images/store_internal.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -159,6 +160,8 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
     r = snapshots_read_description(home, &config, err);
     if (r)
         return r;
+    if (host_path_check_machine(&config, err) != 0)
+        return -err->code;
     const struct disk_config *disk = machine_config_find_disk_id(&config, id);
     return disk ? disk_export_open_files(disk, sink, opaque, err)
                 : error_set(err, ENOENT, "'%s' has no %s", home->machine, id);

@@ -10,6 +10,7 @@
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
+#include "host/machines/host_path.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -34,7 +35,8 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
     // Never trust a record's paths in a cluster, because guests may be able to write to the pool.
     source->has_own_paths =
         !home->config && json_is_true(json_object_get(source->record, "own_paths"));
-    return snapshots_read_description(home, &source->present, err);
+    return snapshots_read_description(home, &source->present, err)
+               ?: host_path_check_machine(&source->present, err);
 }
 
 void snapshot_source_close(struct snapshot_source *source)

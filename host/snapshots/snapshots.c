@@ -27,6 +27,7 @@
 #include "host/disks/relocation.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
+#include "host/machines/host_path.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_plan.h"
@@ -247,7 +248,9 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
                          "'%s' has a snapshot '%s' already: choose another name, or remove it "
                          "(ferry snapshot rm %s %s)",
                          home->machine, name, home->machine, name);
-    int r = snapshot_file_path(home, name, "", copy->directory, err);
+    int r = host_path_check_machine(config, err);
+    if (!r)
+        r = snapshot_file_path(home, name, "", copy->directory, err);
     if (!r)
         r = snapshot_file_path(home, SNAPSHOT_PARTIAL, "", copy->partial, err);
     if (!r)

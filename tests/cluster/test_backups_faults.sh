@@ -116,7 +116,7 @@ import restic_repository as restic
 description = {"kernel": "k", "append": "test=idle", "memory": 32 << 20, "disks": [{"id": "disk0"}], "nets": [{"kind": "user"}]}
 description["nets"].append({"kind": "user"})
 settings = {"nets": [{"kind": "user", "forward": ["tcp=4443:443"]}, {"kind": "named", "network": "office"}], "cpu_time": {"weight": 10000}}
-record = {"version": 1, "description": description, "extra": {"settings": settings}}
+record = {"version": 1, "description": description, "extra": {"settings": settings, "placement": {"priority": 9, "balance": False}}}
 restic.forge(sys.argv[1], "forged", "6f1c2a10-5d3e-4b6a-9c77-0123456789ab",
              {"machine.json": restic.encode(record), "kernel": open(sys.argv[2], "rb").read(), "disk0.raw": bytes(512)})
 END
@@ -127,6 +127,12 @@ quiet on 1 vm delete forged --wait
 check "unless an operator accepts them" quiet on 1 vm backup restore forged --from "$work/hostile" --accept-settings --net none
 check "which applies them" test "$(machine_field forged description.cpu_time.weight)" = 10000
 quiet on 1 vm delete forged --wait
+cp -r "$work/hostile" "$work/zeta"
+quiet on 1 cluster tenant set zeta
+require "a tenant's repository has that backup, too" add "$work/zeta" --tenant zeta
+says "there its priority is only a claim" 0 "*raised priority*" on 1 vm backup restore forged --from "$work/zeta"
+check "which isn't granted" eval 'on 1 vm show zeta/forged --format json | jq -e ".placement | .priority == null and .balance == null"'
+quiet on 1 vm delete zeta/forged --wait
 
 # ---- a successor elsewhere ----
 require "a machine is backed up" eval 'create mail idle --disk near:1M && quiet on 1 backup mail --to "$nas"'

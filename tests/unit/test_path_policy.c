@@ -35,8 +35,9 @@ static const struct {
     {"\"kernel\": \"/boot/vmlinuz\"", "operator", NULL},
     {"\"kernel\": \"tls/ca.key\"", "operator", NULL},
     {"\"kernel\": \"/srv/iso/linux\"", "operator", "/srv/iso" CONFINED_SEPARATOR "linux"},
-    {"\"kernel\": \"/srv/iso/../../etc/shadow\"", "operator",
-     "/srv/iso" CONFINED_SEPARATOR "../../etc/shadow"}, // path_open() refuses it
+    {"\"kernel\": \"/srv/iso/../../etc/shadow\"", "operator", NULL},
+    {"\"kernel\": \"/srv/iso/a/../../x\"", "operator", NULL},
+    {"\"kernel\": \"/srv/iso/a../..b\"", "operator", "/srv/iso" CONFINED_SEPARATOR "a../..b"},
     {"\"kernel\": \"/srv/isolated/linux\"", "operator", NULL},
     {"\"kernel\": \"/srv/isolated/linux\"", "admin", "/srv" CONFINED_SEPARATOR "isolated/linux"},
     {"\"initrd\": \"/var/lib/ferry/cluster/tls/ca.key\"", "operator", NULL},

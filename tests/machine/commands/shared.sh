@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# --in, --out, --report and ferry cp follow none of the links that a guest makes in a shared folder.
+# Neither a machine's start nor a copy follows the links that a guest makes in a shared folder.
 # The container has that folder as /root, as Linux would after mounting it.
 . tests/lib/machine.sh
 . tests/lib/guest_program.sh
@@ -15,8 +15,19 @@ says "a link in place of the target is refused" 125 "*'dist' is a symbolic link 
     $once --out dist/:/tmp/dist --report build/run.json \
     sh -c ": >/tmp/dist/a; rm -r dist build; ln -s $work/private dist; ln -s $work/private build; ln -s $work/private/key input"
 invariant "nothing outside has changed" is_untouched
-for option in "--in input" "--in dist/key" "--in $work/own/dist/key" "--out dist/a" "--out input" "--out dist/new/" "--report dist/a"; do
+for option in "--in input" "--in dist/key" "--in $work/own/dist/key" "--out dist/a" "--out input" "--out dist/new/" "--report dist/a" \
+    "--disk input" "--disk dist/key,size=1M" "--disk dist/../private/key,ro" "--initrd input" "--share dist:/srv" "--env-file input"; do
     says "the next run refuses ${option#*/own/}" 125 "*symbolic link in a shared folder*" $once $option true
+done
+says "a socket can't be in the folder" 125 "*socket*is in a shared folder*" $once --vsock cid=3,socket=vsock true
+
+truncate -s 1M data.img
+require "a machine has a disk in the folder" ferry run "$OLDPWD/$GUEST" --name own -d --append test=idle --memory 32M --share . --disk data.img
+ferry kill own >/dev/null
+ln -sf "$work/private/key" data.img
+for command in "start own" "snapshot own one" "disk export own/disk0 $work/copy"; do
+    # shellcheck disable=SC2086 # several words
+    says "${command%% own*} refuses a link in its place" 1 "*'data.img' is a symbolic link in a shared folder*" ferry $command
 done
 
 require "a machine shares the folder" ferry run $command_image --name web -d --no-wait --share "$guest_home:/root"
@@ -26,6 +37,10 @@ says "nor write through one" 125 "*symbolic link in a shared folder*" \
     ferry exec --out late/key:/etc/passwd web sh -c "rmdir late; ln -s $work/private late"
 says "nor does cp" 1 "*symbolic link in a shared folder*" ferry cp web:/etc/passwd dist
 says "in either direction" 1 "*symbolic link in a shared folder*" ferry cp input web:/tmp/
+says "a new disk is checked, too" 1 "*symbolic link in a shared folder*" ferry device add web --disk input,ro
+for target in dist "$guest_home/.."; do
+    says "scp, which follows links, is kept out of ${target#"$guest_home"/}" 1 "*is in a shared folder, or contains one*" ferry cp 'web:*' "$target"
+done
 check "a path that leaves the folder doesn't pass its links" ferry cp web:/etc/passwd dist/../../passwd
 check "so the file arrives beside the folder" test -f ../passwd
 invariant "still nothing outside has changed" is_untouched

@@ -1,4 +1,4 @@
-// A path of this host that a command reads or writes for a guest. In a shared folder, the guest can
+// A path of this host that ferry reads or writes for a guest. In a shared folder, the guest can
 // replace each name by a symbolic link at any time. So no link is followed below such a folder,
 // while the user's own links elsewhere work as usual.
 //
@@ -23,3 +23,16 @@ int host_path_open(struct host_path *place, const char *path, const struct machi
 // not follow `name` either, which may become a link afterwards.
 int host_path_open_parent(const struct host_path *place, bool creates, char name[NAME_MAX + 1],
                           struct error *err);
+
+// The following checks are for callers that open the path themselves afterwards. They only consider
+// folders to which the guest can write.
+
+// Fails if the path leads through a symbolic link in a shared folder. `path` may be NULL.
+int host_path_check(const char *path, const struct machine_config *config, struct error *err);
+// The same for all files and folders of the machine. Its sockets must not be in a shared folder at
+// all, because helpers connect to them while the guest runs.
+int host_path_check_machine(const struct machine_config *config, struct error *err);
+// For a program that follows links. Fails if the path is in a shared folder, or if such a folder is
+// in one of the path's entries that match `pattern` (as for fnmatch()).
+int host_path_check_unshared(const char *path, const char *pattern,
+                             const struct machine_config *config, struct error *err);

@@ -1,10 +1,13 @@
-#include "cli/guest/host_path.h"
+#include "host/machines/host_path.h"
 
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <string.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/block_overlay.h"
 
 enum { LINKS_LIMIT = 40 }; // as in the kernel
 
@@ -163,4 +166,130 @@ int host_path_open_parent(const struct host_path *place, bool creates, char name
             return error_set_errno(err, errno, "'%s'", place->rest);
     }
     return error_set_errno(err, errno, "'%s'", place->rest);
+}
+
+// ---- checks ----
+
+// The result has only the shared folders, and borrows their strings.
+static void host_path_pick_writable(const struct machine_config *config, struct machine_config *out)
+{
+    *out = (struct machine_config){0};
+    for (unsigned i = 0; i < config->share_count; i++)
+        if (!config->shares[i].read_only)
+            out->shares[out->share_count++] = config->shares[i];
+}
+
+// Returns whether the path is in a writable shared folder. Then the caller closes the anchor. Other
+// errors are left to whoever opens the path.
+static bool host_path_open_shared(struct host_path *place, const char *path,
+                                  const struct machine_config *config)
+{
+    struct machine_config writable;
+    host_path_pick_writable(config, &writable);
+    if (!path || !writable.share_count ||
+        host_path_open(place, path, &writable, &(struct error){0}) != 0)
+        return false;
+    if (!place->is_shared)
+        close(place->anchor);
+    return place->is_shared;
+}
+
+static bool host_path_is_shared(const char *path, const struct machine_config *config)
+{
+    struct host_path place;
+    const bool is_shared = host_path_open_shared(&place, path, config);
+    if (is_shared)
+        close(place.anchor);
+    return is_shared;
+}
+
+static int host_path_check_components(const char *path, const struct machine_config *config,
+                                      struct error *err)
+{
+    struct host_path place;
+    struct error why = {0};
+    char name[NAME_MAX + 1];
+    if (!host_path_open_shared(&place, path, config))
+        return 0;
+    const int dir = host_path_open_parent(&place, false, name, &why);
+    close(place.anchor);
+    cleanup_close(&dir);
+    return dir == -ELOOP ? error_set(err, ELOOP, "%s", why.message) : 0;
+}
+
+int host_path_check(const char *path, const struct machine_config *config, struct error *err)
+{
+    if (!path || !config->share_count)
+        return 0;
+    // The walk takes "LINK/.." for the link's own directory, but the kernel would follow the link.
+    for (const char *up = strstr(path, "/.."); up; up = strstr(up + 1, "/..")) {
+        auto_free char *before = strndup(path, (size_t)(up - path));
+        if (host_path_check_components(before, config, err) != 0)
+            return error_prefix(err, "'%s'", path);
+    }
+    return host_path_check_components(path, config, err) ? error_prefix(err, "'%s'", path) : 0;
+}
+
+static int host_path_check_disk(const struct disk_config *disk, const struct machine_config *config,
+                                struct error *err)
+{
+    char map[PATH_MAX];
+    if (block_nbd_is_address(disk->path))
+        return 0;
+    int r = host_path_check(disk->path, config, err) ?: host_path_check(disk->base, config, err);
+    if (!r && block_overlay_map_path(disk->path, map) == 0)
+        r = host_path_check(map, config, err);
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && !r; i++)
+        r = host_path_check(disk->backing[i], config, err);
+    return r;
+}
+
+static int host_path_check_socket(const char *path, const struct machine_config *config,
+                                  struct error *err)
+{
+    if (!host_path_is_shared(path, config))
+        return host_path_check(path, config, err);
+    return error_set(err, EPERM,
+                     "the socket '%s' is in a shared folder, where the guest could link it to any "
+                     "socket of this host: choose another directory",
+                     path);
+}
+
+int host_path_check_machine(const struct machine_config *config, struct error *err)
+{
+    const char *const files[] = {config->kernel, config->initrd, config->firmware_vars};
+    if (!config->share_count)
+        return 0;
+    int r = host_path_check_socket(config->vsock.socket, config, err);
+    for (size_t i = 0; i < sizeof(files) / sizeof(files[0]) && !r; i++)
+        r = host_path_check(files[i], config, err);
+    for (unsigned i = 0; i < config->share_count && !r; i++)
+        r = host_path_check(config->shares[i].path, config, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = host_path_check_disk(&config->disks[i], config, err);
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        if (config->nets[i].kind == NET_SOCKET)
+            r = host_path_check_socket(config->nets[i].interface, config, err);
+    return r;
+}
+
+static bool host_path_contains(const char *path, const char *pattern, const char *folder)
+{
+    auto_free char *above = realpath(path, NULL), *below = realpath(folder, NULL);
+    if (!above || !below)
+        return false;
+    const size_t length = strcmp(above, "/") == 0 ? 0 : strlen(above);
+    return strncmp(above, below, length) == 0 && below[length] == '/' &&
+           fnmatch(pattern, below + length + 1, FNM_PATHNAME | FNM_LEADING_DIR) == 0;
+}
+
+int host_path_check_unshared(const char *path, const char *pattern,
+                             const struct machine_config *config, struct error *err)
+{
+    bool meets = host_path_is_shared(path, config);
+    for (unsigned i = 0; i < config->share_count; i++)
+        meets |= !config->shares[i].read_only &&
+                 host_path_contains(path, pattern, config->shares[i].path);
+    return meets ? error_set(err, EPERM, "'%s' is in a shared folder, or contains one", path)
+                 : host_path_check(path, config, err);
 }
