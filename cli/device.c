@@ -13,7 +13,6 @@
 #include "cli/text/table.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/machines/device_calls.h"
-#include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/run_record.h"
@@ -39,24 +38,6 @@ static int device_set_disk(void *values, const char *text, struct error *err)
 static int set_net(void *values, const char *text, struct error *err)
 {
     return machine_config_add_net(&((struct device_options *)values)->config, text, err);
-}
-
-// Checks new devices against the machine's shared folders. Only processes of version 0.2.0, which
-// had no such folders, lack a run record.
-static int device_check_paths(struct control_client *client, const struct machine_config *added,
-                              struct error *err)
-{
-    auto_config struct machine_config running = {0};
-    json_auto_t *record = run_record_read(client);
-    struct machine_config both = *added; // shares the strings
-    if (!record)
-        return 0;
-    if (machine_config_init(&running) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = run_record_describe(record, &running, err);
-    memcpy(both.shares, running.shares, sizeof(both.shares));
-    both.share_count = running.share_count;
-    return r ? r : host_path_check_machine(&both, err);
 }
 
 static int device_add_here(const struct runtime_dir *dir, const char *name, void *opaque,

@@ -15,6 +15,7 @@
 #include "host/disks/disk_files.h"
 #include "host/disks/inventory.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
@@ -447,6 +448,8 @@ static int set_check(struct change *change, struct error *err)
         r = set_connect(change, err);
     if (!r)
         r = set_edit(&trial, change, err);
+    if (!r && set_count_added(change))
+        r = host_path_check_machine(&trial, err);
     if (!r)
         r = machine_config_check(&trial, err);
     machine_config_free(&trial);

@@ -10,6 +10,7 @@
 #include "devices/block/rbd_address.h"
 #include "devices/pci.h"
 #include "host/disks/lock_helper.h"
+#include "host/machines/host_path.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
@@ -88,6 +89,23 @@ static int device_check_disks_open(const struct machine_config *config, struct e
         block_files_close(&files);
     }
     return 0;
+}
+
+// Only processes of version 0.2.0, which had no shared folders, lack a run record.
+int device_check_paths(struct control_client *client, const struct machine_config *added,
+                       struct error *err)
+{
+    auto_config struct machine_config running = {0};
+    json_auto_t *record = run_record_read(client);
+    struct machine_config both = *added; // shares the strings
+    if (!record)
+        return 0;
+    if (machine_config_init(&running) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = run_record_describe(record, &running, err);
+    memcpy(both.shares, running.shares, sizeof(both.shares));
+    both.share_count = running.share_count;
+    return r ? r : host_path_check_machine(&both, err);
 }
 
 int device_create_disks(const char *runtime_dir, struct machine_config *config, struct error *err)

@@ -29,6 +29,7 @@ for command in "start own" "snapshot own one" "disk export own/disk0 $work/copy"
     # shellcheck disable=SC2086 # several words
     says "${command%% own*} refuses a link in its place" 1 "*'data.img' is a symbolic link in a shared folder*" ferry $command
 done
+says "nor is a file enlarged through one" 1 "*symbolic link in a shared folder*" ferry set own --remove disk0 --disk input,size=2M
 
 require "a machine shares the folder" ferry run $command_image --name web -d --no-wait --share "$guest_home:/root"
 says "exec doesn't read through a link" 125 "*symbolic link in a shared folder*" ferry exec --in input web true
