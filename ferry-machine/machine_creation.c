@@ -321,7 +321,8 @@ static int create_incoming(struct process *p, struct error *err)
         r = incoming_files_create_disks(incoming_files, target, p->request->runtime_dir, err);
     if (r)
         return r;
-    if (incoming_files->new_disks || p->saving.is_next || !p->config->temporary)
+    if (incoming_files->new_disks || p->saving.is_next || !p->config->temporary ||
+        supervisor_has_macvtaps(p->config))
         r = start_supervisor(p, incoming_files->new_disks, err);
     if (r)
         incoming_files_undo_disks(incoming_files, p->config, p->request->runtime_dir);
@@ -330,6 +331,8 @@ static int create_incoming(struct process *p, struct error *err)
         r = machine_creation_keep_copied_images(p, err);
     if (!r)
         r = open_granted(p, err);
+    if (!r)
+        r = supervisor_hold_macvtaps(p->supervisor, p->config, &p->files, err);
     if (!r)
         r = machine_creation_keep_variables(p, err);
     if (!r)

@@ -170,6 +170,8 @@ static void on_migration_ended(void *opaque)
 static int on_incoming_starting(void *opaque, struct error *err)
 {
     struct process *p = opaque;
+    if (supervisor_switch_macvtaps(p->supervisor, p->config, err) != 0)
+        return -err->code;
     p->is_undecided = p->request->lease != NULL;
     // In advance, so that it also holds for a process that is killed.
     if (p->is_undecided && !p->request->offline)

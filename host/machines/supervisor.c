@@ -16,7 +16,9 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/control/descriptor_message.h"
 #include "base/files/json_file.h"
+#include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/process/process_spawn.h"
@@ -27,6 +29,7 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
 #include "host/machines/saved_machine.h"
+#include "host/networks/macvtap.h"
 #include "host/pools/incoming_volumes.h"
 #include "vmm/machine.h"
 #include "vmm/runtime_dir.h"
@@ -175,6 +178,35 @@ static enum supervisor_report supervisor_receive(int socket)
     return n == 1 ? report : 0;
 }
 
+// Takes the macvtaps of an incoming machine, and gives them the guest's addresses at the switch.
+// Returns the first report that isn't about them.
+static enum supervisor_report supervisor_serve_macvtaps(const struct machine_config *config,
+                                                        int socket)
+{
+    int fds[MACHINE_NETS_LIMIT];
+    uint8_t report = SUPERVISOR_MACVTAP;
+    for (unsigned i = 0; i < config->net_count; i++) {
+        fds[i] = -1;
+        if (config->nets[i].kind == NET_MACVTAP && report == SUPERVISOR_MACVTAP &&
+            descriptor_message_receive(socket, &report, sizeof(report), &fds[i], 0) != 1)
+            report = 0;
+    }
+    if (report == SUPERVISOR_MACVTAP)
+        report = supervisor_receive(socket);
+    struct error err = {0};
+    for (unsigned i = 0; i < config->net_count; i++) {
+        auto_close int fd = fds[i];
+        uint8_t mac[6];
+        machine_config_net_mac(config, i, mac);
+        if (fd >= 0 && report == SUPERVISOR_SWITCH && !err.code)
+            macvtap_set_address(config->nets[i].interface, fd, mac, &err);
+    }
+    if (report != SUPERVISOR_SWITCH)
+        return report;
+    helper_send(socket, &err, sizeof(err), -1);
+    return supervisor_receive(socket);
+}
+
 // Changes to "/", and makes sure that the machine's next process still finds the same directories.
 static void leave_directory(const struct supervisor_task *task)
 {
@@ -272,7 +304,9 @@ static void remove_dead(const struct supervisor_task *task)
 static void supervisor_run(int socket, const void *opaque)
 {
     struct supervisor_task task = *(const struct supervisor_task *)opaque;
-    enum supervisor_report report = supervisor_receive(socket);
+    enum supervisor_report report = task.incoming_files
+                                        ? supervisor_serve_macvtaps(task.config, socket)
+                                        : supervisor_receive(socket);
     if (report == SUPERVISOR_UNDECIDED) {
         if (task.incoming_files && task.incoming_files->lease &&
             incoming_files_replaces_disks(task.incoming_files) &&
@@ -323,7 +357,8 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
     const struct machine_config *config = task->config;
     *supervisor = -1;
     const bool may_undo = task->new_disks || (task->new_description && task->new_files);
-    if (!may_undo && !task->is_next && !config->temporary &&
+    const bool holds_macvtaps = task->incoming_files && supervisor_has_macvtaps(config);
+    if (!may_undo && !holds_macvtaps && !task->is_next && !config->temporary &&
         (!task->restarts || !restart_policy_follows_end(config->restart)))
         return 0;
     auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);
@@ -351,6 +386,44 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
     return 0;
 }
 
+bool supervisor_has_macvtaps(const struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_MACVTAP)
+            return true;
+    return false;
+}
+
+int supervisor_hold_macvtaps(int supervisor, const struct machine_config *config,
+                             const struct machine_files *files, struct error *err)
+{
+    const uint8_t message = SUPERVISOR_MACVTAP;
+    for (unsigned i = 0; i < config->net_count; i++) {
+        const int fd = files->net_fds[i][0];
+        uint8_t unused[6] = {0x02}; // a local address
+        if (config->nets[i].kind != NET_MACVTAP)
+            continue;
+        int r = random_bytes(unused + 1, sizeof(unused) - 1);
+        if (!r)
+            r = helper_send(supervisor, &message, sizeof(message), fd);
+        if (r)
+            return error_set_errno(err, -r, "ferry-keeper: passing a macvtap");
+        r = macvtap_set_address(config->nets[i].interface, fd, unused, err);
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+int supervisor_switch_macvtaps(int supervisor, const struct machine_config *config,
+                               struct error *err)
+{
+    if (!supervisor_has_macvtaps(config))
+        return 0;
+    supervisor_notify(supervisor, SUPERVISOR_SWITCH);
+    return supervisor_await_answer(supervisor, err);
+}
+
 void supervisor_notify(int supervisor, enum supervisor_report report)
 {
     const uint8_t message = (uint8_t)report;
@@ -363,7 +436,7 @@ int supervisor_await_answer(int supervisor, struct error *err)
     struct error answer;
     poll(&(struct pollfd){.fd = supervisor, .events = POLLIN}, 1, ANSWER_MS);
     if (recv(supervisor, &answer, sizeof(answer), MSG_DONTWAIT) != sizeof(answer))
-        return error_set(err, EIO, "the process that replaces the machine's old copy has ended");
+        return error_set(err, EIO, "the machine's supervisor (ferry-keeper) doesn't answer");
     if (answer.code)
         *err = answer;
     return -answer.code;

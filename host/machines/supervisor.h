@@ -3,13 +3,14 @@
 // - start the machine again when it has ended (--restart),
 // - remove a temporary machine (--rm),
 // - remove the new disks of a start that has failed, and the description that names them,
-// - replace the old copy of a machine that comes back from another host.
+// - replace the old copy of a machine that comes back from another host,
+// - give the macvtaps of an incoming machine the guest's MAC addresses at the switch.
 //
 // The supervisor exits after its last task. A restarted machine gets a new supervisor.
 //
 // The supervisor is a fork of the machine's process that stays outside the sandbox. It isn't a
 // sandboxed helper, because a machine that it starts needs the user's environment, and would
-// inherit a seccomp filter. It reads only single bytes from the machine.
+// inherit a seccomp filter. It reads only single bytes from the sandboxed machine.
 #pragma once
 
 #include <stdbool.h>
@@ -47,6 +48,8 @@ enum supervisor_report {
     SUPERVISOR_FAILED,    // the guest crashed, or the machine was killed by a signal
     SUPERVISOR_STOPPED,   // by `ferry stop` or `ferry kill`
     SUPERVISOR_ELSEWHERE, // the machine runs on another host, or may do so
+    SUPERVISOR_MACVTAP,   // before the sandbox, with the descriptor of the next macvtap
+    SUPERVISOR_SWITCH,    // the supervisor answers once the macvtaps have the guest's addresses
 };
 
 // The environment variable with the number of restarts in a row, for a machine that a supervisor
@@ -58,6 +61,16 @@ bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name);
 // Starts the supervisor if it has a task. Call this before the sandbox. *supervisor is the
 // machine's end of its socket, or -1. Returns 0 or -errno with a message.
 int supervisor_start(const struct supervisor_task *task, int *supervisor, struct error *err);
+// A host delivers frames of its other macvtaps straight to the macvtap that has their destination
+// address. So an incoming machine must not have its addresses while the guest runs at the source.
+// Call the first function before the sandbox, with the open files, and the second one at the
+// switch. Both do nothing for a machine without macvtaps, and return 0 or -errno with a message.
+int supervisor_hold_macvtaps(int supervisor, const struct machine_config *config,
+                             const struct machine_files *files, struct error *err);
+int supervisor_switch_macvtaps(int supervisor, const struct machine_config *config,
+                               struct error *err);
+// Whether these two functions need a supervisor.
+bool supervisor_has_macvtaps(const struct machine_config *config);
 // Reports to the supervisor; does nothing if `supervisor` is -1. When the machine's process reports
 // that the guest has ended, it must have closed its disks, and must still hold the machine's name.
 void supervisor_notify(int supervisor, enum supervisor_report report);

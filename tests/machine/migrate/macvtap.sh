@@ -18,9 +18,24 @@ check "the host has no new interface" test "$(on a ip -brief link | wc -l)" = 2
 check "it restarts" at a ferry restart web --timeout 0
 check "and answers again" await answers
 
+# A host delivers frames between its macvtaps by itself, so the arriving machine must not have the address yet.
+on b ip link add link eth0 name neighbour up type macvlan mode bridge
+on b ip address add 10.9.0.6/24 dev neighbour noprefixroute
+on b ip route add 10.9.0.5 dev neighbour
+neighbour_is_answered() { on b ping -c 1 -W 1 10.9.0.5; }
+is_copying() { at a ferry migrate web --status | grep -q copying; }
+at b receive_at b --allow-net 'macvtap=eth*'
+require "a slow migration begins" at a ferry migrate web "$place" --bandwidth 1k --detach
+require "and copies" await is_copying
+check "the target's other machines still reach the guest" await neighbour_is_answered
+require "the migration is cancelled in time" at a ferry migrate web --cancel
+is_gone() { test "$(at b ferry ps -a --format json | jq length)" = 0; }
+await is_gone
+
 at b receive_at b --allow-net 'macvtap=eth*'
 check "it migrates" at a ferry migrate web "$place" --downtime 1s
 check "and answers on the other host" await answers
+check "also its other machines" await neighbour_is_answered
 kill -KILL "$(at b ferry ps --format json | jq '.[0].pid')"
 check "after its sudden end, the address is free" at b run heir idle --net macvtap=eth0,mac=02:00:00:00:00:05
 check "a running machine gets another card" at b ferry device add heir --net macvtap=eth0
