@@ -32,6 +32,7 @@ struct preview {
     struct machine_config source; // the machine as the source has recorded it
     bool runs_here;               // the source's process uses this host's ports
     const json_t *addressing;     // of each card on the source, or NULL
+    const json_t *mtus;           // likewise
     json_t *obstacles, *notes;
 };
 
@@ -351,6 +352,29 @@ static void preview_note_addresses(const struct preview *p)
     }
 }
 
+unsigned incoming_check_find_mtu(const struct net_config *net)
+{
+    if (net->kind == NET_NAMED)
+        return network_find_mtu(net->interface);
+    return net_has_tap(net) ? net_tap_mtu(net->interface) : 0;
+}
+
+// A guest's driver reads the MTU only once, and nothing tells the guest of frames that don't fit.
+static void preview_note_mtus(const struct preview *p)
+{
+    const struct machine_config *config = &p->description.config;
+    for (unsigned i = 0; i < config->net_count && !p->request->offline; i++) {
+        const json_int_t former = json_integer_value(json_array_get(p->mtus, i));
+        const unsigned present = incoming_check_find_mtu(&config->nets[i]);
+        if (present && former > present)
+            json_array_append_new(
+                p->notes,
+                json_sprintf("the MTU of net%u falls from %lld to %u, so larger frames get lost, "
+                             "and connections may hang. Lower the MTU in the guest, or restart it",
+                             config->nets[i].number, (long long)former, present));
+    }
+}
+
 // Sets the network up as the machine's arrival would, and sends packets the way of the guest's.
 static int preview_try_network(const struct preview *p, const struct net_config *net,
                                struct error *err)
@@ -401,6 +425,7 @@ static int preview_complete(struct preview *p, struct error *err)
     }
     preview_note_forwarding(p);
     preview_note_addresses(p);
+    preview_note_mtus(p);
     return next_start_merge(&next, config, request->requested, request->next_start, err);
 }
 
@@ -453,6 +478,7 @@ json_t *incoming_check_preview(struct start_request *request, const json_t *desc
                         .runs_here = !request->offline &&
                                      json_equal(stack, json_object_get(preview, "network_stack")),
                         .addressing = json_object_get(preview, "addressing"),
+                        .mtus = json_object_get(preview, "mtus"),
                         .obstacles = json_array(),
                         .notes = json_array()};
     if (preview_run(&p, description, preview, &err) != 0)

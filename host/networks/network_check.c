@@ -4,6 +4,7 @@
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "devices/net/net_tap.h"
 #include "host/networks/host_filter.h"
 #include "host/networks/network_firewall.h"
 #include "host/networks/network_internal.h"
@@ -14,6 +15,15 @@
 #include "host/networks/network_state.h"
 
 enum { DROPS_LIMIT = 3 }; // findings of one kind for each card
+
+unsigned network_find_mtu(const char *name)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    struct error ignored = {0};
+    auto_close int lock = network_open(name, true, &network, directory, &ignored);
+    return lock < 0 ? 0 : net_tap_mtu(network.bridge);
+}
 
 const json_t *network_check_find_fault(const json_t *differences)
 {

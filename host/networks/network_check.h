@@ -24,6 +24,8 @@ bool network_check_has_foreign_firewall(const struct network *network);
 // `machine`, its name or UUID, only the networks of that machine count, and the packets of its
 // cards that were dropped in the last minute are reported, too.
 void network_check_all(const char *machine, json_t *differences);
+// Returns the MTU that the network's guests get, or 0 if the network isn't up.
+unsigned network_find_mtu(const char *name);
 // Returns the first fault, or NULL.
 const json_t *network_check_find_fault(const json_t *differences);
 // Writes a finding with its action as one line, and returns `out`.

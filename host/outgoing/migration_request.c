@@ -229,6 +229,14 @@ static json_t *request_list_addressing(const struct migration_request *q)
     return list;
 }
 
+static json_t *request_list_mtus(const struct migration_request *q)
+{
+    json_t *list = json_array();
+    for (unsigned i = 0; i < q->config.net_count; i++)
+        json_array_append_new(list, json_integer(incoming_check_find_mtu(&q->config.nets[i])));
+    return list;
+}
+
 static json_t *request_make_preview(struct migration_request *q)
 {
     json_auto_t *processor = NULL;
@@ -249,10 +257,10 @@ static json_t *request_make_preview(struct migration_request *q)
                             &processor, &ignored);
     if (q->dry_run && !processor)
         request_report(q->notes, "only the migration itself compares the hosts' processors");
-    return json_pack("{s:o, s:o, s:o*, s:O*, s:O*}", "disks", disks, "addressing",
-                     request_list_addressing(q), "network_stack", incoming_check_network_stack(),
-                     "cpuid", json_object_get(processor, "cpuid"), "processor",
-                     json_object_get(processor, "processor"));
+    return json_pack("{s:o, s:o, s:o, s:o*, s:O*, s:O*}", "disks", disks, "addressing",
+                     request_list_addressing(q), "mtus", request_list_mtus(q), "network_stack",
+                     incoming_check_network_stack(), "cpuid", json_object_get(processor, "cpuid"),
+                     "processor", json_object_get(processor, "processor"));
 }
 
 // ---- the request ----

@@ -47,6 +47,9 @@ check "and the link stays up" not log_has 2 "link is down"
 
 says "the plan names another subnet" 0 "*net0 changes from $address/24 (gateway 10.5.0.1) to 10.6.0.*/24 (gateway 10.6.0.1)*" \
     on 2 migrate web 3 --dry-run
+ip -n "$net-3" link set br-lan mtu 1400
+says "and a smaller MTU" 0 "*the MTU of net0 falls from 1500 to 1400*" on 2 migrate web 3 --dry-run
+ip -n "$net-3" link set br-lan mtu 1500
 says "a network without the features that the guest uses is refused" 1 "*offloads or the MTU of net0*--offline*" \
     on 2 migrate web 3 --net net0=user
 on 1 run "$GUEST" --name fixed --detach --memory 32M --append test=idle --net lan,ip=10.5.0.9 >/dev/null
