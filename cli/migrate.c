@@ -67,7 +67,7 @@ static const struct option_spec options[] = {
                   .min = 1, .max = MIGRATE_STREAMS_LIMIT, .scope = OPTION_HERE),
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
                    "time limit for the migration (no limit). In a cluster, only limits how long "
-                   "the command waits (60s)",
+                   "the command waits (60s, or while a running machine is copied)",
                    .implies = "wait"),
     CHOICE_OPTION("on-timeout", "cancel|force", on_timeout_names, struct migrate_options,
                   on_timeout,

@@ -1,5 +1,6 @@
 // ferry vm ls, show and explain, and how other commands change machines of a cluster.
 #include <inttypes.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -294,7 +295,27 @@ struct migration_watch {
     const char *name;
     struct migration_progress_display display;
     uint64_t next_ns; // when the machine may be asked again
+    bool is_copying;  // its source has said so since the wait was last extended
 };
+
+static volatile sig_atomic_t interrupted;
+
+static void vm_on_interrupt(int number)
+{
+    (void)number;
+    interrupted = 1;
+}
+
+static void vm_cancel_if_interrupted(const struct migration_watch *watch)
+{
+    struct error why = {0};
+    if (!interrupted)
+        return;
+    interrupted = 0;
+    if (daemon_call(&watch->options->common, "vm.cancel_migration",
+                    json_pack("{s:s}", "name", watch->name), NULL, &why))
+        fprintf(stderr, "warning: the migration can't be cancelled: %s\n", why.message);
+}
 
 // Says which steps the migration has taken, and at the end its result. Neither is worth a long wait
 // for a host that hangs.
@@ -309,6 +330,7 @@ static void vm_report_migration(struct migration_watch *watch, bool is_done)
     const uint64_t pause_ms = r == -ETIMEDOUT ? SILENT_HOST_MS : ASK_MS / 2;
     watch->next_ns = clock_monotonic_ns() + pause_ms * NSEC_PER_MSEC;
     const char *phase = output_text_of(status, "phase");
+    watch->is_copying |= strcmp(phase, "preparing") == 0 || strcmp(phase, "rounds") == 0;
     if (is_done && strcmp(phase, "completed") == 0)
         migration_progress_print_result(stderr, watch->name, status);
     else if (strcmp(phase, "rounds") == 0)
@@ -326,8 +348,10 @@ static int vm_check_migration(void *opaque, const json_t *operation, struct erro
     const int code = strcmp(state, "running") == 0  ? EAGAIN
                      : strcmp(state, "failed") == 0 ? EIO
                                                     : ECANCELED;
-    if (code == EAGAIN)
+    if (code == EAGAIN) {
+        vm_cancel_if_interrupted(opaque);
         vm_report_migration(opaque, false);
+    }
     error_set(err, code, "%s", output_text_of(operation, "message"));
     return code == EAGAIN ? 1 : -code;
 }
@@ -355,15 +379,20 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, c
 }
 
 // `result` is the answer to the request. Its operation keeps the outcome, whereas the machine's
-// record may already show a restart or the next migration.
+// record may already show a restart or the next migration. Ctrl-C cancels the migration, and a
+// second one ends the command. Without --timeout, the wait lasts as long as the copy does.
 static int vm_await_migration(const struct vm_options *o, const char *name, const json_t *result,
                               struct error *err)
 {
     struct migration_watch watch = {
         .options = o, .name = name, .next_ns = clock_monotonic_ns() + NSEC_PER_SEC / 2};
-    int r = daemon_await(&o->common, o->timeout, "operation.show",
+    int r;
+    do {
+        watch.is_copying = false;
+        r = daemon_await(&o->common, o->timeout, "operation.show",
                          json_pack("{s:s}", "id", output_text_of(result, "operation")),
                          vm_check_migration, &watch, err);
+    } while (r == -ETIMEDOUT && !o->timeout && watch.is_copying);
     if (!r && o->common.format != OUTPUT_JSON)
         vm_report_migration(&watch, true);
     if (r == -EIO || r == -ETIMEDOUT)
@@ -383,6 +412,9 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
         json_object_set_new(params, "to", json_string(o->host));
     if (o->offline)
         json_object_set_new(params, "offline", json_true());
+    const struct sigaction action = {.sa_handler = vm_on_interrupt, .sa_flags = SA_RESETHAND};
+    if (o->wait)
+        sigaction(SIGINT, &action, NULL);
     if (!r)
         r = daemon_call(&o->common, "vm.migrate", params, &result, err);
     else

@@ -51,6 +51,19 @@ memory_is_right() {
         tests/machine/guest/pattern_check.py "$("${kind}_directory" "$name")/control.sock" "$work/console" "$fill"
 }
 
+# Ctrl-C cancels in a cluster, too. This guest's memory would need a minute.
+name=slow kind=cluster
+require "a machine starts" cluster_start slow "test=pattern size=4M fill=random rate=1 check=0"
+await is_ready
+"$ferry" migrate slow h2 --bandwidth 64K --runtime-dir "$work/run1" >"$work/said" 2>&1 &
+waiting=$!
+is_copied() { result 1 | jq -e '.phase == "rounds"'; }
+await is_copied
+kill -INT $waiting
+wait $waiting
+check "Ctrl-C cancels its migration" grep -q "cancelled; 'slow' runs on 'h1' as before" "$work/said"
+cluster_end slow >/dev/null
+
 for case in "$@"; do
     fill=${case%:*} rate=${case#*:}
     for kind in host cluster; do
