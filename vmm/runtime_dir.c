@@ -206,10 +206,9 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
 // All files that ferry creates in a machine's directory. ferry removes no other files, and keeps
 // the directory if there are any.
 static const char *const machine_files[] = {
-    "control.sock", "console.sock",         "lease.sock",        "ssh-answer",
-    "exit.json",    "exit.json.new",        "console.log",       "console.earlier",
-    "log",          RUNTIME_COMMAND_RECORD, RUNTIME_COMMAND_LOG, "restart",
-    "lock",
+    "control.sock",      "console.sock", "lease.sock",      "ssh-answer", "exit.json",
+    "exit.json.new",     "console.log",  "console.earlier", "log",        RUNTIME_COMMAND_RECORD,
+    RUNTIME_COMMAND_LOG, "stop-request", "restart",         "lock",
 };
 // The last two are locks. A start leaves them.
 enum {
@@ -594,6 +593,29 @@ json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name)
         return status;
     json_decref(status);
     return NULL;
+}
+
+void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *name)
+{
+    auto_close int machine = open_machine_dir(dir, name);
+    if (machine < 0)
+        return;
+    // The machine can write to its directory, so no file that exists is opened.
+    int fd = openat(machine, "stop-request", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd >= 0)
+        close(fd);
+    else
+        utimensat(machine, "stop-request", NULL, AT_SYMLINK_NOFOLLOW);
+}
+
+bool runtime_dir_has_ended_on_request(const struct runtime_dir *dir, const char *name)
+{
+    enum { SHUTDOWN_SECONDS = 600 }; // a guest that ends later has ignored the request
+    struct stat request, end;
+    auto_close int machine = open_machine_dir(dir, name);
+    return machine >= 0 && fstatat(machine, "stop-request", &request, AT_SYMLINK_NOFOLLOW) == 0 &&
+           fstatat(machine, "exit.json", &end, AT_SYMLINK_NOFOLLOW) == 0 &&
+           difftime(end.st_mtime, request.st_mtime) <= SHUTDOWN_SECONDS;
 }
 
 void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, char *out)

@@ -108,6 +108,11 @@ int runtime_dir_path(const struct runtime_dir *dir, const char *name, const char
 // Returns the contents of exit.json as a new object, or NULL if it does not exist or cannot be
 // read.
 json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name);
+// Notes that the cluster is about to press the machine's power button. The note lasts until the
+// next start.
+void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *name);
+// Whether the machine has ended within ten minutes of such a note.
+bool runtime_dir_has_ended_on_request(const struct runtime_dir *dir, const char *name);
 // Describes how a machine without exit.json died, in `out` of RUNTIME_DEATH_SIZE bytes: "died: "
 // with the fatal signal that its log contains (base/process/fatal_signal.h), or the likely reasons
 // if the log contains none.

@@ -311,6 +311,9 @@ static void api_cluster_name_held(const struct record_view *view, const struct m
                                   const struct host_entry *host, char names[RECORD_TEXT_SIZE])
 {
     size_t length = strlen(names);
+    // After a restore, each host has a new data directory. That says nothing about its pools.
+    if (entry->owner.restored && !host->status.fenced)
+        return;
     if (length + 1 < RECORD_TEXT_SIZE && own_disks_are_on(view, entry, host))
         snprintf(names + length, RECORD_TEXT_SIZE - length, "%s'%s'", length ? ", " : "",
                  entry->machine.name);

@@ -126,6 +126,15 @@ static bool api_maintenance_has_successor(const struct record_view *view, const 
     return false;
 }
 
+// Returns what frees the store of a drained host's vote.
+static const char *api_maintenance_advise(int voters, int alive)
+{
+    if (alive < voters)
+        return "start the voters that are down, or replace them (`ferry cluster voter replace`)";
+    return voters == 2 ? "take its vote away (`ferry cluster voter remove`)"
+                       : "give its vote to another host (`ferry cluster voter replace`)";
+}
+
 void api_maintenance_check_voters(const struct record_view *view, json_t *members, json_t *warnings)
 {
     json_t *member;
@@ -151,9 +160,7 @@ void api_maintenance_check_voters(const struct record_view *view, json_t *member
         json_t *warning = json_sprintf(
             "host '%s' is drained, but the store needs its vote: while it is off, nothing can "
             "change, and machines on other hosts are paused. First %s",
-            name,
-            alive < voters ? "start the voters that are down"
-                           : "give its vote to another host (`ferry cluster voter replace`)");
+            name, api_maintenance_advise(voters, alive));
         json_object_set(member, "warning", warning);
         json_array_append_new(warnings, warning);
     }

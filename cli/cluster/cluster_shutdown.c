@@ -83,8 +83,8 @@ static int cluster_shutdown_leave(const struct common_options *common, const cha
                             cluster_shutdown_check_rest, &rest, err);
 }
 
-static int cluster_shutdown_with_store(const struct subcommand *command,
-                                       const struct common_options *common, struct error *err)
+static int cluster_shutdown_with_store(const struct common_options *common, bool may_migrate,
+                                       struct error *err)
 {
     json_auto_t *result = NULL;
     int r = daemon_call_for(common, STORE_ANSWER_MS, "cluster.status", NULL, &result, err);
@@ -92,8 +92,8 @@ static int cluster_shutdown_with_store(const struct subcommand *command,
         return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "the store doesn't answer") : r;
     const char *host = output_text_of(result, "host");
     uint64_t drain_ns = output_number_of(result, "drain_at_shutdown_ns");
-    if (drain_ns && cluster_shutdown_leave(common, host, false, drain_ns, err))
-        fprintf(stderr, "ferry: %s: not all machines have migrated: %s\n", command->name,
+    if (may_migrate && drain_ns && cluster_shutdown_leave(common, host, false, drain_ns, err))
+        fprintf(stderr, "ferry: cluster shutdown: not all machines have migrated: %s\n",
                 err->message);
     r = cluster_shutdown_leave(common, host, true, STOP_LIMIT_NS, err);
     if (!r)
@@ -122,8 +122,10 @@ static int cluster_shutdown_visit_guest(const char *name, bool alive, void *opaq
         machine_client_call(round->dir, name, "query", &query, &err) == -ESRCH)
         return 0;
     const char *state = json_field_text(query, "state");
-    if (strcmp(state, "running") == 0 && round->presses)
+    if (strcmp(state, "running") == 0 && round->presses) {
+        runtime_dir_note_stop_request(round->dir, name);
         machine_client_call(round->dir, name, "power-button", NULL, &err);
+    }
     // A process that doesn't answer, or has stopped its guest, is about to end.
     if (!query || strcmp(state, "running") == 0 || strcmp(state, "stopped") == 0)
         round->running++;
@@ -132,12 +134,26 @@ static int cluster_shutdown_visit_guest(const char *name, bool alive, void *opaq
     return 0;
 }
 
+// Waits until no guest runs, or it is time to press the power buttons again.
+static int cluster_shutdown_await_guests(struct guest_round *round, struct error *err)
+{
+    const uint64_t end = clock_monotonic_ns() + PRESS_AGAIN_NS;
+    int r = 0;
+    while (!r && round->running && clock_monotonic_ns() < end) {
+        clock_sleep_ns(200 * NSEC_PER_MSEC);
+        *round = (struct guest_round){.dir = round->dir};
+        r = runtime_dir_list(round->dir, cluster_shutdown_visit_guest, round, err);
+    }
+    return r;
+}
+
 // Presses the power buttons until no guest runs any more. `cause` says why the cluster hasn't done
 // that. Returns the cause if there are no guests.
-static int cluster_shutdown_without_store(const struct runtime_dir *dir, const struct error *cause,
+static int cluster_shutdown_without_store(const struct common_options *common,
+                                          const struct runtime_dir *dir, const struct error *cause,
                                           struct error *err)
 {
-    const uint64_t began = clock_monotonic_ns();
+    const uint64_t end = clock_monotonic_ns() + STOP_LIMIT_NS;
     struct guest_round round = {.dir = dir, .presses = true};
     int r = runtime_dir_list(dir, cluster_shutdown_visit_guest, &round, err);
     if (!r && !round.running && !round.others) {
@@ -145,13 +161,14 @@ static int cluster_shutdown_without_store(const struct runtime_dir *dir, const s
         return -err->code;
     }
     fprintf(stderr, "warning: shutting the guests down without the cluster: %s\n", cause->message);
-    for (uint64_t now = began, pressed = began;
-         !r && round.running && now < began + STOP_LIMIT_NS;) {
-        clock_sleep_ns(200 * NSEC_PER_MSEC);
-        now = clock_monotonic_ns();
-        round = (struct guest_round){.dir = dir, .presses = now >= pressed + PRESS_AGAIN_NS};
-        if (round.presses)
-            pressed = now;
+    while (!r) {
+        r = cluster_shutdown_await_guests(&round, err);
+        // A store that is back must learn of the shutdown, or the machines would start here again.
+        if (!r && cluster_shutdown_with_store(common, false, &(struct error){0}) == 0)
+            return 0;
+        if (r || !round.running || clock_monotonic_ns() >= end)
+            break;
+        round = (struct guest_round){.dir = dir, .presses = true};
         r = runtime_dir_list(dir, cluster_shutdown_visit_guest, &round, err);
     }
     if (r || (!round.running && !round.others))
@@ -169,12 +186,12 @@ static int cluster_shutdown_shut_down(const struct subcommand *command, void *va
     const struct common_options *common = values;
     struct error cause = {0};
     struct runtime_dir dir;
-    if (cluster_shutdown_with_store(command, common, &cause) == 0)
+    if (cluster_shutdown_with_store(common, true, &cause) == 0)
         return 0;
     int r = runtime_dir_open(&dir, common->runtime_dir, err);
     if (r)
         return r;
-    r = cluster_shutdown_without_store(&dir, &cause, err);
+    r = cluster_shutdown_without_store(common, &dir, &cause, err);
     runtime_dir_close(&dir);
     return r;
 }

@@ -450,6 +450,10 @@ static enum agent_action step_without_process(struct step *s)
         return commit_release(s, false);
     if (s->machine->not_started && s->owner->epoch >= s->machine->not_started)
         return commit_start(s, 0); // no process was started
+    // The stop was withdrawn while the guest shut down, or `ferry cluster shutdown` couldn't reach
+    // the store. So the machine is still to run.
+    if (s->local->has_ended_on_request && s->local->epoch == s->owner->epoch)
+        return commit_release(s, false);
     // The snapshot couldn't be restored. A start from the disks isn't what the user has asked for.
     if (s->entry->machine.restore[0])
         return commit_release(s, true);

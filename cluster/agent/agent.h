@@ -64,6 +64,9 @@ struct local_view {
     bool unprepared;                // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)
     bool has_files;     // with LOCAL_NONE: a deleted machine still has files (preparation.h)
     enum local_end end; // with LOCAL_NONE
+    // With LOCAL_NONE: this host has pressed the power button, so the end wasn't the guest's
+    // choice.
+    bool has_ended_on_request;
     // When the guest of this epoch stopped, with LOCAL_NONE and LOCAL_LOST (CLOCK_BOOTTIME). 0: not
     // known.
     uint64_t stopped_at;

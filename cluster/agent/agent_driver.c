@@ -72,6 +72,8 @@ static void agent_shut_down(struct agent_driver *driver, struct agent_slot *slot
 {
     struct error err = {0};
     uint64_t now = clock_boottime_ns();
+    if (now - slot->pressed > 4 * PRESS_AGAIN_NS) // an earlier stop was withdrawn
+        slot->asked_to_end = 0;
     // Press the power button repeatedly, because a guest that still boots ignores it.
     if (now - slot->pressed > PRESS_AGAIN_NS || !slot->asked_to_end) {
         slot->pressed = now;
@@ -512,6 +514,10 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     }
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
+    if (slot->report.is_silent && slot->machine.has_run && !slot->report.reason[0])
+        snprintf(slot->report.reason, sizeof(slot->report.reason),
+                 "its process doesn't answer: check the host's storage and load, or end the "
+                 "process there with `kill -KILL`");
     hung_starts_check(driver, slot);
     stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;

@@ -227,6 +227,7 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
         for (int i = 0; i < 3; i++)
             if (strcmp(reason, clean[i]) == 0)
                 report->view.end = END_CLEAN;
+        report->view.has_ended_on_request = runtime_dir_has_ended_on_request(&machines->dir, uuid);
     } else if (existed) {
         char death[RUNTIME_DEATH_SIZE];
         runtime_dir_read_death(&machines->dir, uuid, death);
@@ -355,11 +356,15 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     // The process is alive, or its lock can't be checked. Until it answers it counts as starting,
     // and not as gone.
     report->view.process = LOCAL_STARTING;
-    if (runs < 0)
+    if (runs < 0) {
         snprintf(report->reason, sizeof(report->reason),
                  "can't tell whether its process has ended: reading /proc: %s", strerror(-runs));
-    else if (local_call(machines, uuid, "query", NULL, CALL_TIMEOUT_MS, &query, &err) == 0)
-        take_query(query, report);
+    } else {
+        int r = local_call(machines, uuid, "query", NULL, CALL_TIMEOUT_MS, &query, &err);
+        report->is_silent = r == -ETIMEDOUT;
+        if (!r)
+            take_query(query, report);
+    }
     if (lost)
         explain_lost(machines, lost, report);
     if (spawn && spawn->migration_id[0] && report->view.process == LOCAL_LIVE &&
@@ -762,6 +767,7 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
 
 int local_press_power(struct local_machines *machines, const char *uuid, struct error *err)
 {
+    runtime_dir_note_stop_request(&machines->dir, uuid);
     return local_call(machines, uuid, "power-button", NULL, CALL_TIMEOUT_MS, NULL, err);
 }
 

@@ -518,6 +518,26 @@ static void release_machine(struct record_view *view, struct machine_entry *entr
     show_owner(changes, entry, owner);
 }
 
+// Whether a machine that has waited for room must leave the room on this host alone for a moment.
+// Another machine has just stopped there, and that may be the first half of a restart.
+static bool manager_room_is_held(const struct record_view *view, const struct machine_entry *entry,
+                                 const char *host)
+{
+    enum { HOLD_MS = 5000 };
+    if (strcmp(entry->state.state, "pending") != 0)
+        return false;
+    for (size_t i = 0; i < view->machine_count; i++) {
+        const struct owner_record *owner = &view->machines[i].owner;
+        const struct state_record *state = &view->machines[i].state;
+        const bool is_recent =
+            view->time_ms < state->since_ms + HOLD_MS && state->since_ms < view->time_ms + HOLD_MS;
+        if (is_recent && owner->stage == OWNER_NONE && !owner->stopped_with_cluster &&
+            strcmp(owner->home, host) == 0 && strcmp(state->state, "stopped") == 0)
+            return true;
+    }
+    return false;
+}
+
 static void place_machine(struct manager *manager, struct record_view *view,
                           struct machine_entry *entry, struct manager_changes *changes)
 {
@@ -539,6 +559,8 @@ static void place_machine(struct manager *manager, struct record_view *view,
             manager_report_state(view, entry, "pending", reason, changes);
         return;
     }
+    if (manager_room_is_held(view, entry, host))
+        return;
     const struct host_entry *target = record_view_host(view, host);
     struct change *change = next_change(changes, view);
     struct owner_record *owner = manager_change_owner(view, entry, change);

@@ -223,6 +223,8 @@ static int cluster_disk_prepare(void *opaque, const struct image *image, uint64_
     uint64_t wanted = (uint64_t)json_integer_value(json_object_get(p->image, "disk_size"));
     int r = new_machine_choose_size(image, wanted, size, err);
     if (!r)
+        r = pool_check_mounted(p->config.disks[0].path, err);
+    if (!r)
         r = pool_make_directory_of(p->config.disks[0].path, &p->config.uuid, err);
     return r ? r : make_seed(p, p->config.disks[p->config.disk_count - 1].path, err);
 }

@@ -2,6 +2,7 @@
 // which machine it was made.
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <mntent.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -67,11 +68,46 @@ static int pool_dir_make(int directory, const char *volume, uint64_t size,
     return r || fsync(directory) == 0 ? r : -errno;
 }
 
+// Whether the entry of the fstab is for a file system that should hold `path`, but isn't mounted.
+static bool pool_dir_misses_mount(const struct mntent *entry, const char *path)
+{
+    struct statx st;
+    size_t length = strlen(entry->mnt_dir);
+    while (length && entry->mnt_dir[length - 1] == '/')
+        length--;
+    if (!length || strncmp(path, entry->mnt_dir, length) != 0 ||
+        (path[length] && path[length] != '/') || hasmntopt(entry, "noauto"))
+        return false;
+    return statx(AT_FDCWD, entry->mnt_dir, 0, 0, &st) == 0 &&
+           (st.stx_attributes_mask & STATX_ATTR_MOUNT_ROOT) &&
+           !(st.stx_attributes & STATX_ATTR_MOUNT_ROOT);
+}
+
+int pool_check_mounted(const char *path, struct error *err)
+{
+    char line[2 * PATH_MAX];
+    struct mntent entry;
+    int r = 0;
+    FILE *table = setmntent("/etc/fstab", "r");
+    if (!table)
+        return 0;
+    while (!r && getmntent_r(table, &entry, line, sizeof(line)))
+        if (pool_dir_misses_mount(&entry, path))
+            r = error_set(err, ENODEV,
+                          "the pool's storage '%s' is in /etc/fstab, but isn't mounted: mount it",
+                          entry.mnt_dir);
+    endmntent(table);
+    return r;
+}
+
 // The directory can be one that an operator has named. With "/.", path_open() checks every path
 // component.
 static int pool_dir_open_pool(const struct pool *pool, struct error *err)
 {
     char path[PATH_MAX + 2];
+    int r = pool_check_mounted(pool->path, err);
+    if (r)
+        return r;
     snprintf(path, sizeof(path), "%s/.", pool->path);
     int fd = path_open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
     return fd < 0 ? error_set_errno(err, -fd, "the pool's directory '%s'", pool->path) : fd;
@@ -176,6 +212,9 @@ static int pool_dir_list(const struct pool *pool, const struct pool_visitor *vis
 static int pool_dir_space(const struct pool *pool, struct pool_space *out, struct error *err)
 {
     struct statvfs st;
+    int r = pool_check_mounted(pool->path, err);
+    if (r)
+        return r;
     if (statvfs(pool->path, &st) != 0)
         return error_set_errno(err, errno, "the pool's directory '%s'", pool->path);
     *out =

@@ -95,6 +95,10 @@ int pool_from_json(const json_t *object, struct pool *pool, struct error *err);
 
 // Makes the volume at `path` usable on this host, whatever its type.
 int pool_activate(const char *path, struct error *err);
+// An empty mount point looks like an empty pool, and disks in it would be on the wrong file system.
+// Returns 0, or -ENODEV with a message if /etc/fstab has a file system for `path` that isn't
+// mounted.
+int pool_check_mounted(const char *path, struct error *err);
 // Creates the directory of a file in a pool, for a machine from an image. A marker file in it,
 // named POOL_DIRECTORY_PREFIX plus the machine's UUID, records the owner, so that deleting the
 // machine removes no other directory. Does nothing if the directory exists.

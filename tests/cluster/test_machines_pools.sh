@@ -144,6 +144,15 @@ if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$grou
     check "which frees their space" await has_volumes "/dev/$group" db 0
 fi
 
+# Host 2 gets an fstab of its own, in its mount namespace.
+echo "nas:/vm $work/near2 nfs defaults 0 0" >"$work/fstab"
+if nsenter --target "$(cat "$work/init2")" --mount mount --bind "$work/fstab" /etc/fstab; then
+    quiet on 1 vm create astray --kernel "$guest" --append test=idle --memory 32M --disk near:1M --host h2
+    misses_the_mount() { machine_field astray reason | grep -q "isn't mounted"; }
+    check "a pool whose storage isn't mounted says so" await misses_the_mount
+    check "and gets no disk" has_volumes "$work/near2" astray 0
+fi
+
 check "no machine ran twice" check_traces
 passing || sed 's/^/# /' "$work/output" "$LVM_STAND_IN/log"
 finish

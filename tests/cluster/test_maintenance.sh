@@ -31,6 +31,18 @@ await on 2 cluster undrain h1
 check "the vote returns afterwards" await has_the_vote 1
 await hosts_alive 2
 
+# ---- a shutdown doesn't reach the store, and ferryd comes back ----
+
+await console_says 2 "$db" "power ready"
+await both_run
+db_epoch=$(machine_field db epoch) web_epoch=$(machine_field web epoch)
+ferryd_kill 2
+quiet on 2 cluster shutdown 2>/dev/null
+ferryd_start 2
+both_run_again() { machine_runs_with db ".epoch > $db_epoch" && machine_runs_with web ".epoch > $web_epoch"; }
+check "guests that were shut down without the store don't stay off" await both_run_again
+await hosts_alive 2
+
 # ---- the whole cluster stops ----
 
 await console_says 2 "$db" "power ready"

@@ -401,6 +401,33 @@ START_TEST(test_a_stalled_host_stays_revoked)
 }
 END_TEST
 
+// With _i, the machine that has stopped starts again. Otherwise it stays stopped.
+START_TEST(test_a_waiting_machine_does_not_take_the_room_of_a_restart)
+{
+    static const char other[] = "6a0e4d6e-3a51-4a5a-9a7f-2b7c3c1d5e02";
+    for (unsigned i = 0; i < HOSTS; i++)
+        put(RECORD_HOST, names[i], (union record_value){.host = {.cpus = 4, .memory = 10}});
+    create_machine("{}");
+    run_for(2);
+    ck_assert_str_eq(machine()->state.state, "pending");
+
+    union record_value stopped = {
+        .machine = {.name = "db", .desired = DESIRED_STOPPED, .cpus = 1, .memory = 90}};
+    stopped.machine.description = machine()->machine.description;
+    put(RECORD_MACHINE, other, stopped);
+    put(RECORD_OWNER, other, (union record_value){.owner = {.ran = true, .home = "a"}});
+    put(RECORD_STATE, other,
+        (union record_value){.state = {.state = "stopped", .since_ms = cluster.view.time_ms}});
+    put(RECORD_HOST, "a", (union record_value){.host = {.cpus = 4, .memory = 100}});
+    run_for(2);
+    stopped.machine.desired = _i ? DESIRED_RUNNING : DESIRED_STOPPED;
+    put(RECORD_MACHINE, other, stopped);
+    run_for(5);
+    ck_assert_str_eq(record_view_machine(&cluster.view, other)->owner.host, _i ? "a" : "");
+    ck_assert_str_eq(machine()->owner.host, _i ? "" : "a");
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("host health");
@@ -418,6 +445,7 @@ int main(void)
     tcase_add_loop_test(tc, test_machines_return_to_their_hosts, 0, 2);
     tcase_add_test(tc, test_a_manager_whose_host_shuts_down_is_relieved_at_once);
     tcase_add_loop_test(tc, test_a_stalled_host_stays_revoked, 0, 2);
+    tcase_add_loop_test(tc, test_a_waiting_machine_does_not_take_the_room_of_a_restart, 0, 2);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }
