@@ -514,10 +514,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     }
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
-    if (slot->report.is_silent && slot->machine.has_run && !slot->report.reason[0])
-        snprintf(slot->report.reason, sizeof(slot->report.reason),
-                 "its process doesn't answer: check the host's storage and load, or end the "
-                 "process there with `kill -KILL`");
+    agent_slot_explain_silence(slot);
     hung_starts_check(driver, slot);
     stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;

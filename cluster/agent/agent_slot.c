@@ -46,6 +46,20 @@ static void fill_state(struct state_record *state, const struct agent_slot *slot
     snprintf(state->reason, sizeof(state->reason), "%s", slot->report.reason);
 }
 
+void agent_slot_explain_silence(struct agent_slot *slot)
+{
+    enum { PATIENCE_SECONDS = 10 }; // a loaded host delays single answers, too
+    const uint64_t now = clock_boottime_ns();
+    if (slot->report.view.process != LOCAL_STARTING || !slot->machine.has_run)
+        slot->silent_since = 0;
+    else if (!slot->silent_since)
+        slot->silent_since = now;
+    else if (now - slot->silent_since > PATIENCE_SECONDS * NSEC_PER_SEC && !slot->report.reason[0])
+        snprintf(slot->report.reason, sizeof(slot->report.reason),
+                 "its process doesn't answer: check the host's storage and load, or end the "
+                 "process there with `kill -KILL`");
+}
+
 void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
                              const struct agent_slot *slot)
 {

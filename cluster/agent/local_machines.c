@@ -356,15 +356,11 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     // The process is alive, or its lock can't be checked. Until it answers it counts as starting,
     // and not as gone.
     report->view.process = LOCAL_STARTING;
-    if (runs < 0) {
+    if (runs < 0)
         snprintf(report->reason, sizeof(report->reason),
                  "can't tell whether its process has ended: reading /proc: %s", strerror(-runs));
-    } else {
-        int r = local_call(machines, uuid, "query", NULL, CALL_TIMEOUT_MS, &query, &err);
-        report->is_silent = r == -ETIMEDOUT;
-        if (!r)
-            take_query(query, report);
-    }
+    else if (local_call(machines, uuid, "query", NULL, CALL_TIMEOUT_MS, &query, &err) == 0)
+        take_query(query, report);
     if (lost)
         explain_lost(machines, lost, report);
     if (spawn && spawn->migration_id[0] && report->view.process == LOCAL_LIVE &&
