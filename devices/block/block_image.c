@@ -151,11 +151,30 @@ static void block_image_find_holder(int fd, bool read_only, char *out, size_t si
     closedir(proc);
 }
 
+// QEMU takes only shared locks: on one byte for each thing that it does, and on one for each thing
+// that it forbids. So a shared lock of the whole file would keep away a QEMU that only reads, and
+// wouldn't conflict with one that writes. Afterwards, the lock reads and forbids changes.
+static int block_image_agree_with_qemu(int fd, const char *path, struct error *err)
+{
+    enum { WRITES = 101, FORBIDS_WRITES = 201, FORBIDS_UNCHANGING_WRITES = 202 };
+    struct flock writer = {.l_type = F_WRLCK, .l_start = WRITES, .l_len = 1};
+    set_lock(fd, F_UNLCK, WRITES, FORBIDS_WRITES - WRITES);
+    set_lock(fd, F_UNLCK, FORBIDS_UNCHANGING_WRITES, 1);
+    // A lock from the first byte on is that of another reader of ferry.
+    if (fcntl(fd, F_OFD_GETLK, &writer) != 0 || writer.l_type == F_UNLCK || writer.l_start == 0)
+        return 0;
+    set_lock(fd, F_UNLCK, 0, LOCKED_BYTES);
+    return error_set(err, EAGAIN,
+                     "disk image '%s' is being written by QEMU or one of its tools; stop that "
+                     "program first",
+                     path);
+}
+
 int block_image_lock(int fd, const char *path, bool read_only, struct error *err)
 {
     int rc = set_lock(fd, read_only ? F_RDLCK : F_WRLCK, 0, LOCKED_BYTES);
     if (rc == 0)
-        return 0;
+        return read_only ? block_image_agree_with_qemu(fd, path, err) : 0;
     if (rc != -EAGAIN && rc != -EACCES)
         return error_set_errno(err, -rc, "disk image '%s' can't be locked", path);
     char holder[80];

@@ -40,6 +40,31 @@ static int open_image(bool read_only)
     return fd;
 }
 
+// QEMU announces with shared locks that it reads (100) or writes (101), and that it forbids reads
+// (200) or writes (201).
+static bool is_announced(int fd, off_t byte)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_start = byte, .l_len = 1};
+    ck_assert_int_eq(fcntl(fd, F_OFD_GETLK, &lock), 0);
+    return lock.l_type != F_UNLCK;
+}
+
+START_TEST(a_reader_agrees_with_qemu)
+{
+    int qemu = open_image(false), reader = open_image(true);
+    ck_assert_int_eq(block_image_lock(reader, path, true, &err), 0);
+    ck_assert(is_announced(qemu, 100) && is_announced(qemu, 201));
+    ck_assert(!is_announced(qemu, 101) && !is_announced(qemu, 200));
+    ck_assert_int_eq(block_image_unlock(reader), 0);
+    struct flock writes = {.l_type = F_RDLCK, .l_start = 100, .l_len = 2};
+    ck_assert_int_eq(fcntl(qemu, F_OFD_SETLK, &writes), 0);
+    ck_assert_int_eq(block_image_lock(reader, path, true, &err), -EAGAIN);
+    ck_assert(!is_announced(qemu, 201));
+    close(qemu);
+    close(reader);
+}
+END_TEST
+
 START_TEST(one_writer_or_many_readers)
 {
     int writer = open_image(false), other = open_image(false);
@@ -175,6 +200,7 @@ int main(void)
     Suite *s = suite_create("block images");
     TCase *t = tcase_create("images");
     tcase_add_checked_fixture(t, set_up, tear_down);
+    tcase_add_test(t, a_reader_agrees_with_qemu);
     tcase_add_test(t, one_writer_or_many_readers);
     tcase_add_test(t, holder_is_named_and_its_death_unlocks);
     tcase_add_test(t, lock_passes_with_the_descriptor);

@@ -21,8 +21,7 @@ enum {
     QEMU_FORBIDS_RESIZE = 203
 };
 
-// block_image_lock() doesn't do here: its shared lock doesn't conflict with a QEMU that writes,
-// and keeps away a QEMU that only reads.
+// Unlike block_image_lock(), this takes only QEMU's bytes, and doesn't search /proc for a holder.
 int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err)
 {
     static const off_t bytes[] = {QEMU_READS, QEMU_FORBIDS_WRITES, QEMU_FORBIDS_RESIZE, 0};
@@ -35,7 +34,7 @@ int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err)
         r = fcntl(fd, F_OFD_GETLK, &writer);
     if (r && errno != EAGAIN && errno != EACCES)
         return error_set_errno(err, errno, "disk image '%s' can't be locked", path);
-    // A shared lock from the first byte on is that of a read-only raw disk.
+    // A shared lock from the first byte on is that of a raw disk's reader in ferry 0.2.0.
     if (!r && (writer.l_type == F_UNLCK || writer.l_start == 0))
         return 0;
     return error_set(err, EAGAIN,
