@@ -53,6 +53,10 @@ static int disk_move_check_target(const struct move *move, struct error *err)
         inventory_is_same_file(all.directory, directory))
         return error_set(err, EINVAL, "ferry names the files in '%s' itself: choose another place",
                          all.directory);
+    const struct inventory_machine running = {.directory = (char *)move->runtime_dir};
+    if (inventory_is_inside(&running, directory))
+        return error_set(err, EINVAL, "ferry deletes the files in '%s': choose another place",
+                         running.directory);
     for (size_t m = 0; m < move->inventory->machine_count; m++) {
         const struct inventory_machine *machine = &move->inventory->machines[m];
         const struct inventory_disk *other = inventory_find_file(machine, move->to);

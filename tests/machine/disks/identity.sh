@@ -34,6 +34,7 @@ stop web >/dev/null
 cp "$work/system" "$work/then" && ferry snapshot web good >/dev/null
 says "no file is replaced" 1 "*another disk*" ferry disk move web/disk0 "$work/log"
 says "not even a foreign one" 1 "*exists*" ferry disk move web/disk0 "$work/base"
+says "no disk moves to where \`ferry rm\` deletes it" 1 "*ferry deletes*" ferry disk move web/disk0 "$FERRY_RUNTIME_DIR/web"
 echo notes >"$work/moved.map"
 says "nor is one taken for a map" 1 "*moved.map*" ferry disk move web/disk0 "$work/moved"
 mv "$work/moved.map" "$work/log.map"
