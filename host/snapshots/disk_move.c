@@ -16,6 +16,7 @@
 #include "host/snapshots/disk_export.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/qcow2/qcow2_chain.h"
+#include "vmm/runtime_dir.h"
 
 struct move {
     const char *runtime_dir;
@@ -45,6 +46,20 @@ static int disk_move_choose_path(const char *from, const char *to, char path[PAT
     return utf8 ? 0 : error_set(err, EINVAL, "'%s' isn't valid UTF-8", path);
 }
 
+static int disk_move_check_not_runtime(const struct move *move, const char *directory,
+                                       struct error *err)
+{
+    struct runtime_dir runtime;
+    int r = runtime_dir_open(&runtime, move->runtime_dir, err);
+    if (r)
+        return r;
+    if (inventory_is_inside(&(struct inventory_machine){.directory = runtime.path}, directory))
+        r = error_set(err, EINVAL, "ferry deletes the files in '%s': choose another place",
+                      runtime.path);
+    runtime_dir_close(&runtime);
+    return r;
+}
+
 static int disk_move_check_target(const struct move *move, struct error *err)
 {
     const struct inventory_machine all = {.directory = move->inventory->root};
@@ -53,10 +68,8 @@ static int disk_move_check_target(const struct move *move, struct error *err)
         inventory_is_same_file(all.directory, directory))
         return error_set(err, EINVAL, "ferry names the files in '%s' itself: choose another place",
                          all.directory);
-    const struct inventory_machine running = {.directory = (char *)move->runtime_dir};
-    if (inventory_is_inside(&running, directory))
-        return error_set(err, EINVAL, "ferry deletes the files in '%s': choose another place",
-                         running.directory);
+    if (disk_move_check_not_runtime(move, directory, err) != 0)
+        return -err->code;
     for (size_t m = 0; m < move->inventory->machine_count; m++) {
         const struct inventory_machine *machine = &move->inventory->machines[m];
         const struct inventory_disk *other = inventory_find_file(machine, move->to);
