@@ -60,7 +60,8 @@ says "and has the contents" 0 "$backed_up" seen a
 
 # ---- a copy, and its return ----
 require "the machine migrates with a copy" move a b copy --allow-images
-says "which is raw" 0 "raw $work/b/*" disk_on b
+says "its old copy isn't converted" 1 "*was migrated*" at a ferry disk convert web
+says "the new copy is raw" 0 "raw $work/b/*" disk_on b
 says "and has the contents" 0 "$backed_up" seen b
 at b ferry device resize web disk0 4M >/dev/null && write b 7000 6 && write b 200 0 && away=$(seen b)
 require "it returns" move b a copy --allow-images
