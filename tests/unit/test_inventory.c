@@ -782,7 +782,7 @@ END_TEST
 START_TEST(a_file_that_is_overwritten_in_place_keeps_nothing)
 {
     scene_begin("disk");
-    auto_close int fd = disk_files_open_in_place(scene_path("@"), 4096, _i, &err);
+    ck_assert_int_eq(close(disk_files_open_in_place(scene_path("@"), 4096, _i, &err)), 0);
     ck_assert_int_eq(scene_reads("@", "subject"), _i);
     ck_assert_uint_eq(disk_stamp_read("disk").size, 4096);
 }
