@@ -29,6 +29,8 @@ $(B)/tests/unit/test_image_fetch $(B)/defects/tests/unit/test_image_fetch: LDLIB
 $(B)/tests/unit/test_user_filter: LDLIBS += -Wl,--wrap=host_addresses_have,--wrap=user_dns_ask
 $(B)/tests/unit/test_backup_retention: LDLIBS += -Wl,--wrap=backup_open_for_writing,--wrap=backup_select \
     -Wl,--wrap=backup_check_file,--wrap=backup_route_open,--wrap=backup_route_run_restic
+$(B)/tests/unit/test_machine_changes: LDLIBS += -Wl,--wrap=machine_devices_find_disk,--wrap=virtio_blk_set_change_map \
+    -Wl,--wrap=virtio_blk_errors,--wrap=machine_lease_holds,--wrap=machine_disk_open_server
 $(B)/tests/unit/test_api_rights: LDLIBS += -Wl,--wrap=record_client_list,--wrap=api_reserve,--wrap=addressing_follow \
     -Wl,--wrap=api_all_begin,--wrap=api_all_end,--wrap=api_read,--wrap=record_client_commit
 

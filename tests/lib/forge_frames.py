@@ -217,6 +217,9 @@ def received():
             yield f"{way},{source},{protocol}{port},{flags:x}", ether(kind, packet), is_open or may_be_answer
     for protocol, arrives in {1: True, 2: True, 4: False, 47: False, 132: False, 136: False}.items():
         yield f"protocol{protocol}", ether(0x800, ip(protocol, bytes(8) + TAIL)), arrives
+    for protocol, offset in itertools.product((6, 17), (8, 16)):  # the first one could overwrite TCP's flags
+        yield f"fragment{protocol},{offset}", ether(0x800, ip(protocol, TAIL, offset=offset)), (protocol, offset) != (6, 8)
+    yield "ipv6-fragment", ether(0x86DD, ip6(44, struct.pack("!BBHI", 17, 0, 16, 1) + TAIL)), True
     yield "arp", arp(me.mac, me.ip), True
     yield "neighbour", icmp6(135), True
     yield "unknown", ether(0x88B5, TAIL), False

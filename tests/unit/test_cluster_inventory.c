@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "cluster/worker/cluster_disk.h"
 #include "cluster/worker/cluster_inventory.h"
 #include "host/disks/managed_disks.h"
 #include "host/pools/incoming_volumes.h"
@@ -45,13 +46,18 @@ static int claim(uint64_t epoch, uint64_t most)
 }
 
 // The machine has used the file under epoch 5, and a migration has marked it then.
-static void leave_copy(enum disk_copy copy)
+static void leave_copy_at(const char *file, enum disk_copy copy)
 {
     uuid_parse(WEB, &web);
-    scene_begin("pool/web.img");
+    scene_begin(file);
     label(true);
     ck_assert_int_eq(claim(5, 5), 0);
     ck_assert(!copy || managed_disk_mark(scene_path("@"), &web, copy, 5, &err) == 0);
+}
+
+static void leave_copy(enum disk_copy copy)
+{
+    leave_copy_at("pool/web.img", copy);
 }
 
 // Without a change, the machine runs on host b under epoch 9.
@@ -376,6 +382,58 @@ START_TEST(files_of_a_deleted_machine_are_judged)
 }
 END_TEST
 
+#define VOLUME   "pool/web-0a1b2c3d"
+#define OWN_DISK "pool/web-99999999/disk"
+
+static const struct {
+    bool is_deleted;
+    enum disk_copy copy;
+    const char *change, *of_image, *of_epoch_file;
+} removals[] = {
+    {.is_deleted = true},
+    {true, .copy = DISK_COPY_OLD},
+    {true, .of_epoch_file = SCENE_GONE},                         // it was never used
+    {false, .change = "{'expected': {'record': {'epoch': 6}}}"}, // the machine ran from a backup
+    {true, .change = "{'expected': {'record': {'epoch': 6}}, 'keys': ''}"}, // with all its disks
+    {false, .change = "{'keys': '0a1b2c3 0a1b2c3d0 disk1'}"},               // it was detached
+    {false, .change = "{'uuid': '" DB "'}"},
+    {false, DISK_COPY_OLD, .of_image = SCENE_APPENDED},
+    {false, DISK_COPY_OLD, .of_image = SCENE_TOUCHED},
+    {false, .of_image = SCENE_LOCKED},
+    {false, .of_epoch_file = "damaged"},
+    {false, .change = "{'keys': ''}", .of_epoch_file = "damaged"},
+    // Of a machine that went to another cluster, only what was copied goes.
+    {true, DISK_COPY_OLD, .change = "{'departed': true, 'keys': ''}"},
+    {false, .change = "{'departed': true, 'keys': ''}"},
+};
+
+// Once for a volume, and once for a machine from an image. The agent repeats a failed removal.
+START_TEST(a_deleted_machine_takes_only_its_own_known_disks)
+{
+    const bool is_volume = _i % 2;
+    const __typeof__(removals[0]) *row = &removals[_i / 2];
+    leave_copy_at(is_volume ? VOLUME : OWN_DISK, row->copy);
+    scene_put(is_volume ? VOLUME ".machine-" WEB : "pool/web-99999999/machine-" WEB, "");
+    scene_put("pool/web-99999999/disk1", "the user's");
+    scene_put("pool/web-99999999/seed.iso", "the guest's keys");
+    if (row->of_image)
+        scene_put("@", row->of_image);
+    if (row->of_epoch_file)
+        scene_put(is_volume ? VOLUME ".epoch" : OWN_DISK ".epoch", row->of_epoch_file);
+    json_auto_t *made = scene_parse(
+        "{'uuid': '" WEB
+        "', 'keys': 'disk 0a1b2c3d', 'disks': ['@'], 'expected': {'record': {'epoch': 5}},"
+        "'pools': [{'name': 'p', 'type': 'dir', 'path': '~/pool'}], 'directory': "
+        "'~/pool/web-99999999'}");
+    json_object_update_new(made, scene_parse(row->change ? row->change : "{}"));
+    cluster_disk_remove(made, &err);
+    cluster_disk_remove(made, &err);
+    ck_assert_int_eq(!scene_has("@"), row->is_deleted);
+    ck_assert_int_eq(!scene_has("pool/web-99999999/seed.iso"), row->is_deleted && !is_volume);
+    ck_assert(scene_has("pool/web-99999999/disk1"));
+}
+END_TEST
+
 START_TEST(a_deleted_machine_frees_only_its_own_unused_disk)
 {
     enum { OF_ANOTHER, DAMAGED, IN_USE };
@@ -525,6 +583,8 @@ int main(void)
     tcase_add_loop_test(tests, an_abort_deletes_only_this_machines_unfinished_copy, 0, 4);
     tcase_add_loop_test(tests, no_disk_arrives_in_a_file_that_is_being_deleted, 0, 2);
     tcase_add_test(tests, only_the_machines_own_disk_has_an_epoch);
+    tcase_add_loop_test(tests, a_deleted_machine_takes_only_its_own_known_disks, 0,
+                        2 * COUNT(removals));
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -11,6 +11,7 @@
 #include "devices/block/block_create.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/incoming_disks.h"
+#include "host/disks/inventory_templates.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/scene.h"
 
@@ -310,6 +311,59 @@ START_TEST(a_machine_is_removed_completely_or_not_at_all)
     ck_assert_int_eq(is_removed, removals[_i].is_removed);
     ck_assert_int_eq(scene_has(WEB) + scene_has(WEB_DISK) + scene_has("@"), is_removed ? 0 : 3);
     ck_assert(scene_has("user.img"));
+}
+END_TEST
+
+// ---- templates ----
+
+#define TEMPLATE "machines/" TEMPLATES_DIRECTORY "/0123456789ab"
+#define OF_SNAPSHOT                                                                                \
+    "{'template': {'version': 1, 'kind': 'snapshot', 'machine': 'db', 'snapshot': 's', "           \
+    "'snapshot_ns': 5}}"
+#define TAKEN_AT(time) "{'created_ns': " #time ", 'description': {'disks': []}}"
+
+static const struct {
+    enum fate fate;
+    struct scene_step steps[SCENE_STEPS];
+} templates[] = {
+    {PRUNED, {{0}}},
+    {PRUNED, {{DB, DISKS("'path': '~/top', 'base': '~/other'")}}},
+    {KEPT, {{"@", SCENE_LOCKED}}},
+    {KEPT, {{DB, DISKS("'path': '~/top', 'base': '@'")}}},
+    {KEPT, {{DB, DISKS("'path': '~/top', 'base': '~/link'")}, {"link", SCENE_LINK}}},
+    {KEPT, {{DB, DISKS("'path': '~/top', 'base': '/before/" TEMPLATE "/disk0'")}}},
+    {KEPT, {{DB, "{'disks': [], 'kernel': '~/" TEMPLATE "/kernel'}"}}},
+    {KEPT, {{DB, SCENE_UNREADABLE}}},
+    {KEPT, {{DB_SNAPSHOT, SNAPSHOT("'path': '~/top', 'base': '@'")}}},
+    {KEPT, {{DB_SNAPSHOT, "{"}}},
+    {ON_REQUEST, {{TEMPLATE "/" TEMPLATE_RECORD, OF_SNAPSHOT}, {DB_SNAPSHOT, TAKEN_AT(5)}}},
+    {PRUNED, {{TEMPLATE "/" TEMPLATE_RECORD, OF_SNAPSHOT}, {DB_SNAPSHOT, TAKEN_AT(6)}}},
+};
+
+START_TEST(a_template_stays_while_it_may_be_needed)
+{
+    scene_begin(TEMPLATE "/disk0");
+    scene_put("machines/" TEMPLATES_DIRECTORY "/my-own-files/notes", "the user's");
+    scene_play(templates[_i].steps);
+    inventory_templates_collect(scene_path("machines"), false, NULL, &err);
+    ck_assert_int_eq(scene_has("@"), templates[_i].fate != PRUNED);
+    inventory_templates_remove(scene_path("machines"), "0123456789ab", &err);
+    ck_assert_int_eq(scene_has("@"), templates[_i].fate == KEPT);
+    ck_assert(scene_has("machines/" TEMPLATES_DIRECTORY "/my-own-files/notes"));
+}
+END_TEST
+
+START_TEST(a_template_stays_for_a_clone_without_records)
+{
+    scene_begin(TEMPLATE "/disk0");
+    ck_assert(truncate(scene_path("@"), 1 << 20) == 0 && mkdir("machines/web", 0700) == 0);
+    auto_close int directory = open(TEMPLATE, O_RDONLY);
+    if (_i) // a command is still making the clone
+        ck_assert_int_eq(flock(directory, LOCK_SH), 0);
+    else
+        ck_assert_int_eq(block_create(scene_path(WEB_DISK), scene_path("@"), 0, true, &err), 1);
+    inventory_templates_collect(scene_path("machines"), true, NULL, &err);
+    ck_assert(scene_has("@") || !inventory_needs_base(scene_path(WEB_DISK), scene_path("@")));
 }
 END_TEST
 
@@ -847,6 +901,8 @@ int main(void)
                         0, 2);
     tcase_add_loop_test(tests, an_overlay_is_never_used_without_its_base, 0, 2);
     tcase_add_loop_test(tests, a_file_that_is_overwritten_in_place_keeps_nothing, 0, 2);
+    tcase_add_loop_test(tests, a_template_stays_while_it_may_be_needed, 0, COUNT(templates));
+    tcase_add_loop_test(tests, a_template_stays_for_a_clone_without_records, 0, 2);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "devices/block/block_image.h"
+#include "devices/block/change_map.h"
 #include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_blk.h"
 #include "tests/unit/await.h"
@@ -261,6 +262,35 @@ START_TEST(discard_and_write_zeroes)
         ck_assert_msg(range_request(cases[i].type, cases[i].sector, cases[i].sectors,
                                     cases[i].flags, cases[i].length) == cases[i].status,
                       "case %u", i);
+}
+END_TEST
+
+// For backups and for migrations. A request that fails may have been done in part.
+START_TEST(each_kind_of_write_is_marked)
+{
+    enum { PER_BLOCK = DIRTY_BLOCK_SIZE / SECTOR };
+    struct change_map *map = change_map_create(DISK_SIZE);
+    struct block_changes to_copy, to_back_up;
+    ck_assert(!block_changes_init(&to_copy, DISK_SIZE) &&
+              !block_changes_init(&to_back_up, DISK_SIZE));
+    disk.backend.changes = &to_copy;
+    disk.failure = _i ? -EIO : 0;
+    driver_start(&driver, ALL, 1, QUEUE_SIZE);
+    virtio_blk_set_change_map(blk, map, 0);
+    transfer(OUT, 2 * PER_BLOCK - 1, 2 * SECTOR);
+    range_request(DISCARD, 4 * PER_BLOCK, 2 * PER_BLOCK, 0, 16);
+    range_request(WRITE_ZEROES, 8 * PER_BLOCK, 2 * PER_BLOCK, 0, 16);
+    range_request(WRITE_ZEROES, 12 * PER_BLOCK, 2 * PER_BLOCK, 1, 16);
+    transfer(IN, 20 * PER_BLOCK, SECTOR);
+    transfer(FLUSH, 0, 0);
+    virtio_blk_set_change_map(blk, NULL, 0);
+    disk.backend.changes = NULL;
+    change_map_collect(map, 1, &to_back_up);
+    ck_assert_uint_eq(block_changes_take(&to_copy, 0), 0x3336);
+    ck_assert_uint_eq(block_changes_take(&to_back_up, 0), 0x3336);
+    block_changes_free(&to_copy);
+    block_changes_free(&to_back_up);
+    change_map_free(map);
 }
 END_TEST
 
@@ -796,6 +826,7 @@ static Suite *make_suite(void)
     tcase_add_test(t, any_framing);
     tcase_add_test(t, ranges_are_checked);
     tcase_add_test(t, discard_and_write_zeroes);
+    tcase_add_loop_test(t, each_kind_of_write_is_marked, 0, 2);
     tcase_add_test(t, features_that_were_not_taken_are_not_served);
     tcase_add_test(t, identity_is_answered);
     tcase_add_test(t, unknown_types_are_unsupported);
