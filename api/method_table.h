@@ -133,6 +133,8 @@ const struct api_method_entry api_methods[] = {
          {"last_host", API_STRING, "for a machine without a host: the host that has its logs",
           OPTIONAL},
          {"address", API_STRING, "the client address of the machine's host or last host", OPTIONAL},
+         {"host_is_drained", API_BOOLEAN, "that host is drained, so no machine starts there",
+          OPTIONAL},
          {"here", API_BOOLEAN, "the machine's host is the answering host", OPTIONAL})},
     {"vm.create", METHOD(api_vm_create), API_OPERATOR, .slow = true, .operation = true,
      .for_tenants = true, .verb = "POST", .path = "/v1/machines",

@@ -1,10 +1,12 @@
 // ferry restart
+#include "cli/access/daemon_access.h"
 #include "cli/access/machine_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/start.h"
 #include "cli/stop.h"
 #include "cli/text/forwarding_text.h"
+#include "cli/text/output.h"
 #include "host/disks/inventory.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/saved_machine.h"
@@ -60,12 +62,31 @@ static int restart_start(const struct common_options *common, const char *name,
     return status;
 }
 
+// A machine that still runs on a drained host usually fits nowhere else, and would stay down.
+static int restart_check_in_cluster(const struct common_options *common, const char *name,
+                                    struct error *err)
+{
+    json_auto_t *machine = NULL;
+    int r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    if (r)
+        return r;
+    const char *host = output_text_of(machine, "host");
+    if (!host[0] || !json_is_true(json_object_get(machine, "host_is_drained")))
+        return 0;
+    return error_set(err, EBUSY,
+                     "'%s' couldn't start again on '%s', which is drained: migrate the machine "
+                     "first, or run `ferry cluster undrain %s`",
+                     name, host, host);
+}
+
 static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct vm_options *o = opaque;
     struct vm_options stop = *o, start = *o;
     stop.wait = true;
-    int r = vm_change(&stop, name, "vm.stop", "stopped", err);
+    int r = restart_check_in_cluster(&o->common, name, err);
+    if (!r)
+        r = vm_change(&stop, name, "vm.stop", "stopped", err);
     if (!r)
         r = vm_change_and_print(&start, name, "vm.start", "running", err);
     // Only a cluster that keeps room gets the restart, because older hosts would refuse that.

@@ -370,6 +370,8 @@ int api_vm_show(struct api_call *call)
     const struct host_entry *host = record_view_host(&call->view, host_name);
     if (host && host->host.mod)
         json_object_set_new(call->result, "address", json_string(host->host.address));
+    if (host && host->host.draining)
+        json_object_set_new(call->result, "host_is_drained", json_true());
     json_object_set_new(call->result, "here",
                         json_boolean(strcmp(host_name, call->api->host) == 0));
     if (entry->machine.migrate_to[0])

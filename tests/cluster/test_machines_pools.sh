@@ -60,6 +60,12 @@ on 1 vm set roams --any-host
 invariant "a machine with a disk that only its host has" works_on h2
 check "migrates with the disk" moves_to h1
 invariant "and finds all that it has written" works_on h1
+on 1 vm set roams --host h1 >"$work/output" 2>&1
+on 1 cluster drain h1 >"$work/output" 2>&1
+check "a restart is refused on a drained host" refuses "couldn't start again on 'h1'" on 1 restart roams
+invariant "and the machine runs on" works_on h1
+on 1 cluster undrain h1
+on 1 vm set roams --any-host >"$work/output" 2>&1
 check "drained, its host loses it" sh -c "'$ferry' cluster drain h1 --wait --runtime-dir '$work/run1' >'$work/output' 2>&1"
 check "and says how much there is to copy" grep -q "disks along: up to 16 MiB, which takes up to 1 minute" "$work/output"
 on 1 cluster undrain h1
