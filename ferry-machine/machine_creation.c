@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/sync_directory.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/process/fatal_signal.h"
 #include "base/sandbox/sandbox.h"
@@ -39,11 +40,21 @@
 #include "vmm/machine_migration.h"
 #include "vmm/sched/cpu_cgroup.h"
 
+// A cluster knows itself where its machines are.
+static json_t *machine_creation_read_departure(const struct process *p)
+{
+    if (!p->request->incoming || p->request->lease)
+        return NULL;
+    json_auto_t *end = runtime_dir_read_exit(&p->dir, p->config->name);
+    return strcmp(json_field_text(end, "reason"), "migrated") == 0 ? json_incref(end) : NULL;
+}
+
 int machine_creation_claim(struct process *p, struct error *err)
 {
     int r = runtime_dir_open(&p->dir, p->request->runtime_dir, err);
     if (r)
         return r;
+    p->departure = machine_creation_read_departure(p);
     r = runtime_machine_claim(&p->dir, p->config->name, &p->runtime, err);
     if (r)
         return r;

@@ -542,6 +542,13 @@ static void close_handle(uv_handle_t *handle, void *opaque)
         uv_close(handle, NULL);
 }
 
+// After a failed return, this host still knows where the machine has migrated.
+static bool process_restore_departure(const struct process *p)
+{
+    return p->departure && p->runtime.fd >= 0 &&
+           runtime_machine_write_exit(&p->runtime, p->departure, &(struct error){0}) == 0;
+}
+
 // Cleans up in reverse order. Members that process_start() didn't get to are NULL.
 // Returns false if the file of --report is missing.
 static bool process_clean_up(struct process *p, enum supervisor_report end)
@@ -600,6 +607,9 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
         close(p->machine_lock);
     if (p->way_in >= 0)
         close(p->way_in);
+    if (end == SUPERVISOR_NOT_STARTED && process_restore_departure(p))
+        forget = false;
+    json_decref(p->departure);
     runtime_machine_release(&p->dir, &p->runtime, forget);
     runtime_dir_close(&p->dir);
     // Clients learn of the end only now, when nothing of the machine is left.

@@ -16,6 +16,7 @@
 #include "base/files/bounded_read.h"
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
+#include "base/json_fields.h"
 #include "base/process/fatal_signal.h"
 #include "vmm/recorded_process.h"
 
@@ -210,11 +211,12 @@ static const char *const machine_files[] = {
     "exit.json.new",     "console.log",  "console.earlier", "log",        RUNTIME_COMMAND_RECORD,
     RUNTIME_COMMAND_LOG, "stop-request", "restart",         "lock",
 };
-// The last two are locks. A start leaves them.
+// The last two are locks. A start leaves them. The two before them belong to a command.
 enum {
     OF_THE_RUN = 4,
     MACHINE_FILES = sizeof(machine_files) / sizeof(machine_files[0]),
-    BEFORE_LOCKS = MACHINE_FILES - 2
+    BEFORE_LOCKS = MACHINE_FILES - 2,
+    BEFORE_COMMAND = BEFORE_LOCKS - 2
 };
 
 static int open_machine_dir(const struct runtime_dir *dir, const char *name)
@@ -254,6 +256,17 @@ static void set_exit_aside(int machine_fd)
     close(fd);
 }
 
+// Whether the machine has migrated away, and `ferry run` still records its command here.
+static bool runtime_dir_follows_command(const struct runtime_dir *dir, const char *name,
+                                        int machine_fd)
+{
+    auto_close int record = regular_file_open(machine_fd, RUNTIME_COMMAND_RECORD);
+    if (record < 0 || flock(record, LOCK_SH | LOCK_NB) == 0)
+        return false;
+    json_auto_t *end = runtime_dir_read_exit(dir, name);
+    return strcmp(json_field_text(end, "reason"), "migrated") == 0;
+}
+
 // Claims the name. The caller holds the list's lock.
 static int claim_locked(const struct runtime_dir *dir, const char *name,
                         struct runtime_machine *machine, struct error *err)
@@ -283,7 +296,8 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
     // capability to write to another user's directory.
     (void)!fchown(fd, geteuid(), getegid());
     (void)!fchown(lock_fd, geteuid(), getegid());
-    runtime_dir_remove_files(fd, BEFORE_LOCKS);
+    const bool keeps_command = runtime_dir_follows_command(dir, name, fd);
+    runtime_dir_remove_files(fd, keeps_command ? BEFORE_COMMAND : BEFORE_LOCKS);
     set_exit_aside(fd);
     flock(fd, LOCK_SH | LOCK_NB); // systemd-tmpfiles deletes no old files in a locked directory
     machine->fd = fd;

@@ -60,4 +60,15 @@ kill -CONT $client
 wait $client
 says "the client still gets the status" 0 5 echo $?
 check "and removes the machine" not at b ferry inspect suspended
+
+rm "$guest_home/go"
+require "a command runs in the background" ferry run $command_image -d --name back -- \
+    sh -c 'echo early; until [ -e go ]; do sleep 0.1; done; echo late; exit 5'
+require "its machine migrates" ferry migrate back b --disks copy --downtime 10s
+await is_at a back ended
+FERRY_IMAGE_DIR=$work/b/.images
+require "and returns" at b ferry migrate back a --disks copy --downtime 10s
+: >"$guest_home/go"
+says "the first host still has the status" 5 "back: exited 5" ferry wait back
+says "and the output" 0 "early?late" ferry logs back
 finish

@@ -29,7 +29,7 @@ invariant "the connection goes on" streams_work first
 check "the port answers on the old host" port_answers 10.9.0.1
 check "and on the new one" stream_open second hub 10.9.0.2 8080
 says "a return fails" 1 "*timeout*" on 2 migrate web 1 --bandwidth 4K --timeout 1s
-await test ! -e "$work/1/web/lock"
+await test -e "$work/1/web/exit.json"
 invariant "which breaks nothing" streams_work first second
 
 # Nobody repeats a datagram.

@@ -118,7 +118,7 @@ check "cancel" at b ferry migrate p --cancel
 check "then it has failed" await phase_is b p failed
 check "the machine runs" is_at b p running
 check "the receiver has ended" await gone "$receiver"
-check "and left nothing" nothing_left a p
+says "and the former host still knows where the machine is" 1 "*has migrated to tcp://*" at a ferry stop p
 says "what a timeout does, in the middle of a round" 1 "*timeout*" move b a p --bandwidth 64K --timeout 1s
 says "what a timeout does, between rounds" 1 "*--downtime*" move b a p --downtime 0ms --bandwidth 4M --timeout 2s
 check "the machine still runs" moves_on b p
