@@ -448,6 +448,10 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
             optind--;
         if (code == ARGUMENT || code == -1)
             break;
+        // With docker's `-h NAME`, the help would end with 0 although the command hasn't run.
+        if (code == 'h' && command->takes_command && strcmp(word, "-h") == 0 && optind < argc &&
+            *argv[optind] != '-')
+            return options_usage_error(command, "-h takes no value: for a host name, use --name");
         if (code == 'h') {
             options_print_help(command);
             return STATUS_OK;

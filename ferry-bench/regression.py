@@ -9,6 +9,7 @@ from tables import percent
 PASSED, WORSE, UNDECIDED = "not worse", "worse", "can't tell"
 STATUSES = {PASSED: 0, WORSE: 1, UNDECIDED: Failure.status}
 RUNS_LIMIT = 1000  # of --runs
+DIGITS = 12  # without rounding, 103 would be more than 3% above 100
 RUNS_MARGIN = 2  # with only just enough runs, every second benchmark would still be undecided
 
 
@@ -22,6 +23,7 @@ def loss_interval(row, alpha):
         if not row["difference"]["is_significant"]:
             return None
         low = high = math.inf if row["difference"]["is_higher"] else -math.inf
+    low, high = round(low, DIGITS), round(high, DIGITS)
     return (low, high) if row["better"] == "lower" else (-high, -low)
 
 
@@ -56,6 +58,7 @@ def decide(comparison, limit):
         if not metric["better"]:
             raise UsageError(f"--fail-if-worse: it is unknown whether more or less of {metric['name']} is better: add --metric "
                              f"{metric['name']}:higher or {metric['name']}:lower, or choose other metrics, such as --metric time")
+    limit = round(limit, DIGITS)
     rows, alpha = comparison["rows"], comparison["alpha"]
     worse_alpha = alpha / len(rows)
     worse, undecided = [], []

@@ -16,6 +16,8 @@
 
 #define GRACE_NS (3 * NSEC_PER_SEC) // from a signal until the command is killed
 
+#define BYTE_ORDER_MARK "\xef\xbb\xbf"
+
 struct command_session {
     struct guest_channel *channel;
     const struct command_record *record;
@@ -45,6 +47,23 @@ int command_option_add_variable(void *options, const char *text, struct error *e
     return 0;
 }
 
+static int command_option_add_file_variable(struct command_options *o, const char *line,
+                                            struct error *err)
+{
+    const char **place = o->environment + o->variables_from_files;
+    size_t later = 0;
+    while (place[later])
+        later++;
+    int r = command_option_add_variable(o, line, err);
+    const char *variable = place[later];
+    if (r || !variable)
+        return r;
+    memmove(place + 1, place, later * sizeof(*place));
+    *place = variable;
+    o->variables_from_files++;
+    return 0;
+}
+
 // The format is docker's: values are taken literally, and # begins a line of comment.
 int command_option_add_variables(void *options, const char *path, struct error *err)
 {
@@ -59,11 +78,13 @@ int command_option_add_variables(void *options, const char *path, struct error *
         return error_set_errno(err, -r, "'%s'", path);
     o->variable_paths[o->variable_file_count] = path;
     o->variable_files[o->variable_file_count++] = text;
+    if (strncmp(text, BYTE_ORDER_MARK, strlen(BYTE_ORDER_MARK)) == 0)
+        text += strlen(BYTE_ORDER_MARK);
     for (char *rest = text, *line; !r && (line = strsep(&rest, "\n"));) {
         line += strspn(line, " \t");
         line[strcspn(line, "\r")] = 0;
         if (*line && *line != '#')
-            r = command_option_add_variable(o, line, err);
+            r = command_option_add_file_variable(o, line, err);
     }
     return r;
 }

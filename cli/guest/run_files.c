@@ -90,6 +90,26 @@ static int run_files_open_report(struct run_files *files, struct command_options
     return run_report_check_path(options->report, err);
 }
 
+// Files of different directories can get the same name in the guest. `file` is input `index`.
+static int run_files_check_distinct(const struct run_files *files, unsigned index,
+                                    const struct run_file *file,
+                                    const struct command_options *options, struct error *err)
+{
+    const struct run_file_list *inputs = &files->inputs;
+    if (inputs->helpers[index].is_directory || strchr(inputs->texts[index], ':'))
+        return 0;
+    for (unsigned i = 0; i < index; i++) {
+        struct run_file other;
+        run_file_parse(&other, options, inputs->texts[i]);
+        if (strcmp(other.guest, file->guest) == 0 && strcmp(other.host, file->host) != 0)
+            return error_set(err, EINVAL,
+                             "'%s' would replace '%s' in the guest: give it another name there, "
+                             "with PATH:GUESTPATH",
+                             file->host, other.host);
+    }
+    return 0;
+}
+
 int run_files_open(struct run_files *files, struct command_options *options,
                    const struct machine_config *config, struct error *err)
 {
@@ -99,7 +119,8 @@ int run_files_open(struct run_files *files, struct command_options *options,
             return error_prefix(err, "--env-file");
     for (unsigned i = 0; i < files->inputs.count; i++) {
         run_file_parse(&file, options, files->inputs.texts[i]);
-        if (copy_helper_open_source(&files->inputs.helpers[i], file.host, config, err) != 0)
+        if (copy_helper_open_source(&files->inputs.helpers[i], file.host, config, err) != 0 ||
+            run_files_check_distinct(files, i, &file, options, err) != 0)
             return error_prefix(err, "--in");
     }
     for (unsigned i = 0; i < files->outputs.count; i++) {

@@ -135,7 +135,7 @@ static const struct foreign_option {
     {"--storage-opt",                     "--disk-size",      true,  foreign_convert_storage},
     {"--add-host",                        "--setup",          true,  foreign_convert_host},
     {"--cpuset-cpus",                     "--cpu-affinity",   true,  NULL},
-    {"--hostname",                        "--name",           true,  NULL},
+    {"-h --hostname",                     "--name",           true,  NULL},
     {"--vcpus --cores -smp",              "--cpus",           true,  NULL},
     {"--ram",                             "--memory",         true,  NULL},
     {"--ciuser",                          "--user",           true,  NULL},

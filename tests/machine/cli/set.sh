@@ -56,6 +56,7 @@ says "a port" 0 "web: port 8080:80 published: at the next start" ferry set web -
 mac=$(ferry inspect web | jq -r '.nets[0].mac')
 check "ports change" ferry set web -p 8080:81 -p 5353:53/udp -p 127.0.0.1:20001:22
 check "on the same card" has web ".nets[0].mac == \"$mac\" and .nets[0].forward[0:2] == [\"tcp=8080:81\", \"udp=5353:53\"]"
+says "no port twice" 1 "*port 8080 *published twice*" ferry set web -p 8079-8081
 check "a port is unpublished" ferry set web --unpublish 8080
 says "only once" 1 "*'8080' isn't published*" ferry set web --unpublish 8080
 check "a card gets other settings" ferry set web --net net0=user,tcp=9090:90,allow=internet

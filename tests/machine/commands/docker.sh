@@ -34,6 +34,7 @@ same 0 "*/dev/pts/*" 'echo "tty; exit" | docker run -it --rm tiny'
 same 0 /my/workdir 'docker run --rm -w /my/workdir tiny pwd'
 same 0 "*deep=purple*OWN=own*" 'docker run -e "deep=purple" -e OWN --rm tiny env'
 same 0 "*VAR1=value1?VAR2=a b?OWN=own*" 'docker run --rm --env-file env.list tiny env'
+same 0 own 'docker run --rm -e VAR1=own --env-file env.list tiny printenv VAR1'
 same 0 "0 0" "docker run --rm -u 0:0 tiny sh -c 'echo \$(id -u) \$(id -g)'"
 same 0 "*" 'docker run --rm -it -m 300m tiny /bin/bash -c true'
 same 0 "test?daemon off;" "docker run --name=test -d tiny printf '%s\\\\n' 'daemon off;' && docker logs -f test"
@@ -56,6 +57,10 @@ translated "--rm tiny true" "" 'docker run --rm --privileged --init --cap-add=NE
 translated "--cpus 2 --cpu-cap 150%" "" 'docker run --rm --cpus=1.5 tiny true'
 translated "-m 300M tiny" "" 'docker run --rm --platform linux/amd64 -m 300M --memory-swap -1 tiny true'
 translated "--name box" box 'docker run --rm --hostname box tiny hostname'
+same 2 "*the line is:?  ferry *--name box tiny hostname" 'docker run --rm -h box tiny hostname'
+same 125 "*port 8090 of the host would be published twice*" 'docker run --rm --net user -p 8090:7 -p 8090:8 tiny true'
+mkdir old new && touch old/data new/data
+same 125 "*would replace*old/data*" 'docker run --rm --in "$PWD/old/data" --in "$PWD/new/data" tiny true'
 translated "--setup" "8.8.8.8 my-hostname" 'docker run --no-cache --add-host=my-hostname:8.8.8.8 --rm tiny cat /etc/hosts'
 translated "-i --rm tiny cat -" "" 'docker run -i -a stdin --rm tiny cat -'
 same 2 "*unknown option --gpus: guests can't*--help\`)" 'docker run -it --rm --gpus all tiny nvidia-smi'
