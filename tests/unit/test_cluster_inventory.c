@@ -204,6 +204,19 @@ START_TEST(a_marker_file_speaks_only_for_its_machine)
 }
 END_TEST
 
+START_TEST(a_marked_directory_speaks_only_for_ferrys_names)
+{
+    static const char *const files[] = {"own/disk",           "own/uefi-variables", "own/seed.iso",
+                                        "own/copied-kernel",  "own/data.img",       "other/disk",
+                                        "other/copied-kernel"};
+    leave_copy(DISK_COPY_NONE);
+    scene_put("own/machine-" WEB, "");
+    scene_put("other/machine-" DB, "");
+    for (int i = 0; i < COUNT(files); i++)
+        ck_assert_msg(pool_was_made_for(scene_path(files[i]), &web) == (i < 4), "%s", files[i]);
+}
+END_TEST
+
 // Its callers check the same, so only this test notices if the rule itself is wrong.
 START_TEST(the_agent_deletes_only_copies_of_failed_migrations)
 {
@@ -414,6 +427,8 @@ START_TEST(a_deleted_machine_takes_only_its_own_known_disks)
     const __typeof__(removals[0]) *row = &removals[_i / 2];
     leave_copy_at(is_volume ? VOLUME : OWN_DISK, row->copy);
     scene_put(is_volume ? VOLUME ".machine-" WEB : "pool/web-99999999/machine-" WEB, "");
+    scene_put("pool/db-0a1b2c3d", "never used, so no epoch file protects it");
+    scene_put("pool/db-0a1b2c3d.machine-44444444-4444-4444-8444-444444444444", "");
     scene_put("pool/web-99999999/disk1", "the user's");
     scene_put("pool/web-99999999/seed.iso", "the guest's keys");
     if (row->of_image)
@@ -430,7 +445,7 @@ START_TEST(a_deleted_machine_takes_only_its_own_known_disks)
     cluster_disk_remove(made, &err);
     ck_assert_int_eq(!scene_has("@"), row->is_deleted);
     ck_assert_int_eq(!scene_has("pool/web-99999999/seed.iso"), row->is_deleted && !is_volume);
-    ck_assert(scene_has("pool/web-99999999/disk1"));
+    ck_assert(scene_has("pool/web-99999999/disk1") && scene_has("pool/db-0a1b2c3d"));
 }
 END_TEST
 
@@ -585,6 +600,7 @@ int main(void)
     tcase_add_test(tests, only_the_machines_own_disk_has_an_epoch);
     tcase_add_loop_test(tests, a_deleted_machine_takes_only_its_own_known_disks, 0,
                         2 * COUNT(removals));
+    tcase_add_test(tests, a_marked_directory_speaks_only_for_ferrys_names);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }
