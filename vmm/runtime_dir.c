@@ -207,9 +207,9 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
 // All files that ferry creates in a machine's directory. ferry removes no other files, and keeps
 // the directory if there are any.
 static const char *const machine_files[] = {
-    "control.sock",      "console.sock", "lease.sock",      "ssh-answer", "exit.json",
-    "exit.json.new",     "console.log",  "console.earlier", "log",        RUNTIME_COMMAND_RECORD,
-    RUNTIME_COMMAND_LOG, "stop-request", "restart",         "lock",
+    "control.sock",         "console.sock",      "lease.sock",      "ssh-answer", "exit.json",
+    "exit.json.new",        "console.log",       "console.earlier", "log",        "stop-request",
+    RUNTIME_COMMAND_RECORD, RUNTIME_COMMAND_LOG, "restart",         "lock",
 };
 // The last two are locks. A start leaves them. The two before them belong to a command.
 enum {
