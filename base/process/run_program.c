@@ -18,15 +18,17 @@
 
 enum { OUTPUT_LIMIT = 64 << 20, KILL_MS = 1000 };
 
+// Programs such as nft and dnsmasq are here. The PATH of cron and of a plain `su` lacks them.
+#define SYSTEM_FOLDERS "/usr/local/sbin:/usr/sbin:/sbin"
+
 static int refuse_missing(const char *name, const char *package, struct error *err)
 {
     return error_set(err, ENOENT, "%s isn't installed (Debian: apt-get install %s)", name, package);
 }
 
-bool program_find(const char *name, char file[PATH_MAX])
+static bool program_find_in(const char *folders, const char *name, char file[PATH_MAX])
 {
-    const char *search = getenv("PATH");
-    for (const char *folder = search ? search : "/usr/bin:/bin"; folder;) {
+    for (const char *folder = folders; folder;) {
         const char *end = strchrnul(folder, ':');
         if (snprintf(file, PATH_MAX, "%.*s/%s", (int)(end - folder), folder, name) < PATH_MAX &&
             access(file, X_OK) == 0)
@@ -34,6 +36,13 @@ bool program_find(const char *name, char file[PATH_MAX])
         folder = *end ? end + 1 : NULL;
     }
     return false;
+}
+
+bool program_find(const char *name, char file[PATH_MAX])
+{
+    const char *search = getenv("PATH");
+    return program_find_in(search ? search : "/usr/bin:/bin", name, file) ||
+           program_find_in(SYSTEM_FOLDERS, name, file);
 }
 
 int program_check_installed(const char *name, const char *package, struct error *err)
@@ -47,6 +56,7 @@ int program_start(const char *const *arguments, int input, int output, int error
     const int files[] = {input, output, errors};
     posix_spawn_file_actions_t actions;
     posix_spawnattr_t attributes;
+    char file[PATH_MAX];
     sigset_t none, all;
     sigemptyset(&none);
     sigfillset(&all);
@@ -65,6 +75,9 @@ int program_start(const char *const *arguments, int input, int output, int error
     if (!r)
         r = posix_spawnp(child, arguments[0], &actions, &attributes, (char *const *)arguments,
                          environ);
+    if (r == ENOENT && !strchr(arguments[0], '/') &&
+        program_find_in(SYSTEM_FOLDERS, arguments[0], file))
+        r = posix_spawn(child, file, &actions, &attributes, (char *const *)arguments, environ);
     posix_spawnattr_destroy(&attributes);
 destroy_actions:
     posix_spawn_file_actions_destroy(&actions);

@@ -11,7 +11,7 @@
 // This program itself, also if an update has replaced its file.
 #define PROGRAM_SELF "/proc/self/exe"
 
-// Finds a program in PATH. Returns false if there is none.
+// Finds a program in PATH or the sbin directories, as all functions here do. False: there is none.
 bool program_find(const char *name, char file[PATH_MAX]);
 // Whether PATH has the program. Returns 0, or -ENOENT with a message that names `package`, the
 // Debian package that has it.
