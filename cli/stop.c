@@ -14,7 +14,7 @@
 #include "cli/text/output.h"
 #include "host/machines/saved_machine.h"
 
-enum { SHUTDOWN_MS = 1000 };
+enum { SHUTDOWN_MS = 1000, ENDING_MS = 5000 };
 
 struct stop_options {
     struct vm_options vm;
@@ -124,6 +124,9 @@ static int stop_end_all(const struct runtime_dir *dir, const struct names *names
         const char *name = names->list[i], *how = "stopped";
         int r = stop_machine(dir, o->vm.common.runtime_dir, name, now < limit ? limit - now : 0,
                              &how, &err);
+        // A guest that has just powered off refuses the second press.
+        if (r && r != -ESRCH && machine_client_await_end(dir, name, ENDING_MS))
+            r = stop_machine(dir, o->vm.common.runtime_dir, name, 0, &how, &err);
         if (r && r != -ESRCH) // -ESRCH: it has ended meanwhile
             status = command_fail(&command_stop, &err);
         else
