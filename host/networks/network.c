@@ -545,6 +545,11 @@ static int networks_network_create(struct network *network, const char *director
 {
     if (network_exists(network->name))
         return error_set(err, EEXIST, "the network exists already");
+    char tunnel[IFNAMSIZ];
+    network_link_name(network, tunnel);
+    if (network->vxlan && if_nametoindex(tunnel))
+        return error_set(err, EEXIST, "the interface '%s' exists already: choose another name",
+                         tunnel);
     network->filters = true;
     int r = network_settle(network, err);
     if (!r)

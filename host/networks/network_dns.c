@@ -27,29 +27,41 @@ enum { ARGUMENTS_LIMIT = 32, END_MS = 5000 };
 
 // ---- the process ----
 
-// Whether the process has this argument. This rules out an unrelated process that has reused the
-// PID.
-static bool has_argument(pid_t pid, const char *argument)
+// Returns what follows `begin` in the first argument that begins so, or NULL. Each argument in
+// `line` ends with a zero byte.
+static const char *find_argument(const char *line, ssize_t length, const char *begin)
+{
+    for (const char *argument = line; argument < line + length; argument += strlen(argument) + 1)
+        if (strncmp(argument, begin, strlen(begin)) == 0)
+            return argument + strlen(begin);
+    return NULL;
+}
+
+// Whether the process was started with this PID file, and with the argument `wanted` unless that is
+// NULL. This rules out an unrelated process that has reused the PID. The process may have another
+// path to the same file, such as through a symbolic link.
+static bool is_server(pid_t pid, const char *pid_file, const char *wanted)
 {
     char line[16384];
-    ssize_t n = bounded_read_file(line, sizeof(line), "/proc/%d/cmdline", (int)pid);
-    // Each argument ends with a zero byte.
-    return n > 0 && memmem(line, (size_t)n, argument, strlen(argument) + 1);
+    struct stat own, named;
+    ssize_t length = bounded_read_file(line, sizeof(line), "/proc/%d/cmdline", (int)pid);
+    const char *path = length > 0 ? find_argument(line, length, "--pid-file=") : NULL;
+    return path && (!wanted || find_argument(line, length, wanted)) && stat(pid_file, &own) == 0 &&
+           stat(path, &named) == 0 && own.st_dev == named.st_dev && own.st_ino == named.st_ino;
 }
 
 // Returns a pidfd of the server, or -1 if it doesn't run with this argument (NULL: with any).
 static int find_process(const char *directory, const char *wanted)
 {
-    char argument[PATH_MAX + 32], text[16];
+    char pid_file[PATH_MAX + 32], text[16];
     uint64_t pid;
-    snprintf(argument, sizeof(argument), "--pid-file=%s/dnsmasq.pid", directory);
+    snprintf(pid_file, sizeof(pid_file), "%s/dnsmasq.pid", directory);
     bounded_read_file(text, sizeof(text), "%s/dnsmasq.pid", directory);
     text[strcspn(text, "\n")] = 0;
     if (units_parse_number(text, INT_MAX, &pid) != 0 || !pid)
         return -1;
     int process = (int)syscall(SYS_pidfd_open, (pid_t)pid, 0);
-    if (process < 0 ||
-        (has_argument((pid_t)pid, argument) && (!wanted || has_argument((pid_t)pid, wanted))))
+    if (process < 0 || is_server((pid_t)pid, pid_file, wanted))
         return process;
     close(process);
     return -1;

@@ -22,7 +22,7 @@
 #include "host/networks/network_publish.h"
 #include "host/networks/wireguard.h"
 
-enum { MTU = 1500, NUMBER_SIZE = 12, ALIAS_SIZE = 32 };
+enum { MTU = 1500, NUMBER_SIZE = 12, ALIAS_SIZE = 32, RANDOM_MAC_PREFIX = 0x02 };
 
 #define FLOOD_MAC "00:00:00:00:00:00"
 
@@ -113,47 +113,62 @@ int network_find_router(const struct network *network, uint32_t *address, struct
 
 // ---- the bridge ----
 
-// An own bridge with a given name, such as libvirt's virbr0, has an alias. That tells it from
-// another program's. Returns NULL for all other bridges.
+// ferry's own bridges have an alias. That tells them from another program's.
 static const char *network_bridge_alias(const struct network *network, char out[ALIAS_SIZE])
 {
-    snprintf(out, ALIAS_SIZE, "br-%s", network->name);
-    if (!network->own_bridge || strcmp(network->bridge, out) == 0)
-        return NULL;
     snprintf(out, ALIAS_SIZE, "ferry network %s", network->name);
     return out;
+}
+
+// All hosts of a cluster's network use the same MAC address for the bridge, and so do unconnected
+// hosts with the same subnet. So a machine keeps its router when it migrates, or is restored after
+// a reboot. Leaves `mac` alone for all other networks.
+static void network_derive_bridge_mac(const struct network *network, uint8_t mac[6])
+{
+    if (network->cluster.id)
+        net_mac_derive("gateway", network->cluster.id, mac);
+    else if (network->subnet.prefix && !network->vxlan)
+        net_mac_derive("gateway", network->subnet.address, mac);
+}
+
+// A bridge of version 0.2.0 has no alias, and neither has one whose creation was interrupted. Those
+// are known by their name and MAC address.
+static bool network_has_made_bridge(const struct network *network, const struct host_link *bridge)
+{
+    char text[ALIAS_SIZE];
+    uint8_t mac[6] = {RANDOM_MAC_PREFIX};
+    if (strcmp(bridge->alias, network_bridge_alias(network, text)) == 0)
+        return true;
+    snprintf(text, sizeof(text), "br-%s", network->name);
+    network_derive_bridge_mac(network, mac);
+    return strcmp(bridge->name, text) == 0 &&
+           (bridge->mac[0] == RANDOM_MAC_PREFIX || memcmp(bridge->mac, mac, sizeof(mac)) == 0);
 }
 
 const struct host_link *network_links_find_bridge(const struct network *network,
                                                   const struct host_links *host)
 {
-    char text[ALIAS_SIZE];
-    const char *alias = network_bridge_alias(network, text);
     const struct host_link *bridge = host_links_find(host, network->bridge);
-    return bridge && host_link_is_bridge(bridge) && (!alias || strcmp(bridge->alias, alias) == 0)
-               ? bridge
-               : NULL;
+    if (!bridge || !host_link_is_bridge(bridge))
+        return NULL;
+    return !network->own_bridge || network_has_made_bridge(network, bridge) ? bridge : NULL;
 }
 
 // Gives the bridge a fixed MAC address. Otherwise it would borrow a tap's address and change it
-// when that tap disappears, so the machines would lose their router for a while. All hosts of a
-// cluster's network use the same MAC address, and so do unconnected hosts with the same subnet. So
-// a machine keeps its router when it migrates, or is restored after a reboot.
+// when that tap disappears, so the machines would lose their router for a while.
 static int make_bridge(const struct network *network, struct error *err)
 {
-    uint8_t mac[6] = {0x02};
+    uint8_t mac[6] = {RANDOM_MAC_PREFIX};
     char text[NET_MAC_TEXT_SIZE], mtu[NUMBER_SIZE], alias[ALIAS_SIZE];
     int r = random_bytes(mac + 1, sizeof(mac) - 1);
     if (r)
         return error_set_errno(err, -r, "random bytes");
-    if (network->cluster.id)
-        net_mac_derive("gateway", network->cluster.id, mac);
-    else if (network->subnet.prefix && !network->vxlan)
-        net_mac_derive("gateway", network->subnet.address, mac);
+    network_derive_bridge_mac(network, mac);
     // With multicast snooping, a migrated machine would miss multicasts until its next IGMP report.
     r = RUN_IP(err, "link", "add", "name", network->bridge, "address", net_mac_format(mac, text),
                "mtu", network_mtu_text(network, mtu), "type", "bridge", "mcast_snooping", "0");
-    if (!r && network_bridge_alias(network, alias))
+    network_bridge_alias(network, alias);
+    if (!r)
         r = RUN_IP(err, "link", "set", "dev", network->bridge, "alias", alias);
     return r;
 }

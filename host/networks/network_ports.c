@@ -65,7 +65,8 @@ static json_t *network_port_read(const char *directory, const char *tap)
 }
 
 // ferryd writes a second entry for a cluster's machine, which has only its name. dnsmasq prefers
-// the entry with a tag, and tags each request with the name of its interface.
+// the entry with a tag, and tags each request with the name of its interface. Without the
+// domain, dnsmasq would take a name such as "101" for a lease time, and "ignore" for a keyword.
 static int network_port_write(const struct network *network, const char *directory, const char *tap,
                               const struct network_card *card, struct error *err)
 {
@@ -80,10 +81,11 @@ static int network_port_write(const struct network *network, const char *directo
         return error_set(err, E2BIG, "the card has too many ports and rules: join some to ranges");
     network_write_host_name(card->machine, host);
     FILE *file = fopen(network_port_path(directory, tap, path), "we");
-    bool written = text && file && fchmod(fileno(file), 0644) == 0 &&
-                   fprintf(file, "%s,tag:%s,%s%s%s # %s %s\n", card->mac, network->bridge,
-                           json_field_text(rules, "ip"), card->rules.address ? "," : "", host,
-                           card->machine, text) > 0;
+    bool written =
+        text && file && fchmod(fileno(file), 0644) == 0 &&
+        fprintf(file, "%s,tag:%s,%s%s%s.%s.internal # %s %s\n", card->mac, network->bridge,
+                json_field_text(rules, "ip"), card->rules.address ? "," : "", host, network->name,
+                card->machine, text) > 0;
     if (file && fclose(file) != 0)
         written = false;
     return written ? 0 : error_set_errno(err, errno, "writing '%s'", path);

@@ -58,6 +58,18 @@ check "and the bridge has its card's address" test "$(mac_of br0)" = fc:00:00:00
 says "it publishes no port there" 1 "*only where this host is the guest's gateway*" run web idle --net office -p 8080:80
 quiet ferry kill desk
 
+# ---- after a reboot, the user has a bridge with the name of ferry's ----
+check "a network, with the PATH of cron" env PATH=/usr/bin:/bin "$(command -v ferry)" net create home --subnet 10.6.0.0/24
+says "is up, however the data directory is spelled" 0 "*home *up *" env FERRY_DATA_DIR="$work/./data/" ferry net ls
+ip link delete br-home
+ip link add br-home address 3c:00:00:00:00:01 up type bridge
+says "a start doesn't take the user's bridge over" 1 "*another program has*'br-home'*" run guest idle --net home
+check "the network is removed" ferry net rm home
+check "but not that bridge" ip link delete br-home
+ip link add vx-home type veth peer name far-home
+says "nor is the user's tunnel taken over" 1 "*'vx-home' exists already*" ferry net create home --no-dhcp --vxlan 7 --peers 192.168.4.1
+ip link delete vx-home
+
 # ---- another firewall ----
 nft 'table inet own { chain in { type filter hook input priority 0; policy drop; iif lo accept; ct state established accept; }
     chain on { type filter hook forward priority 0; policy drop; }; }'

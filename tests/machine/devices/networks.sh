@@ -30,9 +30,9 @@ says "users without rights learn what to do" 1 "*need root*sudo*--net user*" set
 
 check "a machine" guest web.1 mode=echo lan
 check "gets an address" await says_console web.1 "net ready.* ip=10.87.0"
-check "another one" guest client "mode=rtt peer=web-1.lan.internal seconds=1 lost=1000" lan
-ferry wait client >/dev/null 2>&1
-check "reaches it by its name" says_console client "test=net .*result=pass"
+check "another one, whose name is a keyword of dnsmasq" guest ignore "mode=rtt peer=web-1.lan.internal seconds=1 lost=1000" lan
+ferry wait ignore >/dev/null 2>&1
+check "reaches it by its name" says_console ignore "test=net .*result=pass"
 check "the network knows both names and addresses" [ "$(address_of web.1)" ]
 says "the list shows it" 0 "*lan *up *br-lan *10.87.0.0/24 *1*" ferry net ls
 says "a network in use stays" 1 "*'web.1' uses*stop it*" ferry net rm lan
@@ -85,9 +85,9 @@ says "a network can be down" 0 "*lan *down*" ferry net ls
 check "a machine that starts again" ferry start web.1
 check "brings it up" [ "$(inspect lan .up)" = true ]
 check "and gets its address" await says_console web.1 "net ready.* ip=10.87.0"
-check "the other one as well" ferry start client
-ferry wait client >/dev/null 2>&1
-check "and they reach each other" says_console client "test=net .*result=pass"
+check "the other one as well" ferry start ignore
+ferry wait ignore >/dev/null 2>&1
+check "and they reach each other" says_console ignore "test=net .*result=pass"
 ferry kill web.1 >/dev/null
 
 # ---- a way out ----
