@@ -163,8 +163,10 @@ LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)
 lint: setup-lint
 	@$(MAKE) $(PARALLEL) --keep-going lint-format lint-shell lint-cppcheck lint-tidy
 
+# Each version lays some code out differently. Debian 12 and 13 both have this one.
+CLANG_FORMAT ?= $(if $(shell command -v clang-format-19),clang-format-19,clang-format)
 lint-format:
-	@clang-format --dry-run -Werror $(LINT_SRCS) $(LINT_HDRS)
+	@$(CLANG_FORMAT) --dry-run -Werror $(LINT_SRCS) $(LINT_HDRS)
 
 # Scripts are what has a shell in its first line, and the files that they source.
 lint-shell:

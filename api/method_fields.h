@@ -12,10 +12,7 @@
 #define FIELDS(...)                                                                                \
     (const struct api_field[])                                                                     \
     {                                                                                              \
-        __VA_ARGS__,                                                                               \
-        {                                                                                          \
-            0                                                                                      \
-        }                                                                                          \
+        __VA_ARGS__, {0}                                                                           \
     }
 // NOLINTEND(bugprone-macro-parentheses)
 #define PARAMS(...) .params = FIELDS(__VA_ARGS__)
@@ -31,69 +28,44 @@
 #define RESULT(...)            .result = FIELDS(__VA_ARGS__)
 #endif
 #define PROXIED(method, who, text, ...)                                                            \
-    {                                                                                              \
-        "vm." method, METHOD(NULL), who, .machine = (method), .summary = (text), ##__VA_ARGS__     \
-    }
+    {"vm." method, METHOD(NULL), who, .machine = (method), .summary = (text), ##__VA_ARGS__}
 
 enum { OPTIONAL = true };
 
 // ---- fields that several methods have ----
 
 #define MACHINE                                                                                    \
-    {                                                                                              \
-        "name", API_STRING, "the machine's name or UUID", .min = 1, .max = RECORD_NAME_SIZE - 1    \
-    }
-#define HOST                                                                                       \
-    {                                                                                              \
-        "host", API_STRING, "the host's name", .min = 1, .max = NAME_LIMIT                         \
-    }
+    {"name", API_STRING, "the machine's name or UUID", .min = 1, .max = RECORD_NAME_SIZE - 1}
+#define HOST {"host", API_STRING, "the host's name", .min = 1, .max = NAME_LIMIT}
 #define REVISION                                                                                   \
-    {                                                                                              \
-        "revision", API_INTEGER,                                                                   \
-            "the revision from `vm.show`; the call fails with `changed` if it is outdated",        \
-            OPTIONAL                                                                               \
-    }
+    {"revision", API_INTEGER,                                                                      \
+     "the revision from `vm.show`; the call fails with `changed` if it is outdated", OPTIONAL}
 #define USE_ROOM                                                                                   \
-    {                                                                                              \
-        "use_room", API_BOOLEAN,                                                                   \
-            "go on even if that uses up the room for a failure; not for tenants", OPTIONAL         \
-    }
+    {"use_room", API_BOOLEAN,                                                                      \
+     "go on even if that uses up the room for a failure; not for tenants", OPTIONAL}
 #define REFILL                                                                                     \
     {                                                                                              \
-        "refill", API_STRING,                                                                      \
-            "also migrate machines to this host, until it is as full as the others", OPTIONAL,     \
-            .min = 1, .max = NAME_LIMIT                                                            \
-    }
+        "refill",                                                                                  \
+        API_STRING,                                                                                \
+        "also migrate machines to this host, until it is as full as the others",                   \
+        OPTIONAL,                                                                                  \
+        .min = 1,                                                                                  \
+        .max = NAME_LIMIT}
 #define BALANCE_PLAN                                                                               \
     {"mode", API_STRING, "the cluster's setting `balance`", .values = "off|propose|auto"},         \
         {"overloaded", API_OBJECTS, "up to 16 hosts whose guests suffer",                          \
          .fields = overload_fields},                                                               \
         {"moves", API_OBJECTS, "", .fields = move_fields},                                         \
-    {                                                                                              \
-        "refill_obstacle", API_STRING, "why the host `refill` gets no machines, or \"\""           \
-    }
-#define TENANT                                                                                     \
-    {                                                                                              \
-        "tenant", API_STRING, "the tenant's name", .min = 1, .max = NAME_LIMIT                     \
-    }
+        {"refill_obstacle", API_STRING, "why the host `refill` gets no machines, or \"\""}
+#define TENANT {"tenant", API_STRING, "the tenant's name", .min = 1, .max = NAME_LIMIT}
 // A field of the result of methods with `operation`.
 #define OPERATION                                                                                  \
-    {                                                                                              \
-        "operation", API_STRING, "the ID of an [operation](#operationshow) that tracks the change" \
-    }
-#define OPERATION_ID                                                                               \
-    {                                                                                              \
-        "id", API_STRING, "the operation's ID", .min = 1, .max = RECORD_NAME_SIZE - 1              \
-    }
+    {"operation", API_STRING, "the ID of an [operation](#operationshow) that tracks the change"}
+#define OPERATION_ID {"id", API_STRING, "the operation's ID", .min = 1, .max = RECORD_NAME_SIZE - 1}
 #define SEEN_INCARNATION                                                                           \
-    {                                                                                              \
-        "incarnation", API_INTEGER, "the host's incarnation, as shown to the operator"             \
-    }
+    {"incarnation", API_INTEGER, "the host's incarnation, as shown to the operator"}
 
-#define DEVICE                                                                                     \
-    {                                                                                              \
-        "id", API_STRING, "the device's ID, such as `disk1`", .min = 1, .max = 10                  \
-    }
+#define DEVICE {"id", API_STRING, "the device's ID, such as `disk1`", .min = 1, .max = 10}
 
 #define STATES                                                                                     \
     "pending|starting|running|paused|lease-lost|failed|stopped|unknown|lost|deleting|deleted"
@@ -110,9 +82,7 @@ enum { OPTIONAL = true };
         {"waits", API_STRING, "what it waits for, or \"\""},                                       \
         {"leaves", API_STRING,                                                                     \
          "the host from which the stopped machine's disks must be migrated, or \"\"", OPTIONAL},   \
-    {                                                                                              \
-        "stuck", API_BOOLEAN, "the machine needs an operator's attention"                          \
-    }
+        {"stuck", API_BOOLEAN, "the machine needs an operator's attention"}
 #define MACHINE_DETAILS                                                                            \
     {"incarnation", API_INTEGER, "of its host", OPTIONAL},                                         \
         {"since_ms", API_INTEGER, "when a host reported this state, in ms since 1970; 0: never",   \
@@ -258,14 +228,8 @@ static const struct api_field client_fields[] = {
     {0},
 };
 
-#define MIGRATION_ID                                                                               \
-    {                                                                                              \
-        "migration", API_STRING, "its ID", .min = 1, .max = UUID_TEXT_SIZE - 1                     \
-    }
-#define TICKET                                                                                     \
-    {                                                                                              \
-        "ticket", API_STRING, "from `arrival.offer`", .min = 1, .max = UUID_TEXT_SIZE - 1          \
-    }
+#define MIGRATION_ID {"migration", API_STRING, "its ID", .min = 1, .max = UUID_TEXT_SIZE - 1}
+#define TICKET       {"ticket", API_STRING, "from `arrival.offer`", .min = 1, .max = UUID_TEXT_SIZE - 1}
 
 static const struct api_field limit_fields[] = {
     {"machines", API_INTEGER, "number", OPTIONAL, .nullable = true},
@@ -297,10 +261,7 @@ static const struct api_field tenant_fields[] = {
     {0},
 };
 
-#define NETWORK                                                                                    \
-    {                                                                                              \
-        "network", API_STRING, "the network's name", .min = 1, .max = NAME_LIMIT                   \
-    }
+#define NETWORK {"network", API_STRING, "the network's name", .min = 1, .max = NAME_LIMIT}
 
 static const struct api_field card_fields[] = {
     {"name", API_STRING, "of the machine"},
@@ -331,9 +292,7 @@ static const struct api_field network_failure_fields[] = {
          "number of hosts that accept the network; tenants learn nothing about hosts"},            \
         {"refusals", API_OBJECTS, "hosts that can't set up the network",                           \
          .fields = network_failure_fields},                                                        \
-    {                                                                                              \
-        "awaited", API_STRINGS, "hosts that haven't checked the network yet"                       \
-    }
+        {"awaited", API_STRINGS, "hosts that haven't checked the network yet"}
 
 static const struct api_field usage_fields[] = {
     {"name", API_STRING, ""},
@@ -351,9 +310,7 @@ static const struct api_field usage_fields[] = {
     {"id", API_STRING, ""}, {"name", API_STRING, "a human-readable name"},                         \
         {"role", API_STRING, "", .values = "viewer|operator|admin"},                               \
         {"tenant", API_STRING, "the tenant to which access is limited; \"\": none"},               \
-    {                                                                                              \
-        "ends", API_INTEGER, "seconds since 1970"                                                  \
-    }
+        {"ends", API_INTEGER, "seconds since 1970"}
 static const struct api_field token_fields[] = {
     TOKEN_BASICS, {"made", API_INTEGER, "seconds since 1970"}, {0}};
 
@@ -389,10 +346,8 @@ static const struct api_field image_fields[] = {
 };
 
 #define IMAGE                                                                                      \
-    {                                                                                              \
-        "name", API_STRING, "the image's name, or at least 8 digits of its digest", .min = 1,      \
-                                                                                    .max = 80      \
-    }
+    {"name", API_STRING, "the image's name, or at least 8 digits of its digest", .min = 1,         \
+     .max = 80}
 
 static const struct api_field image_fault_fields[] = {
     {"host", API_STRING, ""},
@@ -488,20 +443,12 @@ static const struct api_field operation_fields[] = {OPERATION_FIELDS, {0}};
 // ---- live numbers ----
 
 #define SINCE_MS                                                                                   \
-    {                                                                                              \
-        "since_ms", API_INTEGER, "only samples after this time in ms since 1970", OPTIONAL         \
-    }
-#define INTERVAL                                                                                   \
-    {                                                                                              \
-        "interval_ms", API_INTEGER, "time between two samples"                                     \
-    }
+    {"since_ms", API_INTEGER, "only samples after this time in ms since 1970", OPTIONAL}
+#define INTERVAL {"interval_ms", API_INTEGER, "time between two samples"}
 
 #define PERIOD                                                                                     \
-    {                                                                                              \
-        "period", API_STRING,                                                                      \
-            "one sample every 5 minutes for a day, or every 30 minutes for a week",                \
-            .values = "day|week"                                                                   \
-    }
+    {"period", API_STRING, "one sample every 5 minutes for a day, or every 30 minutes for a week", \
+     .values = "day|week"}
 
 // Each list has one value for each entry of "time_ms".
 static const struct api_field host_samples[] = {
@@ -541,18 +488,12 @@ static const struct api_field machine_now[] = {
     {0},
 };
 #define SNAPSHOT                                                                                   \
-    {                                                                                              \
-        "snapshot", API_STRING, "the snapshot's name, without a dot", .min = 1, .max = NAME_LIMIT  \
-    }
+    {"snapshot", API_STRING, "the snapshot's name, without a dot", .min = 1, .max = NAME_LIMIT}
 #define SNAPSHOTS_HERE                                                                             \
-    {                                                                                              \
-        "here", API_BOOLEAN, "don't forward the call to another host (false)", OPTIONAL            \
-    }
+    {"here", API_BOOLEAN, "don't forward the call to another host (false)", OPTIONAL}
 #define SNAPSHOTS_DONE                                                                             \
-    {                                                                                              \
-        "done", API_BOOLEAN,                                                                       \
-            "false: still in progress; poll `busy` and `failure` of `vm.snapshot.list`"            \
-    }
+    {"done", API_BOOLEAN,                                                                          \
+     "false: still in progress; poll `busy` and `failure` of `vm.snapshot.list`"}
 static const struct api_field disk_file_fields[] = {
     {"name", API_STRING, "such as `web/disk0`, or its path if no machine has the disk"},
     {"machine", API_STRING, "the machine that has or last had the disk, or \"\""},
@@ -607,42 +548,24 @@ static const struct api_field etcd_fields[] = {
 };
 
 #define ETCD                                                                                       \
-    {                                                                                              \
-        "etcd", API_OBJECT, "the etcd that stores the cluster's data (none: the hosts store it)",  \
-            OPTIONAL, .fields = etcd_fields                                                        \
-    }
+    {"etcd", API_OBJECT, "the etcd that stores the cluster's data (none: the hosts store it)",     \
+     OPTIONAL, .fields = etcd_fields}
 
 // ---- backups and clones ----
 
 #define LOCATION                                                                                   \
-    {                                                                                              \
-        "location", API_STRING, "a repository from `backup.repositories`", .min = 1, .max = 1023   \
-    }
+    {"location", API_STRING, "a repository from `backup.repositories`", .min = 1, .max = 1023}
 #define KEEP                                                                                       \
-    {                                                                                              \
-        "keep", API_STRING, "which backups of a machine to keep, such as `7d,4w,12m` (all)",       \
-            OPTIONAL, .min = 1, .max = 63                                                          \
-    }
+    {"keep",   API_STRING, "which backups of a machine to keep, such as `7d,4w,12m` (all)",        \
+     OPTIONAL, .min = 1,   .max = 63}
 #define ZONE                                                                                       \
-    {                                                                                              \
-        "zone", API_STRING, "the time zone in which days begin, such as `Europe/Berlin` (UTC)",    \
-            OPTIONAL, .max = 63                                                                    \
-    }
+    {"zone", API_STRING, "the time zone in which days begin, such as `Europe/Berlin` (UTC)",       \
+     OPTIONAL, .max = 63}
 #define SLOW_GUEST                                                                                 \
-    {                                                                                              \
-        "slow_guest", API_BOOLEAN, "slow down a guest that writes too fast, instead of failing",   \
-            OPTIONAL                                                                               \
-    }
+    {"slow_guest", API_BOOLEAN, "slow down a guest that writes too fast, instead of failing",      \
+     OPTIONAL}
 #define ONE_OR_ALL                                                                                 \
-    {                                                                                              \
-        "name", API_STRING, "a machine's name or UUID (all machines)", OPTIONAL,                   \
-            .min = 1, .max = RECORD_NAME_SIZE - 1                                                  \
-    }
-#define TEMPLATE(help)                                                                             \
-    {                                                                                              \
-        "template", API_STRING, help, OPTIONAL, .min = 1, .max = UUID_TEXT_SIZE - 1                \
-    }
-#define NOTES                                                                                      \
-    {                                                                                              \
-        "notes", API_STRINGS, "settings of the original that were left out"                        \
-    }
+    {"name",   API_STRING, "a machine's name or UUID (all machines)",                              \
+     OPTIONAL, .min = 1,   .max = RECORD_NAME_SIZE - 1}
+#define TEMPLATE(help) {"template", API_STRING, help, OPTIONAL, .min = 1, .max = UUID_TEXT_SIZE - 1}
+#define NOTES          {"notes", API_STRINGS, "settings of the original that were left out"}

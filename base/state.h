@@ -30,22 +30,21 @@ struct state_field {
 };
 
 #define STATE_FIELD(kind, structure, member)                                                       \
-    {                                                                                              \
-        .name = #member, .type = kind, .offset = offsetof(structure, member), .count = 1,          \
-        .since = 1                                                                                 \
-    }
+    {.name = #member, .type = kind, .offset = offsetof(structure, member), .count = 1, .since = 1}
 // A field that older versions neither write nor need.
 #define STATE_OPTIONAL(kind, structure, member)                                                    \
-    {                                                                                              \
-        .name = #member, .type = kind, .offset = offsetof(structure, member), .count = 1,          \
-        .since = 1, .optional = true                                                               \
-    }
+    {.name = #member,                                                                              \
+     .type = kind,                                                                                 \
+     .offset = offsetof(structure, member),                                                        \
+     .count = 1,                                                                                   \
+     .since = 1,                                                                                   \
+     .optional = true}
 #define STATE_ARRAY(kind, structure, member)                                                       \
-    {                                                                                              \
-        .name = #member, .type = kind, .offset = offsetof(structure, member),                      \
-        .count = sizeof(((structure *)0)->member) / sizeof(((structure *)0)->member[0]),           \
-        .since = 1                                                                                 \
-    }
+    {.name = #member,                                                                              \
+     .type = kind,                                                                                 \
+     .offset = offsetof(structure, member),                                                        \
+     .count = sizeof(((structure *)0)->member) / sizeof(((structure *)0)->member[0]),              \
+     .since = 1}
 
 struct state_section {
     const char *name;

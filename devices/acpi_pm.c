@@ -83,7 +83,7 @@ static void update_sci(struct acpi_pm *pm)
 
 static void clear_status(struct acpi_pm *pm, uint16_t bits)
 {
-    bits &= (uint16_t) ~(PM1_POWER_BUTTON & ~pm->pm1_enable); // see acpi_pm_power_button()
+    bits &= (uint16_t)~(PM1_POWER_BUTTON & ~pm->pm1_enable); // see acpi_pm_power_button()
     pm->pm1_status &= (uint16_t)~bits;
     if (bits & PM1_TIMER)
         pm->timer_halves = timer_ticks(pm) / TIMER_HALF;
@@ -197,7 +197,7 @@ static void gpe0_write(void *opaque, uint64_t offset, unsigned length, uint64_t 
         unsigned at = (unsigned)offset + i;
         uint8_t byte = (uint8_t)(value >> (8 * i));
         if (at < 2)
-            pm->gpe0_status &= (uint16_t) ~(byte << (8 * at));
+            pm->gpe0_status &= (uint16_t)~(byte << (8 * at));
         else
             set_byte(&pm->gpe0_enable, at & 1, byte);
     }
@@ -230,7 +230,7 @@ void acpi_pm_set_gpe(struct acpi_pm *pm, unsigned event, bool pending)
     if (event >= ACPI_GPE0_EVENTS)
         return;
     pthread_mutex_lock(&pm->lock);
-    pm->gpe0_pending &= (uint16_t) ~(1 << event);
+    pm->gpe0_pending &= (uint16_t)~(1 << event);
     pm->gpe0_pending |= (uint16_t)(pending << event);
     update_sci(pm);
     pthread_mutex_unlock(&pm->lock);

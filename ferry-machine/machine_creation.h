@@ -48,7 +48,7 @@ struct process {
     struct machine_files files;
     int changes_fd; // the saved maps of changes, until the machine takes the file; or negative
     uint64_t backing_sums[MACHINE_DISKS_LIMIT]; // for those maps, from before the sandbox
-    struct execution_trace *trace; // NULL without a trace
+    struct execution_trace *trace;              // NULL without a trace
     struct machine_listener listener;
     struct console_hub *hub;
     struct machine *machine;

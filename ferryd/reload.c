@@ -22,13 +22,14 @@ static struct command_line *read_again(const struct reload *reload)
     char *text = NULL;
     size_t size;
     FILE *faults = line ? open_memstream(&text, &size) : NULL;
-    int status = faults ? command_line_parse(line, reload->argc, reload->argv, faults) : 0;
-    if (faults)
+    const bool is_parsed = faults != NULL;
+    int status = is_parsed ? command_line_parse(line, reload->argc, reload->argv, faults) : 0;
+    if (is_parsed)
         fclose(faults);
     if (status != OPTIONS_GO) {
         if (text)
             log_lines(text);
-        if (faults)
+        if (is_parsed)
             command_line_free(line);
         free(line);
         line = NULL;

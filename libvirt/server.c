@@ -14,7 +14,7 @@
 #include "libvirt/session.h"
 
 // Root's socket is outside of its private runtime directory, so that a group can be given access.
-#define SOCKET_OF_ROOT "/run/ferry-libvirt.sock"
+#define SOCKET_OF_ROOT   "/run/ferry-libvirt.sock"
 #define READ_ONLY_SUFFIX "-ro"
 
 enum { FULL_ACCESS, READ_ONLY, SOCKETS };

@@ -227,9 +227,7 @@ static bool grpc_connect(struct grpc *grpc, const char *where)
 }
 
 #define HEADER(name, value)                                                                        \
-    {                                                                                              \
-        (uint8_t *)(name), (uint8_t *)(value), strlen(name), strlen(value), NGHTTP2_NV_FLAG_NONE   \
-    }
+    {(uint8_t *)(name), (uint8_t *)(value), strlen(name), strlen(value), NGHTTP2_NV_FLAG_NONE}
 
 // A successful answer has a message; an error has trailers alone.
 static bool grpc_call(struct grpc *grpc, const char *path)

@@ -121,7 +121,7 @@ static uint32_t add_words(uint32_t sum, const uint8_t *p, size_t length)
 static uint16_t fold(uint32_t sum)
 {
     sum = (sum >> 16) + (sum & 0xffff);
-    return (uint16_t) ~(sum + (sum >> 16));
+    return (uint16_t)~(sum + (sum >> 16));
 }
 
 // Writes the headers of a packet back to the sender of `frame`. Returns where its contents begin.

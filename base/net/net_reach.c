@@ -15,10 +15,7 @@ enum kind { NEVER, SPECIAL, PRIVATE, INTERNET, TRANSLATED };
 enum { IPV4_PREFIX = 96 };
 static const uint8_t mapped_prefix[12] = {[10] = 0xff, [11] = 0xff};
 
-#define V4(a, b, c, d, bits)                                                                       \
-    {                                                                                              \
-        {[10] = 0xff, 0xff, a, b, c, d}, IPV4_PREFIX + (bits)                                      \
-    }
+#define V4(a, b, c, d, bits) {{[10] = 0xff, 0xff, a, b, c, d}, IPV4_PREFIX + (bits)}
 
 // The first match counts. Clouds give their machines credentials at the addresses of metadata
 // services, which are meant for the host.

@@ -35,10 +35,7 @@ struct store_options {
                     "the CA that must have signed the member's certificate"),                      \
         TEXT_OPTION("tls-name", "NAME", struct store_options, tls_name,                            \
                     "the name that the member's certificate must have (any)", .needs = "tls-ca"),  \
-        OPTIONS_FORMAT,                                                                            \
-    {                                                                                              \
-        0                                                                                          \
-    }
+        OPTIONS_FORMAT, {0}
 
 #define STORE_OPTION_PREFIX                                                                        \
     FLAG_OPTION("prefix", struct store_options, prefix, "all keys that begin with KEY",            \

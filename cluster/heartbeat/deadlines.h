@@ -9,7 +9,7 @@ struct deadlines {
         struct lease_target target;
         int fd;        // connection to the control socket, or -errno
         uint64_t sent; // the last deadline that was sent
-    } * links;
+    } *links;
     size_t count;
 };
 

@@ -474,7 +474,8 @@ static bool limit_clients(struct member *member, const struct client *new)
     if (member->clients->count <= member_clients_limit(member))
         return true;
     LIST_FOREACH (client, &member->clients->list, link)
-        if (client != new &&member_clients_is_idle(client) && (!idlest || is_idler(client, idlest)))
+        if (client != new && member_clients_is_idle(client) &&
+            (!idlest || is_idler(client, idlest)))
             idlest = client;
     if (idlest)
         client_end(idlest, "there are too many clients, and this client was idle the longest");

@@ -53,7 +53,7 @@ struct changed_names {
     struct changed_names_item {
         uint64_t revision;
         uint16_t bit; // the hash of a name; FILTER_BITS: matches all filters
-    } * items;        // the caller frees them
+    } *items;         // the caller frees them
     size_t count, capacity;
 };
 

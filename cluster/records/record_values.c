@@ -120,15 +120,17 @@ struct field {
 // A type and a field name can't be in parentheses.
 // NOLINTBEGIN(bugprone-macro-parentheses)
 #define FIELD(what, type, member, how, may)                                                        \
-    {                                                                                              \
-        .name = (what), .kind = (how), .offset = offsetof(struct type, member),                    \
-        .size = sizeof(((struct type *)0)->member), .optional = (may)                              \
-    }
+    {.name = (what),                                                                               \
+     .kind = (how),                                                                                \
+     .offset = offsetof(struct type, member),                                                      \
+     .size = sizeof(((struct type *)0)->member),                                                   \
+     .optional = (may)}
 #define CHOICE(what, type, member, list)                                                           \
-    {                                                                                              \
-        .name = (what), .kind = FIELD_NAME, .offset = offsetof(struct type, member),               \
-        .size = sizeof(((struct type *)0)->member), .names = (list)                                \
-    }
+    {.name = (what),                                                                               \
+     .kind = FIELD_NAME,                                                                           \
+     .offset = offsetof(struct type, member),                                                      \
+     .size = sizeof(((struct type *)0)->member),                                                   \
+     .names = (list)}
 // NOLINTEND(bugprone-macro-parentheses)
 
 static const struct field settings_fields[] = {

@@ -25,10 +25,11 @@ struct key_set {
 
 // The state field (base/state.h) of a keyboard's `struct key_set held`. Version 0.2.0 lacks it.
 #define KEYS_HELD_FIELD(structure)                                                                 \
-    {                                                                                              \
-        .name = "held", .type = STATE_BOOL, .offset = offsetof(structure, held),                   \
-        .count = KEYS_LIMIT, .optional = true                                                      \
-    }
+    {.name = "held",                                                                               \
+     .type = STATE_BOOL,                                                                           \
+     .offset = offsetof(structure, held),                                                          \
+     .count = KEYS_LIMIT,                                                                          \
+     .optional = true}
 
 // Adds the event's key to the set, or removes a released key.
 void key_set_update(struct key_set *set, const struct key_event *event);

@@ -253,7 +253,7 @@ static void ps2_write_command(struct ps2_keyboard *k, uint8_t command)
         break;
     case MOUSE_ON:
     case KEYBOARD_ON:
-        k->mode &= (uint8_t) ~(command == MOUSE_ON ? MODE_MOUSE_OFF : MODE_KEYBOARD_OFF);
+        k->mode &= (uint8_t)~(command == MOUSE_ON ? MODE_MOUSE_OFF : MODE_KEYBOARD_OFF);
         break;
     case TEST_SELF:
         k->mode |= MODE_SYSTEM;

@@ -176,9 +176,7 @@ static int gpu_set_cursor(struct virtio_gpu *gpu, const union gpu_command *c)
 }
 
 #define COMMAND(type, member, function)                                                            \
-    {                                                                                              \
-        VIRTIO_GPU_CMD_##type, sizeof(((union gpu_command *)0)->member), function                  \
-    }
+    {VIRTIO_GPU_CMD_##type, sizeof(((union gpu_command *)0)->member), function}
 static const struct {
     uint32_t type, size;
     int (*run)(struct virtio_gpu *gpu, const union gpu_command *command);

@@ -129,7 +129,7 @@ static void deliver_for(struct vsock_connection *c, enum virtio_vsock_op operati
         .forwarded = c->forwarded,
     };
     c->forwarded_reported = c->forwarded;
-    c->due_operations &= (uint8_t) ~(1u << VIRTIO_VSOCK_OP_CREDIT_UPDATE | 1u << operation);
+    c->due_operations &= (uint8_t)~(1u << VIRTIO_VSOCK_OP_CREDIT_UPDATE | 1u << operation);
     virtio_vsock_deliver(c->vsock, &h, length);
 }
 

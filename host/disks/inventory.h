@@ -29,9 +29,9 @@ struct inventory_disk {
     char *base; // NULL: none
     // The allowed backing files of a qcow2 disk, as an array. NULL: the disk is raw.
     json_t *backing;
-    int number;    // the N of "diskN"; -1 if the description doesn't list the disk
+    int number;             // the N of "diskN"; -1 if the description doesn't list the disk
     uint32_t former_number; // 1 + the number that it has or had; 0: unknown
-    uint32_t slot; // the PCI slot that it has or had; 0: unknown
+    uint32_t slot;          // the PCI slot that it has or had; 0: unknown
     enum disk_state state;
     struct disk_stamp stamp; // taken when the machine left, or detached the disk
     bool made_by_ferry, read_only;

@@ -11,7 +11,7 @@ enum { VARIABLES_LIMIT = 16, VARIABLE_SIZE = 2048 };
 static int guest_script_await(struct guest_channel *session, struct error *err)
 {
     const uint64_t deadline = clock_monotonic_ns() + SCRIPT_LIMIT_NS;
-    struct guest_exit end;
+    struct guest_exit end = {0};
     char output[300] = "";
     int r;
     session->deadline_ns = MIN(session->deadline_ns, deadline);

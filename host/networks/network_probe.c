@@ -69,7 +69,7 @@ static uint16_t probe_checksum(const struct iphdr *ip)
     for (size_t i = 0; i < sizeof(words) / 2; i++)
         sum += words[i];
     sum = (sum & 0xffff) + (sum >> 16);
-    return (uint16_t) ~(sum + (sum >> 16));
+    return (uint16_t)~(sum + (sum >> 16));
 }
 
 // Sends a UDP packet, or with another `type` a frame that no IP filter sees. A failure looks like

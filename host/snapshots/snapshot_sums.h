@@ -14,7 +14,7 @@
 struct snapshot_sums {
     struct snapshot_sum {
         uint64_t piece, value;
-    } * pieces; // in ascending order. A missing piece has the value 0
+    } *pieces; // in ascending order. A missing piece has the value 0
     size_t count, capacity;
 };
 

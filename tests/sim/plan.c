@@ -4,7 +4,7 @@
 
 #include <string.h>
 
-#define PER_MILLION(percent) ((uint32_t)((percent)*10000))
+#define PER_MILLION(percent) ((uint32_t)((percent) * 10000))
 
 // True in `percent` of all seeds.
 static bool often(struct sim_random *random, uint32_t percent)

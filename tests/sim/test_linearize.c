@@ -14,19 +14,22 @@
 
 // Who, when, and what came back.
 #define GET(who, from, to, value)                                                                  \
-    {                                                                                              \
-        .client = who, .kind = SIM_REGISTER_GET, .called = from, .returned = to, .result = value   \
-    }
+    {.client = who, .kind = SIM_REGISTER_GET, .called = from, .returned = to, .result = value}
 #define PUT(who, from, to, value, before)                                                          \
-    {                                                                                              \
-        .client = who, .kind = SIM_REGISTER_PUT, .called = from, .returned = to,                   \
-        .argument = value, .result = before                                                        \
-    }
+    {.client = who,                                                                                \
+     .kind = SIM_REGISTER_PUT,                                                                     \
+     .called = from,                                                                               \
+     .returned = to,                                                                               \
+     .argument = value,                                                                            \
+     .result = before}
 #define COMPARE(who, from, to, old, value, before)                                                 \
-    {                                                                                              \
-        .client = who, .kind = SIM_REGISTER_COMPARE, .called = from, .returned = to,               \
-        .expected = old, .argument = value, .result = before                                       \
-    }
+    {.client = who,                                                                                \
+     .kind = SIM_REGISTER_COMPARE,                                                                 \
+     .called = from,                                                                               \
+     .returned = to,                                                                               \
+     .expected = old,                                                                              \
+     .argument = value,                                                                            \
+     .result = before}
 
 struct history {
     const char *name;

@@ -5,7 +5,7 @@
 #include "tests/unit/run_suite.h"
 
 #define SUNDAY_MS    UINT64_C(1797724800000) // 2026-12-20 00:00 UTC
-#define HOURS(count) (SUNDAY_MS + (uint64_t)(count)*3600000)
+#define HOURS(count) (SUNDAY_MS + (uint64_t)(count) * 3600000)
 #define ONE          "11111111-1111-4111-8111-111111111111"
 #define TWO          "22222222-2222-4222-8222-222222222222"
 

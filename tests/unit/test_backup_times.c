@@ -4,7 +4,7 @@
 #include "tests/unit/run_suite.h"
 
 #define SUNDAY_MS    UINT64_C(1797724800000) // 2026-12-20 00:00 UTC
-#define HOURS(count) (SUNDAY_MS + (uint64_t)((count)*BACKUP_HOUR_MS))
+#define HOURS(count) (SUNDAY_MS + (uint64_t)((count) * BACKUP_HOUR_MS))
 
 START_TEST(test_intervals)
 {

@@ -20,10 +20,7 @@ struct cluster {
     bool b_is_client;
 };
 
-#define KNOWN                                                                                      \
-    {                                                                                              \
-        .incarnation = 1                                                                           \
-    }
+#define KNOWN {.incarnation = 1}
 
 static void learn(const struct cluster *cluster, uint64_t incarnation)
 {

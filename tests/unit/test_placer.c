@@ -124,12 +124,12 @@ START_TEST(test_a_machine_uses_its_hosts)
     ck_assert_str_eq(hosts_without(PLACEMENT_MEMORY), users[_i].full);
     // The same hosts are closed to a machine that must stay away from it.
     const struct machine_record away = {
-        .placement = (char *)(uintptr_t) "{\"rules\":[{\"away\":\"machine:old\"}]}", .memory = 1};
+        .placement = (char *)(uintptr_t)"{\"rules\":[{\"away\":\"machine:old\"}]}", .memory = 1};
     set_machine("new", &away, &nowhere);
     ck_assert_str_eq(hosts_without(PLACEMENT_AWAY), users[_i].full);
     // And if the other machine has the rule.
     const struct machine_record other = {
-        .placement = (char *)(uintptr_t) "{\"rules\":[{\"away\":\"machine:new\"}]}"};
+        .placement = (char *)(uintptr_t)"{\"rules\":[{\"away\":\"machine:new\"}]}"};
     const struct machine_record small = {.memory = 1};
     set_machine("old", &other, &users[_i].owner);
     set_machine("new", &small, &nowhere);
@@ -141,7 +141,7 @@ END_TEST
 START_TEST(test_the_next_sizes_count_from_the_next_start_on)
 {
     const struct machine_record grows = {
-        .memory = 100, .next_memory = 600, .next_cpus = 1, .next = (char *)(uintptr_t) "{}"};
+        .memory = 100, .next_memory = 600, .next_cpus = 1, .next = (char *)(uintptr_t)"{}"};
     const struct machine_record none = {0};
     const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2},
                               starts = {.stage = OWNER_ASSIGNED, .host = "a", .incarnation = 2},
@@ -152,7 +152,7 @@ START_TEST(test_the_next_sizes_count_from_the_next_start_on)
     set_machine("old", &grows, &starts);
     ck_assert_str_eq(hosts_without(PLACEMENT_MEMORY), "a");
     const struct machine_record shrinks = {
-        .memory = 2000, .next_memory = 600, .next_cpus = 1, .next = (char *)(uintptr_t) "{}"};
+        .memory = 2000, .next_memory = 600, .next_cpus = 1, .next = (char *)(uintptr_t)"{}"};
     set_machine("new", &shrinks, &nowhere);
     ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
     set_machine("new", &shrinks, &ended);
@@ -187,14 +187,13 @@ END_TEST
 #define POOL_WITH(more)                                                                            \
     "{\"pools\":[{\"name\":\"data\",\"path\":\"/d\",\"shared\":false," more "},"                   \
     "{\"name\":\"more\",\"path\":\"/m\",\"shared\":true}]}"
-#define WITH_DISK .placement = (char *)(uintptr_t) "{\"pools\":[\"data\",\"more\"]}"
+#define WITH_DISK .placement = (char *)(uintptr_t)"{\"pools\":[\"data\",\"more\"]}"
 
 // Its files may be on one host only.
 START_TEST(test_a_machine_is_bound_to_a_host)
 {
     const struct machine_record none = {0}, chosen = {.host = "b"}, disk = {WITH_DISK},
-                                shared = {.placement =
-                                              (char *)(uintptr_t) "{\"pools\":[\"more\"]}"};
+                                shared = {.placement = (char *)(uintptr_t)"{\"pools\":[\"more\"]}"};
     const struct owner_record nowhere = {0}, ran = {.home = "a", .ran = true},
                               starts_first = {.home = "a"},
                               lost = {STARTED, .incarnation = 1, .ran = true, .home = "c"};
@@ -289,7 +288,7 @@ static const struct {
 START_TEST(test_vendor_addresses_and_tsc)
 {
     const struct machine_record machine = {
-        .description = (char *)(uintptr_t) "{\"cpu\":\"x86-64-v3,phys-bits=46\"}"};
+        .description = (char *)(uintptr_t)"{\"cpu\":\"x86-64-v3,phys-bits=46\"}"};
     const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2};
     set_host("a", HOST_WITH("vendor=GenuineIntel,phys-bits=46,tsc-khz=2400000"), false, false);
     set_host("b", processors[_i].facts, false, false);
@@ -304,7 +303,7 @@ END_TEST
 
 START_TEST(test_no_machine_starts_without_kvm)
 {
-    const struct machine_record machine = {.description = (char *)(uintptr_t) "{\"cpu\":\"host\"}"};
+    const struct machine_record machine = {.description = (char *)(uintptr_t)"{\"cpu\":\"host\"}"};
     const struct owner_record nowhere = {0};
     set_host("a", "{\"cpu_model\":\"\"}", false, false);
     set_host("b", "{}", false, false); // ferry 0.2.0 doesn't say
@@ -317,8 +316,7 @@ END_TEST
 // A guest that sees the CPU of its host stays with this model while it runs.
 START_TEST(test_a_migration_needs_the_same_cpu)
 {
-    const struct machine_record host_cpu = {.description =
-                                                (char *)(uintptr_t) "{\"cpu\":\"host\"}"};
+    const struct machine_record host_cpu = {.description = (char *)(uintptr_t)"{\"cpu\":\"host\"}"};
     const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2};
     set_host("a", "{\"cpu_id\":\"x\"}", false, false);
     set_host("b", "{\"cpu_id\":\"x\"}", false, false);
@@ -337,7 +335,7 @@ START_TEST(test_rules_name_machines_of_the_same_tenant)
     const struct owner_record runs = {STARTED, .incarnation = 2}, nowhere = {0};
     const struct machine_record other = {.tenant = "acme", .memory = 1};
     struct machine_record away = {
-        .placement = (char *)(uintptr_t) "{\"rules\":[{\"away\":\"machine:old\"}]}", .memory = 1};
+        .placement = (char *)(uintptr_t)"{\"rules\":[{\"away\":\"machine:old\"}]}", .memory = 1};
     struct change change;
     set_machine("old", &other, &runs);
     snprintf(away.tenant, sizeof(away.tenant), "acme");

@@ -23,9 +23,9 @@ static struct machine_record machine_of(const char *tenant, uint32_t cpus, bool 
         .cpus = cpus,
         .memory = (uint64_t)cpus << 30,
         .desired = runs ? DESIRED_RUNNING : DESIRED_STOPPED,
-        .description = (char *)(uintptr_t) "{\"disks\":[{\"path\":\"a\",\"size\":1000},"
-                                           "{\"path\":\"seed\",\"read_only\":true}]}",
-        .placement = (char *)(uintptr_t) "{\"labels\":[\"license:sql\"]}",
+        .description = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"a\",\"size\":1000},"
+                                          "{\"path\":\"seed\",\"read_only\":true}]}",
+        .placement = (char *)(uintptr_t)"{\"labels\":[\"license:sql\"]}",
     };
     snprintf(machine.tenant, sizeof(machine.tenant), "%s", tenant);
     return machine;
@@ -115,7 +115,7 @@ START_TEST(disks_of_unknown_size_have_no_place_in_a_limit)
     struct change change;
     struct error err = {0};
     struct machine_record after = machine_of("acme", 1, false);
-    after.description = (char *)(uintptr_t) "{\"disks\":[{\"path\":\"a\"}]}";
+    after.description = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"a\"}]}";
     set_limits("{\"disk\":1000000}");
     change_clear(&change);
     ck_assert_int_eq(quota_reserve(&view, "new", &after, &change, &err), -EDQUOT);

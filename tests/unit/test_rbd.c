@@ -507,8 +507,8 @@ static void ask_at(uint16_t command, uint64_t offset, uint32_t length)
         uint16_t flags, command;
         uint64_t handle, offset;
         uint32_t length;
-    } __attribute__((packed))
-    request = {htobe32(0x25609513), 0, htobe16(command), 7, htobe64(offset), htobe32(length)};
+    } __attribute__((packed)) request = {
+        htobe32(0x25609513), 0, htobe16(command), 7, htobe64(offset), htobe32(length)};
     put(&request, sizeof(request));
     if (command == 1)
         put(data, length);

@@ -29,7 +29,7 @@ static char path[64];
 // Shared with the child. Its signal handler counts.
 static struct {
     unsigned long made, last; // instructions; killed after the last one
-} * steps;
+} *steps;
 
 static struct run_queue *open_run_queue(void)
 {

@@ -91,7 +91,7 @@ static int create(const char *name, uint64_t *node, uint64_t *handle)
     const struct {
         struct fuse_entry_out entry;
         struct fuse_open_out open;
-    } * out;
+    } *out;
     snprintf(request.name, sizeof(request.name), "%s", name);
     int error =
         ask(FUSE_CREATE, FUSE_ROOT_ID, &request, (uint32_t)(sizeof(request.in) + strlen(name) + 1),

@@ -104,7 +104,7 @@ static bool open_disassembler(struct disassembler *d, const struct kvm_sregs *s)
         return false;
     cs_err (*open)(cs_arch, cs_mode, csh *) =
         (cs_err(*)(cs_arch, cs_mode, csh *))dlsym(d->library, "cs_open");
-    d->disasm = (size_t(*)(csh, const uint8_t *, size_t, uint64_t, size_t, cs_insn **))dlsym(
+    d->disasm = (size_t (*)(csh, const uint8_t *, size_t, uint64_t, size_t, cs_insn **))dlsym(
         d->library, "cs_disasm");
     d->free = (void (*)(cs_insn *, size_t))dlsym(d->library, "cs_free");
     d->close = (cs_err(*)(csh *))dlsym(d->library, "cs_close");

@@ -318,7 +318,7 @@ static void create(struct world *world, int index)
     store_client_change(world, &change);
 }
 
-static void delete (struct world *world, const struct machine_entry *entry)
+static void delete(struct world *world, const struct machine_entry *entry)
 {
     struct change change;
     change_clear(&change);
