@@ -81,7 +81,9 @@ static int stream_write_hole(int fd, uint64_t length)
         return -EINVAL;
     if (S_ISREG(st.st_mode) && end > st.st_size && ftruncate(fd, end) != 0)
         return -errno;
-    return length ? file_range_zero(fd, length, (uint64_t)end - length) : 0;
+    const int r = length ? file_range_zero(fd, length, (uint64_t)end - length) : 0;
+    // Zeroing moves the file's position, at which the next data is written.
+    return lseek(fd, end, SEEK_SET) < 0 ? -errno : r;
 }
 
 static int stream_write(struct libvirt_stream *stream, bool is_hole, struct byte_reader *body)

@@ -33,6 +33,9 @@ says "leaves nothing" 0 a.img ls -A "$pool"
 check "a clone" volume clone a.img b.img
 check "is downloaded" volume download b.img "$work/back.bin"
 check "with the same bytes" cmp "$work/data.bin" "$work/back.bin"
+truncate -s 600k "$work/holes.bin" && head -c 100k /dev/urandom >>"$work/holes.bin"
+check "a sparse upload over old data" volume upload b.img "$work/holes.bin" --sparse
+check "puts each byte in its place" cmp "$work/holes.bin" "$pool/b.img"
 says "shrinking must be asked for" 1 "*--shrink*" volume resize b.img 1k
 check "a volume grows" volume resize b.img 324k --delta
 says "by that much" 0 1048576 stat -c %s "$pool/b.img"
