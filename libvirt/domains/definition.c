@@ -531,12 +531,11 @@ static int definition_check_removal(struct libvirt_call *call, const struct doma
                             "the domain has saved memory, which would be lost with it: start the "
                             "domain, or use --managed-save");
     // A running domain only becomes transient, and this check is repeated at its end.
-    if (json_array_size(machine->snapshots) && !(allowed & REMOVE_SNAPSHOTS) && !domain->running &&
+    if (json_array_size(machine->snapshots) && !domain->running &&
         !(has_just_migrated && definition_has_sent_snapshots(call, domain->machine)))
-        return libvirt_fail(
-            call, LIBVIRT_WRONG_STATE,
-            "the domain has snapshots, whose data would be deleted with it: use "
-            "`virsh snapshot-delete`, or `virsh undefine --snapshots-metadata`, if you want that");
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                            "the domain has snapshots, whose data would be deleted with it: use "
+                            "`virsh snapshot-delete` first, if you want that");
     return inventory_check_removal(&inventory, machine, call->err);
 }
 
@@ -577,21 +576,9 @@ static int definition_hide(struct libvirt_call *call, const struct domain *domai
     return domain_save_labels(call, domain, NULL) ?: 1;
 }
 
-static int definition_remove_snapshots(struct libvirt_call *call, const struct domain *domain)
-{
-    const struct snapshot_home *home = SNAPSHOTS_OF(call->runtime_dir, domain->machine);
-    json_auto_t *names = snapshot_list_names(home, call->err);
-    int r = names ? 0 : -EIO;
-    for (size_t i = json_array_size(names); i-- > 0 && !r;)
-        r = snapshot_discard(home, json_string_value(json_array_get(names, i)), call->err);
-    return r ? r : snapshot_merge(home, call->err);
-}
-
 int definition_remove(struct libvirt_call *call, const struct domain *domain, unsigned allowed)
 {
     int r = definition_check_removal(call, domain, allowed);
-    if (!r && domain->running && allowed & REMOVE_SNAPSHOTS)
-        r = definition_remove_snapshots(call, domain);
     if (r || domain->running)
         return r ?: definition_make_transient(call, domain);
     r = definition_hide(call, domain);

@@ -26,11 +26,10 @@ int definition_change(struct libvirt_call *call, const struct domain *domain,
 // What a removal may delete with the domain.
 enum {
     REMOVE_MIGRATED = 1, // the disks and snapshots that the target has just received
-    REMOVE_SNAPSHOTS = 2,
-    REMOVE_MEMORY = 4, // of `virsh managedsave`, and the record that `virsh restore` needs
+    REMOVE_MEMORY = 2,   // of `virsh managedsave`, and the record that `virsh restore` needs
 };
-// Removes a stopped domain, or makes a running one transient. Fails if a disk would be deleted, or
-// something that `allowed` lacks.
+// Removes a stopped domain, or makes a running one transient. Fails if a disk or a snapshot would
+// be deleted, or something that `allowed` lacks.
 int definition_remove(struct libvirt_call *call, const struct domain *domain, unsigned allowed);
 // Gives a stopped domain the name of `renamed`, which is locked, and doesn't exist yet.
 int definition_rename(struct libvirt_call *call, const struct domain *domain,

@@ -7,6 +7,7 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
+#include "host/snapshots/snapshots.h"
 #include "libvirt/domains/definition.h"
 #include "libvirt/domains/transient.h"
 #include "libvirt/domains/variables.h"
@@ -245,11 +246,29 @@ static int lifecycle_restore(struct libvirt_call *call)
 
 // ---- definitions ----
 
+// libvirt only forgets the snapshots, whose data stays in the qcow2 files. ferry keeps that data
+// with the machine, so it can't do the same.
+static int lifecycle_check_no_snapshots(struct libvirt_call *call, const struct domain *domain)
+{
+    json_auto_t *names =
+        snapshot_list_names(SNAPSHOTS_OF(call->runtime_dir, domain->machine), call->err);
+    if (!names)
+        return -EIO;
+    return json_array_size(names)
+               ? libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                              "the domain has snapshots, and ferry can't forget them without "
+                              "deleting their data: use `virsh snapshot-delete` first, if you want "
+                              "that")
+               : 0;
+}
+
 static int lifecycle_undefine(struct libvirt_call *call, struct domain *domain)
 {
-    unsigned allowed = call->flags & UNDEFINE_SNAPSHOTS ? REMOVE_SNAPSHOTS : 0;
+    unsigned allowed = 0;
     if (!domain->is_persistent)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot undefine transient domain");
+    if (call->flags & UNDEFINE_SNAPSHOTS && lifecycle_check_no_snapshots(call, domain))
+        return -EINVAL;
     if (call->flags & UNDEFINE_MANAGED_SAVE || !lifecycle_has_managed_save(call, domain))
         allowed |= REMOVE_MEMORY;
     json_object_set(domain->labels, DOMAIN_KEEPS_VARIABLES,
@@ -331,8 +350,7 @@ const struct libvirt_procedure libvirt_lifecycle_procedures[] = {
      .note = "refused if ferry has made one of the disks"},
     {231, "DomainUndefineFlags", "Df", .on_domain = lifecycle_undefine, DOMAIN_EDITS,
      .flags = UNDEFINE_ALL_FLAGS,
-     .note =
-         "`--snapshots-metadata` deletes the snapshots. A file that `<nvram>` names always stays"},
+     .note = "never deletes snapshots, or a file that `<nvram>` names"},
     {358, "DomainRename", "Dof", .on_domain = lifecycle_rename, DOMAIN_EDITS,
      .note = "not with snapshots, saved memory, or disks that ferry has made"},
     {182, "DomainManagedSave", "Df", SAVE, .note = "`ferry start` continues the guest, too"},

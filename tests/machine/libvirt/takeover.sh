@@ -74,7 +74,11 @@ virsh attach-interface web network default --config >/dev/null
 check "a revert" virsh snapshot-revert web before
 check "restores the hardware" described web '.memory == 33554432 and (.disks | length) == 1 and .nets == []'
 says "snapshots keep a domain's name" 1 "*has snapshots*" virsh domrename web shop
-check "undefine --snapshots-metadata" virsh "undefine web --snapshots-metadata; define web.xml"
+says "undefine --snapshots-metadata deletes no data" 1 "*snapshot-delete*" virsh undefine web --snapshots-metadata
+says "nor does snapshot-delete --metadata" 1 "*unsupported*" virsh snapshot-delete web before --metadata
+check "the snapshot is still there" virsh snapshot-delete web before
+check "without snapshots, the option is accepted" virsh undefine web --snapshots-metadata
+virsh define web.xml >/dev/null
 says "metadata is set" 0 "*<app:a xmlns:app=\"urn:a\" b=\"c\"><app:d>e</app:d></app:a>*" \
     virsh "metadata web urn:a --key app --set '<a b=\"c\"><d>e</d></a>'; metadata web urn:z --key z --set <z/>; dumpxml web"
 uuid=$(virsh domuuid web)
