@@ -111,22 +111,15 @@ static void check_domain(struct libvirt_call *call, const char *text, json_t *re
 
 // ---- files ----
 
-// Guests often have static addresses outside the network's DHCP range, and ferry chooses its own.
-static void check_dhcp_range(const struct xml_node *root, const struct subnet *subnet,
-                             json_t *report)
+// Without a range, libvirt only gives out the reserved addresses.
+static void check_dhcp_range(const struct subnet *subnet, json_t *report)
 {
-    const uint32_t size = ~subnet_mask(subnet) + 1;
-    const uint32_t first = subnet->address + size / 2, last = subnet->address + size - 2;
-    char first_text[SUBNET_ADDRESS_SIZE], last_text[SUBNET_ADDRESS_SIZE];
-    for (const struct xml_node *node = root; (node = xml_next(node, "dhcp/range"));)
-        if (subnet_parse_address(xml_text(node, "@start")) <= first &&
-            subnet_parse_address(xml_text(node, "@end")) >= last)
-            return;
+    json_auto_t *range = network_xml_complete_range(NULL, subnet);
     json_array_append_new(
         json_object_get(report, "changed"),
         json_sprintf(
             "DHCP gives out %s to %s: reserve the static addresses in that range with <host>",
-            subnet_format_address(first, first_text), subnet_format_address(last, last_text)));
+            json_field_text(range, "start"), json_field_text(range, "end")));
 }
 
 static void check_network(struct libvirt_call *call, const struct xml_node *root, json_t *report)
@@ -135,8 +128,8 @@ static void check_network(struct libvirt_call *call, const struct xml_node *root
     struct network network;
     int r = network_xml_read(call, root, &network, reserved, json_object_get(report, "dropped"));
     check_note(call, report, r);
-    if (!r && network.dhcp)
-        check_dhcp_range(root, &network.subnet, report);
+    if (!r && network.dhcp && !xml_find(root, "ip/dhcp/range"))
+        check_dhcp_range(&network.subnet, report);
 }
 
 static int check_file(struct libvirt_call *call, const char *path, json_t *reports)

@@ -674,6 +674,21 @@ json_t *network_read_notes(const char *name)
     return json_load_file(path, 0, NULL);
 }
 
+bool network_find_range(const struct network *network, uint32_t *first, uint32_t *last)
+{
+    const struct subnet *subnet = &network->subnet;
+    const uint32_t size = ~subnet_mask(subnet) + 1;
+    json_auto_t *notes = network_read_notes(network->name);
+    const json_t *range = json_object_get(notes, "range");
+    *first = subnet_parse_address(json_field_text(range, "start"));
+    *last = subnet_parse_address(json_field_text(range, "end"));
+    if (*first > subnet->address && *first <= *last && *last <= subnet->address + size - 2)
+        return true;
+    *first = subnet->address + size / 2;
+    *last = subnet->address + size - 2;
+    return false;
+}
+
 int network_write_notes(const char *name, const json_t *notes, struct error *err)
 {
     char directory[PATH_MAX];

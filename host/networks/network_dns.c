@@ -242,17 +242,17 @@ __attribute__((format(printf, 2, 3))) static void add(struct arguments *argument
     va_end(values);
 }
 
-// DHCP gives addresses from the upper half of the subnet. The others are free for machines with
-// fixed addresses.
+// The addresses outside DHCP's range are free for machines with fixed addresses.
 static void add_dhcp(struct arguments *arguments, const struct network *network, uint32_t router,
                      const char *directory)
 {
     const struct subnet *subnet = &network->subnet;
-    uint32_t size = ~subnet_mask(subnet) + 1;
+    uint32_t first_address, last_address;
     char first[SUBNET_ADDRESS_SIZE], last[SUBNET_ADDRESS_SIZE], mask[SUBNET_ADDRESS_SIZE];
     char own[SUBNET_ADDRESS_SIZE];
-    subnet_format_address(subnet->address + size / 2, first);
-    subnet_format_address(subnet->address + size - 2, last);
+    network_find_range(network, &first_address, &last_address);
+    subnet_format_address(first_address, first);
+    subnet_format_address(last_address, last);
     subnet_format_address(subnet_mask(subnet), mask);
     if (network->cluster.id) {
         add(arguments, "--dhcp-range=%s,static,%s,1h", first, mask);

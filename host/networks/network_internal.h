@@ -22,6 +22,9 @@ int network_write_file(const char *directory, const char *name, const char *text
                        struct error *err);
 // Returns the plan of a cluster's network (network_cluster.h) as a new object, or NULL.
 json_t *network_read_plan(const char *directory);
+// Reads the first and the last address that DHCP gives out: the "range" of the network's notes, or
+// else the upper half of the subnet. Returns whether the notes have a range.
+bool network_find_range(const struct network *network, uint32_t *first, uint32_t *last);
 // Checks that a new network's subnet and bridge are free, and chooses them if the caller hasn't.
 int network_settle(struct network *network, struct error *err);
 // Calls visit() for each network that can be read, until it returns non-zero. Returns that value.

@@ -5,6 +5,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/crc32c.h"
 #include "base/files/bounded_read.h"
 #include "base/files/directory_names.h"
 #include "base/json_fields.h"
@@ -140,6 +141,25 @@ int network_ports_check(const struct network *network, const json_t *ports,
                                             : 0;
 }
 
+// Like subnet_choose_address(), but stays in the range that the network's notes may have.
+static int network_port_choose_free(const struct network *network, const char *mac,
+                                    const json_t *taken, uint32_t *address, struct error *err)
+{
+    char texts[2][SUBNET_ADDRESS_SIZE];
+    uint32_t first, last;
+    int r = subnet_choose_address(&network->subnet, mac, taken, address, err);
+    if (r || !network_find_range(network, &first, &last) || (*address >= first && *address <= last))
+        return r;
+    const uint32_t count = last - first + 1, start = crc32c(0, mac, strlen(mac)) % count;
+    for (uint32_t i = 0; i < count; i++) {
+        *address = first + (start + i) % count;
+        if (!json_list_find(taken, "ip", subnet_format_address(*address, texts[0])))
+            return 0;
+    }
+    return error_set(err, ENOSPC, "all addresses from %s to %s are in use",
+                     subnet_format_address(first, texts[0]), subnet_format_address(last, texts[1]));
+}
+
 // Prefers a reserved address, and then the one that the card's MAC address already has, because a
 // restored or migrated guest still uses the address from its DHCP lease.
 static int network_port_choose_address(const struct network *network, const char *directory,
@@ -165,12 +185,12 @@ static int network_port_choose_address(const struct network *network, const char
     *address = subnet_parse_address(json_field_text(own, "ip"));
     json_array_append_new(ports, json_pack("{s:s}", "ip", subnet_format_address(router, text)));
     json_array_extend(leases, ports);
-    if (*address || subnet_choose_address(&network->subnet, card->mac, leases, address, err) == 0)
+    if (*address || network_port_choose_free(network, card->mac, leases, address, err) == 0)
         return 0;
     // No address is free. If only this host's machines are connected, DHCP leases without a port
     // belong to machines that have ended, so their addresses can be reused.
     return network->own_bridge && !network->vxlan
-               ? subnet_choose_address(&network->subnet, card->mac, ports, address, err)
+               ? network_port_choose_free(network, card->mac, ports, address, err)
                : -ENOSPC;
 }
 

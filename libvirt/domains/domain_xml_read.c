@@ -333,6 +333,10 @@ static const struct appliance_rule in_place_rules[] = {
      .text = "the guest's output is in `ferry logs` instead"},
     {RULE_REPORTED, "serial|console/log", .text = "the guest's output is in `ferry logs` instead"},
     {RULE_REPORTED, "interface/mtu", .text = "the card has the MTU of its network"},
+    {RULE_REPORTED, "disk/driver/@cache", .when = {"", "writethrough|directsync"},
+     .text = "the disk has a write cache, so only what the guest flushes outlasts a host's crash"},
+    {RULE_REPORTED, "filterref/@filter", .when = {"", "no-*-spoofing"},
+     .text = "the card gets clean-traffic, which checks both its MAC and its IP address"},
     {RULE_REPORTED, "disk/driver/@error_policy|@rerror_policy",
      .text = "the guest waits while the host has no space, and gets all other errors"},
 

@@ -12,6 +12,7 @@
 #include "host/snapshots/snapshots.h"
 #include "libvirt/domains/domain_xml.h"
 #include "libvirt/domains/vnc_port.h"
+#include "libvirt/objects.h"
 #include "libvirt/procedures.h"
 
 enum {
@@ -215,6 +216,22 @@ static int domain_snapshots_get_xml(struct libvirt_call *call, struct domain *do
 
 // ---- changes ----
 
+static const char *const snapshot_mapped[] = {
+    "domainsnapshot/name|description|memory|disks",
+    "memory/@snapshot|@file",
+    "disks/disk",
+    "disk/@name|@snapshot|@type",
+    NULL,
+};
+// What a dump has besides, and the details of external snapshots, which have their own refusal.
+static const char *const snapshot_harmless[] = {
+    "domainsnapshot/state|parent|creationTime|active|domain|inactiveDomain|cookie",
+    "disk/source|driver",
+    NULL,
+};
+static const struct object_schema snapshot_schema = {"snapshots", snapshot_mapped,
+                                                     snapshot_harmless};
+
 // A client that asks for an external snapshot goes on to copy the disk's file, which it believes to
 // be at rest.
 static int domain_snapshots_check(struct libvirt_call *call, const struct domain *domain,
@@ -225,6 +242,13 @@ static int domain_snapshots_check(struct libvirt_call *call, const struct domain
                        xml_find(root, "memory/@file");
     if (!xml_is_at(root, "domainsnapshot"))
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "the document must be a <domainsnapshot>");
+    if (object_check_xml(call, &snapshot_schema, root, NULL))
+        return -ENOTSUP;
+    if (!xml_is(root, "memory/@snapshot", "|default|no|internal|external"))
+        return libvirt_fail(call, LIBVIRT_INVALID_XML, "<memory snapshot> must be internal or no");
+    if (xml_is(root, "memory/@snapshot", "internal") && !domain->running)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                            "the domain isn't running, so the snapshot can't have its memory");
     for (const struct xml_node *node = root;
          (node = xml_next(node, "domainsnapshot/disks/disk"));) {
         const struct disk_config *disk =

@@ -23,43 +23,28 @@ const char *network_xml_derive_name(const char *name, char out[NETWORK_NAME_LIMI
 
 // ---- reading ----
 
-static bool network_xml_is_mapped(const struct xml_node *node)
-{
-    return xml_is_at(node, "network/name|uuid|forward|bridge|ip|dns") ||
-           xml_is_at(node, "ip/dhcp|@address|@netmask|@prefix|@family") ||
-           xml_is_at(node, "dhcp/host") || xml_is_at(node, "host/@mac|@ip|@name") ||
-           xml_is_at(node, "forward/nat|@mode") || xml_is_at(node, "bridge/@name");
-}
-
-// The list of what is harmless.
-static bool network_xml_is_dropped(const struct xml_node *node)
-{
-    return xml_is_at(node, "network/mac|domain|mtu|metadata|title|description") ||
-           xml_is_at(node, "network/@connections|@ipv6|@trustGuestRxFilters") ||
-           xml_is_at(node, "bridge/@stp|@delay|@macTableManager") ||
-           xml_is_at(node, "ip/@localPtr") || xml_is_at(node, "dns/@enable|@forwardPlainNames") ||
-           xml_is_at(node, "dhcp/range") || xml_is_at(node, "nat/port") ||
-           xml_is_at(node, "host/lease") ||
-           (xml_is_at(node, "nat/@ipv6") && xml_is(node, "", "no"));
-}
-
-// Only mapped elements are entered, so the recursion is shallow.
-static int network_xml_check(struct libvirt_call *call, const struct xml_node *parent,
-                             json_t *dropped)
-{
-    int r = 0;
-    for (const struct xml_node *node = parent->children; node && !r; node = node->next) {
-        const char *name = node->name + (*node->name == '@');
-        if (network_xml_is_dropped(node))
-            json_array_append_new(dropped, json_sprintf("%s in <%s>", name, parent->name));
-        else if (network_xml_is_mapped(node))
-            r = network_xml_check(call, node, dropped);
-        else
-            r = libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "ferry's networks have no %s in <%s>",
-                             name, parent->name);
-    }
-    return r;
-}
+static const char *const network_mapped[] = {
+    "network/name|uuid|forward|bridge|ip|dns",
+    "ip/dhcp|@address|@netmask|@prefix|@family",
+    "dhcp/host|range",
+    "host/@mac|@ip|@name",
+    "range/@start|@end",
+    "forward/nat|@mode",
+    "nat/@ipv6",
+    "bridge/@name",
+    NULL,
+};
+static const char *const network_harmless[] = {
+    "network/mac|domain|mtu|metadata|title|description",
+    "network/@connections|@ipv6|@trustGuestRxFilters",
+    "bridge/@stp|@delay|@macTableManager",
+    "ip/@localPtr",
+    "dns/@enable|@forwardPlainNames",
+    "nat/port",
+    "host|range/lease",
+    NULL,
+};
+static const struct object_schema network_schema = {"networks", network_mapped, network_harmless};
 
 static int network_xml_read_subnet(struct libvirt_call *call, const struct xml_node *ip,
                                    struct subnet *subnet)
@@ -90,6 +75,8 @@ int network_xml_read_host(struct libvirt_call *call, const struct xml_node *host
     const char *ip = xml_text(host, "@ip"), *name = xml_text(host, "@name");
     char mac[NET_MAC_TEXT_SIZE];
     struct ether_addr bytes;
+    if (object_check_xml(call, &network_schema, host, NULL))
+        return -ENOTSUP;
     if (!network->dhcp || !ether_aton_r(xml_text(host, "@mac"), &bytes) ||
         !subnet_parse_address(ip))
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
@@ -106,6 +93,40 @@ int network_xml_read_host(struct libvirt_call *call, const struct xml_node *host
                : 0;
 }
 
+static int network_xml_check_range(struct libvirt_call *call, const struct xml_node *range,
+                                   const struct subnet *subnet)
+{
+    const uint32_t start = subnet_parse_address(xml_text(range, "@start")),
+                   end = subnet_parse_address(xml_text(range, "@end"));
+    char text[SUBNET_TEXT_SIZE];
+    if (xml_next(range, "dhcp/range"))
+        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "ferry's networks have one <range>");
+    if (start <= subnet->address || start > end || end >= (subnet->address | ~subnet_mask(subnet)))
+        return libvirt_fail(call, LIBVIRT_INVALID_XML,
+                            "<range> needs a start and an end in %s, in this order",
+                            subnet_format(subnet, text));
+    return 0;
+}
+
+json_t *network_xml_get_range(const struct xml_node *root)
+{
+    const struct xml_node *range = xml_find(root, "ip/dhcp/range");
+    return range ? json_pack("{s:s, s:s}", "start", xml_text(range, "@start"), "end",
+                             xml_text(range, "@end"))
+                 : NULL;
+}
+
+json_t *network_xml_complete_range(json_t *range, const struct subnet *subnet)
+{
+    const uint32_t size = ~subnet_mask(subnet) + 1;
+    char start[SUBNET_ADDRESS_SIZE], end[SUBNET_ADDRESS_SIZE];
+    if (range)
+        return json_incref(range);
+    return json_pack("{s:s, s:s}", "start",
+                     subnet_format_address(subnet->address + size / 2, start), "end",
+                     subnet_format_address(subnet->address + size - 2, end));
+}
+
 int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
                      struct network *network, json_t *reserved, json_t *dropped)
 {
@@ -113,9 +134,12 @@ int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
     const char *bridge = xml_text(root, "bridge/@name");
     *network = (struct network){.dhcp = dhcp != NULL};
     network_xml_derive_name(xml_text(root, "name"), network->name);
-    int r = network_xml_check(call, root, dropped);
+    int r = object_check_xml(call, &network_schema, root, dropped);
     if (r)
         return r;
+    if (!xml_is(root, "forward/nat/@ipv6", "|no"))
+        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
+                            "ferry's networks have no ipv6 in <nat>");
     if (!xml_is(root, "forward/@mode", "|none|nat|bridge"))
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "<forward mode='%.20s'>: use nat, bridge, or no forwarding",
@@ -134,21 +158,21 @@ int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
     for (const struct xml_node *node = dhcp ? dhcp->children : NULL; node && !r; node = node->next)
         if (xml_is_at(node, "host"))
             r = network_xml_read_host(call, node, network, reserved);
+        else if (xml_is_at(node, "range"))
+            r = network_xml_check_range(call, node, &network->subnet);
     return r;
 }
 
 // ---- writing ----
 
 static void network_xml_write_dhcp(struct xml_writer *xml, const struct subnet *subnet,
-                                   const json_t *reserved)
+                                   const json_t *object)
 {
-    const uint32_t size = ~subnet_mask(subnet) + 1;
-    char first[SUBNET_ADDRESS_SIZE], last[SUBNET_ADDRESS_SIZE];
-    const json_t *host;
+    json_auto_t *range = network_xml_complete_range(json_object_get(object, "range"), subnet);
+    const json_t *reserved = json_object_get(object, "reserved"), *host;
     size_t i;
-    xml_line(xml, "<dhcp>\n<range start='%s' end='%s'/>",
-             subnet_format_address(subnet->address + size / 2, first),
-             subnet_format_address(subnet->address + size - 2, last));
+    xml_line(xml, "<dhcp>\n<range start='%s' end='%s'/>", json_field_text(range, "start"),
+             json_field_text(range, "end"));
     json_array_foreach (reserved, i, host) {
         const char *mac = json_field_text(host, "mac"), *ip = json_field_text(host, "ip");
         if (json_object_get(host, "name"))
@@ -175,7 +199,7 @@ int network_xml_reply(struct libvirt_call *call, const json_t *object,
                  subnet_format_address(network->subnet.address + 1, address),
                  subnet_format_address(subnet_mask(&network->subnet), mask));
         if (network->dhcp)
-            network_xml_write_dhcp(&xml, &network->subnet, json_object_get(object, "reserved"));
+            network_xml_write_dhcp(&xml, &network->subnet, object);
         xml_line(&xml, "</ip>");
     }
     xml_line(&xml, "</network>");

@@ -11,9 +11,14 @@ const char *network_xml_derive_name(const char *name, char out[NETWORK_NAME_LIMI
 // settings that it lacks to `dropped`.
 int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
                      struct network *network, json_t *reserved, json_t *dropped);
+// Returns the DHCP range of a document that network_xml_read() has accepted, as a new object with
+// "start" and "end", or NULL if the document has none.
+json_t *network_xml_get_range(const struct xml_node *root);
+// Returns a new reference to `range`, or ferry's own range for the subnet if `range` is NULL.
+json_t *network_xml_complete_range(json_t *range, const struct subnet *subnet);
 // Appends the address of a DHCP server's <host> to `reserved`.
 int network_xml_read_host(struct libvirt_call *call, const struct xml_node *host,
                           const struct network *network, json_t *reserved);
-// Adds the document to the reply. `object` has "name", "uuid" and "reserved".
+// Adds the document to the reply. `object` has "name", "uuid", "reserved" and perhaps "range".
 int network_xml_reply(struct libvirt_call *call, const json_t *object,
                       const struct network *network);

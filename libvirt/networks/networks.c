@@ -340,7 +340,8 @@ static int virtual_network_run(struct libvirt_call *call)
 
 // Starts a defined network from its XML. A network has one description, so the XML must fit that.
 static int virtual_network_start_defined(struct libvirt_call *call, json_t *object,
-                                         const struct network *wanted, const json_t *reserved)
+                                         const struct network *wanted, const json_t *reserved,
+                                         json_t *range)
 {
     struct network saved;
     int r = virtual_network_read(call, object, &saved);
@@ -350,7 +351,10 @@ static int virtual_network_start_defined(struct libvirt_call *call, json_t *obje
     const bool subnet_fits =
         !wanted->subnet.prefix || (wanted->subnet.prefix == saved.subnet.prefix &&
                                    wanted->subnet.address == saved.subnet.address);
-    if (!bridge_fits || !subnet_fits || wanted->own_bridge != saved.own_bridge ||
+    json_auto_t *saved_range =
+        network_xml_complete_range(json_object_get(object, "range"), &saved.subnet);
+    const bool range_fits = !range || json_equal(range, saved_range);
+    if (!range_fits || !bridge_fits || !subnet_fits || wanted->own_bridge != saved.own_bridge ||
         wanted->nat != saved.nat || wanted->dhcp != saved.dhcp ||
         !json_equal(reserved, json_object_get(object, "reserved")))
         return libvirt_fail(
@@ -380,14 +384,19 @@ static int virtual_network_define(struct libvirt_call *call)
                  network.name, network.bridge);
         json_array_clear(reserved);
     }
+    json_auto_t *range = network.dhcp ? network_xml_get_range(root) : NULL;
     if (exists && starts)
-        return virtual_network_start_defined(call, object, &network, reserved);
+        return virtual_network_start_defined(call, object, &network, reserved, range);
     int r = network_define(&network, exists, call->err);
     if (r)
         return r;
     json_object_update_new(object, json_pack("{s:s, s:O, s:b, s:b}", "own_name", network.name,
                                              "reserved", reserved, "persistent", !starts,
                                              "autostart", object_is(object, "autostart")));
+    if (range)
+        json_object_set(object, "range", range);
+    else
+        json_object_del(object, "range");
     if (!exists)
         json_object_set(object, NETWORK_NOTE_OF_LIBVIRT, json_true());
     for (size_t i = 0; i < json_array_size(dropped); i++)
@@ -428,7 +437,7 @@ const struct libvirt_procedure libvirt_network_procedures[] = {
     {45, "NetworkGetBridgeName", "N", NETWORK_READS(virtual_network_get_bridge)},
     {341, "NetworkGetDHCPLeases", "Nouf", NETWORK_READS(virtual_network_get_leases)},
     {41, "NetworkDefineXML", "s", NETWORK_DEFINES,
-     .note = "ferry chooses the DHCP range. A network that libvirtd runs is joined"},
+     .note = "with at most one DHCP range. A network that libvirtd runs is joined"},
     {432, "NetworkDefineXMLFlags", "sf", NETWORK_DEFINES, .flags = 1},
     {40, "NetworkCreateXML", "s", NETWORK_DEFINES, .variant = true},
     {39, "NetworkCreate", "N", NETWORK_EDITS(virtual_network_start)},

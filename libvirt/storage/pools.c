@@ -264,6 +264,20 @@ static int pool_run(struct libvirt_call *call)
 
 // ---- procedures on all pools ----
 
+static const char *const pool_mapped[] = {
+    "pool/@type|name|uuid|target",
+    "target/path|permissions",
+    "permissions/mode|owner|group",
+    NULL,
+};
+// What a dump has besides, what means nothing for a directory, and tuning.
+static const char *const pool_harmless[] = {
+    "pool/capacity|allocation|available|source|features|refresh",
+    "permissions/label",
+    NULL,
+};
+static const struct object_schema pool_schema = {"pools", pool_mapped, pool_harmless};
+
 static int pool_read_target(struct libvirt_call *call, const struct storage_pools *pools,
                             const struct xml_node *root, json_t *pool)
 {
@@ -273,6 +287,8 @@ static int pool_read_target(struct libvirt_call *call, const struct storage_pool
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "<pool type='%.20s'>: ferry's pools are directories (type='dir')",
                             xml_text(root, "@type"));
+    if (object_check_xml(call, &pool_schema, root, NULL))
+        return -ENOTSUP;
     if (*path != '/' || length > PATH_MAX - NAME_MAX - 2)
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "the pool needs an absolute <path>");
     while (length > 1 && path[length - 1] == '/')

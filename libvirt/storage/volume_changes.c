@@ -85,6 +85,25 @@ struct new_volume {
     bool converts;                        // the source's contents are written as a raw file first
 };
 
+static const char *const volume_mapped[] = {
+    "volume/@type|name|capacity|allocation|target|backingStore",
+    "capacity|allocation/@unit",
+    "target|backingStore/path|format",
+    "format/@type",
+    "target/permissions",
+    "permissions/mode|owner|group",
+    NULL,
+};
+// What a dump has besides, and tuning.
+static const char *const volume_harmless[] = {
+    "volume/key|uuid|source|physical",
+    "target|backingStore/timestamps|compat|features|clusterSize|nocow",
+    "backingStore/@type|permissions",
+    "permissions/label",
+    NULL,
+};
+static const struct object_schema volume_schema = {"volumes", volume_mapped, volume_harmless};
+
 static int new_volume_read_backing(struct new_volume *volume, const struct xml_node *node)
 {
     struct libvirt_call *call = volume->storage->call;
@@ -132,6 +151,10 @@ static int new_volume_read(struct new_volume *volume, const struct xml_node *roo
         xml_find(root, "target/encryption"))
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "a volume's <format> must be raw or qcow2, without <encryption>");
+    if (!xml_is(root, "@type", "|file"))
+        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "ferry's volumes have the type 'file'");
+    if (object_check_xml(call, &volume_schema, root, NULL))
+        return -ENOTSUP;
     volume->format = xml_is(root, "target/format/@type", "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
     if (!source)
         return xml_find(root, "backingStore/path")

@@ -42,6 +42,14 @@ says "then the host has that address" 0 "*10.7.0.1/24*" ip address
 says "an undefined network is transient" 0 "*Long_Network*active*" virsh -q "net-undefine Long_Network; net-list --transient"
 says "and ends for good" 1 "*not found*" virsh "net-destroy Long_Network; net-info Long_Network"
 
+says "a range must be in the subnet" 1 "*<range>*10.5.0.0/24*" \
+    sh -c "sed s/10.5.0.254/10.6.0.1/ $(network_xml few) | virsh net-define /dev/stdin"
+sed -i "s/10.5.0.2'/10.5.0.40'/; s/10.5.0.254/10.5.0.40/" "$work/few.xml"
+says "a network keeps its DHCP range" 0 "*start='10.5.0.40' end='10.5.0.40'*" virsh "net-define $work/few.xml; net-dumpxml few"
+require "a domain starts there" start_in few
+check "and gets an address of that range" await has_lease few 10.5.0.40
+virsh destroy web >/dev/null
+
 card() { echo "<interface type='network'><source network='$1'/><mac address='$mac'/>${2:-}</interface>"; }
 has_filter() { described "$1" '.nets[0].router | not'; }
 virsh define "$(domain_xml safe idle "$(card default "<filterref filter='clean-traffic'/>")")" >/dev/null

@@ -24,6 +24,10 @@ check "it is raw" has_format a.img raw
 check "an upload" volume upload a.img "$work/data.bin"
 echo "<volume><name>e</name><capacity>512</capacity><allocation/></volume>" >"$work/e.xml"
 check "an empty allocation counts as missing" virsh "vol-create images $work/e.xml; vol-delete e images"
+sed -i 's,<allocation/>,<target size="1"/>,' "$work/e.xml"
+says "an unknown attribute is refused" 1 "*volumes have no size in <target>*" virsh vol-create images "$work/e.xml"
+virsh pool-dumpxml images | sed 's/<target>/<target size="1">/' >"$work/e.xml"
+says "also for a pool" 1 "*pools have no size in <target>*" virsh pool-define "$work/e.xml"
 says "a volume isn't replaced" 1 "*exists already*" volume create-as a.img 1M
 says "names stay in the pool" 1 "*without '/'*" volume create-as ../out 1M
 says "also when a volume is deleted" 1 "*not found*" volume delete ../../data.bin
@@ -34,8 +38,10 @@ check "a clone" volume clone a.img b.img
 check "is downloaded" volume download b.img "$work/back.bin"
 check "with the same bytes" cmp "$work/data.bin" "$work/back.bin"
 truncate -s 600k "$work/holes.bin" && head -c 100k /dev/urandom >>"$work/holes.bin"
-check "a sparse upload over old data" volume upload b.img "$work/holes.bin" --sparse
-check "puts each byte in its place" cmp "$work/holes.bin" "$pool/b.img"
+volume clone a.img old.img >/dev/null
+check "a sparse upload over old data" volume upload old.img "$work/holes.bin" --sparse
+check "puts each byte in its place" cmp "$work/holes.bin" "$pool/old.img"
+rm "$pool/old.img"
 says "shrinking must be asked for" 1 "*--shrink*" volume resize b.img 1k
 check "a volume grows" volume resize b.img 324k --delta
 says "by that much" 0 1048576 stat -c %s "$pool/b.img"

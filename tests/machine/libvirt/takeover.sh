@@ -26,10 +26,13 @@ domain_xml good idle "$(disk_xml a vda)" "<clock offset='localtime'/>" >/dev/nul
 says "the check lists all obstacles" 1 "domain good: works, with changes*UTC*bad: doesn't*snapshot=*TPM*passwdValidTo*missing*" \
     ferry libvirt check good.xml bad.xml
 says "and passes what works" 0 '*"refused": [[]]*' ferry libvirt check good.xml --format json
-says "a network whose DHCP range includes ferry's" 0 "network lan: works" ferry libvirt check "$(network_xml lan)"
-sed -i s/10.5.0.254/10.5.0.50/ lan.xml
-says "and one that leaves room for static addresses" 0 "*with changes*10.5.0.128 to 10.5.0.254*" ferry libvirt check lan.xml
+says "a network with a DHCP range" 0 "network lan: works" ferry libvirt check "$(network_xml lan)"
+sed -i "s/<range[^>]*>//" lan.xml
+says "and one that only has reserved addresses" 0 "*with changes*10.5.0.128 to 10.5.0.254*" ferry libvirt check lan.xml
 check "it has made nothing" test ! -e "$FERRY_DATA_DIR/machines"
+domain_xml cached idle "<disk><driver cache='writethrough'/><source file='$work/a'/><target dev='vda'/></disk>
+    <interface type='network'><source network='default'/><filterref filter='no-mac-spoofing'/></interface>" >/dev/null
+says "a write cache and a stricter filter are changes" 0 "*changed:*write cache*changed:*clean-traffic*" ferry libvirt check cached.xml
 says "what the guest may notice is a message" 0 "*Messages:*localtime*UTC*" virsh "define good.xml; dominfo good; undefine good"
 
 # ---- disks ----
@@ -73,6 +76,9 @@ virsh "snapshot-create-as web before; setmaxmem web 48M; attach-disk web $work/b
 virsh attach-interface web network default --config >/dev/null
 check "a revert" virsh snapshot-revert web before
 check "restores the hardware" described web '.memory == 33554432 and (.disks | length) == 1 and .nets == []'
+echo "<domainsnapshot><disks all='no'/></domainsnapshot>" >snapshot.xml
+says "a snapshot's unknown attribute" 1 "*no all in <disks>*" virsh snapshot-create web snapshot.xml
+says "a stopped domain has no memory to keep" 1 "*isn't running*" virsh snapshot-create-as web --memspec snapshot=internal
 says "snapshots keep a domain's name" 1 "*has snapshots*" virsh domrename web shop
 says "undefine --snapshots-metadata deletes no data" 1 "*snapshot-delete*" virsh undefine web --snapshots-metadata
 says "nor does snapshot-delete --metadata" 1 "*unsupported*" virsh snapshot-delete web before --metadata
