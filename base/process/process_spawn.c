@@ -4,8 +4,10 @@
 #include <fcntl.h>
 #include <signal.h>
 #include <stdbool.h>
+#include <stdint.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/syscall.h>
 #include <sys/uio.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -37,6 +39,17 @@ static bool process_arrange_fds(const struct process_spawn *spawn)
     return true;
 }
 
+// For SIGABRT, sigaction() of glibc 2.41 takes a lock. If another thread was in _Fork() at the same
+// time, this process has a copy of that lock which is never released.
+static void process_reset_signals(void)
+{
+    const uint64_t default_action[4] = {0}; // the kernel's struct sigaction
+    syscall(SYS_rt_sigaction, SIGABRT, default_action, NULL, sizeof(uint64_t));
+    for (int number = 1; number < NSIG; number++)
+        if (number != SIGABRT)
+            signal(number, SIG_DFL);
+}
+
 // Calls only functions that are safe after a fork of a program with threads.
 static void process_prepare_child(const struct process_spawn *spawn, pid_t parent)
 {
@@ -51,8 +64,7 @@ static void process_prepare_child(const struct process_spawn *spawn, pid_t paren
         _exit(NOT_EXECUTED);
     }
     setsid();
-    for (int number = 1; number < NSIG; number++)
-        signal(number, SIG_DFL);
+    process_reset_signals();
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
 }

@@ -1,6 +1,7 @@
 // What a helper's filter refuses, and how a helper's result reaches its parent.
 #include <check.h>
 #include <fcntl.h>
+#include <pthread.h>
 #include <sched.h>
 #include <signal.h>
 #include <sys/prctl.h>
@@ -9,6 +10,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/process/process_spawn.h"
 #include "base/sandbox/helper_process.h"
 #include "tests/unit/run_suite.h"
 
@@ -99,6 +101,36 @@ START_TEST(the_parent_learns_the_result)
 }
 END_TEST
 
+static void *start_programs(void *failures)
+{
+    const struct process_spawn spawn = {.program = "true",
+                                        .arguments = (const char *const[]){"true", NULL},
+                                        .fds = {-1, -1, -1},
+                                        .fd_count = 3,
+                                        .death_signal = SIGKILL};
+    for (int i = 0; i < 40; i++) {
+        int status = -1;
+        const pid_t child = process_spawn(&spawn);
+        if (child < 0 || waitpid(child, &status, 0) != child || status != 0)
+            ++*(int *)failures;
+    }
+    return NULL;
+}
+
+// A child that waits for a lock of another thread never ends.
+START_TEST(threads_start_programs_at_the_same_time)
+{
+    pthread_t threads[4];
+    int failures[4] = {0};
+    for (int i = 0; i < 4; i++)
+        ck_assert_int_eq(pthread_create(&threads[i], NULL, start_programs, &failures[i]), 0);
+    for (int i = 0; i < 4; i++) {
+        pthread_join(threads[i], NULL);
+        ck_assert_int_eq(failures[i], 0);
+    }
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("helper_process");
@@ -106,6 +138,8 @@ int main(void)
     tcase_add_loop_test(tests, a_filter_allows_exactly_its_groups, 0,
                         sizeof(attempts) / sizeof(attempts[0]));
     tcase_add_loop_test(tests, the_parent_learns_the_result, 0, 2);
+    tcase_add_test(tests, threads_start_programs_at_the_same_time);
+    tcase_set_timeout(tests, 20);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }
