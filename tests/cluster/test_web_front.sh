@@ -20,7 +20,7 @@ serves() {
     hub curl -fsS --max-time 60 --cacert "$work/client/ca.pem" --resolve h1:8443:10.77.0.1 -o /dev/null \
         -H "Authorization: Bearer $(cat "$work/eva")" https://h1:8443/v1/machines &&
         hub curl -fsS --max-time 60 -o /dev/null http://10.77.0.1:9100/metrics
-} 2>"$work/output"
+}
 listener_of() { # PORT
     ip netns exec "$net-1" ss -Hltnp "sport = :$1" | grep -o 'pid=[0-9]*' | sed 's,pid=,,'
 }

@@ -28,7 +28,7 @@ on_terminal_of() {
         echo "stty cols $terminal_width <&1"
         printf "'%s' " "$@"
     } >"$work/terminal.sh"
-    TERM=xterm socat -u "EXEC:sh $work/terminal.sh,pty,setsid,ctty,stderr" STDOUT | tr -d '\r'
+    TERM=xterm socat -lf /dev/null -u "EXEC:sh $work/terminal.sh,pty,setsid,ctty,stderr" STDOUT | tr -d '\r'
 }
 
 run() {

@@ -807,7 +807,8 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
     {                                                                                              \
         va_list list;                                                                              \
         va_start(list, flags);                                                                     \
-        mode_t mode = flags & (O_CREAT | O_TMPFILE) ? va_arg(list, mode_t) : 0;                    \
+        const bool creates = flags & O_CREAT || (flags & O_TMPFILE) == O_TMPFILE;                  \
+        mode_t mode = creates ? va_arg(list, mode_t) : 0;                                          \
         va_end(list);                                                                              \
         return open_at(AT_FDCWD, path, flags, mode);                                               \
     }

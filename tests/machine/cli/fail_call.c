@@ -104,7 +104,7 @@ int open(const char *path, int flags, ...)
     NEXT(open);
     va_list arguments;
     va_start(arguments, flags);
-    mode_t mode = va_arg(arguments, mode_t);
+    mode_t mode = __OPEN_NEEDS_MODE(flags) ? va_arg(arguments, mode_t) : 0;
     va_end(arguments);
     return FAILS("open", EMFILE) ? -1 : next(path, flags, mode);
 }
@@ -114,7 +114,7 @@ int openat(int dir, const char *path, int flags, ...)
     NEXT(openat);
     va_list arguments;
     va_start(arguments, flags);
-    mode_t mode = va_arg(arguments, mode_t);
+    mode_t mode = __OPEN_NEEDS_MODE(flags) ? va_arg(arguments, mode_t) : 0;
     va_end(arguments);
     return FAILS("openat", EMFILE) ? -1 : next(dir, path, flags, mode);
 }
