@@ -163,10 +163,10 @@ LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)
 lint: setup-lint
 	@$(MAKE) $(PARALLEL) --keep-going lint-format lint-shell lint-cppcheck lint-tidy
 
-# Each version lays some code out differently. Debian 12 and 13 both have this one.
-CLANG_FORMAT ?= $(if $(shell command -v clang-format-19),clang-format-19,clang-format)
+# Each version of these tools has another layout and other findings. Debian 12 and 13 both have this one.
+CLANG_TOOLS_SUFFIX ?= $(if $(wildcard /usr/bin/clang-tidy-19),-19)
 lint-format:
-	@$(CLANG_FORMAT) --dry-run -Werror $(LINT_SRCS) $(LINT_HDRS)
+	@clang-format$(CLANG_TOOLS_SUFFIX) --dry-run -Werror $(LINT_SRCS) $(LINT_HDRS)
 
 # Scripts are what has a shell in its first line, and the files that they source.
 lint-shell:
@@ -186,7 +186,7 @@ TIDY_FLAGS = -Xclang -analyzer-config -Xclang max-nodes=$(TIDY_STEPS) -include t
 $(LINT_TIDY): $(B)/lint/%.ok: $(B)/obj/%.o .clang-tidy tests/repo/analyzer.h
 	@mkdir -p $(@D)
 	@echo "TIDY $*.c"
-	$(Q)clang-tidy --quiet --warnings-as-errors='*' $*.c -- $(ALL_CPPFLAGS) $(TIDY_FLAGS) >$@.out 2>&1 || { cat $@.out; rm -f $@.out; exit 1; }
+	$(Q)clang-tidy$(CLANG_TOOLS_SUFFIX) --quiet --warnings-as-errors='*' $*.c -- $(ALL_CPPFLAGS) $(TIDY_FLAGS) >$@.out 2>&1 || { cat $@.out; rm -f $@.out; exit 1; }
 	$(Q)mv $@.out $@
 
 UNIT_DIR ?= $(PREFIX)/lib/systemd/system

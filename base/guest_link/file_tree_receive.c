@@ -42,6 +42,7 @@ static int tree_receive_entry(struct tree_receiver *t, int dir, const struct tre
 static int tree_read_entry(struct tree_receiver *t, struct tree_entry *entry)
 {
     struct byte_reader *body = &t->channel->body;
+    entry->name[0] = entry->link[0] = 0;
     entry->mode = byte_reader_u32(body);
     entry->times[0] = (struct timespec){.tv_nsec = UTIME_OMIT};
     entry->times[1] = (struct timespec){.tv_sec = (time_t)byte_reader_u64(body)};

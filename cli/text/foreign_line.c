@@ -225,7 +225,7 @@ static int foreign_line_keep(struct foreign_line *line, const char *name, char *
     if (!own || (takes_next && !words[1]))
         return 0;
     line->names += strcmp(own->name, "name") == 0;
-    for (int i = 0; i <= takes_next; i++)
+    for (int i = 0; i < (takes_next ? 2 : 1); i++)
         foreign_line_add(line, words[i]);
     return 1 + takes_next;
 }

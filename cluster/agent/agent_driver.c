@@ -121,6 +121,7 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
     struct local_start start = {
         .uuid = slot->uuid,
         .name = machine->name,
+        // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): only a machine with records starts
         .description = machine->description ? machine->description : "{}",
         .path_policy = machine->path_policy,
         .networks = networks,

@@ -206,6 +206,7 @@ enum store_status member_propose_later(struct member *member, struct byte_writer
 void member_forget_client(struct member *member, const struct client *client)
 {
     struct driver *driver = member->driver;
+    // NOLINTNEXTLINE(clang-analyzer-deadcode.DeadStores): its TAILQ_FIRST() ignores the list
     struct pending_list *const lists[] = {&driver->pending, &driver->held, &driver->passed_on};
     struct pending *pending;
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)

@@ -4,3 +4,5 @@
     skip_all "the web page" "it isn't built (make page, which needs npm)"
 command -v chromium >/dev/null || command -v chromium-browser >/dev/null || command -v google-chrome >/dev/null ||
     skip_all "the web page" "there is no Chromium (scripts/setup check installs it)"
+node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' ||
+    skip_all "the web page" "its tests need Node.js 20, which is newer than Debian 12's"
