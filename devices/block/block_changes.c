@@ -8,7 +8,7 @@ enum { GROUP = 512 }; // words
 
 int block_changes_init(struct block_changes *changes, uint64_t size)
 {
-    changes->word_count = size / BLOCK_CHANGES_WORD + 1;
+    *changes = (struct block_changes){.word_count = size / BLOCK_CHANGES_WORD + 1};
     changes->words = calloc(changes->word_count, sizeof(*changes->words));
     changes->groups = calloc(changes->word_count / GROUP + 1, sizeof(*changes->groups));
     if (changes->words && changes->groups)

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: soak lab short
+# test: soak lab
 # The lab itself, from the host: status, streams, collecting, timeouts, several hosts, nothing left behind.
 . tests/lib/test.sh
 results=build/lab/test-results
