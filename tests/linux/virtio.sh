@@ -92,11 +92,9 @@ for name in verify parallel discard discarded-is-zero cache read-only serial fil
 done
 grep -aq "^bulk-in $sum" "$work/out"
 check "30 MB arrive in the guest unharmed" test $? = 0
-[ "$(md5sum <"$work/back" | cut -d' ' -f1)" = "$sum" ]
-check "and back again" test $? = 0
+check "and back again" test "$(md5sum <"$work/back" | cut -d' ' -f1)" = "$sum"
 for queue in 0 1 2 3; do
-    [ "$(count $queue)" -ge 10 ]
-    check "queue $queue of two pairs has carried frames" test $? = 0
+    check "queue $queue of two pairs has carried frames" test "$(count $queue)" -ge 10
 done
 [ "$(count 4)" -ge 1 ]
 check "the second pair was asked for by the control queue" test $? = 0
