@@ -75,6 +75,7 @@ struct piece {
     const uint64_t *words; // of the round's set
     uint64_t *nonzero;     // of the same pages
     uint64_t touched[PIECE_WORDS];
+    bool is_announced;
 };
 
 static uint8_t *piece_hva(const struct ram_sender *s, const struct piece *p)
@@ -218,12 +219,23 @@ static bool is_full(const struct ram_sender *s, const struct piece *p)
 }
 
 // Announces a piece, so that the target can allocate its memory in advance.
-static int announce(struct stream *t, const struct piece *p)
+static int announce(struct stream *t, struct piece *p)
 {
     struct ram_sender *s = t->sender;
     if (!s->options.announce || !s->first_round || !is_full(s, p))
         return 0;
+    p->is_announced = true;
     return send_range(t, MIGRATE_COMING, piece_gpa(s, p), p->pages);
+}
+
+// A balloon can empty a piece after its announcement. The target then has memory for pages that
+// were skipped. They count as sent, so that the next round releases them.
+static void note_emptied_piece(const struct ram_sender *s, const struct piece *p)
+{
+    if (!p->is_announced || is_full(s, p))
+        return;
+    for (unsigned i = 0; i < p->pages; i++)
+        p->nonzero[i / 64] |= UINT64_C(1) << i % 64;
 }
 
 // ---- rounds ----
@@ -260,10 +272,12 @@ static int send_pages(struct stream *t)
             return rc;
         if (atomic_load(&s->rate.cancelled))
             return -ECANCELED;
+        const struct piece *next = &pieces[sent++ % (AHEAD + 1)];
         if (rc == 0)
-            rc = send_piece(t, &pieces[sent++ % (AHEAD + 1)]);
+            rc = send_piece(t, next);
         if (rc < 0)
             return rc;
+        note_emptied_piece(s, next);
     }
 }
 

@@ -48,7 +48,7 @@ check "is asked to give its memory away then" at a ferry balloon late 64M
 check "and arrives" await is_at b late running
 given() { [ "$(stat b late .current_bytes)" = 67108864 ]; }
 check "having given it, here or there" await given
-check "what was sent before takes no memory there any more" less_than 40 b late
+check "what was sent before takes no memory there any more" less_than 28 b late
 at b ferry balloon late 128M >/dev/null
 check "its pages come back as zeroes" passed b late
 
