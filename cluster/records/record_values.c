@@ -636,6 +636,7 @@ static int decode_field(const struct field *field, const json_t *value, void *at
 static int decode_fields(const struct field *fields, const json_t *object, void *base,
                          struct error *err)
 {
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): each kind of record has fields
     for (const struct field *field = fields; field->name; field++) {
         const json_t *value = json_object_get(object, field->name);
         if (!value && field->optional)

@@ -130,6 +130,8 @@ int sanlock_join(const char *directory, const char *host, struct error *err)
 // ---- leases ----
 
 struct lease {
+    // That is how libsanlock takes disks.
+    // NOLINTNEXTLINE(clang-diagnostic-gnu-variable-sized-type-not-at-end)
     struct sanlk_resource resource;
     struct sanlk_disk disk; // resource.disks[0]
 };

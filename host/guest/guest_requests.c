@@ -25,6 +25,7 @@ static int request_end(struct guest_client *client, struct guest_channel *sessio
 {
     if (!r) {
         // The limit is for the whole message, which a guest could send byte by byte.
+        // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): without a session, `r` is an error
         const uint64_t earlier = session->deadline_ns;
         const uint64_t end = clock_monotonic_ns() + (uint64_t)session->silence_ms * NSEC_PER_MSEC;
         session->deadline_ns = end < earlier ? end : earlier;

@@ -315,7 +315,8 @@ static void supervisor_run(int socket, const void *opaque)
         return;
     }
     bool may_have_run = report == SUPERVISOR_STARTING;
-    bool has_replaced = may_have_run && task.is_next && accept_incoming_disks(&task, socket);
+    bool has_replaced =
+        may_have_run && task.is_next && task.incoming_files && accept_incoming_disks(&task, socket);
     if (may_have_run)
         report = supervisor_receive(socket);
     if (has_replaced && report == SUPERVISOR_NOT_STARTED)

@@ -162,7 +162,9 @@ static int network_check_visit(const struct network *network, const char *direct
     bool counts = !survey->machine && network_was_brought_up(network, directory);
     json_t *one;
     size_t i;
-    json_array_foreach (survey->machine ? ports : NULL, i, one) {
+    json_array_foreach (ports, i, one) {
+        if (!survey->machine)
+            break;
         const bool has_name =
             !network->cluster.id && strcmp(json_field_text(one, "name"), survey->machine) == 0;
         if (!has_name && strcmp(json_field_text(one, "machine_uuid"), survey->machine) != 0)

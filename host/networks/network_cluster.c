@@ -55,6 +55,7 @@ int network_find_underlay(const char *address, struct network_underlay *underlay
     const struct addrinfo *chosen = found;
     while (chosen && chosen->ai_family != AF_INET)
         chosen = chosen->ai_next;
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): getaddrinfo() has found one
     underlay_format((chosen ? chosen : found)->ai_addr, underlay->address);
     freeaddrinfo(found);
     // Debian's /etc/hosts gives the host's own name such an address.

@@ -605,6 +605,7 @@ static int snapshots_identify_disks(json_t *record, const struct identification 
         return 0; // nothing can be restored from this snapshot
     for (struct disk_config *disk = then.disks; disk < then.disks + then.disk_count; disk++) {
         // The path of a writable disk is only the label of its copy.
+        // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): a disk that has moved had a path
         if (which->moved_to && disk->read_only && strcmp(which->path, disk->path) == 0 &&
             disk_identity_same_disk(&disk->identity, which->identity)) {
             if (machine_config_set_text(&disk->path, which->moved_to, err))

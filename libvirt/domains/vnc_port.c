@@ -180,8 +180,8 @@ unsigned vnc_port_provide(struct libvirt_call *call, const struct domain *domain
     const json_t *vnc = json_object_get(domain->labels, "vnc");
     const unsigned port = domain->running ? vnc_port_find(call, domain) : 0;
     struct error why = {0};
-    if (port || !domain->client || !domain->running->config.screen || !json_is_object(vnc) ||
-        call->session->is_read_only)
+    if (port || !domain->client || !domain->running || !domain->running->config.screen ||
+        !json_is_object(vnc) || call->session->is_read_only)
         return port;
     auto_close int listener = vnc_port_open(vnc, 1, &why);
     if (listener < 0)

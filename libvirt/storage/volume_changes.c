@@ -162,6 +162,8 @@ static int new_volume_read(struct new_volume *volume, const struct xml_node *roo
                    : 0;
     // A copy needs no backing file, wherever it is.
     volume->converts =
+        // The caller has found the source.
+        // NOLINTNEXTLINE(clang-analyzer-core.UndefinedBinaryOperatorResult)
         volume->format != source->format || *source->backing || volume->capacity > source->capacity;
     volume->allocation = 0;
     return source->format == VOLUME_UNKNOWN ? volume_refuse_unknown(source, call->err) : 0;

@@ -28,6 +28,7 @@ enum { MAC_SIZE = RESTIC_OVERHEAD - RESTIC_NONCE_SIZE, COMPRESSION_LEVEL = 1 };
 
 // Set by restic_codec_load(), and only read afterwards.
 static struct {
+// NOLINTNEXTLINE(bugprone-macro-parentheses): it declares a name
 #define MEMBER(name) __typeof__(name) *name;
     GCRYPT_FUNCTIONS(MEMBER)
 #undef MEMBER
