@@ -178,8 +178,8 @@ void connection_close(struct connection *c)
 
 static void net_connection_fail(struct connection *c, const char *reason)
 {
-    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): choose_unauthenticated() always finds
-    // one
+    // choose_unauthenticated() always finds a connection.
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference)
     if (c->closing)
         return;
     void (*closed)(void *, struct connection *, const char *) = c->callbacks->closed;
