@@ -41,7 +41,7 @@
 #include "vmm/sched/cpu_cgroup.h"
 
 // A cluster knows itself where its machines are.
-static json_t *machine_creation_read_departure(const struct process *p)
+static json_t *machine_creation_read_former_exit(const struct process *p)
 {
     if (!p->request->incoming || p->request->lease)
         return NULL;
@@ -54,7 +54,7 @@ int machine_creation_claim(struct process *p, struct error *err)
     int r = runtime_dir_open(&p->dir, p->request->runtime_dir, err);
     if (r)
         return r;
-    p->departure = machine_creation_read_departure(p);
+    p->former_exit = machine_creation_read_former_exit(p);
     r = runtime_machine_claim(&p->dir, p->config->name, &p->runtime, err);
     if (r)
         return r;

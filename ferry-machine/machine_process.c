@@ -543,10 +543,10 @@ static void close_handle(uv_handle_t *handle, void *opaque)
 }
 
 // After a failed return, this host still knows where the machine has migrated.
-static bool process_restore_departure(const struct process *p)
+static bool process_restore_former_exit(const struct process *p)
 {
-    return p->departure && p->runtime.fd >= 0 &&
-           runtime_machine_write_exit(&p->runtime, p->departure, &(struct error){0}) == 0;
+    return p->former_exit && p->runtime.fd >= 0 &&
+           runtime_machine_write_exit(&p->runtime, p->former_exit, &(struct error){0}) == 0;
 }
 
 // Cleans up in reverse order. Members that process_start() didn't get to are NULL.
@@ -607,9 +607,9 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
         close(p->machine_lock);
     if (p->way_in >= 0)
         close(p->way_in);
-    if (end == SUPERVISOR_NOT_STARTED && process_restore_departure(p))
+    if (end == SUPERVISOR_NOT_STARTED && process_restore_former_exit(p))
         forget = false;
-    json_decref(p->departure);
+    json_decref(p->former_exit);
     runtime_machine_release(&p->dir, &p->runtime, forget);
     runtime_dir_close(&p->dir);
     // Clients learn of the end only now, when nothing of the machine is left.

@@ -408,7 +408,7 @@ int supervisor_hold_macvtaps(int supervisor, const struct machine_config *config
         if (!r)
             r = helper_send(supervisor, &message, sizeof(message), fd);
         if (r)
-            return error_set_errno(err, -r, "ferry-keeper: passing a macvtap");
+            return error_set_errno(err, -r, "passing a macvtap to the supervisor");
         r = macvtap_set_address(config->nets[i].interface, fd, unused, err);
         if (r)
             return r;

@@ -370,7 +370,7 @@ static const struct {
     enum disk_copy copy;
     const char *change;
     struct scene_step step;
-} leftovers[] = {
+} stale_copies[] = {
     {DISK_STATE_CURRENT, DISK_COPY_NONE, .change = RECORD("'epoch': 5")},
     {DISK_STATE_DIVERGED, DISK_COPY_NONE, .change = RECORD("'epoch': 6")},
     {DISK_STATE_CURRENT, .step = {EPOCH_FILE, SCENE_GONE}},
@@ -387,11 +387,11 @@ static const struct {
 START_TEST(files_of_a_deleted_machine_are_judged)
 {
     struct disk_evidence found;
-    leave_copy(leftovers[_i].copy);
-    scene_play((struct scene_step[SCENE_STEPS]){leftovers[_i].step});
-    const struct disk_expectation expected = expect(leftovers[_i].change);
+    leave_copy(stale_copies[_i].copy);
+    scene_play((struct scene_step[SCENE_STEPS]){stale_copies[_i].step});
+    const struct disk_expectation expected = expect(stale_copies[_i].change);
     disk_epoch_examine(scene_path("@"), &found);
-    ck_assert_int_eq(disk_evidence_judge_deleted(&found, &expected), leftovers[_i].state);
+    ck_assert_int_eq(disk_evidence_judge_deleted(&found, &expected), stale_copies[_i].state);
 }
 END_TEST
 
@@ -586,7 +586,7 @@ int main(void)
                         COUNT(outdatings));
     tcase_add_loop_test(tests, snapshots_are_pruned_only_if_another_host_has_them, 0,
                         COUNT(snapshots));
-    tcase_add_loop_test(tests, files_of_a_deleted_machine_are_judged, 0, COUNT(leftovers));
+    tcase_add_loop_test(tests, files_of_a_deleted_machine_are_judged, 0, COUNT(stale_copies));
     tcase_add_loop_test(tests, a_deleted_machine_frees_only_its_own_unused_disk, 0, 3);
     tcase_add_loop_test(tests, a_start_continues_forks_or_is_refused, 0, COUNT(starts));
     tcase_add_loop_test(tests, no_guest_continues_on_a_disk_that_was_used_by_force, 0, 2);
