@@ -155,7 +155,7 @@ docker)
         says "the check fails" 1 "*drops the guests' packets to the outside*" there ferry net check nat
         check "the networks are repaired" there ferry net up $networks
     else
-        is_repaired() { [ "$(there nft list chain ip filter DOCKER-USER | grep -c ferry_)" = 8 ] && ! there nft list table ip ferry; }
+        is_repaired() { [ "$(there nft list chain ip filter DOCKER-USER | grep -c 'ifname "br-')" = 8 ] && ! there nft list table ip ferry; }
         check "ferryd repairs the networks" await is_repaired
     fi
     ;;
