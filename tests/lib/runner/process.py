@@ -41,7 +41,7 @@ class Outcome:
 
     output: str
     status: int
-    stall: float = 0  # the longest time, in seconds, for which the runner itself didn't get to run
+    stall: float = 0  # the longest time, in seconds, for which the runner itself waited for a CPU or for the disk
 
     def __post_init__(self):
         self.passed, self.failed, self.skipped = [], [], []
@@ -154,12 +154,15 @@ class Process:
         descriptor = self.file.fileno()
         return os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode(errors="replace")
 
-    def wait(self, until=lambda: False):
-        """Waits for the command's end, or until the function returns true. Returns the longest stall meanwhile."""
+    def wait(self, until=lambda: False, meanwhile=None):
+        """Waits for the command's end, or until the first function returns true. Returns the longest stall, in which
+        the time of a call of the second function counts."""
         stall, ended = 0, False
         while not ended and not until():
             before = time.clock_gettime(time.CLOCK_BOOTTIME)
             ended = self.ended.wait(POLL_SECONDS)
+            if meanwhile:
+                meanwhile()
             stall = max(stall, time.clock_gettime(time.CLOCK_BOOTTIME) - before - POLL_SECONDS)
         return stall
 
@@ -185,9 +188,17 @@ class OnHost(Process):
 
     def __init__(self, job):
         super().__init__(job.command, BACKGROUND_NICENESS if "background" in job.needs else 0)
+        self.has_leases = "leases" in job.needs
 
     def next_outcome(self):
-        stall = self.wait()
+        with tempfile.TemporaryFile(buffering=0) as probe:
+            # A disk that doesn't answer stops all members of a store, because they share it.
+            def sync_probe():
+                with contextlib.suppress(OSError):  # the disk is full
+                    probe.write(b".")
+                    os.fsync(probe.fileno())
+
+            stall = self.wait(meanwhile=sync_probe if self.has_leases else None)
         return Outcome(self.output(), self.child.returncode, stall)
 
     def current_output(self):
