@@ -16,10 +16,9 @@ mac_of() { machine_field "$1" 'description.nets[0].mac'; }
 metrics() { hub curl -s http://10.77.0.1:7002/metrics; }
 nothing_is_due() { [ "$(on 1 backup schedule ls --format json | jq '[.[].due] | add')" = 0 ]; }
 has_backups() { [ "$(on 1 backup ls "$1" --format json | jq length)" = "$2" ]; }
-store() { "$ferry" store "$@" --store "unix:$work/run1/.store.sock"; }
 make_old() { # NAME: its backups seem to be two days old
     key=ferry/backups/$(machine_field "$1" uuid)
-    quiet store put "$key" "$(store get "$key" | tail -n 1 | jq -c '.histories[].good_ms -= 172800000')"
+    quiet host_store put "$key" "$(host_store get "$key" | tail -n 1 | jq -c '.histories[].good_ms -= 172800000')"
 }
 
 require "a machine has two local disks" create db idle --disk near:2M --disk near:1M --host h2 --net user,mac=52:54:00:00:00:07

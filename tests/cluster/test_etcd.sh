@@ -41,8 +41,7 @@ ready() {
     init --store-user root --store-password "$work/password" >/dev/null
 }
 check "with the right one it creates the cluster" ready
-check "its only member can't be removed" refuses "no member would be left" \
-    "$ferry" store members remove h1 --store "unix:$work/run1/.store.sock"
+check "its only member can't be removed" refuses "no member would be left" host_store members remove h1
 token=$(on 1 cluster token --quiet)
 count_tokens() { etcdctl_all get --prefix /ferry/ --keys-only | grep -ac token/; }
 tokens=$(count_tokens)

@@ -18,9 +18,7 @@ put_machines() { # FIRST: 40 stopped ones of 20 kB each, with a card in the netw
         {put: "ferry/owners/\($uuid)", value: {v: 1, stage: "none", host: "", incarnation: 0, epoch: 1} | tojson}]}' |
         member_store txn >/dev/null
 }
-member_store() {
-    "$ferry" store "$@" --store "unix:$work/run1/.store.sock" --timeout 20s
-}
+member_store() { host_store "$@" --timeout 20s; }
 check "the cluster has many machines" put_machines 100
 for members in 2 3; do
     host_boot "$members" --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client

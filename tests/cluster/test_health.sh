@@ -16,7 +16,6 @@ create() { on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle" --m
 host_field() { on 1 cluster hosts --format json | jq -r ".[] | select(.name == \"h$1\") | .$2"; }
 health_is() { [ "$(host_field "$1" health)" = "$2" ]; }
 metric_is() { ip netns exec "$net-1" curl -s --noproxy '*' http://127.0.0.1:7002/metrics | grep -qxF "$1"; }
-h1_leads() { "$ferry" store move-leader h1 --store "unix:$work/run1/.store.sock" >/dev/null 2>&1; [ "$(leading_host 1)" = 1 ]; }
 
 # ---- a full disk, on which the store's log still has its reserved space ----
 
@@ -50,7 +49,7 @@ quiet on 1 cluster drain h3
 # ---- the path to the leader is broken ----
 
 machine_runs_with web '.host == "h2"' || quiet on 1 vm migrate web --to h2 --wait
-require "a machine with a deadline runs on a follower" eval 'await h1_leads && await machine_runs_with web .deadline'
+require "a machine with a deadline runs on a follower" eval 'await host_leads 1 && await machine_runs_with web .deadline'
 before="$(machine_field web epoch) $(host_field 2 incarnation)"
 cut 1 2
 cut 2 1

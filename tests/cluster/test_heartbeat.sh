@@ -55,7 +55,7 @@ ferryd_start 2
 check "until ferryd is back" await machine_is waits running
 check "which keeps the heartbeat" test "$(heartbeat_pid 2)" = "$heartbeat"
 
-[ "$FERRY_TEST_STORE" = etcd ] || await quiet "$ferry" store move-leader h3 --store "unix:$work/run1/.store.sock"
+[ "$FERRY_TEST_STORE" = etcd ] || await host_leads 3
 ferryd_stop 3
 check "machines run on while the leader's ferryd hangs" undisturbed
 check "that host is unmanaged, too" await host_is 3 unmanaged

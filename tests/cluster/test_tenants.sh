@@ -37,7 +37,7 @@ check "the list has their full names" names
 check "a wide one has their UUIDs" test "$(on 2 vm ls --wide | awk '$1 == "acme/web" {print $2, $NF}')" = \
     "stopped $(machine_field acme/web uuid)"
 check "by which they are found" test "$(machine_field acme/web tenant)" = acme
-quiet "$ferry" store put --store "unix:$work/run1/.store.sock" "ferry/states/$(machine_field zeta/web uuid)" \
+quiet host_store put "ferry/states/$(machine_field zeta/web uuid)" \
     '{"v":1,"state":"stopped","host":"","reason":"zwölf lines\nin one","since_ms":1,"restarts":0}'
 has_row() { on 1 vm ls | grep -q "^zeta/web .* zwölf lines?in one$"; }
 check "a reason makes no row of its own" has_row

@@ -74,7 +74,7 @@ says_status() { # STATUS WORDS HOST PATH
 }
 check "a revision of the future is an error" says_status 400 "has no revision 99999999 yet" 1 "/v1/events?since=99999999"
 check "so is a word" says_status 400 "is no revision" 1 "/v1/events?since=now"
-"$ferry" store compact "$from" --store "unix:$work/run1/.store.sock" >/dev/null
+host_store compact "$from" >/dev/null
 ferryd_kill 2
 ferryd_start 2
 is_compacted() {

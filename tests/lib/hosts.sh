@@ -260,6 +260,15 @@ leading_host() { # ASKED-HOST
     on "$1" cluster hosts --format json | jq -er '.[] | select(.role == "leader") | .name[1:]'
 }
 
+# `ferry store` at host 1's own socket. The command runs in that host's network, where it can follow a referral to the leader.
+host_store() { ip netns exec "$net-1" "$ferry" store "$@" --store "unix:$work/run1/.store.sock"; }
+
+# Asks for the leadership, and succeeds if the host has it. Use it with await.
+host_leads() { # I
+    host_store move-leader "h$1" --timeout 5s
+    [ "$(leading_host 1)" = "$1" ]
+}
+
 # Whether no machine ran twice, and no disk had two writers.
 check_traces() {
     "$build/tests/cluster/trace_check" "$work"/traces/*.trace >"$work/trace_report" 2>&1 && return
