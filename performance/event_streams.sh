@@ -35,7 +35,7 @@ for i in range(0, len(ops), 120):
     print(json.dumps({"then": ops[i:i + 120]}))
 P
 while read -r t; do
-    printf '%s' "$t" | "$ferry" store txn --store "unix:$work/run1/.store.sock" --timeout 20s >/dev/null || echo "a record is missing"
+    printf '%s' "$t" | host_store txn --timeout 20s >/dev/null || echo "a record is missing"
 done <"$work/txns"
 pid=$(ferryd_pid 1) front=$(front_pid 1)
 ticks() {

@@ -68,8 +68,8 @@ if [ "$simulated" -gt 0 ]; then
         on 1 cluster drain "h$i" >/dev/null || exit 1
     done
 fi
-python3 - "$machines" "$desired" "$ferry" store txn --store "unix:$work/run1/.store.sock" --timeout 20s <<'P' || exit 1
-import json, subprocess, sys, uuid
+python3 - "$machines" "$desired" >"$work/txns" <<'P' || exit 1
+import json, sys, uuid
 ops = []
 def put(key, value):
     ops.append({"put": key, "value": json.dumps(value)})
@@ -80,8 +80,11 @@ for i in range(int(sys.argv[1])):
         "usage": {"since_ms": 1, "stopped_ms": 1, "epoch": 1, "cpus": 1, "memory_mib": 1024, "disk_mib": 0}})
     put("ferry/states/" + u, {"v": 1, "state": "stopped", "host": "", "reason": "", "since_ms": 1, "restarts": 0})
 for i in range(0, len(ops), 100):
-    subprocess.run(sys.argv[3:], input=json.dumps({"then": ops[i:i + 100]}).encode(), stdout=subprocess.DEVNULL, check=True)
+    print(json.dumps({"then": ops[i:i + 100]}))
 P
+while read -r txn; do
+    printf '%s' "$txn" | host_store txn --timeout 20s >/dev/null || exit 1
+done <"$work/txns"
 
 status_is() { # FIELD NUMBER
     [ "$(on 1 cluster status --format json 2>/dev/null | jq ".$1")" = "$2" ]

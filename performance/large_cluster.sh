@@ -16,7 +16,7 @@ fi
 commit_all() { # the transactions in $work/txns, one a line
     split -l 1 -a 4 "$work/txns" "$work/txn-"
     for txn in "$work"/txn-*; do
-        "$ferry" store txn --store "unix:$work/run1/.store.sock" --timeout 20s <"$txn" >/dev/null || echo "a record is missing"
+        host_store txn --timeout 20s <"$txn" >/dev/null || echo "a record is missing"
     done
     rm "$work"/txn-*
 }
@@ -81,12 +81,9 @@ time_of 20 on 1 vm show m77
 time_of 20 on 1 vm start m77
 time_of 20 on 1 vm stop m77
 time_of 10 on 1 vm set m77 --restart always
-record() { # get KEY, or put KEY VALUE
-    "$ferry" store "$@" --store "unix:$work/run1/.store.sock"
-}
 # It counts as running on the host. No incarnation has this number, so the agent leaves it alone.
 pretend_started() {
-    record put "ferry/owners/$(machine_field "$1" uuid)" '{"v":1,"stage":"started","host":"h1","incarnation":1000,"epoch":1}' >/dev/null
+    host_store put "ferry/owners/$(machine_field "$1" uuid)" '{"v":1,"stage":"started","host":"h1","incarnation":1000,"epoch":1}' >/dev/null
 }
 pretend_started m78
 echo "the first question to placement:"
@@ -110,8 +107,8 @@ for n in 0 1 2 3 4 5 6 7 8 9; do
     on 1 vm start "m8$n" >/dev/null
 done
 # A target without a ferryd. The manager fences it only after its lease.
-record put ferry/hosts/h2 "$(record get ferry/hosts/h1 | jq -c '.cpus = 64 | .memory = 1e11')" >/dev/null
-record put ferry/lives/h2 "$(record get ferry/lives/h1)" >/dev/null
+host_store put ferry/hosts/h2 "$(host_store get ferry/hosts/h1 | jq -c '.cpus = 64 | .memory = 1e11')" >/dev/null
+host_store put ferry/lives/h2 "$(host_store get ferry/lives/h1)" >/dev/null
 migrate_next() {
     on 1 vm migrate "m8$i"
 }

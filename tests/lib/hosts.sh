@@ -260,8 +260,12 @@ leading_host() { # ASKED-HOST
     on "$1" cluster hosts --format json | jq -er '.[] | select(.role == "leader") | .name[1:]'
 }
 
-# `ferry store` at host 1's own socket. The command runs in that host's network, where it can follow a referral to the leader.
-host_store() { ip netns exec "$net-1" "$ferry" store "$@" --store "unix:$work/run1/.store.sock"; }
+# `ferry store` at host 1's own socket. The command has that host's network and certificate, to follow a referral to the leader.
+host_store() {
+    local tls="$work/data1/tls"
+    [ ! -e "$tls/host.pem" ] || set -- "$@" --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
+    ip netns exec "$net-1" "$ferry" store "$@" --store "unix:$work/run1/.store.sock"
+}
 
 # Asks for the leadership, and succeeds if the host has it. Use it with await.
 host_leads() { # I
