@@ -9,11 +9,33 @@
 #include "cli/text/output.h"
 #include "host/disks/inventory.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/restore_check.h"
+#include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
 #include "libvirt/domains/transient.h"
 
+enum { CONNECT_MS = 2000 };
+
+// The ports are checked only if the run record tells which of them the machine occupies itself.
+static int restart_check_running(const struct runtime_dir *dir, const char *name,
+                                 const struct machine_config *config, struct error *err)
+{
+    auto_config struct machine_config running = {0};
+    struct control_client *client = NULL;
+    struct error ignored = {0};
+    const bool answers = machine_client_connect(dir, name, CONNECT_MS, &client, &ignored) == 0;
+    json_auto_t *record = answers ? run_record_read(client) : NULL;
+    control_client_close(client);
+    const bool is_known = record && run_record_describe(record, &running, &ignored) == 0;
+    if (restore_check_restart(config, is_known ? &running : NULL, err) != 0)
+        return error_prefix(err, "'%s' runs on, because it couldn't start again", name);
+    return 0;
+}
+
 // Checks that the machine can start again, before it is stopped.
-static int restart_check(const char *runtime_dir, const char *name, struct error *err)
+static int restart_check(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
+                         struct error *err)
 {
     struct machine_config config;
     char root[PATH_MAX];
@@ -32,6 +54,8 @@ static int restart_check(const char *runtime_dir, const char *name, struct error
         r = error_set(err, EINVAL, "'%s' is a transient domain: stopping it removes it", name);
     if (!r)
         r = saved_machine_root(runtime_dir, root, err) ?: inventory_check_bases(root, &config, err);
+    if (!r && runtime_dir_is_alive(dir, name) == 1)
+        r = restart_check_running(dir, name, &config, err);
     machine_config_free(&config);
     return r;
 }
@@ -41,7 +65,7 @@ static int stop_if_alive(const struct runtime_dir *dir, const char *name, void *
 {
     const struct vm_options *o = opaque;
     const char *how;
-    int r = restart_check(o->common.runtime_dir, name, err);
+    int r = restart_check(dir, o->common.runtime_dir, name, err);
     return r || runtime_dir_is_alive(dir, name) != 1
                ? r
                : stop_machine(dir, o->common.runtime_dir, name, stop_timeout(o), &how, err);

@@ -3,11 +3,19 @@
 #include <fcntl.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/process/run_program.h"
+#include "devices/block/block_incomplete.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/block_overlay.h"
 #include "host/machines/machine_files.h"
+#include "host/networks/network.h"
 #include "vmm/cpu/kvm_device.h"
+#include "vmm/helpers/port_forward.h"
+#include "vmm/qcow2/qcow2_helper.h"
 
 static int restore_check_processor(const struct cpuid_table *cpuid, struct error *err)
 {
@@ -67,12 +75,34 @@ int restore_check_networks(const struct machine_config *config,
     return r || !config->vsock.socket ? r : restore_check_socket(config->vsock.socket, err);
 }
 
-int restore_check_host(const struct machine_config *config, const struct cpuid_table *cpuid,
-                       const struct machine_config *running, struct error *err)
+static int restore_check_packet_filter(const char *name, struct error *err)
+{
+    struct network network;
+    int r = network_read(&network, name, err);
+    if (!r && network.filters && program_check_installed("nft", "nftables", err) != 0)
+        return error_prefix(err, "network '%s'", name);
+    return r;
+}
+
+// Checks KVM, the firmware, the shared folders, and the programs that the devices need.
+static int restore_check_installed(const struct machine_config *config, struct error *err)
 {
     struct machine_config diskless = *config;
     diskless.disk_count = 0;
     int r = machine_files_check_host(&diskless, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (config->disks[i].is_qcow2)
+            r = qcow2_helper_check(&config->disks[i], err);
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        if (config->nets[i].kind == NET_NAMED)
+            r = restore_check_packet_filter(config->nets[i].interface, err);
+    return r;
+}
+
+int restore_check_host(const struct machine_config *config, const struct cpuid_table *cpuid,
+                       const struct machine_config *running, struct error *err)
+{
+    int r = restore_check_installed(config, err);
     if (!r)
         r = restore_check_processor(cpuid, err);
     if (!r)
@@ -80,4 +110,78 @@ int restore_check_host(const struct machine_config *config, const struct cpuid_t
     if (!r && !running)
         r = machine_files_check_macs(config, err);
     return r ? r : restore_check_networks(config, running, err);
+}
+
+// ---- a restart ----
+
+// `path` may be NULL.
+static int restore_check_file(const char *what, const char *path, struct error *err)
+{
+    if (!path || faccessat(AT_FDCWD, path, R_OK, AT_EACCESS) == 0)
+        return 0;
+    return error_set_errno(err, errno, "%s '%s'", what, path);
+}
+
+// The running machine may have the last copy of a file that was deleted.
+static int restore_check_files(const struct machine_config *config, struct error *err)
+{
+    int r = restore_check_file("kernel", config->kernel, err);
+    if (!r)
+        r = restore_check_file("initrd", config->initrd, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (block_nbd_is_address(disk->path) || block_incomplete_exists(disk->path))
+            continue;
+        r = restore_check_file("disk image", disk->path, err);
+        if (!r && disk->base && block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED)
+            r = restore_check_file("base image", disk->base, err);
+    }
+    return r;
+}
+
+// Whether a list such as "tcp=8080:80,udp=53" may occupy one of these ports of the host.
+static bool restore_check_overlaps(const char *forwards, const struct port_forward *wanted)
+{
+    auto_free char *entries = forwards ? strdup(forwards) : NULL;
+    char *rest = entries;
+    while (rest && *rest) {
+        const char *entry = strsep(&rest, ",");
+        struct port_forward held;
+        if (port_forward_parse(entry + strlen("tcp="), &held, &(struct error){0}) != 0 ||
+            !held.first || (held.first <= wanted->last && wanted->first <= held.last))
+            return true;
+    }
+    return false;
+}
+
+// Checks the ports of a card that the running machine doesn't occupy itself.
+static int restore_check_new_ports(const char *forwards, const struct machine_config *running,
+                                   struct error *err)
+{
+    auto_free char *entries = forwards ? strdup(forwards) : NULL;
+    char *rest = entries;
+    int r = 0;
+    while (rest && *rest && !r) {
+        const char *entry = strsep(&rest, ",");
+        struct port_forward wanted;
+        r = port_forward_parse(entry + strlen("tcp="), &wanted, err);
+        bool is_new = !r && !port_is_for_login(wanted.first); // a start may choose another one
+        for (unsigned i = 0; i < running->net_count && is_new; i++)
+            is_new = !restore_check_overlaps(running->nets[i].forwards, &wanted);
+        if (is_new)
+            r = port_forward_check_free(&wanted, *entry == 't', err);
+    }
+    return r;
+}
+
+int restore_check_restart(const struct machine_config *config, const struct machine_config *running,
+                          struct error *err)
+{
+    int r = restore_check_files(config, err);
+    if (!r)
+        r = restore_check_installed(config, err);
+    for (unsigned i = 0; running && i < config->net_count && !r; i++)
+        if (config->nets[i].kind == NET_USER)
+            r = restore_check_new_ports(config->nets[i].forwards, running, err);
+    return r ? r : restore_check_networks(config, config, err);
 }

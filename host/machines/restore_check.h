@@ -1,5 +1,5 @@
-// Checks that this host could restore a machine from a memory snapshot. The machine that the
-// restore replaces may still be running.
+// Checks that this host could restore a machine from a memory snapshot, or start it anew. The
+// machine that the restore or the restart replaces may still be running.
 #pragma once
 
 #include "vmm/config/machine_config.h"
@@ -10,6 +10,10 @@
 // with a message.
 int restore_check_host(const struct machine_config *config, const struct cpuid_table *cpuid,
                        const struct machine_config *running, struct error *err);
+// Checks the host, the files and the ports for the next start of a machine that runs. `running` is
+// its present description; if that is NULL, the ports aren't checked.
+int restore_check_restart(const struct machine_config *config, const struct machine_config *running,
+                          struct error *err);
 // Checks only the networks and the sockets.
 int restore_check_networks(const struct machine_config *config,
                            const struct machine_config *running, struct error *err);

@@ -371,17 +371,30 @@ static int qcow2_helper_reopen(const struct disk_config *disk, int layer, struct
     return error_set(err, ESTALE, "disk image '%s' has just been replaced", disk->path);
 }
 
+static int qcow2_helper_check_program(const struct disk_config *disk, const char *program,
+                                      struct error *err)
+{
+    if (access(program, X_OK) == 0)
+        return 0;
+    return error_set(err, ENOENT, "the qcow2 disk '%s' needs %s: install the package qemu-utils",
+                     disk->path, program);
+}
+
+int qcow2_helper_check(const struct disk_config *disk, struct error *err)
+{
+    return qcow2_helper_check_program(disk, QEMU_NBD, err);
+}
+
 // Without `files`, waits for the end of the task. The caller closes `files` even after a failure.
 static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task task, int target,
                               struct block_files *files, struct error *err)
 {
     auto_chain struct qcow2_chain chain = {0};
     const char *program = files ? QEMU_NBD : QEMU_IMG;
-    if (access(program, X_OK) != 0)
-        return error_set(err, ENOENT,
-                         "the qcow2 disk '%s' needs %s: install the package qemu-utils", disk->path,
-                         program);
-    int r = qcow2_chain_open(&chain, disk, !task.is_closed, err);
+    int r = qcow2_helper_check_program(disk, program, err);
+    if (r)
+        return r;
+    r = qcow2_chain_open(&chain, disk, !task.is_closed, err);
     for (unsigned i = 1; task.is_closed && i < chain.count && !r; i++)
         r = qcow2_chain_lock_for_reading(chain.layers[i].fd, chain.layers[i].path, err);
     if (r)

@@ -8,6 +8,8 @@
 #include "vmm/boot/boot_disk.h"
 #include "vmm/config/machine_config.h"
 
+// Only checks that the program which serves the disk is installed.
+int qcow2_helper_check(const struct disk_config *disk, struct error *err);
 // Serves the disk, and waits until the server answers. `files` returns the control socket for
 // block_nbd_create(), and a read-only descriptor of the file. The server ends when that socket is
 // closed, and else is started again. Without `lock`, a writable disk gets its lock and its server

@@ -41,6 +41,18 @@ says "restart starts an ended machine" 0 web ferry restart web
 says "a machine without a description stays" 1 "*no description of 'nobody'*" ferry restart nobody
 ferry kill web >/dev/null && ferry rm web
 
+cp "$GUEST" "$work/kernel"
+require "a machine with files" ferry run -d --name needy --kernel "$work/kernel" --append test=idle --memory 32M \
+    --disk "$work/data,size=1M"
+pid=$(pid_of needy)
+for file in kernel data; do
+    mv "$work/$file" "$work/away"
+    says "a restart needs the $file" 1 "*'needy' runs on*/$file': No such file*" ferry restart needy --timeout 1ms
+    mv "$work/away" "$work/$file"
+done
+check "and hasn't stopped the machine" [ "$(pid_of needy)" = "$pid" ]
+ferry kill needy >/dev/null && ferry rm needy
+
 # ---- the program that starts a machine again ----
 mkdir "$work/bin"
 cp "$(command -v ferry)" "$(command -v ferry-machine)" "$work/bin"
