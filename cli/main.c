@@ -1,4 +1,5 @@
 // ferry: finds the subcommand and runs it.
+#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -134,9 +135,15 @@ static int main_run_command(int argc, char **argv)
     return command ? command_execute(command, argc - 1, argv + 1) : STATUS_USAGE;
 }
 
+static void main_ignore_signal(int number)
+{
+}
+
 int main(int argc, char **argv)
 {
     helper_main(argc, argv);
+    // A write beyond `ulimit -f` then fails with an error. Other programs would inherit SIG_IGN.
+    signal(SIGXFSZ, main_ignore_signal);
     standard_files_occupy();
     return standard_output_end("ferry", main_run_command(argc, argv));
 }

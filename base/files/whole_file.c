@@ -35,15 +35,24 @@ static void remove_on_end_signals(void)
     }
 }
 
-// Refuses a path that isn't a file: rename() would replace a device or a socket with a file.
-static int check_destination(const char *path, struct error *err)
+// Whether a symbolic link stands for a device, or for a descriptor as /dev/stdout does.
+static bool is_special_link(const char *path)
+{
+    char start[sizeof("/proc/")] = "";
+    struct stat target;
+    if (readlink(path, start, sizeof(start) - 1) > 0 && strcmp(start, "/proc/") == 0)
+        return true;
+    return stat(path, &target) == 0 && !S_ISREG(target.st_mode);
+}
+
+int whole_file_check_path(const char *path, struct error *err)
 {
     struct stat there;
     if (lstat(path, &there) < 0)
         return 0; // the path is free, or creating the file reports the error
     if (S_ISDIR(there.st_mode))
         return error_set(err, EISDIR, "'%s' is a directory: name a file in it", path);
-    if (!S_ISREG(there.st_mode) && !S_ISLNK(there.st_mode))
+    if (S_ISLNK(there.st_mode) ? is_special_link(path) : !S_ISREG(there.st_mode))
         return error_set(err, EINVAL, "'%s' exists and is not a regular file: choose another path",
                          path);
     struct flock lock = {.l_type = F_WRLCK};
@@ -99,7 +108,7 @@ static int open_alone(const char *path)
 int whole_file_open(struct whole_file *file, const char *path, struct error *err)
 {
     file->path = path;
-    int r = check_destination(path, err);
+    int r = whole_file_check_path(path, err);
     if (r)
         return r;
     if (snprintf(file->partial, sizeof(file->partial), "%s.partial", path) >=

@@ -136,6 +136,9 @@ json_t *backup_target_list_known(const char *runtime_dir)
 
 int backup_target_set_password(struct backup_target *target, const char *text, struct error *err)
 {
+    static const char byte_order_mark[] = "\xef\xbb\xbf"; // restic ignores it, like the spaces
+    if (strncmp(text, byte_order_mark, strlen(byte_order_mark)) == 0)
+        text += strlen(byte_order_mark);
     while (isspace((uint8_t)*text))
         text++;
     size_t length = strlen(text);

@@ -28,7 +28,8 @@ struct download_transfer {
     bool http;
     uint64_t limit;
     uint64_t offset;
-    int write_error; // a positive errno
+    int write_error;   // a positive errno
+    long proxy_status; // the proxy's answer to the request for a tunnel; 0: none
 };
 
 // ---- the process that downloads ----
@@ -145,6 +146,10 @@ static int download_explain(const struct download_transfer *t, CURLcode code, lo
                          url, (unsigned long long)t->offset >> 20);
     if (t->write_error)
         return error_set_errno(err, t->write_error, "storing '%s'", url);
+    if (t->proxy_status >= 300)
+        return error_set(err, EIO,
+                         "downloading '%s': the proxy answers with status %ld: check https_proxy",
+                         url, t->proxy_status);
     if (code == CURLE_HTTP_RETURNED_ERROR)
         return error_set(err, status == 404 || status == 410 ? ENOENT : EIO,
                          "downloading '%s': the server answers with status %ld%s", url, status,
@@ -165,6 +170,7 @@ static int try_once(struct download_transfer *t, struct error *err)
     set_options(curl, t);
     CURLcode code = curl_library.curl_easy_perform(curl);
     curl_library.curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &status);
+    curl_library.curl_easy_getinfo(curl, CURLINFO_HTTP_CONNECTCODE, &t->proxy_status);
     curl_library.curl_easy_cleanup(curl);
     if (code == CURLE_OK)
         return 0;

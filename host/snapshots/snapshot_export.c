@@ -263,6 +263,8 @@ int snapshot_export(const char *runtime_dir, const char *machine, const char *sn
     int r = snapshot_source_open(&e.source, SNAPSHOTS_OF(runtime_dir, machine), snapshot, err);
     if (!r) // a tar archive begins with the name of its first member
         r = whole_file_check_kind(file, DESCRIPTION, "snapshot archive", err);
+    if (!r)
+        r = whole_file_check_path(file, err);
     bool has_folder = !r && mkdtemp(e.folder);
     if (!r)
         r = has_folder ? export_fill_folder(&e, runtime_dir, err) : export_fail(file, err);

@@ -65,6 +65,8 @@ check "only the user can read the password" [ "$(stat -c %a "$password")" = 600 
 elsewhere() { ferry backup ls --from "$work/new" --runtime-dir "$work/elsewhere" "$@"; }
 says "another host needs it" 1 "*doesn't know its password*" elsewhere
 says "and opens the repository with it" 0 "*web*" elsewhere --password-file "$password"
+printf '\357\273\277%s\r\n' "$(cat "$password")" >"$work/notepad"
+says "also if an editor of Windows has saved it" 0 "*web*" elsewhere --password-file "$work/notepad"
 echo wrong >"$work/wrong"
 says "a wrong password fails even where the right one is kept" 1 "*password is wrong*" \
     ferry backup web --to $rest --password-file "$work/wrong"

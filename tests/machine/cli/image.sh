@@ -102,6 +102,8 @@ ferry image rm two >/dev/null
 says "no such file" 1 "*none.qcow2': the server answers with status 404 (not found)*a newer ferry*" sh -c "
     echo '{\"images\": {\"none\": {\"url\": \"$url/none.qcow2\", \"checksum\": \"sha256:$(printf '%064d' 1)\", \"http\": true}}}' \
         >'$XDG_CONFIG_HOME/ferry/images.d/none.json'; ferry image pull -q none"
+says "a proxy that refuses" 1 "*the proxy answers with status 501*" \
+    env https_proxy="$url" no_proxy= NO_PROXY= ferry image pull -q debian
 entry wrong "\"url\": \"$url/one.qcow2\", \"checksum\": \"sha256:$(printf '%064d' 1)\","
 says "a wrong checksum" 1 "*verifying '*one.qcow2': its checksum isn't 0000*" ferry image pull -q wrong
 check "nothing is kept" [ ! -e "$FERRY_IMAGE_DIR/work/pull-wrong" ]

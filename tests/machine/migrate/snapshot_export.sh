@@ -26,6 +26,12 @@ check "the same disk" cmp "$work/data" "$(content web-2 0)"
 says "of the same size, and an overlay's mark" 0 $((100352 + 64)) stat -c %s "$(field web-2 '.disks[0].path')"
 check "the same read-only disk" cmp "$work/ro" "$(content web-2 1)"
 check "the copy can be exported, too" round_trip web-2
+mkfifo "$work/pipe" && ln -s /proc/self/fd/1 "$work/stdout"
+for special in pipe stdout; do
+    says "an export doesn't replace a $special" 1 "*not a regular file*" ferry snapshot export web now "$work/$special"
+done
+limited() (ulimit -f 8 && exec "$@")
+says "a limit for file sizes is an error" 1 "*File too large*" limited ferry disk export web/disk0 "$work/large" --snapshot now
 ferry kill web web-2 web-2-2 >/dev/null && ferry rm web >/dev/null
 rm "$work/kernel"
 says "the name is the default" 0 "*web" ferry snapshot import "$work/web.ova" --on-reboot restart --append test=idle --net none
