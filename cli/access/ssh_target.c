@@ -7,7 +7,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
 #include <sys/un.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -19,6 +18,7 @@
 #include "base/json_fields.h"
 #include "base/net/stream_tunnel.h"
 #include "base/net/tcp.h"
+#include "base/process/program_log.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/helper_process.h"
 #include "migrate/channel.h"
@@ -39,10 +39,8 @@ bool ssh_target_is_meant(const char *to)
 // error output has a fixed size. ssh discards the rest. Returns 0 or -errno.
 static int ssh_target_collect_errors(struct ssh_target *t)
 {
-    t->errors = memfd_create("errors", MFD_CLOEXEC | MFD_ALLOW_SEALING);
-    bool is_limited = t->errors >= 0 && ftruncate(t->errors, ERRORS_LIMIT) == 0 &&
-                      fcntl(t->errors, F_ADD_SEALS, F_SEAL_GROW) == 0;
-    return is_limited ? 0 : -errno;
+    t->errors = program_log_create(ERRORS_LIMIT);
+    return t->errors < 0 ? t->errors : 0;
 }
 
 // The shell makes ssh ignore Ctrl-C, which cancels the migration. The answer to the cancellation

@@ -13,6 +13,7 @@
 #include "base/files/file_range.h"
 #include "base/files/temporary_directory.h"
 #include "base/ids.h"
+#include "base/process/program_log.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/confined_spawn.h"
 #include "base/text/hex.h"
@@ -26,7 +27,8 @@
 
 enum {
     VARIABLES_LIMIT = 128,
-    LOG_SIZE = 8192,
+    LOG_SIZE = 8192, // the part that is read
+    LOG_LIMIT = 16 << 20,
     RCLONE_START_SECONDS = 90,
     RCLONE_POLL_MS = 20,
     PORTS_LIMIT = 3,
@@ -182,21 +184,21 @@ static pid_t programs_start(const char *const *arguments, struct program_environ
     environment_allow_files(environment);
     if (environment->has_failed)
         return error_set(err, E2BIG, "%s would get too many variables", arguments[0]);
-    *log = memfd_create("errors", MFD_CLOEXEC);
+    *log = program_log_create(LOG_LIMIT);
     const struct process_spawn spawn = {.program = arguments[0],
                                         .arguments = arguments,
                                         .environment = (const char *const *)environment->variables,
                                         .fds = {environment->input, -1, *log},
                                         .fd_count = 3,
                                         .death_signal = SIGINT};
-    const pid_t child = *log < 0 ? -errno : confined_spawn(&spawn, &environment->confinement);
+    const pid_t child = *log < 0 ? *log : confined_spawn(&spawn, &environment->confinement);
     return child < 0 ? error_set_errno(err, -child, "starting %s", arguments[0]) : child;
 }
 
 // Reads the end of a log, and hides `secret` in it.
 static char *programs_read_log(int log, const char *secret, char text[LOG_SIZE])
 {
-    const off_t end = lseek(log, 0, SEEK_END);
+    const off_t end = lseek(log, 0, SEEK_CUR);
     const ssize_t length = pread(log, text, LOG_SIZE - 1, end < LOG_SIZE ? 0 : end - LOG_SIZE + 1);
     text[length > 0 ? length : 0] = 0;
     for (char *at = text; *secret && (at = strstr(at, secret)); at += strlen(secret))
@@ -358,6 +360,8 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
         if (waitpid(route->rclone, NULL, WNOHANG) == 0)
             continue;
         route->rclone = 0;
+        // The reason is the last line, so cut off the unused part of the log.
+        (void)!ftruncate(route->rclone_log, lseek(route->rclone_log, 0, SEEK_CUR));
         program_read_reason(route->rclone_log, reason, sizeof(reason));
         return error_set(err, EIO, "rclone failed: %s%s", reason, rclone_advise(reason));
     }

@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
 #include "base/files/temporary_directory.h"
+#include "base/process/program_log.h"
 #include "base/process/run_program.h"
 #include "base/text/printable.h"
 
@@ -201,10 +202,10 @@ static int sftp_log_in(struct sftp_login *login, const char *destination, const 
                                      destination,
                                      "sftp",
                                      NULL};
-    auto_close int errors = memfd_create("errors", MFD_CLOEXEC);
+    auto_close int errors = program_log_create(TEXT_LIMIT);
     auto_free char *log = NULL;
     pid_t child;
-    int r = errors < 0 ? -errno : program_start(arguments, -1, -1, errors, &child);
+    int r = errors < 0 ? errors : program_start(arguments, -1, -1, errors, &child);
     if (!r)
         r = program_wait_within(child, LOGIN_MS, &(int){0});
     if (!r)

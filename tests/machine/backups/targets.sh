@@ -53,6 +53,16 @@ await env SSH_AUTH_SOCK="$work/agent" ssh-add -q "$work/user"
 rm "$work/user"
 says "ssh says why it can't log in" 1 "*Permission denied*" ferry backup ls --from sftp:nas:repository
 check "the agent's key is used, although a file has another" env SSH_AUTH_SOCK="$work/agent" ferry backup ls --from sftp:nas:repository
+mkdir "$work/flood"
+cat >"$work/flood/ssh" <<END
+#!/bin/sh
+[ "\$1" != -G ] || exec "$work/bin/ssh" "\$@"
+head -c 3M /dev/zero >&2
+stat -L -c %s /proc/self/fd/2 >"$work/flood/size"
+END
+chmod +x "$work/flood/ssh"
+says "a server floods ssh's errors" 1 "*" env PATH="$work/flood:$PATH" ferry backup ls --from sftp:nas:repository
+check "the host keeps only a part of them in memory" [ "$(cat "$work/flood/size")" -le 1048576 ]
 check "no rclone is left" not pgrep --ns $$ --nslist net -f 'rclone serve restic --addr='
 
 # ---- a new repository ----
