@@ -281,6 +281,8 @@ static int machine_creation_keep_variables(const struct process *p, struct error
 static uint64_t machine_creation_snapshot_limit(const struct process *p)
 {
     const struct incoming_files *incoming_files = &p->request->incoming_files;
+    if (p->request->lease)
+        return incoming_files->snapshot_limit ?: UINT64_MAX;
     uint64_t limit = incoming_files->size_limit ? incoming_files->size_limit : UINT64_MAX;
     for (unsigned i = 0; incoming_files->size_limit && i < p->config->disk_count; i++)
         if (incoming_files->new_disks & 1u << i)

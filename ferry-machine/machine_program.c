@@ -224,6 +224,7 @@ static int machine_program_receive(const struct parsed_request *parsed, const js
                                 .tls_peer = text_of(settings, "peer"),
                                 .new_disks = text_of(settings, "new_disks"),
                                 .new_disks_size = json_field_number(settings, "disk_bytes"),
+                                .snapshots_size = json_field_number(settings, "snapshot_bytes"),
                                 .allow_images = machine_program_flag(settings, "allow_images"),
                                 .keep = machine_program_flag(settings, "keep"),
                                 .detach = machine_program_flag(settings, "detach"),

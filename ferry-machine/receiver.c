@@ -62,14 +62,15 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
 // The cluster says which disks only the source has. Read-only ones may be here already: then their
 // contents are compared. The seed in a machine's own directory is replaced, because it may be
 // incomplete.
-static struct incoming_files plan_incoming_pool_disks(const struct start_request *request,
-                                                      uint64_t size_limit)
+static struct incoming_files plan_incoming_pool_disks(const struct receiver *receiver)
 {
+    const struct start_request *request = &receiver->request;
     const struct machine_config *devices = &request->grants->devices;
     struct incoming_files incoming_files = {.new_disks = request->lease->new_disks,
                                             .lease = request->lease,
                                             .expected = request->expected,
-                                            .size_limit = size_limit};
+                                            .size_limit = receiver->new_disks_size,
+                                            .snapshot_limit = receiver->snapshots_size};
     for (unsigned i = 0; i < devices->disk_count; i++) {
         const struct disk_config *disk = &devices->disks[i];
         if (disk->read_only && access(disk->path, F_OK) == 0 &&
@@ -86,7 +87,7 @@ static struct incoming_files receiver_plan_files(const struct receiver *receiver
 {
     const char *directory = receiver->new_disks;
     if (receiver->request.lease)
-        return plan_incoming_pool_disks(&receiver->request, receiver->new_disks_size);
+        return plan_incoming_pool_disks(receiver);
     bool off = directory ? strcmp(directory, "off") == 0 : receiver->insecure;
     return (struct incoming_files){.may_bring_disks = !off && !receiver->request.grants->config,
                                    .may_use_images = receiver->allow_images,

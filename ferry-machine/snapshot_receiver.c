@@ -31,7 +31,7 @@ static int snapshot_receiver_run(void *arguments, struct error *err)
     for (unsigned i = 0; i < config.disk_count; i++)
         config.disks[i].no_links = a->no_links[i];
     if (a->is_managed)
-        cluster_snapshots_receive(HELPER_SOCKET, &config, a->removed_in_cluster);
+        cluster_snapshots_receive(HELPER_SOCKET, &config, a->limit, a->removed_in_cluster);
     else
         snapshot_receive_serve(HELPER_SOCKET,
                                SNAPSHOTS_OF(*a->runtime_dir ? a->runtime_dir : NULL, config.name),

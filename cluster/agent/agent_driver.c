@@ -230,6 +230,8 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .offline = owner->offline,
         .expected = own_disks_expect(&driver->view, entry, driver->host),
         .from_cluster = owner_is_arriving(owner),
+        .snapshot_bytes =
+            owner_is_arriving(owner) ? quota_free_disk(&driver->view, entry->machine.tenant) : 0,
         .new_disks = owner_is_arriving(owner)
                          ? UINT32_MAX
                          : facts_list_local(driver->local.facts, entry->machine.description)};

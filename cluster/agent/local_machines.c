@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/uio.h>
 #include <sys/wait.h>
@@ -572,15 +573,18 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 
 // Returns the settings of a receiver whose source is in another cluster. It listens on loopback,
 // because ferryd carries the connections, and accepts only the total disk size that was offered.
-static json_t *local_inbound_receiver(const struct local_machines *machines, const char *text)
+static json_t *local_inbound_receiver(const struct local_machines *machines,
+                                      const struct local_start *start)
 {
     auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
+    cluster_description_parse(&description, start->description, NULL);
     json_int_t bytes = 0;
     for (unsigned i = 0; i < description.config.disk_count; i++)
         bytes += (json_int_t)description.config.disks[i].size ?: INBOUND_READ_ONLY_LIMIT;
-    return json_pack("{s:s+, s:I}", "listen", "tcp://127.0.0.1:", machines->ports, "disk_bytes",
-                     bytes);
+    // For the receiver, 0 would mean no limit.
+    const uint64_t snapshot_bytes = MIN(start->snapshot_bytes, (uint64_t)INT64_MAX) ?: 1;
+    return json_pack("{s:s+, s:I, s:I}", "listen", "tcp://127.0.0.1:", machines->ports,
+                     "disk_bytes", bytes, "snapshot_bytes", (json_int_t)snapshot_bytes);
 }
 
 int local_receive(struct local_machines *machines, const struct local_start *start, const char *id,
@@ -589,7 +593,7 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
     struct local_spawn *spawn = new_spawn(machines, start->uuid, id, start->epoch, err);
     if (!spawn)
         return -err->code;
-    json_t *settings = start->from_cluster ? local_inbound_receiver(machines, start->description)
+    json_t *settings = start->from_cluster ? local_inbound_receiver(machines, start)
                                            : json_pack("{s:s}", "listen", machines->listen);
     if (machines->ca && !start->from_cluster)
         json_object_update_new(settings,

@@ -83,6 +83,7 @@ struct local_start {
     struct disk_expectation expected;
     struct error obstacle; // if it has a code, the start fails with this message
     bool from_cluster;     // a receiver's source is in another cluster, and connects through ferryd
+    uint64_t snapshot_bytes; // with `from_cluster`: what its snapshots may store
 };
 // Writes the path of the socket through which a machine migrates to another cluster (outbound.h).
 // Returns 0 or -ENAMETOOLONG.

@@ -291,3 +291,16 @@ int quota_reserve(const struct record_view *view, const char *uuid,
     }
     return r;
 }
+
+uint64_t quota_free_disk(const struct record_view *view, const char *tenant)
+{
+    const struct tenant_entry *entry = tenant[0] ? record_view_tenant(view, tenant) : NULL;
+    json_auto_t *limits =
+        entry && entry->tenant.limits ? json_loads(entry->tenant.limits, 0, NULL) : NULL;
+    if (!json_is_integer(json_object_get(limits, "disk")))
+        return UINT64_MAX;
+    json_auto_t *use = quota_use(view, tenant, NULL, NULL);
+    const uint64_t limit = json_field_number(limits, "disk");
+    const uint64_t used = json_field_number(use, "disk");
+    return use && used < limit ? limit - used : 0;
+}

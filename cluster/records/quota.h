@@ -34,6 +34,9 @@ char *quota_text(const struct record_view *view, const char *tenant, const char 
 // Returns the list of networks that the tenant's machines may reach, in newly allocated memory.
 // NULL without a limit, for machines without a tenant, and if out of memory.
 char *quota_networks(const struct record_view *view, const char *tenant);
+// Returns how many bytes of the tenant's limit for disks are free, as far as the view has its
+// machines. UINT64_MAX without that limit.
+uint64_t quota_free_disk(const struct record_view *view, const char *tenant);
 // Checks limits that a client has sent. A null value removes a limit.
 int quota_check_limits(const json_t *limits, struct error *err);
 // Returns what a tenant uses, in the form of limits, with all four numbers and the labels in

@@ -542,7 +542,8 @@ bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned n
     return false;
 }
 
-void cluster_snapshots_receive(int socket, const struct machine_config *config, const char *removed)
+void cluster_snapshots_receive(int socket, const struct machine_config *config, uint64_t limit,
+                               const char *removed)
 {
     struct snapshot_dir location;
     json_auto_t *ids = json_array();
@@ -550,7 +551,7 @@ void cluster_snapshots_receive(int socket, const struct machine_config *config, 
     for (json_int_t id; (id = strtoll(removed, &end, 10)) > 0; removed = end)
         json_array_append_new(ids, json_integer(id));
     if (snapshot_dir_find(&location, config, config->name, NULL) == 0)
-        snapshot_receive_serve(socket, &location.home, config, UINT64_MAX, ids);
+        snapshot_receive_serve(socket, &location.home, config, limit, ids);
 }
 
 // ---- restoring ----

@@ -52,9 +52,9 @@ int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err);
 // Whether the snapshots of an arriving machine are beside one of `new_disks`, which has a bit for
 // each disk that is copied. Otherwise this host reaches them already.
 bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks);
-// Receives the snapshots of an arriving machine. `removed` has the IDs of removed snapshots, as in
-// the machine's record.
-void cluster_snapshots_receive(int socket, const struct machine_config *config,
+// Receives the snapshots of an arriving machine, and stores at most `limit` bytes. `removed` has
+// the IDs of removed snapshots, as in the machine's record.
+void cluster_snapshots_receive(int socket, const struct machine_config *config, uint64_t limit,
                                const char *removed);
 
 // ---- restoring ----

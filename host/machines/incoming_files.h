@@ -14,11 +14,12 @@
 #include "vmm/machine_lease.h"
 
 struct incoming_files {
-    bool may_bring_disks;  // false: only disks in `grants` or with the source's probe lock
-    bool may_use_images;   // use local images and old disk copies, which the source can then read
-    const char *directory; // for new disks; NULL: the machine's data directory
-    uint64_t size_limit;   // for all new disks together; 0: no limit
-    const json_t *login;   // how ferry logs in (login_export()); NULL: unknown
+    bool may_bring_disks;    // false: only disks in `grants` or with the source's probe lock
+    bool may_use_images;     // use local images and old disk copies, which the source can then read
+    const char *directory;   // for new disks; NULL: the machine's data directory
+    uint64_t size_limit;     // for all new disks together; 0: no limit
+    uint64_t snapshot_limit; // with `lease`: bytes that snapshots may store; 0: no limit
+    const json_t *login;     // how ferry logs in (login_export()); NULL: unknown
     // The machine's removed snapshots (snapshot_transfer_list_removed()), which a migration by SSH
     // sends. NULL: unknown.
     const json_t *removed_snapshots;

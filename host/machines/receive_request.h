@@ -14,6 +14,7 @@ struct receiver {
     // default.
     const char *new_disks;
     uint64_t new_disks_size;  // maximum total size per machine; 0: no limit
+    uint64_t snapshots_size;  // in a cluster: bytes that snapshots may store; 0: no limit
     bool allow_images;        // new disks may reuse this host's images and old copies
     const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
     const char *tls_peer;     // the certificate that the source must have; NULL: any

@@ -180,8 +180,8 @@ static int receive_explain(const struct arriving_file *file, int result)
     struct error *err = &file->files->link->err;
     if (result == -EDQUOT)
         return error_set(err, EDQUOT,
-                         "the snapshot exceeds a quota, or the size that this host takes (ferry "
-                         "receive --new-disks)");
+                         "the snapshot exceeds a quota, the tenant's --disk, or the size that "
+                         "this host takes (--new-disks)");
     return result ? error_set_errno(err, -result, "writing its files") : 0;
 }
 
@@ -198,8 +198,10 @@ static int receive_create_from_parent(struct arriving_file *file, const struct d
         transfer_open_parent_disk(file->files->parent, disk->number, &below, &link->err);
     if (!before)
         return -link->err.code;
-    bool is_layer = !below.layers[0].is_base && below.count < SNAPSHOT_LAYERS_LIMIT &&
-                    strcmp(before->path, disk->path) == 0;
+    // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): each disk has a path
+    const bool has_same_path = strcmp(before->path, disk->path) == 0;
+    bool is_layer =
+        !below.layers[0].is_base && below.count < SNAPSHOT_LAYERS_LIMIT && has_same_path;
     int r = below.size != file->size
                 ? transfer_refuse(link, "incremental data for a disk of a different size")
                 : receive_explain(file, is_layer ? receive_create_layer(file, number)

@@ -100,6 +100,10 @@ agree 2 berlin far
 
 on 1 snapshot shop first --disks-only >/dev/null
 on 1 disk export shop/disk0 "$work/before" --snapshot first >/dev/null
+on 2 cluster tenant set berlin --disk 17M >/dev/null
+check "its snapshots must fit into what its disks leave of the limit" is_refused "the tenant's --disk"
+check "paris keeps nothing of them" await is_empty 2
+on 2 cluster tenant set berlin --disk 1G >/dev/null
 check "the machine migrates to paris" migrates shop 1 paris:
 check "where it finds all that it has written" await works berlin/shop 2
 check "and its read-only disk" cmp -s "$work/seed" "$work"/pool2/shop-*/seed.iso
