@@ -2,6 +2,9 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <ifaddrs.h>
+#include <net/if.h>
+#include <netinet/in.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -11,6 +14,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/process/process_spawn.h"
 #include "user_net/user_dns.h"
@@ -58,6 +62,37 @@ static unsigned add_servers(char **arguments)
     return count;
 }
 
+static bool passt_process_has_ipv6_route(void)
+{
+    // Any public address will do: connecting a UDP socket sends nothing.
+    const struct sockaddr_in6 anywhere = {
+        .sin6_family = AF_INET6, .sin6_port = htons(9), .sin6_addr.s6_addr = {0x20, [15] = 1}};
+    auto_close int fd = socket(AF_INET6, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    return fd >= 0 && connect(fd, (const struct sockaddr *)&anywhere, sizeof(anywhere)) == 0;
+}
+
+// If passt finds a default route only for IPv6, it silently turns IPv4 off, also for published
+// ports. It overlooks routes with several next hops, and those in other tables. With a named
+// interface it looks for no route, and IPv6 needs only a link-local address there. passt's sockets
+// aren't bound to that interface.
+static unsigned passt_process_add_interface(char **arguments)
+{
+    static char name[IFNAMSIZ];
+    struct ifaddrs *all;
+    if (!passt_process_has_ipv6_route() || getifaddrs(&all) != 0)
+        return 0;
+    name[0] = 0;
+    for (const struct ifaddrs *one = all; one && !name[0]; one = one->ifa_next) {
+        const struct sockaddr_in6 *address = (const struct sockaddr_in6 *)one->ifa_addr;
+        if (address && address->sin6_family == AF_INET6 &&
+            IN6_IS_ADDR_LINKLOCAL(&address->sin6_addr))
+            snprintf(name, sizeof(name), "%s", one->ifa_name);
+    }
+    freeifaddrs(all);
+    return name[0] ? passt_process_add(arguments, (const char *const[]){"--interface", name, NULL})
+                   : 0;
+}
+
 static pid_t spawn_passt(const char *forwards, bool has_route, int socket, int errors)
 {
     char text[PASST_FORWARDS_SIZE];
@@ -69,6 +104,8 @@ static pid_t spawn_passt(const char *forwards, bool has_route, int socket, int e
     count += add_servers(arguments + count);
     count += passt_process_add(arguments + count, addresses);
     count += passt_process_add(arguments + count, has_route ? ipv6_addresses : without_route);
+    if (has_route)
+        count += passt_process_add_interface(arguments + count);
     snprintf(text, sizeof(text), "%s", forwards);
     for (char *word; (word = strsep(&rest, ","));) {
         if (strncmp(word, "tcp=", 4) != 0 && strncmp(word, "udp=", 4) != 0)

@@ -242,10 +242,19 @@ def run_rules():
     wire.close()
 
 
+def run_without_ipv4_route():
+    subprocess.run(["ip", "-4", "route", "del", "default"], check=True)
+    wire = Wire()
+    expect("with a default route only for IPv6, the guest still has IPv4", reach(wire, "10.9.0.1"), "outside")
+    expect("and IPv6", reach(wire, "fd09::1"), "outside")
+    wire.close()
+
+
 servers = [serve("host"), serve("outside", "nsenter", "-t", OUTSIDE, "-n")]
 try:
     run_default()
     run_rules()
+    run_without_ipv4_route()
 finally:
     for server in servers:
         server.kill()
