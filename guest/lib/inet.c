@@ -188,9 +188,10 @@ static void ipv4_handle(struct inet *inet, const struct net_frame *frame)
 {
     const uint8_t *ip = frame->bytes + AT_IPV4, *inner = frame->bytes + AT_INNER;
     uint32_t length = get16(ip + 2), to = get32(ip + 16);
-    // Without an address, only DHCP servers send to this guest.
-    if (ip[0] != 0x45 || to != (inet->address ? inet->address : 0xffffffff) ||
-        length < IPV4_HEADER + 8)
+    // Without an address, only DHCP servers send to this guest: to everyone or, like passt, to the
+    // address that they offer.
+    const bool is_for_guest = inet->address ? to == inet->address : ip[9] == INET_UDP;
+    if (ip[0] != 0x45 || !is_for_guest || length < IPV4_HEADER + 8)
         return;
     if (ETHERNET + length < frame->size) // the frame contains padding
         length = ETHERNET + length;
