@@ -86,9 +86,10 @@ static struct operation_status operations_check_migration(const struct record_vi
     }
     if (owner->stage == OWNER_NONE && strcmp(owner->holder.host, to) == 0)
         return done(); // it was an offline migration
-    // After a switch, the memory is that of the source's epoch. A new process has its own.
+    // After a switch, the memory is that of the source's epoch. A new process has its own. So has a
+    // machine that was on the target before the request.
     if (strcmp(owner->host, to) == 0 && !owner->offline && owner->kept_epoch &&
-        owner->kept_epoch == owner->epoch)
+        owner->kept_epoch == owner->epoch && owner->mod > operation->mod)
         return operations_say(OPERATION_FAILED,
                               "the guest has lost its memory, and boots again on '%s': see `ferry "
                               "vm logs --vmm`",

@@ -26,6 +26,7 @@ guest web mode=echo
 check "without the network no host takes the machine" await waits_for_net
 check "one host has the network, and gives the addresses" net 1 create lan --vxlan 7 --peers 10.77.0.2
 check "the machine starts there" await machine_is web running
+check "a migration to the host where it runs has nothing to do" on 1 vm migrate web --to h1 --wait
 check "another one joins it" net 2 create lan --vxlan 7 --peers 10.77.0.1 --no-dhcp
 # The other hosts learn after some seconds that this one has the network.
 migrates() { on 1 vm migrate web --to h2 --wait >/dev/null 2>&1; }
