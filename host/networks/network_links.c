@@ -197,17 +197,35 @@ static int resolve(const char *peer, char address[SUBNET_ADDRESS_SIZE], struct e
     return 0;
 }
 
+static bool network_is_own_address(const struct ifaddrs *all, const char *text)
+{
+    const uint32_t address = subnet_parse_address(text);
+    bool is_own = address >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET; // Debian's name for the host
+    for (const struct ifaddrs *one = all; one && !is_own; one = one->ifa_next)
+        is_own = one->ifa_addr && one->ifa_addr->sa_family == AF_INET &&
+                 ntohl(((const struct sockaddr_in *)one->ifa_addr)->sin_addr.s_addr) == address;
+    return is_own;
+}
+
 int network_resolve_peers(const struct network *network, json_t **peers, struct error *err)
 {
     char address[SUBNET_ADDRESS_SIZE];
+    struct ifaddrs *all;
+    int r = 0;
     *peers = json_array();
-    for (unsigned i = 0; i < network->peer_count; i++) {
-        int r = resolve(network->peers[i], address, err);
-        if (r)
-            return r;
-        json_array_append_new(*peers, json_string(address));
+    if (!network->peer_count)
+        return 0;
+    if (getifaddrs(&all) != 0)
+        return error_set_errno(err, errno, "reading the addresses of this host");
+    for (unsigned i = 0; !r && i < network->peer_count; i++) {
+        r = resolve(network->peers[i], address, err);
+        // A tunnel to this host would return the guests' frames, and the bridge would then look
+        // for its own guests behind the tunnel.
+        if (!r && !network_is_own_address(all, address))
+            json_array_append_new(*peers, json_string(address));
     }
-    return 0;
+    freeifaddrs(all);
+    return r;
 }
 
 static int network_tunnel_read_peers(const char *tunnel, json_t *peers, struct error *err)

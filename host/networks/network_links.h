@@ -41,7 +41,8 @@ int network_links_attach(const struct network *network, const char *tap, bool pu
                          struct error *err);
 // Finds the bridge's address in the network's subnet.
 int network_find_router(const struct network *network, uint32_t *address, struct error *err);
-// Finds the addresses of --peers. The caller releases the array, also after an error.
+// Finds the addresses of --peers, without this host's own. The caller releases the array, also
+// after an error.
 int network_resolve_peers(const struct network *network, json_t **peers, struct error *err);
 // Writes a setting below /proc/sys/net.
 int network_write_sysctl(const char *path, const char *value, struct error *err);

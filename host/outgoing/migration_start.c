@@ -6,11 +6,13 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/log.h"
 #include "host/guest/command_forwarder.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "store/net/certificates.h"
+#include "vmm/config/machine_macs.h"
 #include "vmm/control/migration_sockets.h"
 
 enum { CERTIFICATE_DAYS = 7 };
@@ -106,6 +108,11 @@ int migration_start_call(struct control_client *client, const struct migration_s
         if (r == 0)
             json_object_set_new(params, "commands", json_pack("{s:i}", "fd", (int)fd_count++));
     }
+    // A full disk must not keep machines on this host.
+    if (r == 0 && machine_macs_retire(start->name) != 0)
+        log_warning("%s: the data directory can't be written, so a later machine of this name may "
+                    "get the same MAC address",
+                    start->name);
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 ACCESS_TIMEOUT_MS, NULL, err);

@@ -5,6 +5,11 @@
 // depends on a random number of the data directory, and on the host's /etc/machine-id, because the
 // directory may be in an image from which hosts are made. The description keeps the address.
 // If a description has none, the address is derived from the name alone.
+//
+// A machine that migrates takes its addresses along. So the number's file also gets a line with the
+// name of each machine that leaves, and an address depends on how many lines have its name.
+#include "vmm/config/machine_macs.h"
+
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
@@ -49,10 +54,40 @@ static void read_seed(char seed[SEED_DIGITS + 1])
         replace_file_in(directory, SEED_FILE, seed, 0600);
 }
 
+static unsigned machine_macs_count_departures(const char *name)
+{
+    char path[PATH_MAX], line[SEED_DIGITS + NAME_LIMIT + 2];
+    unsigned count = 0;
+    FILE *file = data_dir_path(SEED_FILE, path, NULL) == 0 ? fopen(path, "re") : NULL;
+    if (!file)
+        return 0;
+    while (fgets(line, sizeof(line), file)) {
+        line[strcspn(line, "\n")] = 0;
+        count += strcmp(line, name) == 0;
+    }
+    fclose(file);
+    return count;
+}
+
+int machine_macs_retire(const char *name)
+{
+    char path[PATH_MAX];
+    if (data_dir_path(SEED_FILE, path, NULL) != 0 || access(path, F_OK) != 0)
+        return 0; // the next machine makes a new number
+    FILE *file = fopen(path, "ae");
+    if (!file)
+        return -errno;
+    int r = 0;
+    if (fprintf(file, "\n%s", name) < 0 || fflush(file) != 0 || fsync(fileno(file)) != 0)
+        r = -errno;
+    fclose(file);
+    return r;
+}
+
 void machine_config_choose_macs(struct machine_config *config)
 {
     static const uint8_t none[6];
-    char seed[SEED_DIGITS + 1] = "", host[64], text[sizeof(seed) + sizeof(host) + NAME_LIMIT + 2];
+    char seed[SEED_DIGITS + 1] = "", host[64], text[sizeof(seed) + sizeof(host) + NAME_LIMIT + 16];
     for (unsigned i = 0; i < config->net_count; i++) {
         struct net_config *net = &config->nets[i];
         if (net->kind == NET_NONE || memcmp(net->mac, none, sizeof(none)) != 0)
@@ -60,7 +95,10 @@ void machine_config_choose_macs(struct machine_config *config)
         if (!seed[0]) {
             read_seed(seed);
             machine_macs_read_line("/etc/machine-id", host, sizeof(host));
-            snprintf(text, sizeof(text), "%s %s %s", seed, host, config->name);
+            const unsigned departures = machine_macs_count_departures(config->name);
+            int length = snprintf(text, sizeof(text), "%s %s %s", seed, host, config->name);
+            if (departures)
+                snprintf(text + length, sizeof(text) - (size_t)length, " %u", departures);
         }
         net_mac_derive(text, net->number, net->mac);
     }

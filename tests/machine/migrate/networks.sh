@@ -21,7 +21,8 @@ guest() { # NAME PARAMETERS
 }
 
 check "one host has the network with DHCP" at a ferry net create lan --vxlan 7 --peers 10.9.0.12
-check "the other one joins it" at b ferry net create lan --vxlan 7 --peers 10.9.0.11 --no-dhcp
+check "the other one joins it" at b ferry net create lan --vxlan 7 --peers 10.9.0.11,10.9.0.12,127.0.1.1 --no-dhcp
+check "and isn't its own peer" [ "$(on b bridge fdb show dev vx-lan | sed -n 's/^00:00:00:00:00:00 dst \([^ ]*\).*/\1/p')" = 10.9.0.11 ]
 check "a machine here" at a guest web mode=echo
 check "gets an address" await says_console a web "net ready.* ip=10.87.0.* mtu=1450"
 address=$(at a ferry net inspect lan --format json | jq -r '.machines[0].address')
@@ -36,6 +37,11 @@ check "and keeps its address" await answers a
 check "with its place in the network" [ "$(at b ferry net inspect lan --format json | jq -r '.machines[].name')" = web ]
 has_no_tap() { ! on a ip link show lan-0; }
 check "and no tap where it was" await has_no_tap
+mac_at() { at "$1" ferry inspect web | jq -r '.nets[0].mac'; }
+at a ferry rm web >/dev/null
+check "a new machine there gets its name" at a guest web mode=echo
+check "but not its MAC address" [ "$(mac_at a)" != "$(mac_at b)" ]
+at a ferry kill web >/dev/null
 
 # Others on the way know the number of the tunnel, too.
 hub ip link add vx-lan type vxlan id 7 dstport 4789 srcport 512 1023 remote 10.9.0.11
