@@ -376,6 +376,8 @@ const struct api_method_entry api_methods[] = {
             {"waits", API_STRING, "what it waits for, or \"\""},
             {"best", API_STRING, "the best host for the machine now, or \"\""},
             {"why_not", API_STRING, "why no host fits, or \"\""},
+            {"why_no_restart", API_STRING, "why it couldn't start again if it ended now, or \"\"",
+             OPTIONAL},
             {"hosts", API_OBJECTS, "", .fields = verdict_fields})},
     {"vm.events", METHOD(api_vm_events), API_VIEWER, .slow = true, .for_tenants = true,
      .verb = "GET", .path = "/v1/machines/{name}/events",

@@ -29,6 +29,12 @@ static int refuse_on_client_host(const struct api *api, const struct api_method_
     if (!api->client_host || method->client_host == API_ALLOWED ||
         (method->client_host == API_OWN_HOST && !other))
         return 0;
+    // On a member, the same command would make that member leave.
+    if (strcmp(method->name, "cluster.leave") == 0)
+        return error_set(err, EPERM,
+                         "'%s' is a client host: drain it, stop its ferryd, and run `ferry cluster "
+                         "remove %s` on a member of the store",
+                         api->host, api->host);
     return error_set(
         err, EPERM,
         "'%s' is a client host: do this on a host that is a member of the store "

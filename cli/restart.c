@@ -1,5 +1,6 @@
 // ferry restart
-#include "cli/access/daemon_access.h"
+#include <stdio.h>
+
 #include "cli/access/machine_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
@@ -86,36 +87,43 @@ static int restart_start(const struct common_options *common, const char *name,
     return status;
 }
 
-// A machine that still runs on a drained host usually fits nowhere else, and would stay down.
-static int restart_check_in_cluster(const struct common_options *common, const char *name,
-                                    struct error *err)
+static int restart_start_in_cluster(struct vm_options start, const char *name, struct error *err)
 {
-    json_auto_t *machine = NULL;
-    int r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
-    if (r)
-        return r;
-    const char *host = output_text_of(machine, "host");
-    if (!host[0] || !json_is_true(json_object_get(machine, "host_is_drained")))
-        return 0;
-    return error_set(err, EBUSY,
-                     "'%s' couldn't start again on '%s', which is drained: migrate the machine "
-                     "first, or run `ferry cluster undrain %s`",
-                     name, host, host);
+    int r = vm_change(&start, name, "vm.start", "running", err);
+    // Only a cluster that keeps room gets the restart, because older hosts would refuse that.
+    start.is_restart = r && error_is(err, "no-room");
+    return start.is_restart ? vm_change(&start, name, "vm.start", "running", err) : r;
+}
+
+// Otherwise the stop would take effect later, and nothing would start the machine.
+static void restart_withdraw_stop(const struct vm_options *o, const char *name)
+{
+    const struct vm_options start = {.common = o->common};
+    struct error why = {0};
+    if (restart_start_in_cluster(start, name, &why))
+        fprintf(stderr, "warning: '%s' may stay stopped until you run `ferry start %s`: %s\n", name,
+                name, why.message);
+    else
+        fprintf(stderr,
+                "warning: the stop is withdrawn: '%s' runs on, or starts again if it ends\n", name);
 }
 
 static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct vm_options *o = opaque;
-    struct vm_options stop = *o, start = *o;
+    struct vm_options stop = *o;
     stop.wait = true;
-    int r = restart_check_in_cluster(&o->common, name, err);
+    int r = vm_check_restart(&o->common, name, err);
+    if (r)
+        return r;
+    r = vm_change(&stop, name, "vm.stop", "stopped", err);
+    if (r == -ETIMEDOUT)
+        restart_withdraw_stop(o, name);
     if (!r)
-        r = vm_change(&stop, name, "vm.stop", "stopped", err);
+        r = restart_start_in_cluster(*o, name, err);
     if (!r)
-        r = vm_change_and_print(&start, name, "vm.start", "running", err);
-    // Only a cluster that keeps room gets the restart, because older hosts would refuse that.
-    start.is_restart = r && error_is(err, "no-room");
-    return start.is_restart ? vm_change_and_print(&start, name, "vm.start", "running", err) : r;
+        output_name(name, "running", o->common.format);
+    return r;
 }
 
 static int restart_run(const struct subcommand *command, void *values, struct error *err)

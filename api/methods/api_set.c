@@ -7,10 +7,12 @@
 #include <string.h>
 
 #include "api/methods.h"
+#include "api/methods/api_set.h"
 #include "api/record_rules.h"
 #include "base/json_fields.h"
 #include "cluster/placement/placement.h"
 #include "cluster/records/constraints.h"
+#include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
 #include "vmm/config/machine_slots.h"
 
@@ -123,6 +125,17 @@ static bool can_start(struct api_call *call, const struct machine_entry *entry,
         return true;
     placement_summary(&decision, reason, RECORD_TEXT_SIZE);
     return false;
+}
+
+void api_why_no_restart(struct api_call *call, const struct machine_entry *entry,
+                        char reason[RECORD_TEXT_SIZE])
+{
+    const char *state = machine_state_of(&call->view, entry);
+    const bool has_guest = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
+    if (!has_guest || can_start(call, entry, &entry->machine, reason))
+        reason[0] = 0;
+    else if (call->caller->tenant[0]) // the reason would reveal details of the hosts
+        snprintf(reason, RECORD_TEXT_SIZE, "no host fits");
 }
 
 // Refuses a change after which no host could restart a running machine, unless no host could before

@@ -7,6 +7,7 @@
 #include "api/audit.h"
 #include "api/backups/backups.h"
 #include "api/methods.h"
+#include "api/methods/api_set.h"
 #include "api/methods/api_waits.h"
 #include "base/bytes.h"
 #include "base/json_fields.h"
@@ -571,6 +572,10 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     if (!has_disks)
         return error_set(&call->err, EBUSY, "'%s' has no local disks, so it needs no migration",
                          name);
+    if (own_disks_pool_is_missing(entry, holder))
+        return error_set(&call->err, EBUSY,
+                         "host '%s' has the disks of '%s', but its ferryd.conf lacks their pool",
+                         from, name);
     if (holder->status.fenced || owner->restored ||
         own_disks_holder_is_replaced(&call->view, owner))
         return error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but %s", from, name,
@@ -739,6 +744,8 @@ int api_vm_explain(struct api_call *call)
     const struct machine_entry *entry = r ? NULL : api_find_machine(call);
     if (!entry)
         return -call->err.code;
+    char why_no_restart[RECORD_TEXT_SIZE];
+    api_why_no_restart(call, entry, why_no_restart);
     struct placement *placement = api_placement(call, NULL);
     json_t *hosts = json_array();
     struct verdicts verdicts = {.view = &call->view, .list = hosts};
@@ -767,8 +774,8 @@ int api_vm_explain(struct api_call *call)
     if (!text[0] && (strcmp(state, "starting") == 0 || strcmp(state, "failed") == 0))
         snprintf(text, sizeof(text), "%s", entry->state.reason);
     call->result =
-        json_pack("{s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
+        json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
                   "host", entry->owner.host, "best", decision.host && !hidden ? decision.host : "",
-                  "why_not", summary, "hosts", hosts);
+                  "why_not", summary, "why_no_restart", why_no_restart, "hosts", hosts);
     return 0;
 }

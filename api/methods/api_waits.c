@@ -136,10 +136,13 @@ static bool describe_stranded_disks(const struct record_view *view,
         own_disks_must_leave(view, entry))
         return false;
     bool is_down = host->status.fenced || host->host.stop_incarnation == host->status.incarnation;
-    snprintf(
-        text, RECORD_TEXT_SIZE, "its only disks can't leave '%s' %s", host->name,
-        is_down ? "while that host is down"
-                : "before the machine has run again: undrain the host, and start the machine once");
+    const char *when =
+        "before the machine has run again: undrain the host, and start the machine once";
+    if (is_down)
+        when = "while that host is down";
+    else if (own_disks_pool_is_missing(entry, host))
+        when = "while the ferryd.conf there lacks their pool";
+    snprintf(text, RECORD_TEXT_SIZE, "its only disks can't leave '%s' %s", host->name, when);
     return true;
 }
 

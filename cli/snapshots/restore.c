@@ -64,6 +64,8 @@ static int restore_request(const struct vm_options *o, const char *machine, cons
     if (!r && is_named && vm_snapshots_verify(&o->common, machine, from, true, err) < 0)
         return -err->code;
     if (!r && is_named)
+        r = vm_check_restart(&o->common, machine, err);
+    if (!r && is_named)
         r = kill_cluster_machine(&o->common, machine, err);
     return r ? r
              : daemon_call(&o->common, "vm.restore",

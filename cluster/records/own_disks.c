@@ -7,6 +7,7 @@
 #include "base/json_fields.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
+#include "host/pools/pools.h"
 #include "vmm/config/cluster_description.h"
 
 bool own_disks_exist(const json_t *facts, const char *text)
@@ -43,6 +44,24 @@ bool own_disks_holder_is_replaced(const struct record_view *view, const struct o
     return host && host->status.mod && strcmp(host->status.identity, owner->holder.identity) != 0;
 }
 
+bool own_disks_pool_is_missing(const struct machine_entry *entry, const struct host_entry *host)
+{
+    const struct owner_record *owner = &entry->owner;
+    if (owner->restored || !host->host.facts || strcmp(owner->holder.host, host->name) != 0)
+        return false;
+    json_auto_t *facts = json_loads(host->host.facts, 0, NULL);
+    if (!facts || own_disks_exist(facts, entry->machine.description))
+        return false;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, entry->machine.description, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const char *path = description.config.disks[i].path;
+        if (path && pool_name_length(path) && !facts_find_pool(facts, path))
+            return true;
+    }
+    return false;
+}
+
 bool own_disks_are_on(const struct record_view *view, const struct machine_entry *entry,
                       const struct host_entry *host)
 {
@@ -54,7 +73,8 @@ bool own_disks_are_on(const struct record_view *view, const struct machine_entry
     if (own_disks_holder_is_replaced(view, owner))
         return true;
     json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    return own_disks_exist(facts, entry->machine.description);
+    return own_disks_exist(facts, entry->machine.description) ||
+           own_disks_pool_is_missing(entry, host);
 }
 
 bool own_disks_may_be_left_on(const struct record_view *view, const struct machine_entry *entry,
@@ -94,7 +114,8 @@ bool own_disks_must_leave(const struct record_view *view, const struct machine_e
     bool requested = machine->desired == DESIRED_STOPPED && machine->migrate_to[0] &&
                      strcmp(machine->migrate_to, host->name) != 0;
     return (requested || own_disks_are_drained(host)) &&
-           !own_disks_holder_is_replaced(view, owner) && own_disks_are_on(view, entry, host);
+           !own_disks_holder_is_replaced(view, owner) && own_disks_are_on(view, entry, host) &&
+           !own_disks_pool_is_missing(entry, host);
 }
 
 const char *own_disks_occupied_host(const struct record_view *view,

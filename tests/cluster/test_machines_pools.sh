@@ -130,6 +130,18 @@ rm "$work/near1/base"
 check "it also migrates to a host without the base" offline_to h1
 invariant "where the disk has all its contents" has_contents h1
 check "and needs no base" finds_data_on h1
+restart_h1() { # OPTION...
+    ferryd_kill 1
+    facts 1 --host-pool "data=$work/pool" --host-pool "fast=lvm:$group,local" "$@"
+    ferryd_start 1
+}
+has_near() { [ "$(on 1 cluster hosts --wide 2>/dev/null | awk '$1 == "h1" && $2 == "alive" {print ($0 ~ /near/)}')" = "$1" ]; }
+restart_h1
+require "its host starts without the pool" await has_near 0
+check "a drain doesn't overlook the disk then" refuses "still: .*lacks their pool" on 1 cluster drain h1 --wait
+on 1 cluster undrain h1
+restart_h1 --host-pool "near=$work/near1,local"
+require "the pool is back" await has_near 1
 on 1 vm set still --host h1 >"$work/output" 2>&1
 check "a drain says if such a machine can't leave" refuses "still: it can't leave 'h1'" on 1 cluster drain h1 --wait
 on 1 cluster undrain h1

@@ -113,9 +113,17 @@ quiet on 1 kill roams
 check "it comes back offline" quiet on 1 vm migrate roams --to h2 --offline --wait
 check "where the snapshot is restored" quiet on 1 restore roams home --yes
 check "with the right disk" works roams
+quiet on 1 set roams --host h2
+quiet on 1 cluster drain h2
+check "a restore is refused on a drained host" refuses "couldn't start again on 'h2'" on 1 restore roams home --yes
+check "and the machine runs on" machine_is roams running
+quiet on 1 cluster undrain h2
+quiet on 1 set roams --any-host
 
 # A snapshot takes longer than a call waits: the process that makes it stops.
 ferryd_kill 2
+check "a restart fails while the host's ferryd is dead" refuses "'roams'" on 1 restart roams --timeout 1s
+check "and leaves no request to stop" test "$(machine_field roams desired)" = running
 FERRY_FAILURE_POINT=snapshot-unnamed:stop ferryd_start 2
 await lists roams home 2>/dev/null
 job() { on 1 api vm.snapshot.list name=roams --format json | jq -r ".$1"; }
