@@ -60,6 +60,7 @@ struct api {
     const struct runtime_dir *dir; // the runtime directory of this host's machines
     const char *data;              // ferryd's data directory
     const char *address;           // this host's address for remote clients
+    const char *migration_ports;   // "FIRST-LAST", or "0" for any
     struct record_client records;  // addresses and certificates for api_call.records
     struct shared_view *shared;
     struct placement_cache *placement; // the placement of the shared view

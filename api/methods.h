@@ -199,9 +199,12 @@ int api_outbound_begin(struct api_call *call, const struct machine_entry *entry,
                        struct change *change);
 int api_outbound_take_back(struct api_call *call, const struct machine_entry *entry,
                            struct change *change);
-// Connects to the receiver that waits on `host` for a machine with this ticket. Returns a socket
+// Returns the port in a receiver's address, or NULL if it isn't one of `ports`, which are
+// "FIRST-LAST", or "0" for any. A client host can forge the record that has the address.
+const char *api_inbound_port(const char *address, const char *ports);
+// Connects to the receiver that waits on this host for a machine with this ticket. Returns a socket
 // that doesn't block, or -errno. It waits for the store.
-int api_inbound_connect(struct record_client *records, const char *host, const char *uuid,
+int api_inbound_connect(const struct api *api, struct record_client *records, const char *uuid,
                         const char *ticket);
 
 api_fill api_cluster_set, api_cluster_revoke_lease, api_cluster_drain, api_cluster_undrain;

@@ -563,6 +563,7 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
         .placement = &daemon->placement,
         .election_max_ns = daemon->options.election_max_ns,
         .drain_at_shutdown_ns = daemon->options.drain_at_shutdown_ns,
+        .migration_ports = daemon->options.migration_ports,
         .started_at = clock_boottime_ns(),
         .client_host = kind == HOST_CLIENT,
         .admins_add_hosts = daemon->options.admins_add_hosts,

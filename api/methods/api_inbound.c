@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/tls/tls_stream.h"
+#include "base/units.h"
 #include "cluster/manager/placer.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/cross_cluster.h"
@@ -356,7 +357,18 @@ int api_inbound_withdraw(struct api_call *call, struct change *change)
     return 0;
 }
 
-int api_inbound_connect(struct record_client *records, const char *host, const char *uuid,
+const char *api_inbound_port(const char *address, const char *ports)
+{
+    const char *colon = strrchr(address, ':'), *dash = strchr(ports, '-');
+    uint64_t port;
+    if (!colon || units_parse_number(colon + 1, UINT16_MAX, &port) != 0)
+        return NULL;
+    if (dash && (port < strtoul(ports, NULL, 10) || port > strtoul(dash + 1, NULL, 10)))
+        return NULL;
+    return colon + 1;
+}
+
+int api_inbound_connect(const struct api *api, struct record_client *records, const char *uuid,
                         const char *ticket)
 {
     struct record_view view;
@@ -367,12 +379,14 @@ int api_inbound_connect(struct record_client *records, const char *host, const c
     const struct machine_entry *entry = r ? NULL : record_view_machine(&view, uuid);
     const struct migration_record *migration =
         inbound_has_ticket(entry, ticket) ? &entry->owner.migration : NULL;
-    const char *port = migration ? strrchr(migration->address, ':') : NULL;
+    const char *port =
+        migration ? api_inbound_port(migration->address, api->migration_ports) : NULL;
     // The ticket is only valid for the inbound migration, not for later migrations within this
     // cluster.
-    if (port && strcmp(migration->target, host) == 0 && migration->stage != MIGRATION_ABORTED &&
+    if (port && strcmp(migration->target, api->host) == 0 &&
+        migration->stage != MIGRATION_ABORTED &&
         (host_is_cluster(entry->owner.host) || host_is_cluster(migration->source)))
-        r = tls_stream_connect(&plain, "127.0.0.1", port + 1, clock_monotonic_ns() + NSEC_PER_SEC,
+        r = tls_stream_connect(&plain, "127.0.0.1", port, clock_monotonic_ns() + NSEC_PER_SEC,
                                NULL);
     else
         r = -ENOENT;

@@ -198,7 +198,7 @@ static void stream_admission_work(uv_work_t *work)
         return;
     struct record_client records = api->records;
     records.timeout_ns = BEGIN_SECONDS * NSEC_PER_SEC / 2;
-    check->receiver = api_inbound_connect(&records, api->host, check->uuid, check->ticket);
+    check->receiver = api_inbound_connect(api, &records, check->uuid, check->ticket);
     check->result = check->receiver < 0 ? -ENOENT : 0;
     record_client_close(&records);
 }

@@ -239,6 +239,19 @@ START_TEST(test_methods_for_tenants)
 }
 END_TEST
 
+START_TEST(test_other_clusters_reach_only_ports_for_migrations)
+{
+    static const char *const refused[] = {"tcp://127.0.0.1:22",    "tcp://127.0.0.1:7099",
+                                          "tcp://127.0.0.1:7164",  "tcp://127.0.0.1:ssh",
+                                          "tcp://127.0.0.1:72636", ""};
+    ck_assert_str_eq(api_inbound_port("tcp://127.0.0.1:7100", "7100-7163"), "7100");
+    ck_assert_str_eq(api_inbound_port("tcp://127.0.0.1:7163", "7100-7163"), "7163");
+    ck_assert_str_eq(api_inbound_port("tcp://127.0.0.1:40000", "0"), "40000");
+    for (size_t i = 0; i < sizeof(refused) / sizeof(refused[0]); i++)
+        ck_assert_msg(!api_inbound_port(refused[i], "7100-7163"), "%s", refused[i]);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("API methods");
@@ -249,6 +262,7 @@ int main(void)
     tcase_add_test(tcase, test_texts);
     tcase_add_test(tcase, test_table);
     tcase_add_test(tcase, test_methods_for_tenants);
+    tcase_add_test(tcase, test_other_clusters_reach_only_ports_for_migrations);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }
