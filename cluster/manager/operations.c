@@ -71,6 +71,15 @@ static struct operation_status check_stop(const struct machine_entry *entry)
     return owner_is_for_guest(&entry->owner) ? operations_say_ending(entry, "stopping") : done();
 }
 
+// Whether the machine's process has started with new memory since the operation began. After a
+// switch, the memory is that of the source's epoch.
+static bool operations_has_booted_since(const struct owner_record *owner,
+                                        const struct operation_record *operation)
+{
+    return owner->kept_epoch == owner->epoch && owner->mod >= operation->mod &&
+           (owner->stage != OWNER_STARTED || owner->usage.since_ms >= operation->begun_ms);
+}
+
 static struct operation_status operations_check_migration(const struct record_view *view,
                                                           const struct machine_entry *entry,
                                                           const struct operation_record *operation)
@@ -86,10 +95,8 @@ static struct operation_status operations_check_migration(const struct record_vi
     }
     if (owner->stage == OWNER_NONE && strcmp(owner->holder.host, to) == 0)
         return done(); // it was an offline migration
-    // After a switch, the memory is that of the source's epoch. A new process has its own. So has a
-    // machine that was on the target before the request.
     if (strcmp(owner->host, to) == 0 && !owner->offline && owner->kept_epoch &&
-        owner->kept_epoch == owner->epoch && owner->mod > operation->mod)
+        operations_has_booted_since(owner, operation))
         return operations_say(OPERATION_FAILED,
                               "the guest has lost its memory, and boots again on '%s': see `ferry "
                               "vm logs --vmm`",
@@ -136,8 +143,7 @@ static bool operations_drain_has_rebooted(const struct machine_entry *entry,
     if (!was_there || owner->mod < drain->mod || owner->offline || entry->tombstone.mod ||
         entry->machine.desired != DESIRED_RUNNING)
         return false;
-    return owner->stage != OWNER_STARTED ||
-           (owner->kept_epoch == owner->epoch && owner->usage.since_ms >= drain->begun_ms);
+    return owner->stage != OWNER_STARTED || operations_has_booted_since(owner, drain);
 }
 
 // The host is empty, which is what a drain is for. But not each machine may have migrated.

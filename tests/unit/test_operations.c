@@ -121,6 +121,18 @@ START_TEST(test_state_follows_from_records)
 }
 END_TEST
 
+// The owner's record also changes without a boot, for example when the machine loses its deadline.
+START_TEST(test_machine_that_was_on_the_target_keeps_its_memory)
+{
+    const struct operation_record operation = {
+        .uuid = "u", .method = "vm.migrate", .host = "b", .begun_ms = 1000};
+    struct record_view view;
+    make_view(&view, &(struct situation){RUNS, ON_B, .kept_epoch = 2});
+    ck_assert_int_eq(operation_check(&view, &operation).state, OPERATION_DONE);
+    record_view_free(&view);
+}
+END_TEST
+
 START_TEST(test_machine_is_gone)
 {
     struct record_view view;
@@ -148,6 +160,7 @@ int main(void)
     TCase *tcase = tcase_create("operations");
     tcase_add_loop_test(tcase, test_state_follows_from_records, 0,
                         sizeof(cases) / sizeof(cases[0]));
+    tcase_add_test(tcase, test_machine_that_was_on_the_target_keeps_its_memory);
     tcase_add_test(tcase, test_machine_is_gone);
     tcase_add_test(tcase, test_failure_is_not_cut_within_a_character);
     suite_add_tcase(suite, tcase);

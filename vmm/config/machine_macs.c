@@ -54,7 +54,7 @@ static void read_seed(char seed[SEED_DIGITS + 1])
         replace_file_in(directory, SEED_FILE, seed, 0600);
 }
 
-static unsigned machine_macs_count_departures(const char *name)
+static unsigned machine_macs_count_migrations(const char *name)
 {
     char path[PATH_MAX], line[SEED_DIGITS + NAME_LIMIT + 2];
     unsigned count = 0;
@@ -95,10 +95,10 @@ void machine_config_choose_macs(struct machine_config *config)
         if (!seed[0]) {
             read_seed(seed);
             machine_macs_read_line("/etc/machine-id", host, sizeof(host));
-            const unsigned departures = machine_macs_count_departures(config->name);
+            const unsigned migrations = machine_macs_count_migrations(config->name);
             int length = snprintf(text, sizeof(text), "%s %s %s", seed, host, config->name);
-            if (departures)
-                snprintf(text + length, sizeof(text) - (size_t)length, " %u", departures);
+            if (migrations)
+                snprintf(text + length, sizeof(text) - (size_t)length, " %u", migrations);
         }
         net_mac_derive(text, net->number, net->mac);
     }
