@@ -114,6 +114,7 @@ run_page() { # PAGE
         if [ $? = 0 ]; then
             [ "$how" = hidden ] || ok "$name: $(sed -n '/^export PATH/d; p; q' "$page/block")"
         else
+            ! grep -q last_output "$page/block" || cat "$page/output" >>"$page/new"
             not_ok "$name: $(head -n 1 "$page/block")" "$(cat "$page/block")" "$(cat "$page/new")"
             return
         fi
