@@ -2,6 +2,7 @@
 # test: soak kvm namespaces leases limit=900
 # Machines of a cluster whose disk is an image of a real Ceph cluster: migrated, and started elsewhere after their host is
 # lost.
+security= # hosts ask each other for their disks only with certificates
 . tests/lib/hosts.sh
 lease_times= # the defaults: opening an image takes longer than the short ones of other tests allow
 

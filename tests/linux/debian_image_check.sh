@@ -12,9 +12,10 @@ mkdir -m 777 "$work/shared"
 head -c 1048576 "$(ferry image inspect "$1" | jq -r .path)" >"$work/web/debian.img"
 busybox httpd -f -p 127.0.0.1:8000 -h "$work/web" &
 at_exit "kill $!"
+digest=$(ferry image inspect "$1" | jq -r .digest)
 cat >"$XDG_CONFIG_HOME/ferry/images.d/own.json" <<END
 {"images": {"own": {"url": "http://127.0.0.1:8000/debian.img", "http": true,
-    "checksum": "sha256:$(ferry image inspect "$1" | jq -r .digest)"}}}
+    "checksum": "sha256:$digest"}}}
 END
 cat >"$work/user-data" <<'END'
 #cloud-config

@@ -4,9 +4,6 @@
 # hangs in the middle of its writes.
 . tests/lib/migration.sh
 
-if ! [ -w /dev/kvm ]; then
-    skip_all "disks of Ceph" "no /dev/kvm to write to"
-fi
 ceph=$work/ceph
 CEPH_CONF=$ceph/ceph.conf
 export CEPH_CONF
