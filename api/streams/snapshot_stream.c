@@ -40,11 +40,9 @@ int snapshot_stream_send(int fd, FILE *out)
         r = -ENOMEM;
     else if (fstat(fd, &st) < 0)
         r = -errno;
-    for (off_t at = 0; !r && (at = lseek(fd, at, SEEK_DATA)) >= 0;) {
-        off_t end = lseek(fd, at, SEEK_HOLE);
-        r = end < 0 ? -errno : send_part(fd, at, end, buffer, out);
-        at = end;
-    }
+    for (uint64_t at = 0, length;
+         !r && (length = file_range_find_data(fd, &at, (uint64_t)st.st_size)); at += length)
+        r = send_part(fd, (off_t)at, (off_t)(at + length), buffer, out);
     if (!r)
         r = send_header((uint64_t)st.st_size, 0, out);
     free(buffer);

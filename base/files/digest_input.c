@@ -12,15 +12,8 @@ enum { DIGEST_PIECE = 64 * 1024 };
 // Whether a piece of the file is in a hole. `data` has where the next data begin.
 static bool digest_is_hole(int fd, uint64_t offset, size_t length, uint64_t *data)
 {
-    if (*data <= offset) {
-        off_t next = lseek(fd, (off_t)offset, SEEK_DATA);
-        if (next >= 0)
-            *data = (uint64_t)next;
-        else if (errno == ENXIO)
-            *data = UINT64_MAX;
-        else
-            *data = offset;
-    }
+    if (*data <= offset)
+        *data = file_range_skip_hole(fd, offset, UINT64_MAX);
     return offset + length <= *data;
 }
 

@@ -60,6 +60,27 @@ uint64_t file_range_skip_hole(int fd, uint64_t offset, uint64_t end)
     return (uint64_t)data < end ? (uint64_t)data : end;
 }
 
+uint64_t file_range_find_data(int fd, uint64_t *offset, uint64_t end)
+{
+    if (*offset < end)
+        *offset = file_range_skip_hole(fd, *offset, end);
+    if (*offset >= end)
+        return 0;
+    const off_t hole = lseek(fd, (off_t)*offset, SEEK_HOLE);
+    const bool ends_early = hole > (off_t)*offset && (uint64_t)hole < end;
+    return (ends_early ? (uint64_t)hole : end) - *offset;
+}
+
+uint64_t file_range_count_data(int fd)
+{
+    const off_t size = lseek(fd, 0, SEEK_END);
+    uint64_t sum = 0, length;
+    for (uint64_t at = 0; size > 0 && (length = file_range_find_data(fd, &at, (uint64_t)size));
+         at += length)
+        sum += length;
+    return sum;
+}
+
 bool file_range_is_hole(int fd, uint64_t length, uint64_t offset)
 {
     return file_range_skip_hole(fd, offset, offset + length) == offset + length;

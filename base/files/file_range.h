@@ -18,8 +18,17 @@ int file_range_write(int fd, const void *bytes, size_t length, uint64_t offset);
 int file_stream_write(int fd, const void *bytes, size_t length);
 // Makes a range read as zeroes, and frees its space if the file system can. Returns 0 or -errno.
 int file_range_zero(int fd, uint64_t length, uint64_t offset);
-// Returns the offset of the first byte from `offset` on that may be data, at most `end`. Moves the
-// file's position.
+
+// Only these functions ask for a file's holes. They move the file's position, and never fail: where
+// the file system doesn't answer, everything may be data. NFS 4.2 refuses the question if the
+// process has given up its rights after it opened the file.
+
+// Returns the offset of the first byte from `offset` on that may be data, at most `end`.
 uint64_t file_range_skip_hole(int fd, uint64_t offset, uint64_t end);
-// Whether a range is known to be a hole. Moves the file's position.
+// Advances `*offset` in the same way, and returns how many bytes before `end` may be data there. 0:
+// only holes are left.
+uint64_t file_range_find_data(int fd, uint64_t *offset, uint64_t end);
+// Returns how many bytes of a file may be data.
+uint64_t file_range_count_data(int fd);
+// Whether a range is known to be a hole.
 bool file_range_is_hole(int fd, uint64_t length, uint64_t offset);

@@ -305,6 +305,11 @@ static int write_zeroes(struct block_file *f, struct block_request *request)
     return rc;
 }
 
+bool block_file_lacks_fallocate(const struct block_request *request, int result)
+{
+    return (result == -EOPNOTSUPP || result == -EACCES) && block_file_fallocate_mode(request) >= 0;
+}
+
 static int deallocate(struct block_file *f, struct block_request *request)
 {
     for (;; request->attempt++) {
@@ -319,7 +324,7 @@ static int deallocate(struct block_file *f, struct block_request *request)
             rc = fallocate(f->fd, mode, (off_t)request->offset, (off_t)request->length) < 0 ? -errno
                                                                                             : 0;
         while (rc == -EINTR);
-        if (rc != -EOPNOTSUPP)
+        if (!block_file_lacks_fallocate(request, rc))
             return rc;
         if (request->operation == BLOCK_DISCARD)
             return 0; // only a hint, which this file system does not support

@@ -42,6 +42,9 @@ bool block_file_must_be_alone(const struct block_file *file, const struct block_
 // The fallocate mode for the present attempt, or -1 if only writing zeroes is left.
 enum { BLOCK_FILE_WRITE_THEM = 2 }; // the first attempt that writes zeroes
 int block_file_fallocate_mode(const struct block_request *request);
+// Whether fallocate has failed because the file system lacks that mode. NFS 4.2 refuses all modes
+// to a process that has given up its rights after it opened the file.
+bool block_file_lacks_fallocate(const struct block_request *request, int result);
 // Advances the request by the transferred bytes; 0, or -EIO if there were none.
 int block_file_advance(struct block_request *request, ssize_t bytes);
 // Restarts the held requests. Stops at the first one for which there is no space.

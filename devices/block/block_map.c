@@ -261,10 +261,9 @@ int block_map_reload(struct block_map *map, int fd, const char *name, struct err
         if (merge_page(map, page, words) < 0)
             return block_map_damaged(name, err);
         // The map of a large disk is mostly holes.
-        off_t next = (off_t)((page + 2) * BLOCK_MAP_PAGE);
-        off_t data = bytes_are_zero(words, sizeof(words)) ? lseek(fd, next, SEEK_DATA) : next;
-        if (data > next)
-            page += (uint64_t)(data - next) / BLOCK_MAP_PAGE;
+        const uint64_t next = (page + 2) * BLOCK_MAP_PAGE, size = (uint64_t)st.st_size;
+        if (next < size && bytes_are_zero(words, sizeof(words)))
+            page += (file_range_skip_hole(fd, next, size) - next) / BLOCK_MAP_PAGE;
     }
     return 0;
 }

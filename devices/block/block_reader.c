@@ -151,13 +151,12 @@ static void block_layer_find_data(struct block_layer *layer, uint64_t offset)
         block_layer_find_in_source(layer, offset);
         return;
     }
-    off_t data = lseek(layer->fd, (off_t)offset, SEEK_DATA);
+    uint64_t data = offset;
+    const uint64_t length = file_range_find_data(layer->fd, &data, UINT64_MAX);
+    const uint64_t end = data + length;
     layer->hole_begin = offset;
-    layer->data_begin = data >= 0        ? (uint64_t)data / BLOCK * BLOCK
-                        : errno == ENXIO ? UINT64_MAX
-                                         : offset;
-    off_t hole = data < 0 ? -1 : lseek(layer->fd, data, SEEK_HOLE);
-    layer->data_end = hole > data ? ((uint64_t)hole + BLOCK - 1) / BLOCK * BLOCK : UINT64_MAX;
+    layer->data_begin = length ? data / BLOCK * BLOCK : UINT64_MAX;
+    layer->data_end = end == UINT64_MAX ? end : (end + BLOCK - 1) / BLOCK * BLOCK;
 }
 
 size_t block_reader_find_data(struct block_reader *reader, uint64_t *offset, uint64_t end)

@@ -128,14 +128,14 @@ static void uring_finish(struct block_file *f, struct block_request *request, in
             return;
         }
     }
-    if (result == -EOPNOTSUPP && request->operation == BLOCK_WRITE_ZEROES) {
+    if (request->operation == BLOCK_WRITE_ZEROES && block_file_lacks_fallocate(request, result)) {
         request->attempt++;
         uring_begin(f, request);
         return;
     }
     if (block_file_wait_for_space(f, request, result))
         return;
-    if (result == -EOPNOTSUPP && request->operation == BLOCK_DISCARD)
+    if (request->operation == BLOCK_DISCARD && block_file_lacks_fallocate(request, result))
         result = 0; // only a hint, which this file system does not support
     block_file_complete(f, request, result < 0 ? result : 0);
 }

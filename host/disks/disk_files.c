@@ -13,6 +13,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/file_range.h"
 #include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
@@ -96,7 +97,8 @@ void disk_files_undo_growth(const char *path, uint64_t size)
         return;
     if (overlay_mark_read(fd, &(struct uuid){0}))
         return; // a larger overlay needs no space, and must keep its mark
-    if (lseek(fd, (off_t)size, SEEK_DATA) < 0 && errno == ENXIO && ftruncate(fd, (off_t)size) == 0)
+    if (file_range_is_hole(fd, (uint64_t)st.st_size - size, size) &&
+        ftruncate(fd, (off_t)size) == 0)
         fsync(fd);
 }
 

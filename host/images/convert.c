@@ -12,6 +12,7 @@
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "base/log.h"
@@ -369,14 +370,14 @@ static int convert_check_length(int box, struct conversion *c, struct error *err
 // range: the check of the disk's growth must not pause for long.
 static void convert_start_write_back(struct conversion *c)
 {
-    for (off_t left = WRITE_BACK_LIMIT; left > 0;) {
-        off_t data = lseek(c->disk, c->flushed, SEEK_DATA);
-        off_t hole = data < 0 ? -1 : lseek(c->disk, data, SEEK_HOLE);
-        if (hole <= data)
+    for (uint64_t left = WRITE_BACK_LIMIT; left > 0;) {
+        uint64_t data = (uint64_t)c->flushed;
+        const uint64_t found = file_range_find_data(c->disk, &data, INT64_MAX);
+        if (!found)
             return;
-        off_t length = hole - data < left ? hole - data : left;
-        sync_file_range(c->disk, data, length, SYNC_FILE_RANGE_WRITE);
-        c->flushed = data + length;
+        const uint64_t length = found < left ? found : left;
+        sync_file_range(c->disk, (off_t)data, (off_t)length, SYNC_FILE_RANGE_WRITE);
+        c->flushed = (off_t)(data + length);
         left -= length;
     }
 }

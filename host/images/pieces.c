@@ -120,12 +120,11 @@ static int piece_list_compute(int disk, struct piece_list *list)
     int r = piece ? 0 : -ENOMEM;
     byte_writer_init(&entries);
     for (uint64_t offset = 0; offset < list->size && !r; offset += PIECE_SIZE) {
-        off_t data = lseek(disk, (off_t)offset, SEEK_DATA);
-        if (data < 0 && errno == ENXIO)
+        const uint64_t data = file_range_skip_hole(disk, offset, list->size);
+        if (data == list->size)
             break;
-        if (data > 0)
-            offset = (uint64_t)data - (uint64_t)data % PIECE_SIZE;
-        size_t length = offset < list->size ? piece_length(list, offset) : 0;
+        offset = data - data % PIECE_SIZE;
+        size_t length = piece_length(list, offset);
         r = file_range_read_all(disk, piece, length, offset);
         if (r || bytes_are_zero(piece, length))
             continue;

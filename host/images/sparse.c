@@ -57,10 +57,11 @@ int sparse_copy(int from, struct sparse_writer *w)
         return sparse_end(w);
     char *piece = malloc(PIECE);
     int r = piece ? 0 : -ENOMEM;
-    off_t data = 0, hole;
-    while (!r && (data = lseek(from, data, SEEK_DATA)) >= 0) {
-        hole = lseek(from, data, SEEK_HOLE);
-        w->offset = (uint64_t)data;
+    for (uint64_t at = 0, length;
+         !r && (length = file_range_find_data(from, &at, (uint64_t)st.st_size)); at += length) {
+        off_t data = (off_t)at;
+        const off_t hole = (off_t)(at + length);
+        w->offset = at;
         while (!r && data < hole) {
             size_t wanted = hole - data < PIECE ? (size_t)(hole - data) : PIECE;
             ssize_t n = pread(from, piece, wanted, data);
@@ -75,8 +76,6 @@ int sparse_copy(int from, struct sparse_writer *w)
             data += n > 0 ? n : 0;
         }
     }
-    if (!r && data < 0 && errno != ENXIO) // ENXIO: no more data
-        r = -errno;
     free(piece);
     w->offset = (uint64_t)st.st_size;
     return r ? r : sparse_end(w);
@@ -105,10 +104,7 @@ int sparse_dig(int fd)
 uint64_t sparse_data_size(int fd)
 {
     const off_t position = lseek(fd, 0, SEEK_CUR);
-    uint64_t size = 0;
-    for (off_t data, hole = 0;
-         (data = lseek(fd, hole, SEEK_DATA)) >= 0 && (hole = lseek(fd, data, SEEK_HOLE)) > data;)
-        size += (uint64_t)(hole - data);
+    const uint64_t size = file_range_count_data(fd);
     lseek(fd, position, SEEK_SET);
     return size;
 }

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
@@ -160,11 +161,7 @@ static void request_note_next_start(const struct migration_request *q)
 static uint64_t request_measure_data(const char *path)
 {
     auto_close int fd = path ? regular_file_open(AT_FDCWD, path) : -1;
-    uint64_t sum = 0;
-    for (off_t start, end = 0; fd >= 0 && (start = lseek(fd, end, SEEK_DATA)) >= 0 &&
-                               (end = lseek(fd, start, SEEK_HOLE)) > start;)
-        sum += (uint64_t)(end - start);
-    return sum;
+    return fd < 0 ? 0 : file_range_count_data(fd);
 }
 
 static bool request_mark_file(struct migration_request *q, const char *path,

@@ -246,14 +246,10 @@ static int copy_data(struct snapshot_disks *d, struct snapshot_output *output,
                      struct snapshot_file_copy *file)
 {
     int r = 0;
-    for (off_t data = 0, hole; r == 0 && (data = lseek(file->from, data, SEEK_DATA)) >= 0;
-         data = hole) {
-        hole = lseek(file->from, data, SEEK_HOLE);
-        if (hole <= data) // the file was cut off meanwhile
-            return -ESTALE;
-        r = snapshot_disks_copy(d, output, file, (uint64_t)data / GUEST_PAGE_SIZE * GUEST_PAGE_SIZE,
-                                (uint64_t)hole);
-    }
+    for (uint64_t at = 0, length;
+         r == 0 && (length = file_range_find_data(file->from, &at, file->size)); at += length)
+        r = snapshot_disks_copy(d, output, file, at / GUEST_PAGE_SIZE * GUEST_PAGE_SIZE,
+                                at + length);
     return r;
 }
 

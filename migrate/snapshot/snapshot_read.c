@@ -227,23 +227,12 @@ static int snapshot_reader_map_region(const struct snapshot_file *f,
 static int read_region(const struct snapshot_file *f, const struct snapshot_region *from,
                        struct guest_memory_region *to, struct error *err)
 {
-    off_t at = (off_t)from->offset, end = (off_t)(from->offset + from->size);
-    while (at < end) {
-        off_t data = lseek(f->fd, at, SEEK_DATA);
-        if (data < 0 && errno == ENXIO)
-            return 0; // holes up to the end
-        off_t hole = data < 0 ? -1 : lseek(f->fd, data, SEEK_HOLE);
-        if (hole < 0)
-            return error_set_errno(err, errno, "reading the snapshot's RAM");
-        if (data >= end)
-            return 0;
-        if (hole > end)
-            hole = end;
-        int rc = snapshot_reader_read_at(f->fd, to->hva + (data - (off_t)from->offset),
-                                         (size_t)(hole - data), (uint64_t)data, err);
+    const uint64_t end = from->offset + from->size;
+    for (uint64_t at = from->offset, length; (length = file_range_find_data(f->fd, &at, end));
+         at += length) {
+        int rc = snapshot_reader_read_at(f->fd, to->hva + (at - from->offset), length, at, err);
         if (rc < 0)
             return rc;
-        at = hole;
     }
     return 0;
 }

@@ -392,6 +392,15 @@ def check_forks():
     return works and not faults
 
 
+def check_holes():
+    """A loop that ends when lseek() fails takes the rest of a disk for a hole."""
+    found = [path.relative_to(ROOT).as_posix() for top in sorted({layer.split("/")[0] for layer in LAYERS})
+             for path in sorted((ROOT / top).rglob("*.c")) if re.search(r"lseek\([^;]*SEEK_(DATA|HOLE)", path.read_text(encoding="utf-8"))]
+    holds = found == ["base/files/file_range.c"]
+    print(f"{'ok' if holds else 'not ok'} - only file_range.c asks for a file's holes", *([] if holds else found), sep="\n# ")
+    return holds
+
+
 def dense_faults(path, text):
     """The worst forms that CONTRIBUTING.md forbids: assignments in `if` and `return`, and nested conditionals on one line."""
     code = re.sub(r"""//.*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])+'""", "", text)
@@ -439,7 +448,7 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    others = [check_descriptions(), check_removals(), check_forks(), check_density(), check_symbols()]
+    others = [check_descriptions(), check_removals(), check_forks(), check_holes(), check_density(), check_symbols()]
     return 1 if not all(others) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":

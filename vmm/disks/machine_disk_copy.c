@@ -3,6 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/files/file_range.h"
 #include "devices/block/block_nbd.h"
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/machine_internal.h"
@@ -33,17 +34,11 @@ uint64_t machine_disk_find_data(struct machine *m, unsigned index, uint64_t *off
     while (*offset < end) {
         uint64_t run = end - *offset;
         int fd = disk->ops->find(disk, BLOCK_IN_IMAGE, *offset, &run);
-        off_t data = fd < 0 ? -1 : lseek(fd, (off_t)*offset, SEEK_DATA);
-        if (fd >= 0 && data < 0 && errno != ENXIO)
-            data = (off_t)*offset; // the file system doesn't say
-        if (data < 0 || (uint64_t)data >= *offset + run) {
-            *offset += run;
-            continue;
-        }
-        off_t hole = lseek(fd, data, SEEK_HOLE);
         const uint64_t run_end = *offset + run;
-        *offset = (uint64_t)data;
-        return (hole > data && (uint64_t)hole < run_end ? (uint64_t)hole : run_end) - *offset;
+        const uint64_t length = fd < 0 ? 0 : file_range_find_data(fd, offset, run_end);
+        if (length)
+            return length;
+        *offset = run_end;
     }
     return 0;
 }

@@ -1,7 +1,8 @@
 #!/bin/sh
 # test: check kvm namespaces
 # A machine's whole life with all of ferry's directories on FUSE. Like NFS, that keeps a deleted file while it is open, and
-# has no extended attributes, reflinks or O_TMPFILE. With the argument "mounted", $work is on such a file system already.
+# has no extended attributes, reflinks or O_TMPFILE. ferry isn't told where a file's holes are, either. With the argument
+# "mounted", $work is on such a file system already.
 . tests/lib/machine.sh
 storage=$work/storage
 mkdir "$storage"
@@ -10,6 +11,7 @@ if [ "${1:-}" != mounted ]; then
     mkdir "$work/real"
     require "FUSE is mounted" env -u LD_PRELOAD bindfs --xattr-none "$work/real" "$storage"
     at_exit "kill_machines; umount -l $storage"
+    export LD_PRELOAD="$build/tests/machine/disks/refuse_holes.so ${LD_PRELOAD:-}"
 fi
 export FERRY_DATA_DIR="$storage/data" FERRY_IMAGE_DIR="$storage/images" RESTIC_PASSWORD=open-sesame
 { head -c 510 /dev/zero && printf '\125\252' && head -c 1048064 /dev/urandom; } >"$work/tiny.raw"
@@ -37,4 +39,14 @@ check "a temporary machine" start --name short --rm
 ferry kill short >/dev/null
 check "leaves nothing" await is_empty "$FERRY_DATA_DIR/machines"
 check "the image is removed" ferry image rm tiny
+
+head -c 1048576 /dev/urandom >"$work/plain"
+cp "$work/plain" "$storage/plain"
+require "a machine has a plain disk" run plain idle --disk "$storage/plain"
+check "its snapshot" ferry snapshot plain now --disks-only
+check "is exported" ferry disk export plain/disk0 "$work/exported" --snapshot now
+check "with all data" cmp "$work/plain" "$work/exported"
+truncate -s 1M "$storage/scratch"
+says "a guest lets its disk write zeros" 1 "*result=pass*" \
+    ferry run --kernel "$GUEST" --append test=blk --memory 32M --debug-exit --disk "$storage/scratch"
 finish
