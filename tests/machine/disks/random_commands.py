@@ -51,6 +51,7 @@ class MachineOperations(Qcow2Operations, Hosts):
     def __init__(self, options):
         super().__init__(options)
         self.qcow2_percent = options.qcow2
+        self.qcow2_lineages = set()
 
     def pick_host(self, dice):
         """Prefers two of the hosts, so that machines meet each other and their old copies."""
@@ -66,6 +67,7 @@ class MachineOperations(Qcow2Operations, Hosts):
         if name != "base" and (kind := zlib.crc32(file.data) % 100) < self.qcow2_percent:
             backing = (self.files[host].get("base") or self.make_file(dice, host, "base")) if kind % 2 else None
             file = Qcow2File(file.path, file.data, backing)
+            self.qcow2_lineages.add(file.lineage)
         self.files[host][name] = file
         path, link = host.outside(file.path), dice.choice([None, None, "symlink", "hardlink"])
         self.note(host, f"make {name}{file.options}" + f" with a {link}" * bool(link))
@@ -308,6 +310,9 @@ class SnapshotOperations(MachineOperations):
             return "the machine has other disks by now"
         if any(self.others_with(disk, machine) for disk, read_only in machine.saved.values() if not read_only):
             return "another machine has the disk, too"
+        if snapshot.has_memory and any(read_only and disk.lineage in self.qcow2_lineages and disk is not machine.saved[disk_id].disk
+                                       for disk_id, (disk, read_only) in snapshot.disks.items()):
+            return "a migration has changed the format of a read-only disk"
         return self.obstacles(machine, machine.saved.values())["may_refuse"]
 
     def restored(self, machine, snapshot):
