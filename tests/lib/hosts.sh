@@ -25,10 +25,12 @@ guest=$build/guest/testguest.elf
 lease_seconds=70
 lease_times="--lease 70s --deadline 60s --stop 500ms --renew 400ms"
 election_times="--heartbeat 100ms --election 1s-2s"
+etcd_times="--heartbeat-interval 100 --election-timeout 3000"
 if test_needs leases; then
     lease_seconds=3
     lease_times="--lease 3s --deadline 2s --stop 500ms --renew 400ms"
     election_times="--heartbeat 50ms --election 250ms-500ms"
+    etcd_times="--heartbeat-interval 50 --election-timeout 500"
 fi
 if [ -n "$LAB_HOST" ]; then # an emulated host is slow, and stops for a moment at times
     lease_seconds=10
@@ -52,7 +54,7 @@ fi
 etcd_start() { # I
     one=$1
     at=http://$subnet.254
-    ip netns exec "$net-hub" etcd --name "e$one" --data-dir "$work/etcd$one" --heartbeat-interval 50 --election-timeout 500 \
+    ip netns exec "$net-hub" etcd --name "e$one" --data-dir "$work/etcd$one" $etcd_times \
         --listen-client-urls "$at:${one}379" --advertise-client-urls "$at:${one}379" \
         --listen-peer-urls "$at:${one}380" --initial-advertise-peer-urls "$at:${one}380" \
         --initial-cluster "e1=$at:1380,e2=$at:2380,e3=$at:3380" ${etcd_options:-} >>"$work/etcd-log$one" 2>&1 &
