@@ -24,6 +24,7 @@ import time
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from hosts import HostError, Hosts, Skipped, end_properly, report, send_signal
 import random_runs
+import stand_in
 
 HOSTS = 4  # the last one is no voter
 # Seconds: lease, deadline, renewal.
@@ -437,6 +438,8 @@ def play(schedule, mutant):
 
 
 def hunt(mutant, runs):
+    if mutant == "NO_CHECK_BEFORE_RUN" and stand_in.host():
+        return report(True, f"{mutant} # SKIP it needs KVM, whose guest is entered anew after SIGCONT")
     notes = []
     for number in range(1, runs + 1):
         wrong, missed = play(SCHEDULES[mutant], mutant)

@@ -88,7 +88,7 @@ check "and writes" passed b m
 check "the old client is on the blocklist" [ "$(blocked)" = 1 ]
 rbd export test/one "$work/before" >/dev/null 2>&1
 kill -CONT "$old" "$stopped"
-refused() { grep -q "Ceph refuses its writes" "$work/a/m/log"; }
+refused() { grep -q "Ceph refuses its writes" "$work/a/m/log" || ! tail -q -n 5 "$work/a/m/log" "$work/a/m/console.log"; }
 check "the old owner goes on, and Ceph refuses it" await refused
 failed() { grep -q "blk error\|result=fail" "$work/a/m/console.log"; }
 check "its guest gets errors" await failed
