@@ -16,7 +16,8 @@ check "no machine is left" not pgrep -f "$own/"
 
 "$own/ferry" doctor --self-test >/dev/null &
 tester=$!
-find_directory() { directory=$(pgrep -P $tester >/dev/null && readlink /proc/$tester/fd/* | grep -m 1 'self-test\.......$'); }
+open_files() { for fd in "/proc/$tester/fd"/*; do readlink "$fd"; done; } # BusyBox's readlink takes only one
+find_directory() { directory=$(pgrep -P $tester >/dev/null && open_files | grep -m 1 'self-test\.......$'); }
 require "another self-test runs" await find_directory
 kill $tester
 wait $tester 2>/dev/null
