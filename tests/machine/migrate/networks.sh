@@ -38,7 +38,7 @@ check "with its place in the network" [ "$(at b ferry net inspect lan --format j
 has_no_tap() { ! on a ip link show lan-0; }
 check "and no tap where it was" await has_no_tap
 mac_at() { at "$1" ferry inspect web | jq -r '.nets[0].mac'; }
-at a ferry rm web >/dev/null
+await at a ferry rm web
 check "a new machine there gets its name" at a guest web mode=echo
 check "but not its MAC address" [ "$(mac_at a)" != "$(mac_at b)" ]
 at a ferry kill web >/dev/null
