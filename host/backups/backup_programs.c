@@ -360,7 +360,7 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
         if (waitpid(route->rclone, NULL, WNOHANG) == 0)
             continue;
         route->rclone = 0;
-        // The reason is the last line, so cut off the unused part of the log.
+        // The reason is the last line, so cut off the unused part of the log, a memfd.
         (void)!ftruncate(route->rclone_log, lseek(route->rclone_log, 0, SEEK_CUR));
         program_read_reason(route->rclone_log, reason, sizeof(reason));
         return error_set(err, EIO, "rclone failed: %s%s", reason, rclone_advise(reason));

@@ -153,7 +153,7 @@ said_where() {
 }
 check "what members do is refused there" said_where token
 check "or from where the store lets it" refuses "a client host's, which may not do this" on 4 cluster backup "$work/saved"
-check "it isn't told to make a member leave" refuses "cluster remove h4" on 4 cluster leave
+check "the refusal doesn't advise that a member leaves" refuses "cluster remove h4" on 4 cluster leave
 check "also to drain others" said_where drain h1
 check "itself it may drain" quiet on 4 cluster drain h4
 drained() {

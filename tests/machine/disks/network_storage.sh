@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: check kvm namespaces
 # A machine's whole life with all of ferry's directories on FUSE. Like NFS, that keeps a deleted file while it is open, and
-# has no extended attributes, reflinks or O_TMPFILE. ferry isn't told where a file's holes are, either. With the argument
+# has no extended attributes, reflinks or O_TMPFILE. Requests for a file's holes are refused, too. With the argument
 # "mounted", $work is on such a file system already.
 . tests/lib/machine.sh
 storage=$work/storage
