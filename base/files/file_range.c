@@ -73,11 +73,13 @@ uint64_t file_range_find_data(int fd, uint64_t *offset, uint64_t end)
 
 uint64_t file_range_count_data(int fd)
 {
+    const off_t position = lseek(fd, 0, SEEK_CUR);
     const off_t size = lseek(fd, 0, SEEK_END);
     uint64_t sum = 0, length;
     for (uint64_t at = 0; size > 0 && (length = file_range_find_data(fd, &at, (uint64_t)size));
          at += length)
         sum += length;
+    lseek(fd, position, SEEK_SET);
     return sum;
 }
 

@@ -28,7 +28,7 @@ uint64_t file_range_skip_hole(int fd, uint64_t offset, uint64_t end);
 // Advances `*offset` in the same way, and returns how many bytes before `end` may be data there. 0:
 // only holes are left.
 uint64_t file_range_find_data(int fd, uint64_t *offset, uint64_t end);
-// Returns how many bytes of a file may be data.
+// Returns how many bytes of a file may be data. Only this one restores the position.
 uint64_t file_range_count_data(int fd);
 // Whether a range is known to be a hole.
 bool file_range_is_hole(int fd, uint64_t length, uint64_t offset);

@@ -689,7 +689,7 @@ static int convert_file(const struct image_work *work, struct conversion *c, uin
         return r;
     const bool was_raw = format == IMAGE_FORMAT_RAW;
     // Without holes, which could inflate the limit.
-    const uint64_t data = sparse_data_size(c->source);
+    const uint64_t data = file_range_count_data(c->source);
     if (!packed_size || data < packed_size)
         c->allowed = growth_start + GROWTH * data;
     if (!was_raw)

@@ -100,11 +100,3 @@ int sparse_dig(int fd)
     free(piece);
     return r == -EOPNOTSUPP ? 0 : r;
 }
-
-uint64_t sparse_data_size(int fd)
-{
-    const off_t position = lseek(fd, 0, SEEK_CUR);
-    const uint64_t size = file_range_count_data(fd);
-    lseek(fd, position, SEEK_SET);
-    return size;
-}

@@ -21,5 +21,3 @@ int sparse_end(struct sparse_writer *writer);
 int sparse_copy(int from, struct sparse_writer *writer);
 // Punches holes where a file has blocks of zeros.
 int sparse_dig(int fd);
-// Returns the bytes of a file without its holes. Keeps the position.
-uint64_t sparse_data_size(int fd);

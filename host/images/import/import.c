@@ -6,6 +6,7 @@
 #include <time.h>
 
 #include "base/cleanup.h"
+#include "base/files/file_range.h"
 #include "base/text/text_list.h"
 #include "host/images/catalogue.h"
 #include "host/images/convert.h"
@@ -14,7 +15,6 @@
 #include "host/images/import/import_machine.h"
 #include "host/images/import/split_vmdk.h"
 #include "host/images/import/torrent.h"
-#include "host/images/sparse.h"
 
 enum { NESTING_LIMIT = 3 }; // an OVA archive in a ZIP archive in a torrent
 static const uint64_t default_limit = UINT64_C(256) << 30;
@@ -160,7 +160,7 @@ static int import_unpack(struct import_files *files, const struct image_work *wo
                          struct error *err)
 {
     if (!files->packed_size)
-        files->packed_size = sparse_data_size(fd);
+        files->packed_size = file_range_count_data(fd);
     if (image_format_of(fd) == IMAGE_FORMAT_ARCHIVE)
         return archive_unpack(files, fd, err);
     const struct convert_request request = {

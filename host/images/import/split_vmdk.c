@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/text/text_list.h"
 #include "host/images/convert.h"
@@ -116,7 +117,7 @@ static int split_vmdk_copy_extent(struct import_files *files, struct split_vmdk 
     if (r)
         return error_set_errno(err, -r, "copying the extent '%s'", vmdk->paths[i]);
     vmdk->extents[i].file_size = writer.offset;
-    *copied += sparse_data_size(to);
+    *copied += file_range_count_data(to);
     // Limit the total size, because a descriptor can name the same archive member many times.
     return files->packed_size ? convert_check_growth(files->packed_size, *copied, err) : 0;
 }
