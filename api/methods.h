@@ -219,7 +219,7 @@ api_method api_cluster_status, api_cluster_hosts, api_cluster_balance;
 api_method api_cluster_remove, api_cluster_leave, api_cluster_voter, api_cluster_declare_dead;
 api_method api_cluster_token, api_cluster_clients, api_cluster_client_certificate;
 api_method api_cluster_client_revoke, api_cluster_tenants, api_cluster_backup;
-api_method api_vm_list, api_vm_show, api_vm_explain, api_vm_events;
+api_method api_vm_list, api_vm_show, api_vm_explain, api_vm_check_restart, api_vm_events;
 api_method api_vm_create, api_vm_set, api_vm_rules, api_vm_declare_dead;
 api_method api_image_list, api_image_copies, api_image_spread, api_image_import, api_image_remove,
     api_image_peers;

@@ -7,10 +7,9 @@
 #include <string.h>
 
 #include "api/methods.h"
-#include "api/methods/api_set.h"
+#include "api/methods/api_restart.h"
 #include "api/record_rules.h"
 #include "base/json_fields.h"
-#include "cluster/placement/placement.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
@@ -110,34 +109,6 @@ static json_t *change_members(const char *text, const json_t *changes)
     return object;
 }
 
-// Whether some host could start the machine as `record` describes it, if it ended now. The
-// machine's current resources count as free. call->view has all records.
-static bool can_start(struct api_call *call, const struct machine_entry *entry,
-                      const struct machine_record *record, char reason[RECORD_TEXT_SIZE])
-{
-    struct machine_entry ended = *entry;
-    struct placement_decision decision = {0};
-    ended.machine = *record;
-    ended.owner.stage = OWNER_NONE;
-    snprintf(ended.owner.home, sizeof(ended.owner.home), "%s", owner_last_host(&entry->owner));
-    struct placement *placement = api_placement(call, &ended);
-    if (!placement || placement_decide(placement, entry->uuid, &decision) || decision.host)
-        return true;
-    placement_summary(&decision, reason, RECORD_TEXT_SIZE);
-    return false;
-}
-
-void api_why_no_restart(struct api_call *call, const struct machine_entry *entry,
-                        char reason[RECORD_TEXT_SIZE])
-{
-    const char *state = machine_state_of(&call->view, entry);
-    const bool has_guest = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
-    if (!has_guest || can_start(call, entry, &entry->machine, reason))
-        reason[0] = 0;
-    else if (call->caller->tenant[0]) // the reason would reveal details of the hosts
-        snprintf(reason, RECORD_TEXT_SIZE, "no host fits");
-}
-
 // Refuses a change after which no host could restart a running machine, unless no host could before
 // the change either.
 static int api_set_check_start(struct api_call *call, const struct machine_entry *entry,
@@ -148,8 +119,8 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
     if (entry->owner.stage == OWNER_NONE)
         return 0;
     int r = api_all_begin(call, &own);
-    if (!r && !can_start(call, entry, after, reason) &&
-        can_start(call, entry, &entry->machine, unused))
+    if (!r && !api_restart_fits(call, entry, after, reason) &&
+        api_restart_fits(call, entry, &entry->machine, unused))
         r = error_set(&call->err, EBUSY, "'%s' runs, and couldn't start again with this change: %s",
                       after->name,
                       call->caller->tenant[0] ? "no host fits"

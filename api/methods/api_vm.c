@@ -7,7 +7,6 @@
 #include "api/audit.h"
 #include "api/backups/backups.h"
 #include "api/methods.h"
-#include "api/methods/api_set.h"
 #include "api/methods/api_waits.h"
 #include "base/bytes.h"
 #include "base/json_fields.h"
@@ -371,8 +370,6 @@ int api_vm_show(struct api_call *call)
     const struct host_entry *host = record_view_host(&call->view, host_name);
     if (host && host->host.mod)
         json_object_set_new(call->result, "address", json_string(host->host.address));
-    if (host && host->host.draining)
-        json_object_set_new(call->result, "host_is_drained", json_true());
     json_object_set_new(call->result, "here",
                         json_boolean(strcmp(host_name, call->api->host) == 0));
     if (entry->machine.migrate_to[0])
@@ -744,8 +741,6 @@ int api_vm_explain(struct api_call *call)
     const struct machine_entry *entry = r ? NULL : api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    char why_no_restart[RECORD_TEXT_SIZE];
-    api_why_no_restart(call, entry, why_no_restart);
     struct placement *placement = api_placement(call, NULL);
     json_t *hosts = json_array();
     struct verdicts verdicts = {.view = &call->view, .list = hosts};
@@ -774,8 +769,8 @@ int api_vm_explain(struct api_call *call)
     if (!text[0] && (strcmp(state, "starting") == 0 || strcmp(state, "failed") == 0))
         snprintf(text, sizeof(text), "%s", entry->state.reason);
     call->result =
-        json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
+        json_pack("{s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
                   "host", entry->owner.host, "best", decision.host && !hidden ? decision.host : "",
-                  "why_not", summary, "why_no_restart", why_no_restart, "hosts", hosts);
+                  "why_not", summary, "hosts", hosts);
     return 0;
 }

@@ -288,26 +288,20 @@ int vm_change_and_print(const struct vm_options *o, const char *name, const char
     return r;
 }
 
-int vm_check_restart(const struct common_options *common, const char *name, struct error *err)
+int vm_check_restart(const struct common_options *common, const char *name, const char *only,
+                     struct error *err)
 {
-    json_auto_t *machine = NULL, *explained = NULL;
-    int r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    enum { CHECK_MS = 90000 }; // a host needs a minute to notice that its storage hangs
+    json_auto_t *result = NULL;
+    const int r =
+        daemon_call_for(common, CHECK_MS, "vm.check_restart",
+                        json_pack("{s:s, s:s*}", "name", name, "only", only), &result, err);
     if (r)
-        return r;
-    const char *host = output_text_of(machine, "host");
-    if (!host[0])
+        return error_is(err, "unknown-method") ? 0 : r; // 0.2.0 has no such check
+    const char *obstacle = output_text_of(result, "obstacle");
+    if (!obstacle[0])
         return 0;
-    // A machine that still runs on a drained host usually fits nowhere else.
-    if (json_is_true(json_object_get(machine, "host_is_drained")))
-        return error_set(err, EBUSY,
-                         "'%s' couldn't start again on '%s', which is drained: migrate the machine "
-                         "first, or run `ferry cluster undrain %s`",
-                         name, host, host);
-    r = daemon_call(common, "vm.explain", json_pack("{s:s}", "name", name), &explained, err);
-    const char *reason = output_text_of(explained, "why_no_restart");
-    if (r || !reason[0])
-        return r;
-    return error_set(err, EBUSY, "'%s' runs, and couldn't start again: %s", name, reason);
+    return error_set(err, EBUSY, "'%s' runs, and couldn't start again: %s", name, obstacle);
 }
 
 // ---- migrate ----

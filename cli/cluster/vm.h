@@ -52,8 +52,10 @@ int vm_change(const struct vm_options *o, const char *name, const char *method, 
 // The same, and prints the machine's name.
 int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
                         const char *state, struct error *err);
-// Fails if the machine runs, and no host could start it again after a stop.
-int vm_check_restart(const struct common_options *common, const char *name, struct error *err);
+// Returns -EBUSY if the machine runs, and couldn't start again after a stop. `only` is "placement"
+// or "files", or NULL for both checks.
+int vm_check_restart(const struct common_options *common, const char *name, const char *only,
+                     struct error *err);
 
 // Migrates a machine to o->host, or to the best host, and prints its name. Takes ownership of
 // `params`, which has further parameters of vm.migrate.

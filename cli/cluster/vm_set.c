@@ -145,7 +145,13 @@ int vm_set(struct set_options *o, const char *name, struct error *err)
         r = vm_set_rules(o, name, err);
     if (!r && !set_options_are_empty(o))
         r = set_machine(o, name, &running, err);
-    if (!r)
-        report_changes(o, name, running);
-    return r;
+    if (r)
+        return r;
+    report_changes(o, name, running);
+    // Only the machine's host can look for the files, and they may still arrive before the start.
+    struct error why = {0};
+    const bool has_files = o->added.disk_count || o->added.kernel || o->added.initrd;
+    if (running && has_files && vm_check_restart(&o->common, name, "files", &why) == -EBUSY)
+        fprintf(stderr, "warning: %s\n", why.message);
+    return 0;
 }

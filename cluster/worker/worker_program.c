@@ -15,7 +15,9 @@
 #include "cluster/worker/cluster_inventory.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "host/disks/managed_disks.h"
 #include "host/images/catalogue.h"
+#include "host/machines/restore_check.h"
 #include "host/pools/volumes.h"
 
 enum { PATH_SIZE = 32 };
@@ -151,6 +153,27 @@ static int worker_print_space(json_t *facts, struct error *err)
     return 0;
 }
 
+static int worker_check_files(json_t *request, json_t **result, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    const uint64_t new_disks = json_field_number(request, "new_disks");
+    int r = machine_config_from_json(&config, json_object_get(request, "description"), ORIGIN_HOST,
+                                     err);
+    // The start creates some new disks, and activates volumes.
+    for (unsigned i = config.disk_count; !r && i-- > 0;) {
+        const struct disk_config *disk = &config.disks[i];
+        const bool is_created = (new_disks >> i & 1) && (disk->size || disk->base);
+        if (is_created || !managed_disk_is_file(&(struct disk_config){.path = disk->path}))
+            machine_config_remove_disk(&config, i);
+    }
+    if (!r)
+        r = restore_check_files(&config, err);
+    *result = r ? NULL : json_object();
+    return r;
+}
+
 // Prints the result, or why there is none.
 static int worker_answer(int (*ask)(json_t *params, json_t **result, struct error *err),
                          json_t *params, struct error *err)
@@ -182,6 +205,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"backup", .run = cluster_backups_run_job},
                  {"read-backups", .ask = cluster_backups_read},
                  {"disks", .ask = cluster_inventory_ask},
+                 {"files", .ask = worker_check_files},
                  {"describe", .ask = worker_describe},
                  {"images", .ask = worker_list_images}};
     struct error err = {0};

@@ -123,7 +123,7 @@ static int restore_check_file(const char *what, const char *path, struct error *
 }
 
 // The running machine may have the last copy of a file that was deleted.
-static int restore_check_files(const struct machine_config *config, struct error *err)
+int restore_check_files(const struct machine_config *config, struct error *err)
 {
     int r = restore_check_file("kernel", config->kernel, err);
     if (!r)

@@ -14,6 +14,8 @@ int restore_check_host(const struct machine_config *config, const struct cpuid_t
 // its present description; if that is NULL, the ports aren't checked.
 int restore_check_restart(const struct machine_config *config, const struct machine_config *running,
                           struct error *err);
+// Checks only that the kernel, the initrd, the disks and their bases can be read.
+int restore_check_files(const struct machine_config *config, struct error *err);
 // Checks only the networks and the sockets.
 int restore_check_networks(const struct machine_config *config,
                            const struct machine_config *running, struct error *err);

@@ -62,7 +62,7 @@ check "migrates with the disk" moves_to h1
 invariant "and finds all that it has written" works_on h1
 on 1 vm set roams --host h1 >"$work/output" 2>&1
 on 1 cluster drain h1 >"$work/output" 2>&1
-check "a restart is refused on a drained host" refuses "couldn't start again on 'h1'" on 1 restart roams
+check "a restart is refused on a drained host" refuses "its host is drained.*undrain h1" on 1 restart roams
 invariant "and the machine runs on" works_on h1
 on 1 cluster undrain h1
 on 1 vm set roams --any-host >"$work/output" 2>&1

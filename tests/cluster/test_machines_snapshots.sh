@@ -115,10 +115,23 @@ check "where the snapshot is restored" quiet on 1 restore roams home --yes
 check "with the right disk" works roams
 quiet on 1 set roams --host h2
 quiet on 1 cluster drain h2
-check "a restore is refused on a drained host" refuses "couldn't start again on 'h2'" on 1 restore roams home --yes
+check "a restore is refused on a drained host" refuses "its host is drained.*undrain h2" on 1 restore roams home --yes
 check "and the machine runs on" machine_is roams running
 quiet on 1 cluster undrain h2
 quiet on 1 set roams --any-host
+
+# Only h2 can look for the files of the machine.
+quiet on 1 set roams --disk near:later.img,size=1M
+check "a disk that the next start creates doesn't prevent a restart" quiet on 1 restart roams
+says "a missing disk gets a warning" 0 "*warning: *typo.img': No such file*" on 1 set roams --disk near:typo.img
+check "and prevents a restart" refuses "couldn't start again: on host 'h2': .*typo.img" on 1 restart roams
+quiet on 1 set roams --remove disk2
+mv "$work/near2/later.img" "$work/later.img"
+check "so does a disk that was deleted" refuses "couldn't start again: .*later.img" on 2 restart roams
+check "and the machine runs on" machine_is roams running
+quiet on 1 set roams --remove disk1
+check "without these disks, it restarts" quiet on 1 restart roams
+rm -f "$work"/near2/later.img*
 
 # A snapshot takes longer than a call waits: the process that makes it stops.
 ferryd_kill 2

@@ -70,7 +70,8 @@ check "the list has it" answers "[.result.operations[].id] == [\"$id\"]" call 1 
 "$build/tests/repo/methods_page" openapi >"$work/openapi.json"
 check "answers are as ferryd describes them" tests/cluster/check_answers.py "$work/run1/.ferryd.sock" "$work/openapi.json" \
     cluster.status cluster.hosts vm.list 'vm.list={"all": true, "limit": 1}' 'vm.show={"name": "web"}' \
-    'vm.explain={"name": "web"}' 'vm.events={"since": 1}' operation.list "operation.show={\"id\": \"$id\"}" \
+    'vm.explain={"name": "web"}' 'vm.check_restart={"name": "web"}' \
+    'vm.events={"since": 1}' operation.list "operation.show={\"id\": \"$id\"}" \
     cluster.tenants image.list 'vm.start={"name": "web"}' 'vm.migrate={"name": "pinned", "to": "h1"}'
 check "it can be cancelled" await answers '.result == {}' call 3 operation.cancel "{\"id\": \"$id\"}"
 check "and is" await operation_is 2 "$id" cancelled

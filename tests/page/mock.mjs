@@ -279,6 +279,7 @@ function ofMachine(method, name, what, body, search) {
     if (!machine) throw new Refusal(404, 'not-found', `there is no machine '${name}' (\`ferry vm ls\` lists them)`);
     if (method === 'GET' && !what) return machine;
     if (method === 'GET' && what === 'explain') return explain(machine);
+    if (method === 'GET' && what === 'check-restart') return { obstacle: '' };
     if (method === 'GET' && what === 'migration') return machine.status || {};
     if (method === 'GET' && what === 'log') return { text: OUTPUT };
     if (method === 'GET' && what === 'events') return { events: log.filter((event) => event.uuid === machine.uuid), revision };

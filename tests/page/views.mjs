@@ -95,6 +95,13 @@ await check('an error in a dialog is shown there', async () => {
     await admin.getByRole('dialog').getByText('no other host has enough memory').waitFor();
     await admin.keyboard.press('Escape');
 });
+await check('a machine that couldn’t start again isn’t stopped', async () => {
+    await admin.route('**/check-restart', (route) => route.fulfill({ json: { obstacle: 'its disk is missing' } }), { times: 1 });
+    await button('Restart').click();
+    await admin.getByRole('dialog').getByRole('button', { name: 'Restart' }).click();
+    await admin.getByRole('dialog').getByText('its disk is missing').waitFor();
+    await admin.keyboard.press('Escape');
+});
 await check('a restart says what it waits for', async () => {
     let hold;
     const held = new Promise((done) => (hold = done));

@@ -199,6 +199,7 @@ START_TEST(test_methods_for_tenants)
         "vm.delete",
         "vm.set",
         "vm.explain",
+        "vm.check_restart",
         "vm.events",
         "event.list",
         "arrival.offer",

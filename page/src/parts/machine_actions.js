@@ -35,8 +35,10 @@ export async function awaitOperation({ operation }) {
     }
 }
 
-// The same two steps as `ferry vm restart` makes.
+// The same steps as `ferry vm restart` makes.
 async function restartOne(machine) {
+    const { obstacle } = await get(path('machines', machine.uuid, 'check-restart'));
+    if (obstacle) throw new Error(sentence(`the machine runs on, because it couldn’t start again: ${obstacle}`));
     await awaitOperation(await change(machine, 'stop'));
     await change(machine, 'start', { is_restart: true });
 }

@@ -1,0 +1,114 @@
+// vm.check_restart: finds what would keep a running machine from starting again, so that clients
+// don't stop it for nothing. Any host checks the placement, and the machine's host checks the
+// files.
+#include "api/methods/api_restart.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "api/ask_worker.h"
+#include "api/reach.h"
+#include "base/json_fields.h"
+#include "cluster/placement/placement.h"
+#include "cluster/records/machine_counts.h"
+#include "cluster/records/path_policy.h"
+#include "vmm/config/cluster_description.h"
+
+bool api_restart_fits(struct api_call *call, const struct machine_entry *entry,
+                      const struct machine_record *record, char reason[RECORD_TEXT_SIZE])
+{
+    struct machine_entry ended = *entry;
+    struct placement_decision decision = {0};
+    ended.machine = *record;
+    ended.owner.stage = OWNER_NONE;
+    snprintf(ended.owner.home, sizeof(ended.owner.home), "%s", owner_last_host(&entry->owner));
+    struct placement *placement = api_placement(call, &ended);
+    if (!placement || placement_decide(placement, entry->uuid, &decision) || decision.host)
+        return true;
+    placement_summary(&decision, reason, RECORD_TEXT_SIZE);
+    return false;
+}
+
+static int restart_check_placement(struct api_call *call, const struct machine_entry *entry,
+                                   struct error *obstacle)
+{
+    char reason[RECORD_TEXT_SIZE];
+    struct record_view own;
+    const int r = api_all_begin(call, &own);
+    if (!r && !api_restart_fits(call, entry, &entry->machine, reason))
+        error_set(obstacle, EBUSY, "%s", reason);
+    api_all_end(call, &own);
+    return r;
+}
+
+static void restart_check_files(struct api_call *call, const struct machine_entry *entry,
+                                const struct host_entry *host, struct error *obstacle)
+{
+    const struct machine_record *machine = &entry->machine;
+    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    json_auto_t *result = NULL;
+    auto_description struct cluster_description next = {0};
+    if (path_policy_describe(facts, machine->path_policy, machine->next ?: machine->description,
+                             entry->uuid, &next, &call->err) == 0) {
+        json_t *request = json_pack(
+            "{s:o, s:I}", "description", machine_config_to_request(&next.config, &call->err),
+            "new_disks", (json_int_t)machine_record_new_disks(machine, entry->owner.new_disks));
+        result = api_ask_worker(call, "files", request, "looking for the machine's files");
+    }
+    if (!result)
+        error_set(obstacle, EBUSY, "on host '%s': %s", call->api->host, call->err.message);
+}
+
+// A host that doesn't answer, or runs 0.2.0, is no obstacle: the machine may start on another one.
+static void restart_ask_host(struct api_call *call, const struct machine_entry *entry,
+                             struct error *obstacle)
+{
+    if (reach_host(call, entry->owner.host, call->method->name,
+                   json_pack("{s:s, s:s}", "name", entry->uuid, "only", "files")) != 0)
+        return;
+    const char *text = json_field_text(call->result, "obstacle");
+    if (text[0])
+        error_set(obstacle, EBUSY, "%s", text);
+    json_decref(call->result);
+}
+
+// Returns an error only if the records can't be read.
+static int restart_find_obstacle(struct api_call *call, const struct machine_entry *entry,
+                                 struct error *obstacle)
+{
+    const char *only = json_field_text(call->params, "only");
+    const char *state = machine_state_of(&call->view, entry);
+    const struct host_entry *host = record_view_host(&call->view, entry->owner.host);
+    const bool checks_placement = strcmp(only, "files") != 0;
+    // A machine that still runs on a drained host usually fits nowhere else.
+    if (checks_placement && host && host->host.draining) {
+        error_set(
+            obstacle, EBUSY,
+            "its host is drained: migrate the machine first, or run `ferry cluster undrain %s`",
+            entry->owner.host);
+        return 0;
+    }
+    if (!host || (strcmp(state, "running") != 0 && strcmp(state, "paused") != 0))
+        return 0;
+    const int r = checks_placement ? restart_check_placement(call, entry, obstacle) : 0;
+    if (r || obstacle->code || strcmp(only, "placement") == 0)
+        return r;
+    if (strcmp(entry->owner.host, call->api->host) == 0)
+        restart_check_files(call, entry, host, obstacle);
+    else
+        restart_ask_host(call, entry, obstacle);
+    return 0;
+}
+
+int api_vm_check_restart(struct api_call *call)
+{
+    struct error obstacle = {0};
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    if (!entry || restart_find_obstacle(call, entry, &obstacle))
+        return -call->err.code;
+    if (obstacle.code && call->caller->tenant[0]) // the details would reveal resources and paths
+        error_set(&obstacle, EBUSY, "no host fits: ask an operator");
+    call->err = (struct error){0};
+    call->result = json_pack("{s:s}", "obstacle", obstacle.message);
+    return 0;
+}
