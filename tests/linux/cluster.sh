@@ -4,9 +4,9 @@
 # `ferry migrate`, then in a cluster of both hosts. The guest prints a tick five times a second. No tick may be lost or
 # repeated, and its time never goes back. Runs on lab1 of `scripts/lab --hosts 2`; a job of the soak.
 [ -n "$LAB_HOST" ] || exec scripts/lab --hosts 2 -- "$0"
+[ "$LAB_HOST" = lab1 ] || exit 0 # lab1 controls the other host
 . tests/lib/machine.sh
 
-[ "${LAB_HOST:-lab1}" = lab1 ] || exit 0 # the other one is led from here
 FERRY_RUNTIME_DIR=/tmp/ferry-run
 # Hours of an ordinary host are seconds here: a lease that a slow second doesn't end.
 lease="--lease 120s --deadline 100s --stop 10s --renew 2s"
