@@ -73,12 +73,13 @@ END
 """
 
 
-def wait_for(condition, what, limit=LIMIT):
+def comes_true(condition, limit=20):
     end = time.monotonic() + limit
     while not condition():
         if time.monotonic() > end:
-            raise RuntimeError(f"not within {limit} s: {what}")
+            return False
         time.sleep(0.02)
+    return True
 
 
 class Lane:
@@ -177,18 +178,30 @@ class Move:
         self.name, self.uuid = lane.create()
         self.source = int(self.hosts.show(self.name)["host"][1:])
         self.target, self.third = self.source % 3 + 1, (self.source + 1) % 3 + 1
-        self.where, self.has_come = None, None
+        self.where, self.has_come = None, lambda: False
 
-    def show(self):
-        return ask(self.hosts, [self.third, self.source], "vm.show", name=self.name)
+    def ask(self, method, **params):
+        """Tries for a while, because an election may be under way. At the point, the store may have no majority."""
+        end = time.monotonic() + 60
+        for host in itertools.cycle((self.third, self.source)):
+            try:
+                return self.hosts.call(host, method, timeout=2, name=self.name, **params)
+            except HostError:
+                if self.has_come():
+                    break
+                if time.monotonic() > end:
+                    raise
+            time.sleep(0.05)
+        return {}
 
     def begin(self):
-        ask(self.hosts, [self.third, self.source], "vm.migrate", name=self.name, to=f"h{self.target}")
+        self.ask("vm.migrate", to=f"h{self.target}")
 
     def choose_where(self):
         self.where = {"source": self.source, "target": self.target}.get(AGENT_POINTS[self.point])
         if self.where is None:
-            wait_for(lambda: self.hosts.call_any("cluster.status").get("manager"), "there is a manager")
+            if not comes_true(lambda: self.hosts.call_any("cluster.status").get("manager"), LIMIT):
+                raise RuntimeError("there is no manager")
             self.where = int(self.hosts.call_any("cluster.status")["manager"][1:])
 
     def arm(self):
@@ -204,16 +217,17 @@ class Move:
             self.hosts.signal_ferryd(self.target, signal.SIGSTOP)
         self.arm()
         self.begin()
-        if aborts:
-            wait_for(lambda: stage_of(self.show()) == "reserved", "reserved")
-            ask(self.hosts, [self.third, self.source], "vm.cancel_migration", name=self.name)
+        # A fence of the target can abort the migration first.
+        if aborts and comes_true(lambda: self.has_come() or stage_of(self.ask("vm.show")) == "reserved"):
+            self.ask("vm.cancel_migration")
 
     def make_the_machine_ask_to_abort(self):
         """It asked to commit, and its agent died without an answer; so did the process at the target. The agent that
         comes next is asked the other question."""
         has_come = self.hosts.arm(self.source, "arbiter-asked:kill")
         self.begin()
-        wait_for(lambda: has_come() and not self.hosts.ferryd(self.source), "arbiter-asked", 20)
+        if not comes_true(lambda: has_come() and not self.hosts.ferryd(self.source)):
+            return  # a fence has ended the migration
         for pid in self.hosts.machine_pids(self.target, self.uuid):
             send_signal(pid, signal.SIGKILL)
         self.hosts.sh(f"ferryd_kill {self.source}")  # nsenter is left
@@ -221,12 +235,10 @@ class Move:
         self.hosts.ferryd_start(self.source)
 
     def await_point(self):
-        try:
-            wait_for(lambda: self.has_come() and is_stopped(self.hosts.ferryd(self.where)), self.point, 20)
+        if comes_true(lambda: self.has_come() and is_stopped(self.hosts.ferryd(self.where))):
             return True
-        except RuntimeError:
-            self.hosts.disarm(self.where)
-            return False  # the migration was over before: a fence, an election
+        self.hosts.disarm(self.where)
+        return False  # the migration was over before: a fence, an election
 
 
 def agent_case(lane, point, fault, leader):
@@ -243,20 +255,6 @@ def agent_case(lane, point, fault, leader):
     time.sleep({"machine": 0, "agent": 0.3, "host": 1.0}.get(fault.rsplit("-", 1)[1] if "-" in fault else "", 1.5))
     hosts.heal()
     return lane.end_case(move.name, f"{point}, then {fault}, the leader is the {leader}", there)
-
-
-def ask(hosts, whom, method, **params):
-    """Of whoever answers first, for a while: an election may be under way."""
-    end = time.monotonic() + 60
-    while True:
-        for host in whom:
-            try:
-                return hosts.call(host, method, timeout=2, **params)
-            except HostError as error:
-                why = error
-        if time.monotonic() > end:
-            raise why
-        time.sleep(0.1)
 
 
 # ---- machines break themselves ----
@@ -280,11 +278,7 @@ def machine_case(lane, process, point, action):
             return not before & set(hosts.machine_pids(source, uuid))
         return os.path.exists(f"{lane.folder}/{uuid}.{process}.taken")
 
-    there = True
-    try:
-        wait_for(has_come, point, 20)
-    except RuntimeError:
-        there = False
+    there = comes_true(has_come)
     if stopped:
         time.sleep(3 if action == "stop-long" else 0.3)
         for pid in stopped:
@@ -334,6 +328,7 @@ class Cases:
                 fine = case[0](lane, *case[1])
             except (RuntimeError, HostError, OSError) as error:
                 fine = report(False, title, [repr(error), lane.hosts.logs(60)])
+                lane.hosts.heal()  # or all later cases would fail, too
             self.tally.over(title, fine)
 
     def lead(self, whose, at_a_time, lease=SHORT_LEASE):

@@ -3,8 +3,8 @@
 # Stock Linux migrates between two hosts of the lab, each with a kernel and an ordinary KVM of its own, and back: first with
 # `ferry migrate`, then in a cluster of both hosts. The guest prints a tick five times a second. No tick may be lost or
 # repeated, and its time never goes back. Runs on lab1 of `scripts/lab --hosts 2`; a job of the soak.
-[ -n "$LAB_HOST" ] || exec scripts/lab --hosts 2 -- "$0"
-[ "$LAB_HOST" = lab1 ] || exit 0 # lab1 controls the other host
+[ -n "$LAB_HOST" ] ||
+    exec bash -o pipefail -c 'scripts/lab --hosts 2 --on 1 "$0" --on 2 true | sed -u "s/^lab1| //"' "$0"
 . tests/lib/machine.sh
 
 FERRY_RUNTIME_DIR=/tmp/ferry-run
