@@ -6,6 +6,7 @@
 #include "base/json_fields.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/pending_cleanup.h"
 
 const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry)
 {
@@ -71,6 +72,16 @@ bool machine_involves_host(const struct record_view *view, const struct machine_
     return other && strcmp(other, host) == 0 && !record_view_owner_is_over(view, owner);
 }
 
+// The target's process outlasts an offline migration by a moment. Until it has ended, the machine
+// can't be changed, restored or migrated again.
+static bool machine_ends_offline_migration(const struct record_view *view,
+                                           const struct owner_record *owner, const char *source)
+{
+    return owner->offline && owner->migration.stage == MIGRATION_NONE &&
+           !record_view_owner_is_over(view, owner) &&
+           cleanup_hosts_has(&owner->pending_cleanup, source, UINT64_MAX);
+}
+
 bool machine_occupies_host(const struct record_view *view, const struct machine_entry *entry,
                            const char *host)
 {
@@ -78,6 +89,7 @@ bool machine_occupies_host(const struct record_view *view, const struct machine_
     if (!drained || !drained->host.draining)
         return strcmp(own_disks_occupied_host(view, entry), host) == 0;
     return machine_involves_host(view, entry, host) ||
+           machine_ends_offline_migration(view, &entry->owner, host) ||
            (own_disks_are_drained(drained) && own_disks_are_on(view, entry, drained));
 }
 

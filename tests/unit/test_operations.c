@@ -22,6 +22,7 @@ struct situation {
     enum migration_stage migration;
     const char *migration_id;
     uint64_t kept_epoch; // the epoch is 2
+    bool offline;
 };
 
 static void make_view(struct record_view *view, const struct situation *s)
@@ -33,6 +34,7 @@ static void make_view(struct record_view *view, const struct situation *s)
                   .incarnation = 1,
                   .epoch = 2,
                   .kept_epoch = s->kept_epoch,
+                  .offline = s->offline,
                   .pending_cleanup = {.count = 1, .hosts = {{.host = "a"}}},
                   .migration = {.stage = s->migration, .reason = "refused"}}};
     union record_value state = {.state = {.reason = "why"}};
@@ -92,6 +94,7 @@ static const struct {
      "withdrawn"},
     {"cluster.drain", {RUNS, ON_A}, OPERATION_RUNNING, "1 of 4 machines"},
     {"cluster.drain", {RUNS, ON_B}, OPERATION_DONE, NULL},
+    {"cluster.drain", {ON_B, .offline = true}, OPERATION_RUNNING, "1 of 4 machines"},
     {"cluster.drain", {RUNS, ON_B, .kept_epoch = 1}, OPERATION_DONE, NULL},
     {"cluster.drain", {RUNS, ON_B, .kept_epoch = 2}, OPERATION_DONE, "boot again: web"},
     {"cluster.drain", {RUNS, .host = "", .state = "pending"}, OPERATION_DONE, "boot again: web"},
