@@ -6,9 +6,9 @@
 package=$(ls "$PWD"/build/deb/ferry_*.deb 2>/dev/null)
 guest=$PWD/build/guest/testguest-pvh.elf
 
-for need in "$package" /dev/kvm /dev/net/tun "$guest"; do
+for need in "$package" /dev/net/tun "$guest"; do
     [ -e "$need" ] || {
-        skip_all "the package under systemd" "needs KVM and make deb"
+        skip_all "the package under systemd" "needs /dev/net/tun and make deb"
     }
 done
 
@@ -24,6 +24,10 @@ check "Debian with the package" mmdebstrap --variant=apt --include=systemd-sysv,
     --customize-hook="chroot \"\$1\" sh -c 'apt-get update && apt-get install -y --no-install-recommends /root/ferry_*.deb'" \
     "$suite" "$root" "deb $mirror $suite main"
 cp "$guest" "$root/srv/guest.elf"
+if [ -n "$stand_in" ]; then
+    cp "$stand_in" "$root/usr/lib/stand_in.so"
+    echo /usr/lib/stand_in.so >"$root/etc/ld.so.preload"
+fi
 start_host && ok "it boots" || not_ok "it boots" "$(cat "$work/boot")"
 check "the self-test needs no other package" inside ferry doctor --self-test
 check "local machines have a service" inside systemctl is-active ferry-machines
