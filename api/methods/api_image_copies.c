@@ -327,7 +327,10 @@ static int api_image_read_import(struct api_call *call, struct image_version *ve
     if (!image_name_is_valid(name))
         return error_set(&call->err, EINVAL,
                          "'%s' is not a name for an image (examples: mine, mine:2)", name);
-    if (catalogue_find_name(name, published) == 0)
+    const int is_published = catalogue_find_name(name, published, &call->err);
+    if (is_published < 0)
+        return is_published;
+    if (is_published)
         return error_set(&call->err, EINVAL, "the catalogue has an image '%s': choose another name",
                          name);
     if (checksum_parse(api_text(call, "checksum"), &checksum) != 0)
@@ -398,9 +401,11 @@ int api_image_check_version(struct api_call *call, const json_t *version)
         return error_set(&call->err, EINVAL, "the image '%.64s' has no valid checksum", name);
     // A local user of a member host is trusted: its command has just asked the publisher, and it
     // could modify the image store anyway.
-    int r = catalogue_find_name(name, published) != 0 ? api_image_check_name(call, name, id)
-            : api_trust_level(call) == TRUST_LOCAL    ? 0
-                                                      : api_image_check_published(call, name, id);
+    int r = catalogue_find_name(name, published, &call->err);
+    if (r == 0)
+        r = api_image_check_name(call, name, id);
+    else if (r > 0)
+        r = api_trust_level(call) == TRUST_LOCAL ? 0 : api_image_check_published(call, name, id);
     if (r == -EEXIST)
         call->err.answer = "exists";
     return r ? error_prefix(&call->err, "image '%.64s'", name) : 0;

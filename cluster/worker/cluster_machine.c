@@ -56,7 +56,7 @@ const json_t *cluster_machine_find_image(const json_t *images, const char *refer
     char published[IMAGE_NAME_SIZE] = "";
     const json_t *image, *by_digest = NULL;
     size_t i, length = strlen(reference), digests = 0;
-    if (catalogue_find_name(reference, published) != 0)
+    if (catalogue_find_name(reference, published, NULL) <= 0)
         published[0] = 0;
     json_array_foreach (images, i, image) {
         const char *name = json_string_value(json_object_get(image, "name"));

@@ -186,17 +186,17 @@ static const char *find_similar(const struct catalogue *catalogue, const char *r
     return best;
 }
 
-int catalogue_find_name(const char *reference, char *name)
+int catalogue_find_name(const char *reference, char *name, struct error *err)
 {
     struct catalogue catalogue;
-    int r = catalogue_load(&catalogue, NULL);
+    int r = catalogue_load(&catalogue, err);
     if (r)
         return r;
     const char *found = find_name(&catalogue, reference);
     if (found)
         snprintf(name, IMAGE_NAME_SIZE, "%s", found);
     catalogue_free(&catalogue);
-    return found ? 0 : -ENOENT;
+    return found != NULL;
 }
 
 int catalogue_find_mirror(const struct catalogue *catalogue, const char *url, char *out)

@@ -49,8 +49,9 @@ struct published_image {
 int catalogue_find(const struct catalogue *catalogue, const char *reference,
                    struct published_image *image, struct error *err);
 // Finds the name that the catalogue has for a reference: "debian:bookworm" is "debian:12". `name`
-// has IMAGE_NAME_SIZE bytes. Returns 0 or -errno.
-int catalogue_find_name(const char *reference, char *name);
+// has IMAGE_NAME_SIZE bytes. Returns 1, 0 if there is none, or -errno with a message if the
+// catalogue can't be read.
+int catalogue_find_name(const char *reference, char *name, struct error *err);
 // Replaces the prefix of a URL if there is a mirror for it. `out` has ADDRESS_SIZE bytes. Returns 0
 // or -ENAMETOOLONG.
 int catalogue_find_mirror(const struct catalogue *catalogue, const char *url, char *out);

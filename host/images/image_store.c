@@ -235,10 +235,11 @@ int image_store_resolve(const struct image_store *store, const char *reference, 
                         char *name, struct error *err)
 {
     struct digest_search search = {.beginning = reference};
+    struct error unreadable = {0}; // the catalogue, which digests don't need
     if (image_name_is_valid(reference)) {
         snprintf(name, IMAGE_NAME_SIZE, "%s", reference);
         if (image_store_read_name(store, reference, digest) ||
-            (catalogue_find_name(reference, name) == 0 &&
+            (catalogue_find_name(reference, name, &unreadable) > 0 &&
              image_store_read_name(store, name, digest)))
             return 0;
     }
@@ -249,6 +250,9 @@ int image_store_resolve(const struct image_store *store, const char *reference, 
     if (search.found > 1)
         return error_set(err, EINVAL, "several images begin with '%s': give more digits",
                          reference);
+    if (!search.found && unreadable.code)
+        return error_set(err, EINVAL, "looking up the image '%s': %s", reference,
+                         unreadable.message);
     if (!search.found)
         return error_set(err, ENOENT,
                          "there is no image '%s' here (ferry image ls lists them, ferry image "

@@ -128,6 +128,7 @@ says "http" 1 "*only https is allowed" ferry image pull -q plain
 check "http, allowed" ferry image pull -q plain --allow-http
 echo '{"images": {"plain": {"urll": 1}}}' >"$XDG_CONFIG_HOME/ferry/images.d/typo.json"
 says "a mistake in the catalogue" 1 "*typo.json: 'urll' is not a key of an image" ferry image pull plain
+says "is named instead of hiding an image's other names" 1 "*typo.json: 'urll'*" ferry image rm debian:bookworm
 rm "$XDG_CONFIG_HOME"/ferry/images.d/*.json
 
 # A mirror, by https, with a certificate that only this test trusts.
