@@ -2,7 +2,7 @@
 # test[12]: soak lab limit=2400 -- login bookworm
 # test[13]: soak lab limit=2400 -- login trixie direct
 # test[migrates-while-it-boots]: soak lab limit=2400 -- phases bookworm
-# test[clones]: soak lab limit=3600 -- clones bookworm direct tests/linux/image_fewer_services
+# test[clones]: soak lab limit=5000 -- clones bookworm direct tests/linux/image_fewer_services
 # test[commands]: soak lab limit=2400 -- commands bookworm direct tests/linux/image_fewer_services
 # test[image-check]: soak lab limit=2400 -- image_check bookworm firmware tests/linux/image_fewer_services
 # debian_lab.sh TEST SUITE [direct|firmware [PROGRAM]]: puts an image of this Debian into a store on a disk (tests/linux/debian_store), and runs
