@@ -378,9 +378,9 @@ const struct api_method_entry api_methods[] = {
     {"vm.check_restart", METHOD(api_vm_check_restart), API_VIEWER, .slow = true,
      .for_tenants = true, .verb = "GET", .path = "/v1/machines/{name}/check-restart",
      .summary = "Checks that a running machine could start again if it ended now: a host must fit, "
-                "and its present host, if that answers, must have the files for the next start.",
-     PARAMS(MACHINE, {"only", API_STRING, "make only one of the two checks", OPTIONAL,
-                      .values = "placement|files"}),
+                "and must have the machine's files. A host that doesn't answer is no obstacle.",
+     PARAMS(MACHINE, {"only", API_STRING, "only check the placement, or the files on this host",
+                      OPTIONAL, .values = "placement|files"}),
      RESULT({"obstacle", API_STRING, "what would prevent the start, or \"\""})},
     {"vm.events", METHOD(api_vm_events), API_VIEWER, .slow = true, .for_tenants = true,
      .verb = "GET", .path = "/v1/machines/{name}/events",

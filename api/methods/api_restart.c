@@ -1,6 +1,5 @@
 // vm.check_restart: finds what would keep a running machine from starting again, so that clients
-// don't stop it for nothing. Any host checks the placement, and the machine's host checks the
-// files.
+// don't stop it for nothing. Any host checks the placement, and the chosen host checks the files.
 #include "api/methods/api_restart.h"
 
 #include <stdio.h>
@@ -14,38 +13,51 @@
 #include "cluster/records/path_policy.h"
 #include "vmm/config/cluster_description.h"
 
-bool api_restart_fits(struct api_call *call, const struct machine_entry *entry,
-                      const struct machine_record *record, char reason[RECORD_TEXT_SIZE])
+// Returns false if no host fits. The decision has no host then, and also if memory is short.
+static bool restart_place(struct api_call *call, const struct machine_entry *entry,
+                          const struct machine_record *record, struct placement_decision *decision,
+                          char reason[RECORD_TEXT_SIZE])
 {
     struct machine_entry ended = *entry;
-    struct placement_decision decision = {0};
     ended.machine = *record;
     ended.owner.stage = OWNER_NONE;
     snprintf(ended.owner.home, sizeof(ended.owner.home), "%s", owner_last_host(&entry->owner));
+    *decision = (struct placement_decision){0};
     struct placement *placement = api_placement(call, &ended);
-    if (!placement || placement_decide(placement, entry->uuid, &decision) || decision.host)
+    if (!placement || placement_decide(placement, entry->uuid, decision) || decision->host)
         return true;
-    placement_summary(&decision, reason, RECORD_TEXT_SIZE);
+    placement_summary(decision, reason, RECORD_TEXT_SIZE);
     return false;
 }
 
+bool api_restart_fits(struct api_call *call, const struct machine_entry *entry,
+                      const struct machine_record *record, char reason[RECORD_TEXT_SIZE])
+{
+    struct placement_decision decision;
+    return restart_place(call, entry, record, &decision, reason);
+}
+
+// Sets `chosen` to the host on which the machine would start, or to "".
 static int restart_check_placement(struct api_call *call, const struct machine_entry *entry,
-                                   struct error *obstacle)
+                                   char chosen[NAME_LIMIT + 1], struct error *obstacle)
 {
     char reason[RECORD_TEXT_SIZE];
+    struct placement_decision decision = {0};
     struct record_view own;
     const int r = api_all_begin(call, &own);
-    if (!r && !api_restart_fits(call, entry, &entry->machine, reason))
+    if (!r && !restart_place(call, entry, &entry->machine, &decision, reason))
         error_set(obstacle, EBUSY, "%s", reason);
+    snprintf(chosen, NAME_LIMIT + 1, "%s", decision.host ? decision.host : "");
     api_all_end(call, &own);
     return r;
 }
 
 static void restart_check_files(struct api_call *call, const struct machine_entry *entry,
-                                const struct host_entry *host, struct error *obstacle)
+                                struct error *obstacle)
 {
     const struct machine_record *machine = &entry->machine;
-    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    const struct host_entry *host = record_view_host(&call->view, call->api->host);
+    json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
     json_auto_t *result = NULL;
     auto_description struct cluster_description next = {0};
     if (path_policy_describe(facts, machine->path_policy, machine->next ?: machine->description,
@@ -61,9 +73,9 @@ static void restart_check_files(struct api_call *call, const struct machine_entr
 
 // A host that doesn't answer, or runs 0.2.0, is no obstacle: the machine may start on another one.
 static void restart_ask_host(struct api_call *call, const struct machine_entry *entry,
-                             struct error *obstacle)
+                             const char *host, struct error *obstacle)
 {
-    if (reach_host(call, entry->owner.host, call->method->name,
+    if (reach_host(call, host, call->method->name,
                    json_pack("{s:s, s:s}", "name", entry->uuid, "only", "files")) != 0)
         return;
     const char *text = json_field_text(call->result, "obstacle");
@@ -90,20 +102,23 @@ static int restart_find_obstacle(struct api_call *call, const struct machine_ent
     }
     if (!host || (strcmp(state, "running") != 0 && strcmp(state, "paused") != 0))
         return 0;
-    const int r = checks_placement ? restart_check_placement(call, entry, obstacle) : 0;
-    if (r || obstacle->code || strcmp(only, "placement") == 0)
+    char chosen[NAME_LIMIT + 1];
+    snprintf(chosen, sizeof(chosen), "%s", call->api->host);
+    const int r = checks_placement ? restart_check_placement(call, entry, chosen, obstacle) : 0;
+    if (r || !chosen[0] || strcmp(only, "placement") == 0)
         return r;
-    if (strcmp(entry->owner.host, call->api->host) == 0)
-        restart_check_files(call, entry, host, obstacle);
+    if (strcmp(chosen, call->api->host) == 0)
+        restart_check_files(call, entry, obstacle);
     else
-        restart_ask_host(call, entry, obstacle);
+        restart_ask_host(call, entry, chosen, obstacle);
     return 0;
 }
 
 int api_vm_check_restart(struct api_call *call)
 {
     struct error obstacle = {0};
-    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    const struct machine_entry *entry =
+        api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
     if (!entry || restart_find_obstacle(call, entry, &obstacle))
         return -call->err.code;
     if (obstacle.code && call->caller->tenant[0]) // the details would reveal resources and paths

@@ -52,8 +52,8 @@ int vm_change(const struct vm_options *o, const char *name, const char *method, 
 // The same, and prints the machine's name.
 int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
                         const char *state, struct error *err);
-// Returns -EBUSY if the machine runs, and couldn't start again after a stop. `only` is "placement"
-// or "files", or NULL for both checks.
+// Returns -EBUSY if the machine runs, and couldn't start again after a stop. With `only` as
+// "placement", files don't count; with NULL, they do.
 int vm_check_restart(const struct common_options *common, const char *name, const char *only,
                      struct error *err);
 

@@ -132,6 +132,15 @@ check "and the machine runs on" machine_is roams running
 quiet on 1 set roams --remove disk1
 check "without these disks, it restarts" quiet on 1 restart roams
 rm -f "$work"/near2/later.img*
+quiet on 1 vm create idle --wait --kernel "$guest" --append test=idle --memory 32M --host h2
+quiet on 1 set idle --any-host
+says "a machine without disks gets the warning, too" 0 "*warning: *typo.img'*" on 1 set idle --disk data:typo.img
+quiet on 1 set idle --remove disk0
+head -c 1M /dev/zero >"$work/near1/there.img"
+quiet on 1 set idle --host h1 --disk near:there.img
+check "a file needn't be on a host that the machine leaves" quiet on 1 restart idle
+quiet on 1 vm delete idle --wait
+rm -f "$work"/near1/there.img*
 
 # A snapshot takes longer than a call waits: the process that makes it stops.
 ferryd_kill 2
