@@ -99,6 +99,7 @@ class Summary:
         write_times(ROOT / "build/test-times.tsv", measured)
         if self.config.getoption("record_times"):
             known = {job.id for job in all_jobs()}
+            recorded_times.cache_clear()  # another run may have recorded times meanwhile
             write_times(TIMES, {name: times for name, times in {**recorded_times(), **measured}.items() if name in known})
 
     def pytest_unconfigure(self):
