@@ -15,17 +15,18 @@ subtests hub "$build/tests/cluster/store_conformance" "$(addresses)"
 # The member of the store that leads is lost, and comes back.
 if [ "$FERRY_TEST_STORE" = etcd ]; then
     leading=etcd_leader lose=etcd_kill restore=etcd_start
+    seconds=18 # an election of etcd takes up to 6 s
 else
     leading_host() {
         leader | sed 's/^h//'
     }
-    leading=leading_host lose=ferryd_kill restore=ferryd_start
+    leading=leading_host lose=ferryd_kill restore=ferryd_start seconds=6
 fi
 has_leader() {
     one=$($leading)
     [ -n "$one" ]
 }
-history_start 6 1 20 # so slow that no change is compacted
+history_start "$seconds" 1 $((seconds * 10 / 3)) # so slow that no change is compacted
 check "one member leads" await has_leader
 $lose "$one"
 sleep 2 # clients go on meanwhile
