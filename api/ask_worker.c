@@ -8,9 +8,23 @@
 #include "base/cleanup.h"
 #include "base/files/json_file.h"
 #include "base/process/run_program.h"
+#include "cluster/records/path_policy.h"
 #include "cluster/worker/worker_program.h"
+#include "vmm/config/cluster_description.h"
 
 enum { LIMIT_MS = 60000 };
+
+json_t *api_worker_description(struct api_call *call, const struct machine_entry *entry,
+                               const char *text)
+{
+    const struct host_entry *host = record_view_host(&call->view, call->api->host);
+    json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    auto_description struct cluster_description description = {0};
+    if (path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &description,
+                             &call->err))
+        return NULL;
+    return machine_config_to_request(&description.config, &call->err);
+}
 
 json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request, const char *doing)
 {

@@ -10,44 +10,39 @@
 #include "base/json_fields.h"
 #include "cluster/placement/placement.h"
 #include "cluster/records/machine_counts.h"
-#include "cluster/records/path_policy.h"
-#include "vmm/config/cluster_description.h"
 
-// Returns false if no host fits. The decision has no host then, and also if memory is short.
-static bool restart_place(struct api_call *call, const struct machine_entry *entry,
-                          const struct machine_record *record, struct placement_decision *decision,
-                          char reason[RECORD_TEXT_SIZE])
+struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
+                                       const struct machine_record *record)
 {
     struct machine_entry ended = *entry;
     ended.machine = *record;
     ended.owner.stage = OWNER_NONE;
     snprintf(ended.owner.home, sizeof(ended.owner.home), "%s", owner_last_host(&entry->owner));
-    *decision = (struct placement_decision){0};
+    struct restart_place place = {.fits = true};
+    struct placement_decision decision = {0};
     struct placement *placement = api_placement(call, &ended);
-    if (!placement || placement_decide(placement, entry->uuid, decision) || decision->host)
-        return true;
-    placement_summary(decision, reason, RECORD_TEXT_SIZE);
-    return false;
-}
-
-bool api_restart_fits(struct api_call *call, const struct machine_entry *entry,
-                      const struct machine_record *record, char reason[RECORD_TEXT_SIZE])
-{
-    struct placement_decision decision;
-    return restart_place(call, entry, record, &decision, reason);
+    if (!placement || placement_decide(placement, entry->uuid, &decision))
+        return place;
+    place.fits = decision.host != NULL;
+    if (place.fits)
+        snprintf(place.host, sizeof(place.host), "%s", decision.host);
+    else
+        placement_summary(&decision, place.reason, sizeof(place.reason));
+    return place;
 }
 
 // Sets `chosen` to the host on which the machine would start, or to "".
 static int restart_check_placement(struct api_call *call, const struct machine_entry *entry,
                                    char chosen[NAME_LIMIT + 1], struct error *obstacle)
 {
-    char reason[RECORD_TEXT_SIZE];
-    struct placement_decision decision = {0};
     struct record_view own;
     const int r = api_all_begin(call, &own);
-    if (!r && !restart_place(call, entry, &entry->machine, &decision, reason))
-        error_set(obstacle, EBUSY, "%s", reason);
-    snprintf(chosen, NAME_LIMIT + 1, "%s", decision.host ? decision.host : "");
+    if (!r) {
+        const struct restart_place place = api_restart_place(call, entry, &entry->machine);
+        if (!place.fits)
+            error_set(obstacle, EBUSY, "%s", place.reason);
+        snprintf(chosen, NAME_LIMIT + 1, "%s", place.host);
+    }
     api_all_end(call, &own);
     return r;
 }
@@ -56,15 +51,11 @@ static void restart_check_files(struct api_call *call, const struct machine_entr
                                 struct error *obstacle)
 {
     const struct machine_record *machine = &entry->machine;
-    const struct host_entry *host = record_view_host(&call->view, call->api->host);
-    json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    json_t *next = api_worker_description(call, entry, machine->next ?: machine->description);
     json_auto_t *result = NULL;
-    auto_description struct cluster_description next = {0};
-    if (path_policy_describe(facts, machine->path_policy, machine->next ?: machine->description,
-                             entry->uuid, &next, &call->err) == 0) {
-        json_t *request = json_pack(
-            "{s:o, s:I}", "description", machine_config_to_request(&next.config, &call->err),
-            "new_disks", (json_int_t)machine_record_new_disks(machine, entry->owner.new_disks));
+    if (next) {
+        const json_int_t new_disks = machine_record_new_disks(machine, entry->owner.new_disks);
+        json_t *request = json_pack("{s:o, s:I}", "description", next, "new_disks", new_disks);
         result = api_ask_worker(call, "files", request, "looking for the machine's files");
     }
     if (!result)

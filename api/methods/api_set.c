@@ -114,18 +114,19 @@ static json_t *change_members(const char *text, const json_t *changes)
 static int api_set_check_start(struct api_call *call, const struct machine_entry *entry,
                                const struct machine_record *after)
 {
-    char reason[RECORD_TEXT_SIZE], unused[RECORD_TEXT_SIZE];
     struct record_view own;
     if (entry->owner.stage == OWNER_NONE)
         return 0;
     int r = api_all_begin(call, &own);
-    if (!r && !api_restart_fits(call, entry, after, reason) &&
-        api_restart_fits(call, entry, &entry->machine, unused))
-        r = error_set(&call->err, EBUSY, "'%s' runs, and couldn't start again with this change: %s",
-                      after->name,
-                      call->caller->tenant[0] ? "no host fits"
-                                              // The reason would reveal details of the hosts.
-                                              : reason);
+    if (!r) {
+        const struct restart_place place = api_restart_place(call, entry, after);
+        // The reason would reveal details of the hosts to a tenant.
+        const char *reason = call->caller->tenant[0] ? "no host fits" : place.reason;
+        if (!place.fits && api_restart_place(call, entry, &entry->machine).fits)
+            r = error_set(&call->err, EBUSY,
+                          "'%s' runs, and couldn't start again with this change: %s", after->name,
+                          reason);
+    }
     api_all_end(call, &own);
     return r;
 }

@@ -41,22 +41,10 @@ const char *api_snapshots_find_host(struct api_call *call, const struct machine_
     return NULL;
 }
 
-// Returns the machine's description with the files of this host, or NULL with an error.
-static json_t *api_snapshots_describe(struct api_call *call, const struct machine_entry *entry)
-{
-    const struct host_entry *host = record_view_host(&call->view, call->api->host);
-    json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    auto_description struct cluster_description description = {0};
-    return path_policy_describe(facts, entry->machine.path_policy, entry->machine.description,
-                                entry->uuid, &description, &call->err)
-               ? NULL
-               : machine_config_to_request(&description.config, &call->err);
-}
-
 json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry)
 {
     const struct disk_expectation expected = own_disks_expect(&call->view, entry, call->api->host);
-    json_t *description = api_snapshots_describe(call, entry);
+    json_t *description = api_worker_description(call, entry, entry->machine.description);
     if (!description)
         return NULL;
     json_t *request = json_from_fields((struct json_field[]){
