@@ -357,6 +357,9 @@ def main():
     begun = time.monotonic()
     side_by_side([(cases.lead, cases.agents, 1)] * arguments.clusters +
                  [(cases.lead, cases.long, 1, LONG_LEASE), (cases.lead, cases.machines, SIDE_BY_SIDE)])
+    # A fence or an election can end a migration early. If that is common, the points are out of reach.
+    if cases.unreached > 2 + cases.tally.done // 20:
+        cases.tally.failed.append("too many cases were over before their point")
     return cases.tally.end(f"{cases.tally.done} cases in {time.monotonic() - begun:.0f} s, "
                            f"{cases.unreached} of them over before their point", "; ")
 

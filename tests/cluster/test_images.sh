@@ -131,6 +131,9 @@ check "without a password, which all could read" refuses "password" import mine 
 check "and a checksum" refuses "sha256:" import mine "$address" md5:00
 check "and a name" refuses "not a name" import ../mine "$address" "$sum"
 check "that no published image has" refuses "catalogue" import debian:bookworm "$address" "$sum"
+echo '{"images": {"plain": {"urll": 1}}}' >"$work/config/ferry/images.d/typo.json"
+check "which a broken catalogue can't tell" refuses "typo.json" import debian:bookworm "$address" "$sum"
+rm "$work/config/ferry/images.d/typo.json"
 import mine "$address" "sha256:$(printf '%064d' 0)"
 check "a file with another checksum is refused" await has_fault "checksum"
 check "the same name can be imported again" import mine "$address" "$sum"
