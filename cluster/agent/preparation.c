@@ -120,15 +120,15 @@ void preparation_follow(struct preparation *preparation, struct local_machines *
     const uint64_t now = clock_boottime_ns();
     struct error err = {0};
     if (preparation->pid && preparation_poll(preparation) != -EAGAIN)
-        preparation->fill_again_ns = now + FILL_AGAIN_NS;
+        preparation->again_ns = now + FILL_AGAIN_NS;
     if (!report->disk_incomplete)
         return;
-    if (!preparation->pid && now >= preparation->fill_again_ns && entry->machine.description) {
+    if (!preparation->pid && now >= preparation->again_ns && entry->machine.description) {
         auto_task struct preparation_task task = {0};
         cluster_description_parse(&task.description, entry->machine.description, &task.fault);
         json_object_set_new(task.description.image, "only_fills", json_true());
         preparation->fills = true;
-        preparation->fill_again_ns = now + FILL_AGAIN_NS;
+        preparation->again_ns = now + FILL_AGAIN_NS;
         if (preparation_start_worker(preparation, machines, entry, &task, &err))
             snprintf(preparation->text, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
                      err.message);

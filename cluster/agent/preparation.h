@@ -12,14 +12,15 @@
 #include "cluster/agent/local_machines.h"
 
 struct preparation {
-    pid_t pid;      // 0: no worker is running
-    bool done;      // the machine can start
-    bool fills;     // the worker only fills the disk of a machine that can already run
-    bool had_proof; // for stale_copies.h: the holder was using the disks when the last worker
-                    // started
-    uint64_t fill_again_ns;
-    uint64_t mod;                // revision of the machine record for which the worker was started
-    int errors, output;          // the running worker's stderr and stdout
+    pid_t pid;          // 0: no worker is running
+    bool done;          // the machine can start
+    bool fills;         // the worker only fills the disk of a machine that can already run
+    bool had_proof;     // for stale_copies.h: the holder was using the disks when the last worker
+                        // started
+    unsigned failures;  // for stale_copies.h
+    uint64_t again_ns;  // when a worker that has failed may start again, on CLOCK_BOOTTIME
+    uint64_t mod;       // revision of the machine record for which the worker was started
+    int errors, output; // the running worker's stderr and stdout
     char text[RECORD_TEXT_SIZE]; // the worker's progress, or its error
 };
 

@@ -1,10 +1,13 @@
 #include "cluster/agent/stale_copies.h"
 
+#include "base/clock.h"
 #include "base/log.h"
 #include "cluster/agent/agent_driver.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "vmm/config/cluster_description.h"
+
+enum { RETRIES = 4 }; // after 1, 2, 4 and 8 s
 
 // A read can be stale, and this host may have become the disks' holder. Only a committed
 // transaction proves that it hasn't.
@@ -41,19 +44,27 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
     return preparation_remove(worker, machines, entry->uuid, task, err);
 }
 
+// A process of the killed target may still hold a copy's lock, so a failure is retried.
+static void stale_copies_fail(struct preparation *worker, const char *uuid, const char *reason)
+{
+    log_warning("machine %s: a stale disk copy can't be removed: %s", uuid, reason);
+    worker->again_ns = clock_boottime_ns() + (NSEC_PER_SEC << worker->failures);
+    worker->done = ++worker->failures > RETRIES;
+}
+
 void stale_copies_poll(struct preparation *worker, struct agent_driver *driver,
                        const struct machine_entry *entry, enum local_process process)
 {
     struct error err = {0};
-    if (worker->pid && preparation_poll(worker) == -EIO) {
-        log_warning("a stale disk copy can't be removed: %s", worker->text);
-        worker->done = true;
-    }
+    if (worker->pid && preparation_poll(worker) == -EIO && entry)
+        stale_copies_fail(worker, entry->uuid, worker->text);
     if (worker->pid)
         return;
     if (!entry || process != LOCAL_NONE ||
         !own_disks_may_be_left_on(&driver->view, entry, driver->host)) {
         worker->done = false;
+        worker->failures = 0;
+        worker->again_ns = 0;
         return;
     }
     // A complete copy is kept until the holder is known to use the disk, so check again at that
@@ -62,11 +73,9 @@ void stale_copies_poll(struct preparation *worker, struct agent_driver *driver,
     if (worker->done && (worker->had_proof || !expected.is_in_use))
         return;
     driver->busy = true;
-    if (!stale_copies_confirm_record(driver, entry))
+    if (clock_boottime_ns() < worker->again_ns || !stale_copies_confirm_record(driver, entry))
         return;
     worker->had_proof = expected.is_in_use;
-    if (stale_copies_start(worker, &driver->local, entry, &expected, &err)) {
-        log_warning("machine %s: a stale disk copy can't be removed: %s", entry->uuid, err.message);
-        worker->done = true;
-    }
+    if (stale_copies_start(worker, &driver->local, entry, &expected, &err))
+        stale_copies_fail(worker, entry->uuid, err.message);
 }

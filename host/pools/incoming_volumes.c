@@ -145,10 +145,15 @@ int incoming_volumes_abort(const char *path, const struct uuid *machine, struct 
 {
     char staged[PATH_MAX];
     struct disk_evidence found;
+    struct stat st;
     disk_epoch_examine(path, &found);
     const struct disk_identity identity = {.states = {found.label.branch}, .state_count = 1};
     inventory_staging_path(path, &identity, staged);
-    return disk_epoch_find_copy(staged, machine) == DISK_COPY_INCOMPLETE
-               ? disk_files_delete_managed(staged, &unfinished, err)
-               : 0;
+    if (disk_epoch_find_copy(staged, machine) == DISK_COPY_INCOMPLETE)
+        return disk_files_delete_managed(staged, &unfinished, err);
+    // A target that was killed before it wrote the mark has left only an empty epoch file.
+    disk_epoch_examine(staged, &found);
+    if (found.status == DISK_EVIDENCE_UNCLAIMED && lstat(staged, &st) != 0 && errno == ENOENT)
+        return disk_files_delete_side_file(staged, ".epoch", err);
+    return 0;
 }

@@ -102,6 +102,14 @@ class World:
             raise Wrong(f"a command succeeds instead of saying '{refusal}'")
         return output
 
+    def await_deletion(self, what, *patterns):
+        def find():
+            return [str(file) for pattern in patterns for file in self.work.glob(pattern)]
+        try:
+            wait_until(what, lambda: not find())
+        except Wrong as wrong:
+            raise Wrong(f"{wrong}\n{find()}") from wrong
+
     def file_of(self, path, host):
         pool, name = path.split(":")
         return self.work / (f"own{host}" if pool == "own" else pool) / name
@@ -387,7 +395,7 @@ class World:
                 send_signal(pid, signal.SIGKILL)
         self.hosts.ferry(1, "vm", "migrate", machine.name, "--cancel", check=False)
         self.await_rest(machine)
-        wait_until("the incomplete copy is gone", lambda: not any(self.work.glob(staged)))
+        self.await_deletion("the incomplete copy is gone", staged)
         self.kept.update(dict.fromkeys(in_place))  # these may have any contents now
         if not copies["disk0"].exists() or copies["disk0"].read_bytes() != before:
             raise Wrong("a return that fails has changed the old copy")
@@ -485,9 +493,9 @@ class World:
         for file in {*self.detached, *self.old}:
             if file.exists():
                 self.delete_file(file)
-        left = [*self.work.glob("own?/*"), *self.work.glob("all/*"), *json.loads(self.ferry("disk", "ls", "--cluster", "--format", "json"))]
-        if left:
-            raise Wrong(f"all is removed, but files are left\n{left}")
+        self.await_deletion("the pools are empty", "own?/*", "all/*")  # a host deletes a volume's side files last
+        if left := json.loads(self.ferry("disk", "ls", "--cluster", "--format", "json")):
+            raise Wrong(f"all is removed, but disks are listed\n{left}")
 
 
 if __name__ == "__main__":

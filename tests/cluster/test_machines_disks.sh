@@ -146,6 +146,22 @@ check "a return begins" await is_arriving
 quiet on 1 vm migrate app --cancel
 check "and is cancelled" await not is_arriving
 await is_unused h1 && await why app cancelled
+quiet on 1 vm migrate app --to h1 --bandwidth 64K
+await not why app cancelled
+has_arrived_in_part() { [ -s "$work/target.incoming-00000000" ]; }
+require "another return begins" await has_arrived_in_part
+uuid=$(machine_field app uuid)
+ferryd_stop 1
+pkill -KILL -f "ferry-machine $uuid .*$work/run1"
+python3 -c 'import fcntl, signal, sys; file = open(sys.argv[1], "r+"); fcntl.lockf(file, fcntl.LOCK_EX); print(flush=True); signal.pause()' \
+    "$work/target.incoming-00000000" >"$work/locked" &
+holder=$!
+await test -s "$work/locked"
+ferryd_continue 1
+check "the killed target's copy can't be deleted while a process has it" await grep -q "stale disk copy can't" "$work/log1"
+kill "$holder"
+check "but is deleted afterwards" await not is_arriving
+await is_unused h1
 says "the old copy is still there" 0 old state_of app/disk2 h1
 says "as is the file that was being overwritten" 0 incomplete state_of app/disk1 h1
 touch -r "$work/target" "$work/time" && write target "an edit" && touch -r "$work/time" "$work/target"

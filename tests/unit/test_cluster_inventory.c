@@ -354,6 +354,22 @@ START_TEST(an_abort_deletes_only_this_machines_unfinished_copy)
 }
 END_TEST
 
+// The target can be killed after it has made the epoch file, and before it has written the mark.
+START_TEST(an_abort_deletes_an_empty_epoch_file_without_a_copy)
+{
+    const char *staged = "pool/web.img.incoming-00000003";
+    const char *epoch_file = "pool/web.img.incoming-00000003.epoch";
+    const bool has_users_file = _i;
+    leave_copy(DISK_COPY_OLD);
+    scene_put(epoch_file, "");
+    if (has_users_file)
+        scene_put(staged, "the user's");
+    ck_assert_int_eq(incoming_volumes_abort(scene_path("@"), &web, &err), 0);
+    ck_assert(scene_has("@") && scene_has(staged) == has_users_file);
+    ck_assert(scene_has(epoch_file) == has_users_file);
+}
+END_TEST
+
 START_TEST(no_disk_arrives_in_a_file_that_is_being_deleted)
 {
     leave_copy(DISK_COPY_INCOMPLETE);
@@ -596,6 +612,7 @@ int main(void)
     tcase_add_test(tests, the_agent_deletes_only_copies_of_failed_migrations);
     tcase_add_test(tests, only_a_copy_of_the_arriving_disk_is_overwritten);
     tcase_add_loop_test(tests, an_abort_deletes_only_this_machines_unfinished_copy, 0, 4);
+    tcase_add_loop_test(tests, an_abort_deletes_an_empty_epoch_file_without_a_copy, 0, 2);
     tcase_add_loop_test(tests, no_disk_arrives_in_a_file_that_is_being_deleted, 0, 2);
     tcase_add_test(tests, only_the_machines_own_disk_has_an_epoch);
     tcase_add_loop_test(tests, a_deleted_machine_takes_only_its_own_known_disks, 0,
