@@ -253,9 +253,12 @@ def sleeper(stage):
 
 def late_fence(stage):
     """A host sleeps, and the manager falls asleep just before it fences it; the host wakes up and its machine goes on."""
-    home = stage.victim("idle1")
-    manager = stage.manager()
-    stage.lead(stage.away_from(home, manager))
+    until(stage.manager, "there is a manager")
+    home, manager = HOSTS, stage.manager()  # the store keeps its majority while both sleep
+    stage.lead(stage.away_from(manager))
+    # The host learns the new leader. A request to the sleeping one would wait until there is another manager.
+    stage.move("idle1", home)
+    time.sleep(1.5 * stage.renew)
     stage.arm(manager, "manager-before-fence")
     stage.stop(home)
     stage.await_point(manager)
