@@ -28,7 +28,9 @@ by_uefi() {
 by_cdrom() {
     install fresh --cdrom "$work/installer.iso" --disk "$work/bios.img" --disk size=0.01 --wait 20 >"$work/installation" 2>&1 &
     installation=$!
-    check "--cdrom boots the installer, although the disk could boot" await has_printed fresh ferry-installer
+    has_booted_or_failed() { has_printed fresh ferry-installer || grep ^ERROR "$work/installation"; }
+    await has_booted_or_failed
+    require "--cdrom boots the installer, although the disk could boot" has_printed fresh ferry-installer
     card_slot() { ferry device list fresh --format json | jq -e '.[] | select(.id == "net0") | .slot'; }
     slot=$(card_slot)
     await sh -c 'virsh list --persistent | grep fresh'

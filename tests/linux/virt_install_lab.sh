@@ -22,7 +22,8 @@ loaded=$(ls "$python"/lib-dynload/*.so $packages/gi/_gi.*.so $packages/libvirtmo
 for file in $loaded $(ldd $loaded | awk '$3 ~ /^\// { print $3 }' | sort -u) "$python" $packages/libvirt.py $packages/libxml2.py \
     $packages/gi $packages/requests $packages/urllib3 $packages/idna $packages/char[ds]et* $packages/certifi $packages/six.py \
     $libraries/girepository-1.0 /usr/share/virt-manager/virtinst /usr/bin/python3 /usr/bin/virt-install /usr/bin/virsh \
-    /usr/bin/xorrisofs /usr/sbin/dnsmasq /usr/share/OVMF /usr/share/seabios /etc/passwd /etc/group; do
+    /usr/bin/qemu-img /usr/bin/qemu-nbd /usr/bin/xorrisofs /usr/sbin/dnsmasq /usr/share/OVMF /usr/share/seabios \
+    /etc/passwd /etc/group; do
     [ ! -e "$file" ] || set -- "$@" --file "$(readlink -f "$file"):$file"
 done
 exec scripts/lab --timeout 2300 --env "WAYS=${WAYS:-}" "$@" --file $disks --file $disks/osinfo:/usr/share/osinfo \
