@@ -6,8 +6,7 @@
 . tests/lib/boot_phases.sh
 await_seconds=1800
 tests/linux/debian_host /srv/data || exit
-FERRY_DATA_DIR=/srv/data HOME=/root
-export FERRY_DATA_DIR HOME
+export FERRY_DATA_DIR=/srv/data FERRY_IMAGE_DIR=/srv/data/images HOME=/root
 has_boot_files() { ls /srv/data/images/images/*/boot-files; }
 has_boot_files && knows_kernel=yes
 cat >"$work/user-data" <<'END'
