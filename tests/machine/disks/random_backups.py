@@ -196,7 +196,7 @@ class World(random_commands.World):
         machine = self.pick_machine(dice, lambda machine: machine.identity is identity and not machine.runs)
         then_id, described = dice.pick(set(machine.writable()) & set(contents)), self.described_disks(machine)
         then = json.loads(self.repository.restic("dump", "--no-lock", backup, "/machine.json"))["description"]["disks"]
-        uuid = next(entry.get("uuid") for entry in then if entry["id"] == then_id)
+        uuid, read_only = next((entry.get("uuid"), entry["read_only"]) for entry in then if entry["id"] == then_id)
         disk_id = next((key for key, now in described.items() if now.get("uuid") == uuid), then_id)
         if disk_id not in machine.writable():
             raise Inapplicable
@@ -211,12 +211,13 @@ class World(random_commands.World):
             former.path = min({entry["path"] for entry in self.query(machine.host, "disk", "ls")} - before)
             machine.detached.append(former)
             disk.data[:] = data
+            machine.saved[disk_id] = Attachment(disk, read_only)
             return
         if is_same and isinstance(disk, UserFile) and not disk.away and not self.others_with(disk, machine):
             raise Wrong(f"the restore has left the user's file {disk} behind")
         machine.has_doubtful_copies = True
         with machine.changing_disks():
-            machine.saved[disk_id] = Attachment(Disk(data), False)
+            machine.saved[disk_id] = Attachment(Disk(data), read_only)
 
     def finish(self):
         super().finish()
