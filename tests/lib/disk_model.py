@@ -239,8 +239,9 @@ class Hosts:
 
     def verify_description(self, machine):
         described = self.described_disks(machine)
-        if {key: entry["read_only"] for key, entry in described.items()} != {key: a.read_only for key, a in machine.disks.items()}:
-            raise Wrong(f"{machine} has other disks than it should\n{list(described.values())}")
+        wanted = {key: attachment.read_only for key, attachment in machine.disks.items()}
+        if {key: entry["read_only"] for key, entry in described.items()} != wanted:
+            raise Wrong(f"{machine} has other disks than it should\n{list(described.values())}\nIDs, and which are read-only: {wanted}")
         for disk_id, (disk, _) in machine.disks.items():
             if not isinstance(disk, UserFile):
                 disk.path = described[disk_id]["path"]

@@ -434,7 +434,10 @@ class SnapshotOperations(MachineOperations):
             # A file that was attached twice has become two copies of one lineage in a migration.
             if disk not in [*machine.detached, *machine.attached()]:
                 same_id = machine.saved.get(disk_id)
-                disk = same_id.disk if same_id and same_id.disk.lineage is disk.lineage else present.get(disk.lineage, disk)
+                if same_id and same_id.disk.lineage is disk.lineage:
+                    disk = same_id.disk
+                elif present.get(disk.lineage) not in [other for other, _ in snapshot.disks.values()]:  # which has its own ID
+                    disk = present.get(disk.lineage, disk)
             if not read_only:
                 disk = Disk(snapshot.contents[disk_id], disk.image)
             elif b"CIDATA" in disk.data:  # the copy gets a seed of its own, under any free ID
