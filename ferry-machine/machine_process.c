@@ -353,7 +353,8 @@ static enum supervisor_report process_describe_end(const struct process *p, int 
 
 static void process_pass_changes(struct process *p)
 {
-    machine_changes_set_backing(p->machine, p->backing_sums);
+    for (unsigned i = 0; i < machine_config(p->machine)->disk_count; i++)
+        machine_changes_set_backing(p->machine, i, p->backing_sums[i]);
     if (p->changes_fd < 0)
         return;
     if (!p->request->incoming)

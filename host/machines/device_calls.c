@@ -17,6 +17,7 @@
 #include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 #include "vmm/qcow2/qcow2_chain.h"
@@ -192,8 +193,10 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         json_object_set_new(object, "epoch_file", json_pack("{s:i}", "fd", (int)count));
         fds[count++] = epoch_fd;
     }
-    r = run_record_call(client, "device.add", json_pack("{s:o}", "disk", object), fds, count,
-                        ACCESS_TIMEOUT_MS, result, err);
+    // The sandbox hides the backing files from the machine's process.
+    json_t *params = json_pack("{s:o, s:I}", "disk", object, "backing_sum",
+                               (json_int_t)change_stamp_sum_backing(disk));
+    r = run_record_call(client, "device.add", params, fds, count, ACCESS_TIMEOUT_MS, result, err);
     if (epoch_fd >= 0)
         close(epoch_fd);
     block_files_close(&files);

@@ -10,6 +10,7 @@
 #include "tests/unit/control_peer.h"
 #include "tests/unit/run_suite.h"
 #include "vmm/control/control.h"
+#include "vmm/disks/machine_changes.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/machine_balloon.h"
 #include "vmm/machine_hotplug.h"
@@ -134,6 +135,9 @@ json_t *machine_stats(struct machine *machine)
 int machine_devices_may_change(const struct machine *machine, struct error *error)
 {
     return 0;
+}
+void machine_changes_set_backing(struct machine *machine, unsigned index, uint64_t sum)
+{
 }
 int machine_add_disk(struct machine *machine, json_t *disk, struct block_files *files,
                      struct block_backend *connected, int epoch_fd, char id[MACHINE_ID_SIZE],

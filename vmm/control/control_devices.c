@@ -13,6 +13,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/net/net_backend.h"
+#include "vmm/disks/machine_changes.h"
 #include "vmm/machine_hotplug.h"
 
 enum { CONNECTING_LIMIT = 8 }; // each uses a thread
@@ -25,6 +26,7 @@ struct connecting {
     json_t *disk;
     struct block_files files;       // a duplicate of the control socket
     int epoch_fd;                   // for machine_add_disk()
+    uint64_t backing_sum;           // for machine_changes_set_backing()
     struct machine_config one_disk; // contains only this disk, for the thread
     pthread_t thread;
     uv_async_t done;
@@ -106,12 +108,15 @@ static void end_connecting(struct connecting *c, bool taken)
 static void on_connected(uv_async_t *done)
 {
     struct connecting *c = done->data;
+    struct machine *machine = c->owner->machine;
+    const unsigned index = machine_config(machine)->disk_count;
     char id[MACHINE_ID_SIZE];
     pthread_join(c->thread, NULL);
     int rc = c->result;
     if (rc == 0) // the machine may have changed in the meantime: check everything again
-        rc = machine_add_disk(c->owner->machine, c->disk, &c->files, c->backend, c->epoch_fd, id,
-                              &c->err);
+        rc = machine_add_disk(machine, c->disk, &c->files, c->backend, c->epoch_fd, id, &c->err);
+    if (rc == 0)
+        machine_changes_set_backing(machine, index, c->backing_sum);
     if (rc < 0)
         control_request_fail_error(c->request, &c->err);
     else
@@ -122,9 +127,10 @@ static void on_connected(uv_async_t *done)
 // Starts a thread that connects to the disk's server. Takes ownership of `files` and `epoch_fd`
 // on success.
 static int begin_connecting(struct control_devices *d, struct control_request *request,
-                            json_t *disk, const struct block_files *files, int epoch_fd,
+                            const json_t *params, const struct block_files *files, int epoch_fd,
                             struct error *err)
 {
+    json_t *disk = json_object_get(params, "disk");
     unsigned one_disk = 0;
     int rc = machine_devices_may_change(d->machine, err);
     if (rc < 0)
@@ -143,6 +149,7 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
     c->request = request;
     c->files = *files;
     c->epoch_fd = epoch_fd;
+    c->backing_sum = json_field_number(params, "backing_sum");
     rc = machine_config_add_disk_json(&c->one_disk, disk, ORIGIN_HOST, err);
     const int fd = files->fds[disk_config_socket_role(&c->one_disk.disks[0])];
     c->socket = rc < 0 ? -1 : fcntl(fd, F_DUPFD_CLOEXEC, 0);
@@ -196,9 +203,10 @@ static int take_disk_files(struct control_request *request, json_t *disk, struct
 
 // Adds a disk. *comes returns true if the reply is sent later.
 static int control_devices_add_disk(struct control_devices *d, struct control_request *request,
-                                    json_t *disk, char id[MACHINE_ID_SIZE], bool *comes,
+                                    const json_t *params, char id[MACHINE_ID_SIZE], bool *comes,
                                     struct error *err)
 {
+    json_t *disk = json_object_get(params, "disk");
     const char *path = json_string_value(json_object_get(disk, "path"));
     const json_t *epoch_file = json_object_get(disk, "epoch_file");
     struct block_files files;
@@ -211,7 +219,7 @@ static int control_devices_add_disk(struct control_devices *d, struct control_re
         rc = epoch_fd = control_request_take_fd(request, epoch_file, err);
     json_object_del(disk, "epoch_file");
     if (rc >= 0)
-        rc = *comes ? begin_connecting(d, request, disk, &files, epoch_fd, err)
+        rc = *comes ? begin_connecting(d, request, params, &files, epoch_fd, err)
                     : machine_add_disk(d->machine, disk, &files, NULL, epoch_fd, id, err);
     if (rc < 0)
         block_files_close(&files);
@@ -259,7 +267,7 @@ static void device_add(void *opaque, struct control_request *request, json_t *pa
     json_t *disk = json_object_get(params, "disk"), *net = json_object_get(params, "net");
     int rc;
     if (json_is_object(disk) && !net)
-        rc = control_devices_add_disk(opaque, request, disk, id, &comes, &err);
+        rc = control_devices_add_disk(opaque, request, params, id, &comes, &err);
     else if (json_is_object(net) && !disk)
         rc = control_devices_add_net(machine_of(opaque), request, net,
                                      json_object_get(params, "addressing"), id, &err);

@@ -146,10 +146,9 @@ static void machine_changes_list(const struct machine *m, struct tracked_disk *d
                                   .loss = m->changes.disks[i].loss};
 }
 
-void machine_changes_set_backing(struct machine *m, const uint64_t *sums)
+void machine_changes_set_backing(struct machine *m, unsigned index, uint64_t sum)
 {
-    for (unsigned i = 0; i < m->config.disk_count; i++)
-        m->changes.disks[i].backing = sums[i];
+    m->changes.disks[index].backing = sum;
 }
 
 void machine_changes_load(struct machine *m, int fd)

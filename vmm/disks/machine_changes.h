@@ -15,7 +15,7 @@ struct machine_changes {
         bool is_arriving;             // a migration hasn't sent all of the map yet
         struct change_stamp unlocked; // the image when the machine unlocked it
         struct change_stamp paused;   // the image when the machine was paused
-        uint64_t backing;             // as at the start; 0 for a disk that was plugged in
+        uint64_t backing;             // machine_changes_set_backing()
     } disks[MACHINE_DISKS_LIMIT];
     int fd; // the file for the machine's end; 0: none
     bool is_unlocked, is_paused;
@@ -24,8 +24,8 @@ struct machine_changes {
 
 // ---- the file ----
 
-// `sums` has change_stamp_sum_backing() of each disk. The files' locks keep that true.
-void machine_changes_set_backing(struct machine *machine, const uint64_t *sums);
+// `sum` is the disk's change_stamp_sum_backing(). The files' locks keep that true.
+void machine_changes_set_backing(struct machine *machine, unsigned index, uint64_t sum);
 // Loads the saved maps. The disks are locked, and the guest hasn't run.
 void machine_changes_load(struct machine *machine, int fd);
 // Takes over the file in which the maps will be saved, and voids its contents.

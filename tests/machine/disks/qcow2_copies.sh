@@ -96,4 +96,15 @@ check "the guest sees the change" test "$(seen a)" != "$before"
 at a ferry snapshot web five --disks-only >/dev/null && stop a
 at a ferry disk export web/disk0 five.raw --snapshot five >/dev/null
 check "and the next snapshot has it" qemu-img compare -F raw web.qcow2 five.raw
+
+# ---- a disk that is plugged in ----
+plug_in() { # NAME: the machine gets NAME.qcow2 while it runs, is backed up, and stops
+    cp base.img "$1.img" && qemu-img create -q -f qcow2 -F raw -b "$1.img" "$1.qcow2" && at a ferry start web && boots a &&
+        at a ferry set web --disk "$1.qcow2,backing=$1.img" && at a ferry backup web --to "$repository" && stop a
+}
+require "a running machine gets a disk with a backing file" plug_in second
+check "whose map of changes outlasts the machine's process" json_is .incremental at a ferry backup web --to "$repository"
+require "it gets another" plug_in third
+dd if=/dev/urandom of=third.img bs=1K seek=700 count=1 conv=notrunc status=none
+check "whose map ends if the backing file changes" json_is '.incremental | not' at a ferry backup web --to "$repository"
 finish

@@ -39,15 +39,12 @@ class World(random_commands.World):
         self.repository = Repository(self.work)
         self.backups = {}  # {ID of the backup: (the machine's name, its identity, {ID of the disk: bytes})}
         self.tracked = {}  # {identity of a machine: own_disks() of its last backup}
-        self.was_added_with_backing = set()  # names of machines
         self.seconds = 0.1  # that the last backup took
 
     def note(self, host, text):
         super().note(host, text)
         if not HARMLESS.match(text):
             self.tracked.clear()
-        if added := re.match(r"ferry (?:set|device add) (\S+) .*backing=", text):
-            self.was_added_with_backing.add(added[1])
 
     def own_disks(self, machine):
         return {(disk_id, disk.lineage) for disk_id, (disk, read_only) in machine.disks.items()
@@ -72,10 +69,7 @@ class World(random_commands.World):
         if "changes that the machine hasn't made" in errors:
             raise Wrong(f"the map of changes of {machine} is wrong\n{errors}")
         for disk_id, _ in self.own_disks(machine) & self.tracked.get(machine.identity, set()):
-            # A known limit: the machine that gets such a disk while it runs has no stamp of the backing file.
-            may_lose_map = (machine.name in self.was_added_with_backing and
-                            "backing=" in getattr(machine.disks[disk_id].disk, "options", ""))
-            if result and disk_id in reasons(result) and not (may_lose_map and "was stopped" in reasons(result)[disk_id]):
+            if result and disk_id in reasons(result):
                 raise Wrong(f"the backup isn't incremental\n{disk_id}: {reasons(result)[disk_id]}")
 
     def record_backup(self, machine, contents):
