@@ -378,7 +378,8 @@ const struct api_method_entry api_methods[] = {
     {"vm.check_restart", METHOD(api_vm_check_restart), API_VIEWER, .slow = true,
      .for_tenants = true, .verb = "GET", .path = "/v1/machines/{name}/check-restart",
      .summary = "Checks that a running machine could start again if it ended now: a host must fit, "
-                "and must have the machine's files. A host that doesn't answer is no obstacle.",
+                "and must have the machine's files, CPUs and CPU features. A host that doesn't "
+                "answer is no obstacle.",
      PARAMS(MACHINE, {"only", API_STRING, "only check the placement, or the files on this host",
                       OPTIONAL, .values = "placement|files"}),
      RESULT({"obstacle", API_STRING, "what would prevent the start, or \"\""})},

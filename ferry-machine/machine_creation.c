@@ -450,7 +450,7 @@ int machine_creation_machine(struct process *p, struct error *err)
 {
     int prepared = host_path_check_machine(p->config, err);
     if (!prepared)
-        prepared = tuning_check_host(p->config, err) ?: activate_disks(p, err);
+        prepared = tuning_check_host(p->config, NULL, err) ?: activate_disks(p, err);
     if (p->request->lease)
         p->ssh_port = p->saving.former_ssh_port;
     if (!prepared && p->request->lease)

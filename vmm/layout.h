@@ -15,6 +15,12 @@ struct machine_layout {
 extern const struct machine_layout layout_direct;   // ferry loads the kernel
 extern const struct machine_layout layout_firmware; // UEFI or BIOS
 
+// How many of `memory` bytes of RAM lie at LAYOUT_HIGH_RAM.
+static inline uint64_t layout_high_ram_size(const struct machine_layout *layout, uint64_t memory)
+{
+    return memory > layout->low_ram_end ? memory - layout->low_ram_end : 0;
+}
+
 // Without firmware, RAM starts at 0, and the part above LAYOUT_LOW_RAM_END continues at 4 GiB.
 #define LAYOUT_LOW_RAM_END UINT64_C(0xc0000000)
 #define LAYOUT_HIGH_RAM    UINT64_C(0x100000000)

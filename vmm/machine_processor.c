@@ -30,8 +30,7 @@ static int machine_processor_check(const struct machine *m, struct error *err)
 
 static uint64_t machine_processor_ram_end(const struct machine *m)
 {
-    uint64_t low = m->layout->low_ram_end;
-    return LAYOUT_HIGH_RAM + (m->config.memory > low ? m->config.memory - low : 0);
+    return LAYOUT_HIGH_RAM + layout_high_ram_size(m->layout, m->config.memory);
 }
 
 static int machine_processor_build(struct machine *m, struct error *err)

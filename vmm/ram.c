@@ -108,6 +108,15 @@ int ram_create(struct ram *ram, const struct kvm *kvm, const struct machine_layo
     return r;
 }
 
+int ram_check_size(uint64_t size, struct error *err)
+{
+    void *start = ram_map_region(size, err);
+    if (!start)
+        return -err->code;
+    munmap(start, size);
+    return 0;
+}
+
 void ram_destroy(struct ram *ram)
 {
     for (unsigned i = 0; i < ram->memory.count; i++)

@@ -29,6 +29,9 @@ static inline uint64_t ram_total(const struct machine_layout *layout, uint64_t s
 // least LAYOUT_RAM_MINIMUM.
 int ram_create(struct ram *ram, const struct kvm *kvm, const struct machine_layout *layout,
                uint64_t size, const struct host_tuning *tuning, struct error *err);
+// Checks that the kernel would grant a region of `size` bytes, which is page-aligned and not 0.
+// Touches no memory. Returns 0 or -errno with a message.
+int ram_check_size(uint64_t size, struct error *err);
 void ram_destroy(struct ram *ram);
 // Sets all RAM to zero and returns its pages to the host, unless they are preallocated. No vCPU
 // may run, and no I/O may be in flight.

@@ -170,6 +170,8 @@ static int worker_check_files(json_t *request, json_t **result, struct error *er
     }
     if (!r)
         r = restore_check_files(&config, err);
+    if (!r) // the placement has counted the memory
+        r = restore_check_settings(&config, NULL, err);
     *result = r ? NULL : json_object();
     return r;
 }

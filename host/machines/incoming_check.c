@@ -399,7 +399,7 @@ static int preview_try_network(const struct preview *p, const struct net_config 
 
 static int preview_check_tuning(struct preview *p, struct error *err)
 {
-    return tuning_check_host(&p->source, err);
+    return tuning_check_host(&p->source, NULL, err);
 }
 
 // Completes the description as the receiver will.

@@ -6,16 +6,22 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "base/files/confined_path.h"
 #include "base/process/run_program.h"
 #include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
+#include "host/machines/image_check.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/tuning.h"
 #include "host/networks/network.h"
+#include "vmm/cpu/cpu_control.h"
+#include "vmm/cpu/cpu_host.h"
 #include "vmm/cpu/kvm_device.h"
 #include "vmm/helpers/port_forward.h"
 #include "vmm/qcow2/qcow2_helper.h"
+#include "vmm/ram.h"
 
 static int restore_check_processor(const struct cpuid_table *cpuid, struct error *err)
 {
@@ -99,6 +105,36 @@ static int restore_check_installed(const struct machine_config *config, struct e
     return r;
 }
 
+static uint64_t restore_check_high_ram(const struct machine_config *config)
+{
+    return layout_high_ram_size(config->kernel ? &layout_direct : &layout_firmware, config->memory);
+}
+
+// The kernel usually judges each mapping alone. With strict accounting (mode 2 in Linux's
+// Documentation/mm/overcommit-accounting.rst) the running machine still counts.
+static int restore_check_ram(const struct machine_config *config,
+                             const struct machine_config *running, struct error *err)
+{
+    char mode[8];
+    if (config->tuning.hugepages || config->memory <= running->memory)
+        return 0;
+    bounded_read_file(mode, sizeof(mode), "/proc/sys/vm/overcommit_memory");
+    if (*mode == '2')
+        return ram_check_size(config->memory - running->memory, err);
+    const uint64_t high = restore_check_high_ram(config), low = config->memory - high;
+    return ram_check_size(high > low ? high : low, err);
+}
+
+// Checks the memory, the tuning and the CPU time of a machine that replaces `running`.
+static int restore_check_resources(const struct machine_config *config,
+                                   const struct machine_config *running, struct error *err)
+{
+    int r = tuning_check_host(config, running, err);
+    if (!r)
+        r = cpu_control_check_host(&config->cpu_time, config->cpus, err);
+    return r ? r : restore_check_ram(config, running, err);
+}
+
 int restore_check_host(const struct machine_config *config, const struct cpuid_table *cpuid,
                        const struct machine_config *running, struct error *err)
 {
@@ -107,8 +143,9 @@ int restore_check_host(const struct machine_config *config, const struct cpuid_t
         r = restore_check_processor(cpuid, err);
     if (!r)
         r = machine_files_check_unmanaged(config, err);
-    if (!r && !running)
-        r = machine_files_check_macs(config, err);
+    if (!r)
+        r = running ? restore_check_resources(config, running, err)
+                    : machine_files_check_macs(config, err);
     return r ? r : restore_check_networks(config, running, err);
 }
 
@@ -174,12 +211,24 @@ static int restore_check_new_ports(const char *forwards, const struct machine_co
     return r;
 }
 
+int restore_check_settings(const struct machine_config *config,
+                           const struct machine_config *running, struct error *err)
+{
+    const uint64_t ram_end = LAYOUT_HIGH_RAM + restore_check_high_ram(config);
+    int r = restore_check_resources(config, running ? running : config, err);
+    return r ? r : cpu_host_check_model(config->cpu_model, config->cpus, ram_end, err);
+}
+
 int restore_check_restart(const struct machine_config *config, const struct machine_config *running,
                           struct error *err)
 {
     int r = restore_check_files(config, err);
     if (!r)
         r = restore_check_installed(config, err);
+    if (!r)
+        r = restore_check_settings(config, running, err);
+    if (!r && config->kernel)
+        r = image_check_kernel(config, err);
     for (unsigned i = 0; running && i < config->net_count && !r; i++)
         if (config->nets[i].kind == NET_USER)
             r = restore_check_new_ports(config->nets[i].forwards, running, err);

@@ -11,9 +11,13 @@
 int restore_check_host(const struct machine_config *config, const struct cpuid_table *cpuid,
                        const struct machine_config *running, struct error *err);
 // Checks the host, the files and the ports for the next start of a machine that runs. `running` is
-// its present description; if that is NULL, the ports aren't checked.
+// its present description; if that is NULL, the ports and the amount of memory aren't checked.
 int restore_check_restart(const struct machine_config *config, const struct machine_config *running,
                           struct error *err);
+// Checks only the CPU model, the CPU time, the tuning, and the memory. If `running` is NULL, the
+// amount of memory isn't checked.
+int restore_check_settings(const struct machine_config *config,
+                           const struct machine_config *running, struct error *err);
 // Checks only that the kernel, the initrd, the disks and their bases can be read.
 int restore_check_files(const struct machine_config *config, struct error *err);
 // Checks only the networks and the sockets.

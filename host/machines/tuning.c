@@ -37,7 +37,8 @@ static bool tuning_keep_allowed(struct sched_cpus *cpus)
     return any;
 }
 
-static int tuning_check_huge_pages(const struct machine_config *config, struct error *err)
+static int tuning_check_huge_pages(const struct machine_config *config, uint64_t freed,
+                                   struct error *err)
 {
     char pool[100] = "/sys/kernel/mm" HUGE_PAGE_POOL;
     // The kernel may add surplus pages on demand, so only an attempt can tell.
@@ -46,7 +47,7 @@ static int tuning_check_huge_pages(const struct machine_config *config, struct e
     if (config->tuning.has_numa_node)
         snprintf(pool, sizeof(pool), NODE_DIRECTORY HUGE_PAGE_POOL, config->tuning.numa_node);
     const uint64_t needed = config->memory / HUGE_PAGE_SIZE;
-    const uint64_t unused = tuning_read_number(pool, "free_hugepages", "");
+    const uint64_t unused = tuning_read_number(pool, "free_hugepages", "") + freed / HUGE_PAGE_SIZE;
     if (unused >= needed)
         return 0;
     return error_set(err, ENOMEM,
@@ -58,22 +59,23 @@ static int tuning_check_huge_pages(const struct machine_config *config, struct e
 
 // Allocating more than is available would call the OOM killer, which may choose another machine.
 static int tuning_check_free_memory(const struct machine_config *config, const char *node,
-                                    struct error *err)
+                                    uint64_t freed, struct error *err)
 {
     const uint64_t kib = config->tuning.has_numa_node
                              ? tuning_read_number(node, "meminfo", "MemFree:") +
                                    tuning_read_number(node, "meminfo", " Active(file):") +
                                    tuning_read_number(node, "meminfo", " Inactive(file):")
                              : tuning_read_number("/proc", "meminfo", "MemAvailable:");
-    if (kib >= config->memory >> 10)
+    if (kib + (freed >> 10) >= config->memory >> 10)
         return 0;
     return error_set(err, ENOMEM,
                      "--prealloc: the machine needs %" PRIu64 " MiB, and only %" PRIu64
                      " MiB are available: free some memory, or choose less with --memory",
-                     config->memory >> 20, kib >> 10);
+                     config->memory >> 20, (kib >> 10) + (freed >> 20));
 }
 
-int tuning_check_host(const struct machine_config *config, struct error *err)
+int tuning_check_host(const struct machine_config *config, const struct machine_config *running,
+                      struct error *err)
 {
     const struct host_tuning *t = &config->tuning;
     struct sched_cpus cpus = t->io_affinity;
@@ -89,9 +91,11 @@ int tuning_check_host(const struct machine_config *config, struct error *err)
             err, ENODEV,
             "--io-affinity: this process may use none of the CPUs %s (lscpu lists the CPUs)",
             cpu_list_format(&t->io_affinity, list, sizeof(list)));
+    const uint64_t freed =
+        running && running->tuning.hugepages == t->hugepages ? running->memory : 0;
     if (t->hugepages)
-        return tuning_check_huge_pages(config, err);
-    return t->prealloc ? tuning_check_free_memory(config, node, err) : 0;
+        return tuning_check_huge_pages(config, freed, err);
+    return t->prealloc ? tuning_check_free_memory(config, node, freed, err) : 0;
 }
 
 int tuning_bind_process(const struct machine_config *config, struct error *err)

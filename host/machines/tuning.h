@@ -4,7 +4,9 @@
 
 #include "vmm/config/machine_config.h"
 
-// Checks that the host has the NUMA node, the CPUs, and enough free memory or huge pages.
-int tuning_check_host(const struct machine_config *config, struct error *err);
+// Checks that the host has the NUMA node, the CPUs, and enough free memory or huge pages. `running`
+// is a machine that will end first, or NULL. All of its memory counts as free.
+int tuning_check_host(const struct machine_config *config, const struct machine_config *running,
+                      struct error *err);
 // Binds the calling process to the machine's NUMA node. Call it before the first thread starts.
 int tuning_bind_process(const struct machine_config *config, struct error *err);

@@ -130,7 +130,10 @@ mv "$work/near2/later.img" "$work/later.img"
 check "so does a disk that was deleted" refuses "couldn't start again: .*later.img" on 2 restart roams
 check "and the machine runs on" machine_is roams running
 quiet on 1 set roams --remove disk1
-check "without these disks, it restarts" quiet on 1 restart roams
+quiet on 1 set roams --numa-node 63
+check "so does a NUMA node that the host lacks" refuses "couldn't start again: .*no NUMA node 63" on 1 restart roams
+quiet on 1 set roams --remove numa-node
+check "without these, it restarts" quiet on 1 restart roams
 rm -f "$work"/near2/later.img*
 quiet on 1 vm create idle --wait --kernel "$guest" --append test=idle --memory 32M --host h2
 quiet on 1 set idle --any-host

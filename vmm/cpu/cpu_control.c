@@ -23,6 +23,15 @@ static bool asks_for_cap(const struct cpu_settings *settings)
     return any;
 }
 
+static int check_no_cap(const struct cpu_settings *settings, struct error *err)
+{
+    if (!asks_for_cap(settings))
+        return 0;
+    return error_set(err, ENOTSUP,
+                     "the CPU backend 'sched' has no caps: choose another with "
+                     "--cpu-backend, or leave the option out");
+}
+
 static int cpu_control_choose(const struct cpu_settings *settings, enum cpu_backend *backend,
                               struct error *err)
 {
@@ -44,11 +53,7 @@ static int cpu_control_choose(const struct cpu_settings *settings, enum cpu_back
     case CPU_BACKEND_CGROUP1:
         return cpu_cgroup_usable(1, err);
     case CPU_BACKEND_SCHED:
-        if (asks_for_cap(settings))
-            return error_set(err, ENOTSUP,
-                             "the CPU backend 'sched' has no caps: choose another with "
-                             "--cpu-backend, or leave the option out");
-        return 0;
+        return check_no_cap(settings, err);
     case CPU_BACKEND_NONE:
     case CPU_BACKEND_OWN:
         break;
@@ -170,17 +175,33 @@ static int cpu_control_apply(struct cpu_control *c, struct error *err)
     return 0;
 }
 
-// Creates a core-scheduling cookie for this process, so that its threads share a core only with
-// each other (Linux Documentation/admin-guide/hw-vuln/core-scheduling.rst).
-static int make_core_group(struct error *err)
+// Explains the errno of a failed PR_SCHED_CORE.
+static int refuse_core_group(struct error *err)
 {
-    if (prctl(PR_SCHED_CORE, PR_SCHED_CORE_CREATE, 0, PR_SCHED_CORE_SCOPE_THREAD_GROUP, 0) == 0)
-        return 0;
     int code = errno == EINVAL ? ENOTSUP : errno;
     return error_set(err, code,
                      "--cpu-group: this host's kernel has no core scheduling%s, so vCPUs of "
                      "different machines can't be kept off the two threads of one core",
                      errno == ENODEV ? " for a processor without SMT" : "");
+}
+
+// Creates a core-scheduling cookie for this process, so that its threads share a core only with
+// each other (Linux Documentation/admin-guide/hw-vuln/core-scheduling.rst).
+static int make_core_group(struct error *err)
+{
+    if (prctl(PR_SCHED_CORE, PR_SCHED_CORE_CREATE, 0, PR_SCHED_CORE_SCOPE_THREAD_GROUP, 0) != 0)
+        return refuse_core_group(err);
+    return 0;
+}
+
+int cpu_control_check_host(const struct cpu_settings *settings, unsigned vcpus, struct error *err)
+{
+    uint64_t cookie;
+    if (settings->core_group &&
+        prctl(PR_SCHED_CORE, PR_SCHED_CORE_GET, 0, PR_SCHED_CORE_SCOPE_THREAD, &cookie) != 0)
+        return refuse_core_group(err);
+    int r = settings->backend == CPU_BACKEND_SCHED ? check_no_cap(settings, err) : 0;
+    return r ? r : check_affinity(settings, vcpus, err);
 }
 
 static int cpu_control_check(const struct cpu_control *c, const struct cpu_settings *settings,

@@ -50,7 +50,31 @@ for file in kernel data; do
     says "a restart needs the $file" 1 "*'needy' runs on*/$file': No such file*" ferry restart needy --timeout 1ms
     mv "$work/away" "$work/$file"
 done
+# refuses REASON SETTING BACK: the setting is saved for the next start, which it would prevent.
+refuses() {
+    # shellcheck disable=SC2086 # several words
+    ferry set needy $2 >/dev/null 2>&1
+    says "a restart checks $2" 1 "*'needy' runs on*$1*" ferry restart needy --timeout 1ms
+    # shellcheck disable=SC2086
+    ferry set needy $3 >/dev/null
+}
+refuses "no NUMA node 63" "--numa-node 63" "--remove numa-node"
+if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
+    refuses "none of the CPUs 255" "--io-affinity 255" "--remove io-affinity"
+    refuses "none of the CPUs 255" "--cpu-affinity 255" "--cpu-affinity none"
+fi
+refuses "are available" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
+refuses "needs the feature" "--cpu x86-64-v4,+tbm" "--cpu host" # no processor has both
+refuses "not a kernel" "--kernel $work/data" "--kernel $work/kernel"
+truncate -s 33M "$work/initrd"
+refuses "no space for the initrd" "--initrd $work/initrd" "--remove initrd"
+if [ "$(cat /proc/sys/vm/overcommit_memory)" = 1 ]; then
+    skip "a restart checks --memory 60T" "this kernel grants any amount of memory"
+else
+    refuses "choose less with --memory" "--memory 60T" "--memory 32M"
+fi
 check "and hasn't stopped the machine" [ "$(pid_of needy)" = "$pid" ]
+says "which restarts without those settings" 0 needy ferry restart needy --timeout 1ms
 ferry kill needy >/dev/null && ferry rm needy
 
 # ---- the program that starts a machine again ----
