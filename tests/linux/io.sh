@@ -11,7 +11,7 @@ else
 fi
 truncate -s 8M "$work/disk"
 head -c $bytes /dev/urandom >"$work/said"
-socat "UNIX-LISTEN:$work/v.sock_1000,fork" PIPE &
+socat "UNIX-LISTEN:$work/v.sock_1000,fork" EXEC:cat,nofork & # with PIPE, socat blocks on its own full pipe
 listener=$!
 at_exit 'kill $listener'
 
