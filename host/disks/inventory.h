@@ -188,6 +188,8 @@ int inventory_admit(const char *root, struct machine_config *config, unsigned fl
 // Returns the number that the disk at `path` had when the machine last had it, or -1. The guest
 // sees the number as the disk's serial number, so a disk that comes back gets it if it is free.
 int inventory_find_former_number(const char *root, const char *name, const char *path);
+// Whether the user may have put another disk at the path of this detached one.
+bool inventory_may_be_replaced(const struct inventory_disk *disk);
 // Records that these disks are attached to the machine.
 int inventory_attach(const char *root, const char *name, const struct machine_config *added,
                      struct error *err);

@@ -122,14 +122,18 @@ int inventory_take(const char *root, struct machine_config *config, struct error
 
 // ---- disks come and go ----
 
-// The user may have put another disk at the path of a detached one.
+bool inventory_may_be_replaced(const struct inventory_disk *disk)
+{
+    return disk->number < 0 && disk->state == DISK_STATE_DETACHED && !disk->made_by_ferry &&
+           disk_stamp_compare(&disk->stamp, disk->path) != DISK_UNCHANGED;
+}
+
 static bool inventory_keeps_identity(const struct inventory_disk *disk)
 {
     if (!disk || disk->is_forgotten || disk->is_missing || !disk_identity_is_set(&disk->identity))
         return false;
-    return disk->number >= 0 || (disk->state == DISK_STATE_DETACHED &&
-                                 (disk->made_by_ferry ||
-                                  disk_stamp_compare(&disk->stamp, disk->path) == DISK_UNCHANGED));
+    return disk->number >= 0 ||
+           (disk->state == DISK_STATE_DETACHED && !inventory_may_be_replaced(disk));
 }
 
 static int inventory_admit_disk(const struct inventory_machine *machine, struct disk_config *disk,

@@ -74,7 +74,7 @@ static int disk_move_check_target(const struct move *move, struct error *err)
         const struct inventory_machine *machine = &move->inventory->machines[m];
         const struct inventory_disk *other = inventory_find_file(machine, move->to);
         if (other && other != move->disk && !other->is_forgotten &&
-            (other->number >= 0 || !other->is_missing))
+            (other->number >= 0 || !other->is_missing) && !inventory_may_be_replaced(other))
             return error_set(err, EEXIST, "'%s' is another disk of '%s' (see `ferry disk ls`)",
                              move->to, machine->name);
     }

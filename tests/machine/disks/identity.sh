@@ -49,6 +49,13 @@ check "its snapshot is restored" ferry restore web good --yes
 check "to the new path" cmp "$work/ssd" "$work/then"
 says "it is the same disk" 0 "$uuid 3" field web '.disks[0] | "\(.uuid) \(.slot)"'
 says "and the former paths are forgotten" 0 4 sh -c 'ferry disk ls --format json | jq length'
+random spare && run former idle --disk "$work/spare" >/dev/null && stop former >/dev/null && ferry set former --remove disk0 >/dev/null
+mv "$work/ssd" "$work/away"
+says "another machine's detached disk can't become this one" 1 "*another disk of 'former'*" ferry disk move web/disk0 "$work/spare"
+mv "$work/away" "$work/spare"
+check "but the file that has replaced it can" ferry disk move web/disk0 "$work/spare"
+ferry rm former >/dev/null
+check "and outlasts that machine" ferry disk move web/disk0 "$work/ssd"
 
 # ---- ferry set after ferry device ----
 require "a guest that ejects disks" run plug disks --disk "$work/first,size=1M"
