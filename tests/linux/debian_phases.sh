@@ -8,7 +8,7 @@ await_seconds=1800
 tests/linux/debian_host /srv/data || exit
 FERRY_IMAGE_DIR=/srv/data/images HOME=/root
 export FERRY_IMAGE_DIR HOME
-# Both "hosts" use the machine's first directory.
+# All "hosts" use the machine's first directory.
 directory=$work/a/.machines/web
 files="--allow-dir $work --allow-dir /srv/data --firmware-vars $directory/uefi-variables"
 moves() { # FROM TO
@@ -36,26 +36,27 @@ check "is restored on the other host" restores b "$work/kernel.snapshot"
 rm -f "$work/kernel.snapshot"
 before=$(exits b web)
 check "the start goes on" await exits_reach b web $((before + 5000))
-check "the machine moves back" moves b a
+# A machine from a file may have diverged from what a and b remember, so they wouldn't take it back.
+check "the machine moves on" moves b c
 check "users can log in" await in_guest true
-explain a web
+explain c web
 says "by UEFI" 0 "" in_guest test -d /sys/firmware/efi
 boot_id() { in_guest cat /proc/sys/kernel/random/boot_id; }
 boot=$(boot_id)
 is_the_same_system() { [ "$(boot_id)" = "$boot" ]; }
-check "it moves after the login" moves a b
+check "it moves after the login" moves c d
 check "and is the same system" await is_the_same_system
-at b ferry pause web >/dev/null # the disk must not change after the snapshot
-check "a snapshot of it" at b ferry snapshot web "$work/login.snapshot"
-at b ferry kill web >/dev/null
-check "is restored" restores a "$work/login.snapshot"
-at a ferry resume web >/dev/null 2>&1 # if it continues as it was
+at d ferry pause web >/dev/null # the disk must not change after the snapshot
+check "a snapshot of it" at d ferry snapshot web "$work/login.snapshot"
+at d ferry kill web >/dev/null
+check "is restored" restores e "$work/login.snapshot"
+at e ferry resume web >/dev/null 2>&1 # if it continues as it was
 check "and is the same system" await is_the_same_system
 rm -f "$work/login.snapshot"
 
 boots_again() { again=$(boot_id) && [ "$again" != "$boot" ]; }
-check "a reset" at a ferry reset web
+check "a reset" at e ferry reset web
 check "starts the system again" await boots_again
-explain a web
-check "power off" at a ferry stop web --timeout 600s
+explain e web
+check "power off" at e ferry stop web --timeout 600s
 finish
