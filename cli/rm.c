@@ -197,6 +197,9 @@ static bool rm_is_gone(const struct runtime_dir *dir, const char *runtime_dir, c
 static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o, const char *name,
                       struct error *err)
 {
+    // A refused migration tells its user to remove the machine, while the receiver is still ending.
+    if (!o->force && runtime_dir_await_receiver(dir, name, err) != 0)
+        return -err->code;
     const bool is_running = runtime_dir_is_alive(dir, name) == 1;
     if (is_running && !o->force)
         return error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);

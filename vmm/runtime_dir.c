@@ -509,8 +509,7 @@ int runtime_dir_await_receiver(const struct runtime_dir *dir, const char *name, 
         if (clock_monotonic_ns() > end)
             return error_set(err, EBUSY,
                              "another migration is still bringing a machine named '%s' to this "
-                             "host: wait for its "
-                             "end, or choose another name",
+                             "host: wait for its end, or cancel it on its source",
                              name);
         clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
     }

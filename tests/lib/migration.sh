@@ -126,6 +126,7 @@ nothing_left() {
     return 1
 }
 gone() { ! is_ours "$1"; }
+stopped() { grep -q '^State:.*T' "/proc/$1/status"; }
 phase() { at "$1" ferry migrate "$2" --status --format json | jq -r .phase; }
 phase_is() { [ "$(phase "$1" "$2")" = "$3" ]; }
 is_at() { at "$1" is_state "$2" "$3"; }

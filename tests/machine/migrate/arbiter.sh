@@ -80,9 +80,10 @@ source_dies_before() {
     echo aborted >"$record.new" && mv "$record.new" "$record" # as the cluster does: that host starts it anew
     await gone "$receiver" || { echo "the target stays"; return 1; }
 }
-# It was given to the target, which is gone: the source stands until the cluster gives it back.
+# It was given to the target, which is gone: the source stands until the cluster gives it back. The target dies only after
+# the decision, because a source that notices the death in time doesn't ask.
 target_dies() {
-    begin plain "" "$1:kill" && migrate && decided done && in_doubt || return
+    begin plain "" "$1:stop" && migrate && decided done && await stopped "$receiver" && kill -KILL "$receiver" && in_doubt || return
     ended_as not-started || return
     case $(call a lease.reinstate "{\"uuid\":\"$uuid\",\"epoch\":6,\"boot_id\":\"x\",\"deadline_ns\":5}") in
     *wrong-boot*) ;;

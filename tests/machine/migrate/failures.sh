@@ -71,7 +71,6 @@ target_killed_late() { begin "" "$1:kill" && { migrate; in_doubt && runs_and_mov
 source_cut() { begin "$1:cut" "" && { migrate; runs_and_moves "$2"; }; }
 target_cut() { begin "" "$1:cut" && { migrate; runs_and_moves "$2"; }; }
 
-stopped() { grep -q '^State:.*T' "/proc/$1/status"; }
 pid_at() { at "$1" ferry ps --format json | jq -r --arg name "$name" '.[] | select(.name == $name) | .pid'; }
 # A stop that is shorter than any limit changes nothing.
 source_stopped() {
@@ -114,6 +113,16 @@ target_stopped_long() {
     await gone "$receiver" || { echo "the target didn't end"; return 1; }
     runs_and_moves a
 }
+# A receiver holds the machine's name until its process has ended. It isn't a machine that runs.
+rm_waits_for_receiver() {
+    begin "" target-before-loaded:stop || return
+    migrate &
+    await stopped "$receiver" || { echo "it never stopped"; return 1; }
+    at b ferry rm "$name" 2>&1 | grep 'migration is still bringing' || { echo "rm hasn't waited"; return 1; }
+    kill -KILL "$receiver"
+    wait $!
+    runs a
+}
 
 # start FUNCTION [ARGUMENT]...: in the background.
 number=0
@@ -150,6 +159,7 @@ start target_killed_late target-before-start
 start target_killed_late target-after-start
 start source_stopped_long
 start target_stopped_long
+start rm_waits_for_receiver
 for point in source-connecting source-preparing source-ready source-first-round source-before-freeze source-frozen \
     source-state source-loaded source-before-commit; do
     next source_killed $point
