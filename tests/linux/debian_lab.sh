@@ -1,7 +1,7 @@
 #!/bin/sh
-# test[12]: soak lab limit=2400 -- login bookworm
+# test[12]: soak lab limit=3600 -- login bookworm firmware tests/linux/image_fewer_services
 # test[13]: soak lab limit=2400 -- login trixie direct
-# test[migrates-while-it-boots]: soak lab limit=2400 -- phases bookworm
+# test[migrates-while-it-boots]: soak lab limit=2400 -- phases bookworm firmware tests/linux/image_fewer_services
 # test[clones]: soak lab limit=5000 -- clones bookworm direct tests/linux/image_fewer_services
 # test[commands]: soak lab limit=2400 -- commands bookworm direct tests/linux/image_fewer_services
 # test[image-check]: soak lab limit=2400 -- image_check bookworm firmware tests/linux/image_fewer_services
