@@ -380,8 +380,11 @@ const struct api_method_entry api_methods[] = {
      .summary = "Checks that a running machine could start again if it ended now: a host must fit, "
                 "and must have the machine's files, CPUs and CPU features. A host that doesn't "
                 "answer is no obstacle.",
-     PARAMS(MACHINE, {"only", API_STRING, "only check the placement, or the files on this host",
-                      OPTIONAL, .values = "placement|files"}),
+     PARAMS(MACHINE,
+            {"restore", API_BOOLEAN, "the disks may be missing, because a snapshot replaces them",
+             OPTIONAL},
+            {"here", API_BOOLEAN, "check this host, instead of the one that would be chosen",
+             OPTIONAL}),
      RESULT({"obstacle", API_STRING, "what would prevent the start, or \"\""})},
     {"vm.events", METHOD(api_vm_events), API_VIEWER, .slow = true, .for_tenants = true,
      .verb = "GET", .path = "/v1/machines/{name}/events",

@@ -113,7 +113,7 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
     const struct vm_options *o = opaque;
     struct vm_options stop = *o;
     stop.wait = true;
-    int r = vm_check_restart(&o->common, name, NULL, err);
+    int r = vm_check_restart(&o->common, name, false, err);
     if (r)
         return r;
     r = vm_change(&stop, name, "vm.stop", "stopped", err);

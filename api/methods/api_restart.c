@@ -55,7 +55,8 @@ static void restart_check_files(struct api_call *call, const struct machine_entr
     json_auto_t *result = NULL;
     if (next) {
         const json_int_t new_disks = machine_record_new_disks(machine, entry->owner.new_disks);
-        json_t *request = json_pack("{s:o, s:I}", "description", next, "new_disks", new_disks);
+        json_t *request = json_pack("{s:o, s:I, s:O*}", "description", next, "new_disks", new_disks,
+                                    "restore", json_object_get(call->params, "restore"));
         result = api_ask_worker(call, "files", request, "looking for the machine's files");
     }
     if (!result)
@@ -67,7 +68,8 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
                              const char *host, struct error *obstacle)
 {
     if (reach_host(call, host, call->method->name,
-                   json_pack("{s:s, s:s}", "name", entry->uuid, "only", "files")) != 0)
+                   json_pack("{s:s, s:b, s:O*}", "name", entry->uuid, "here", true, "restore",
+                             json_object_get(call->params, "restore"))) != 0)
         return;
     const char *text = json_field_text(call->result, "obstacle");
     if (text[0])
@@ -79,10 +81,9 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
 static int restart_find_obstacle(struct api_call *call, const struct machine_entry *entry,
                                  struct error *obstacle)
 {
-    const char *only = json_field_text(call->params, "only");
     const char *state = machine_state_of(&call->view, entry);
     const struct host_entry *host = record_view_host(&call->view, entry->owner.host);
-    const bool checks_placement = strcmp(only, "files") != 0;
+    const bool checks_placement = !json_is_true(json_object_get(call->params, "here"));
     // A machine that still runs on a drained host usually fits nowhere else.
     if (checks_placement && host && host->host.draining) {
         error_set(
@@ -96,7 +97,7 @@ static int restart_find_obstacle(struct api_call *call, const struct machine_ent
     char chosen[NAME_LIMIT + 1];
     snprintf(chosen, sizeof(chosen), "%s", call->api->host);
     const int r = checks_placement ? restart_check_placement(call, entry, chosen, obstacle) : 0;
-    if (r || !chosen[0] || strcmp(only, "placement") == 0)
+    if (r || !chosen[0])
         return r;
     if (strcmp(chosen, call->api->host) == 0)
         restart_check_files(call, entry, obstacle);

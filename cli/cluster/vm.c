@@ -288,14 +288,14 @@ int vm_change_and_print(const struct vm_options *o, const char *name, const char
     return r;
 }
 
-int vm_check_restart(const struct common_options *common, const char *name, const char *only,
+int vm_check_restart(const struct common_options *common, const char *name, bool for_restore,
                      struct error *err)
 {
     enum { CHECK_MS = 90000 }; // a host needs a minute to notice that its storage hangs
     json_auto_t *result = NULL;
-    const int r =
-        daemon_call_for(common, CHECK_MS, "vm.check_restart",
-                        json_pack("{s:s, s:s*}", "name", name, "only", only), &result, err);
+    const int r = daemon_call_for(common, CHECK_MS, "vm.check_restart",
+                                  json_pack("{s:s, s:b}", "name", name, "restore", for_restore),
+                                  &result, err);
     if (r)
         return error_is(err, "unknown-method") ? 0 : r; // 0.2.0 has no such check
     const char *obstacle = output_text_of(result, "obstacle");

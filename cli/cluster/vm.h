@@ -52,9 +52,9 @@ int vm_change(const struct vm_options *o, const char *name, const char *method, 
 // The same, and prints the machine's name.
 int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
                         const char *state, struct error *err);
-// Returns -EBUSY if the machine runs, and couldn't start again after a stop. With `only` as
-// "placement", files don't count; with NULL, they do.
-int vm_check_restart(const struct common_options *common, const char *name, const char *only,
+// Returns -EBUSY if the machine runs, and couldn't start again after a stop. With `for_restore`,
+// its writable disks may be missing.
+int vm_check_restart(const struct common_options *common, const char *name, bool for_restore,
                      struct error *err);
 
 // Migrates a machine to o->host, or to the best host, and prints its name. Takes ownership of

@@ -151,7 +151,7 @@ int vm_set(struct set_options *o, const char *name, struct error *err)
     // This is only a warning, because the files may still arrive before the next start.
     struct error why = {0};
     const bool has_files = o->added.disk_count || o->added.kernel || o->added.initrd;
-    if (running && has_files && vm_check_restart(&o->common, name, NULL, &why) == -EBUSY)
+    if (running && has_files && vm_check_restart(&o->common, name, false, &why) == -EBUSY)
         fprintf(stderr, "warning: %s\n", why.message);
     return 0;
 }

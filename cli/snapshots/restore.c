@@ -63,8 +63,8 @@ static int restore_request(const struct vm_options *o, const char *machine, cons
         r = snapshots_make_sure(machine, from, o->yes, err);
     if (!r && is_named && vm_snapshots_verify(&o->common, machine, from, true, err) < 0)
         return -err->code;
-    if (!r && is_named) // the snapshot replaces missing disks
-        r = vm_check_restart(&o->common, machine, "placement", err);
+    if (!r && is_named)
+        r = vm_check_restart(&o->common, machine, true, err);
     if (!r && is_named)
         r = kill_cluster_machine(&o->common, machine, err);
     return r ? r

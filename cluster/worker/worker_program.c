@@ -159,12 +159,14 @@ static int worker_check_files(json_t *request, json_t **result, struct error *er
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     const uint64_t new_disks = json_field_number(request, "new_disks");
+    const bool is_restore = json_is_true(json_object_get(request, "restore"));
     int r = machine_config_from_json(&config, json_object_get(request, "description"), ORIGIN_HOST,
                                      err);
-    // The start creates some new disks, and activates volumes.
+    // The start creates some new disks, and activates volumes. A restore replaces writable disks.
     for (unsigned i = config.disk_count; !r && i-- > 0;) {
         const struct disk_config *disk = &config.disks[i];
-        const bool is_created = (new_disks >> i & 1) && (disk->size || disk->base);
+        const bool is_created = (is_restore && !disk->read_only) ||
+                                ((new_disks >> i & 1) && (disk->size || disk->base));
         if (is_created || !managed_disk_is_file(&(struct disk_config){.path = disk->path}))
             machine_config_remove_disk(&config, i);
     }

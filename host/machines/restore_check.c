@@ -2,7 +2,6 @@
 
 #include <fcntl.h>
 #include <string.h>
-#include <sys/ioctl.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -18,23 +17,9 @@
 #include "host/networks/network.h"
 #include "vmm/cpu/cpu_control.h"
 #include "vmm/cpu/cpu_host.h"
-#include "vmm/cpu/kvm_device.h"
 #include "vmm/helpers/port_forward.h"
 #include "vmm/qcow2/qcow2_helper.h"
 #include "vmm/ram.h"
-
-static int restore_check_processor(const struct cpuid_table *cpuid, struct error *err)
-{
-    auto_free struct cpuid_table *supported = calloc(1, sizeof(*supported));
-    auto_close int kvm = kvm_device_open(err);
-    if (kvm < 0)
-        return kvm;
-    if (!supported)
-        return error_set(err, ENOMEM, "out of memory");
-    bool has_deadline = ioctl(kvm, KVM_CHECK_EXTENSION, KVM_CAP_TSC_DEADLINE_TIMER) > 0;
-    int r = cpuid_get_supported(kvm, supported, err);
-    return r ? r : cpuid_check(cpuid, supported, has_deadline, err);
-}
 
 static int restore_check_socket(const char *path, struct error *err)
 {
@@ -140,7 +125,7 @@ int restore_check_host(const struct machine_config *config, const struct cpuid_t
 {
     int r = restore_check_installed(config, err);
     if (!r)
-        r = restore_check_processor(cpuid, err);
+        r = cpu_host_check(cpuid, config->cpu_model, err);
     if (!r)
         r = machine_files_check_unmanaged(config, err);
     if (!r)

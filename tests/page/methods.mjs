@@ -229,6 +229,8 @@ await check('a snapshot is made, restored and removed', async () => {
     same(await use('Restore snapshot-2', 'Restore'), 'ferry vm restore web snapshot-2 --yes');
     same(sent('vm.restore'), '{"snapshot":"snapshot-2"}');
     same(sent('vm.snapshot.verify'), '{"snapshot":"snapshot-2","restore":true}');
+    const last = (method) => calls.findLastIndex((call) => call.method === method);
+    expect(last('vm.check_restart') > last('vm.snapshot.verify'), 'the page hasn’t asked whether the machine could start again');
     same(await use('Verify snapshot-2', 'Verify'), 'ferry vm snapshot verify web snapshot-2');
     await use('Remove snapshot-2', 'Remove');
     await page.getByRole('rowheader', { name: 'snapshot-2' }).waitFor({ state: 'detached' });

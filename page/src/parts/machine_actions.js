@@ -35,10 +35,15 @@ export async function awaitOperation({ operation }) {
     }
 }
 
+// Fails if a machine that runs couldn't start again, after a stop or a restore.
+export async function checkRestart(machine, { restore = false } = {}) {
+    const { obstacle } = await get(path('machines', machine.uuid, 'check-restart') + (restore ? '?restore=true' : ''));
+    if (obstacle) throw new Error(sentence(`the machine runs on, because it couldn’t start again: ${obstacle}`));
+}
+
 // The same steps as `ferry vm restart` makes.
 async function restartOne(machine) {
-    const { obstacle } = await get(path('machines', machine.uuid, 'check-restart'));
-    if (obstacle) throw new Error(sentence(`the machine runs on, because it couldn’t start again: ${obstacle}`));
+    await checkRestart(machine);
     await awaitOperation(await change(machine, 'stop'));
     await change(machine, 'start', { is_restart: true });
 }

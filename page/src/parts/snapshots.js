@@ -4,7 +4,7 @@ import { path, request } from '../http.js';
 import { bytes, sentence, time } from '../format.js';
 import { mayHosts } from '../session.js';
 import { Ask, ferry } from './ask.js';
-import { awaitOperation, change, hasProcess } from './machine_actions.js';
+import { awaitOperation, change, checkRestart, hasProcess } from './machine_actions.js';
 import { NAME, fullName } from './names.js';
 import { Card, Icon, Loading, Problem, Table } from './ui.js';
 import { useAnswer } from './use.js';
@@ -60,6 +60,7 @@ const restore = (machine, { name, memory }) => ({
     command: () => ferry('vm', 'restore', fullName(machine), name, '--yes'),
     run: async () => {
         await awaitVerification(machine, { snapshot: name, restore: true });
+        await checkRestart(machine, { restore: true });
         const stopping = await change(machine, 'stop');
         await change(machine, 'kill').catch(() => {}); // it may have ended already
         if (stopping.operation) await awaitOperation(stopping);

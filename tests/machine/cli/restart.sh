@@ -59,6 +59,9 @@ refuses() {
     ferry set needy $3 >/dev/null
 }
 refuses "no NUMA node 63" "--numa-node 63" "--remove numa-node"
+ferry snapshot needy before >/dev/null && ferry set needy --numa-node 63 >/dev/null 2>&1
+says "so does a restore" 1 "*no NUMA node 63*" ferry restore needy before --yes
+ferry set needy --remove numa-node >/dev/null && ferry snapshot rm needy before >/dev/null
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
     refuses "none of the CPUs 255" "--io-affinity 255" "--remove io-affinity"
     refuses "none of the CPUs 255" "--cpu-affinity 255" "--cpu-affinity none"
