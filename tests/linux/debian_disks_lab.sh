@@ -44,6 +44,7 @@ disk_of() { on "$1" ferry inspect web | jq -r '.disks[0].path'; }
 # ---- there and back ----
 step "Debian starts" lab1 on lab1 ferry run debian:bookworm --name web --detach --no-wait --user anna --disk-size 2G --memory 384M
 step "fio and the database work" lab1 works_on lab1
+step "its agent answers" lab1 await on lab1 ferry exec web true
 step "it migrates by SSH to a host without its image" lab1 on lab1 ferry migrate web lab2 --downtime 5s
 there=$(status lab1 '.disks[0].to_send')
 step "they work on there" lab2 works_on lab2
