@@ -66,8 +66,11 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
     // The machine has ended, but would be started again.
     if (r == -ESRCH && saved_machine_stop_restarts(runtime_dir, name))
         return 0;
-    if (r || press_until_end(dir, name, timeout_ns))
+    if (r)
         return r;
+    // The process also ends if a migration moves the machine before its guest has shut down.
+    if (press_until_end(dir, name, timeout_ns))
+        return machine_client_has_migrated(dir, name, err) ? -err->code : 0;
     *how = "killed"; // the guest didn't react to its power button
     return kill_machine(dir, name, err);
 }

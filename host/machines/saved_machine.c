@@ -546,10 +546,12 @@ int saved_migration_check(const char *runtime_dir, const char *name, struct erro
                          "there. If it is gone there, start it with this host's disks, which may "
                          "be older (ferry start --force %s)",
                          name, name);
-    return error_set(err, EBUSY,
-                     "'%s' ended in the middle of a migration, and may be running on the target: "
-                     "look there. If it doesn't run there, start it here (ferry start --force %s)",
-                     name, name);
+    return error_set(
+        err, EBUSY,
+        "'%s' is migrating, or has ended in the middle of a migration and may be running on the "
+        "target: "
+        "look there. If it runs on neither host, start it here (ferry start --force %s)",
+        name, name);
 }
 
 // ---- a new machine with the name of an ended one ----

@@ -147,6 +147,9 @@ static void request_note_next_start(const struct migration_request *q)
                 q->notes,
                 "disk%u was plugged in only for this run, and becomes permanent on the target",
                 now->disks[i].number);
+    if ((later->firmware || later->kernel) && later->firmware != now->firmware)
+        request_report(q->notes, "the machine keeps its present way of booting: repeat the change "
+                                 "of its firmware on the target (ferry set)");
     // A kernel that has come with a migration has no path.
     if (later->kernel && now->kernel && strcmp(later->kernel, now->kernel) != 0 &&
         access(now->kernel, F_OK) == 0)

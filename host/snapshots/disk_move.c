@@ -105,8 +105,8 @@ static int disk_move_check_users(const struct move *move, struct error *err)
          strncmp(from, move->to, (size_t)(basename(from) - from)) != 0))
         return error_set(err, EINVAL,
                          "'%s' names its backing file by a relative path: change that first "
-                         "(qemu-img rebase -u -b %s)",
-                         from, backing);
+                         "(qemu-img rebase -u -b %s -F FORMAT %s)",
+                         from, backing, from);
     return inventory_check_unneeded(move->inventory, from, move->machine, err);
 }
 

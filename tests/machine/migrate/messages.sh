@@ -24,6 +24,11 @@ has_same_result() { [ "$(result_at a)" = "$(result_at b)" ]; }
 check "the target has it, too" await has_same_result
 check "also for programs" [ "$(phase a web)" = completed ]
 
+# The guest ignores its power button, so the migration ends first.
+receive a
+at b ferry migrate web "$place" --bandwidth 512K --downtime 3s --detach >/dev/null 2>&1
+says "a machine that has migrated away isn't called stopped" 1 "*'web' has migrated to*" at b ferry stop web --timeout 100s
+
 for words in "--status --bandwidth 1M" "--status --cancel" "--cancel --wait" "b --to c" "b --token t" "b --on-timeout force" \
     "b --offline --downtime 1s" "b --detach --wait" "b --detach --dry-run" "b --disks shared --new-disks /srv" \
     "$place --dry-run" "$place --net net0=lan" "$place --offline"; do
