@@ -10,25 +10,21 @@
 #include "cli/text/output.h"
 #include "host/disks/inventory.h"
 #include "host/machines/forwarding.h"
-#include "host/machines/machine_client.h"
 #include "host/machines/restore_check.h"
 #include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
 #include "libvirt/domains/transient.h"
 
-enum { CONNECT_MS = 2000 };
-
 // The ports are checked only if the run record tells which of them the machine occupies itself.
-static int restart_check_running(const struct runtime_dir *dir, const char *name,
-                                 const struct machine_config *config, struct error *err)
+static int restart_check_running(const struct runtime_dir *dir, const char *runtime_dir,
+                                 const char *name, const struct machine_config *config,
+                                 struct error *err)
 {
     auto_config struct machine_config running = {0};
-    struct control_client *client = NULL;
-    struct error ignored = {0};
-    const bool answers = machine_client_connect(dir, name, CONNECT_MS, &client, &ignored) == 0;
-    json_auto_t *record = answers ? run_record_read(client) : NULL;
-    control_client_close(client);
-    const bool is_known = record && run_record_describe(record, &running, &ignored) == 0;
+    const bool is_known = run_record_describe_running(dir, name, &running);
+    if (is_known && saved_migration_check(runtime_dir, name, NULL) == 0 &&
+        restore_check_same_files(&running, err) != 0)
+        return error_prefix(err, "'%s' runs on", name);
     if (restore_check_restart(config, is_known ? &running : NULL, err) != 0)
         return error_prefix(err, "'%s' runs on, because it couldn't start again", name);
     return 0;
@@ -56,7 +52,7 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
     if (!r)
         r = saved_machine_root(runtime_dir, root, err) ?: inventory_check_bases(root, &config, err);
     if (!r && runtime_dir_is_alive(dir, name) == 1)
-        r = restart_check_running(dir, name, &config, err);
+        r = restart_check_running(dir, runtime_dir, name, &config, err);
     machine_config_free(&config);
     return r;
 }

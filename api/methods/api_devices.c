@@ -25,6 +25,7 @@ struct device_change {
 // A machine's record, as vm.show has returned it.
 struct device_record {
     const char *name;
+    bool has_host;
     struct cluster_description now, next;
 };
 
@@ -49,7 +50,8 @@ static int device_edit_once(struct api_call *call, struct device_change *change,
     int r = api_step(call, "vm.show", json_pack("{s:s}", "name", api_text(call, "name")), &machine);
     const json_t *now = json_object_get(machine, "description"),
                  *next = record_next_description(machine);
-    struct device_record record = {.name = json_field_text(machine, "name")};
+    struct device_record record = {.name = json_field_text(machine, "name"),
+                                   .has_host = *json_field_text(machine, "host")};
     if (!r && !now)
         r = error_set(&call->err, EBUSY, "the machine is being deleted");
     if (!r && (cluster_description_read(&record.now, now, &call->err) ||
@@ -101,6 +103,11 @@ static int device_add_to(struct api_call *call, struct device_change *change,
     snprintf(change->id, sizeof(change->id), "%s",
              disk ? DISK_ID(config->disks[config->disk_count - 1].number)
                   : NET_ID(config->nets[config->net_count - 1].number));
+    if (record->has_host && machine_config_has_device(&record->now.config, change->id))
+        return error_set(&call->err, EBUSY,
+                         "the new device would get the ID of %s, which goes at the next start: "
+                         "remove that one now (ferry device remove), or restart the machine",
+                         change->id);
     return volumes_choose_names(config, record->name, &call->err);
 }
 

@@ -68,6 +68,13 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
     if (!request)
         return -call->err.code;
     json_object_set_new(request, "action", json_string(action));
+    if (json_is_true(json_object_get(call->params, "restore"))) {
+        const char *next = entry->machine.next ?: entry->machine.description;
+        if (json_object_set_new(request, "next", api_worker_description(call, entry, next)) != 0) {
+            json_decref(request);
+            return -call->err.code;
+        }
+    }
     json_object_update_missing(request, (json_t *)(uintptr_t)call->params);
     call->result = api_ask_worker(call, "snapshots", request, "reading the machine's pool");
     return call->result ? 0 : -call->err.code;

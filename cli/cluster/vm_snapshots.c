@@ -80,13 +80,13 @@ int vm_snapshots_check(const struct common_options *common, const char *machine,
 }
 
 int vm_snapshots_verify(const struct common_options *common, const char *machine, const char *name,
-                        bool for_restore, struct error *err)
+                        enum verify_purpose purpose, struct error *err)
 {
+    const bool for_restore = purpose != VERIFY_ONLY;
     json_auto_t *result = NULL;
-    int r = daemon_call(
-        common, "vm.snapshot.verify",
-        json_pack("{s:s, s:s, s:b}", "name", machine, "snapshot", name, "restore", for_restore),
-        &result, err);
+    json_t *params = json_pack("{s:s, s:s, s:b, s:b}", "name", machine, "snapshot", name, "restore",
+                               for_restore, "partial", purpose == VERIFY_FOR_PARTIAL_RESTORE);
+    int r = daemon_call(common, "vm.snapshot.verify", params, &result, err);
     if (r && for_restore && error_is(err, "unknown-method")) { // a host of version 0.2.0
         *err = (struct error){0};
         return 0;

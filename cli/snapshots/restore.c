@@ -44,7 +44,7 @@ static const struct option_spec options[] = {
     FLAG_OPTION(
         "force", struct restore_options, force,
         "restore even if a disk has changed since the snapshot, or if the machine or a disk "
-        "belongs to a cluster"),
+        "belongs to a cluster. In a cluster, also if some disks of SNAPSHOT are gone"),
     OPTION_LEASE(struct restore_options, lease),
     OPTIONS_GRANTS,
     OPTION_SANDBOX(struct restore_options, sandbox),
@@ -61,7 +61,8 @@ static int restore_request(const struct vm_options *o, const char *machine, cons
     int r = is_named ? vm_snapshots_check(&o->common, machine, from, err) : 0;
     if (!r && is_named)
         r = snapshots_make_sure(machine, from, o->yes, err);
-    if (!r && is_named && vm_snapshots_verify(&o->common, machine, from, true, err) < 0)
+    const enum verify_purpose purpose = o->force ? VERIFY_FOR_PARTIAL_RESTORE : VERIFY_FOR_RESTORE;
+    if (!r && is_named && vm_snapshots_verify(&o->common, machine, from, purpose, err) < 0)
         return -err->code;
     if (!r && is_named)
         r = vm_check_restart(&o->common, machine, true, err);
@@ -70,15 +71,14 @@ static int restore_request(const struct vm_options *o, const char *machine, cons
     return r ? r
              : daemon_call(&o->common, "vm.restore",
                            json_pack("{s:s, s:s, s:b}", "name", machine,
-                                     is_named ? "snapshot" : "file", from, "force", o->force),
+                                     is_named ? "snapshot" : "file", from, "force",
+                                     o->force && !is_named),
                            NULL, err);
 }
 
 static int restore_in_cluster(const struct subcommand *command, const struct vm_options *o,
                               char **arguments, const char *file)
 {
-    if (o->force && !file)
-        return options_usage_error(command, "--force needs --file");
     struct error err = {0};
     struct vm_options waiting = *o;
     waiting.or_paused = true; // as it was at the snapshot
@@ -238,8 +238,10 @@ static int vm_restore_run(const struct subcommand *command, void *values, struct
 static const struct option_spec vm_restore_options[] = {
     TEXT_OPTION("file", "FILE", struct vm_restore_options, file,
                 "continue from a file that `ferry snapshot --file` has written"),
-    FLAG_OPTION("force", struct vm_options, force,
-                "with FILE: restore even if a disk has changed since the snapshot"),
+    FLAG_OPTION(
+        "force", struct vm_options, force,
+        "restore even if a disk has changed since FILE, or if the machine no longer has some "
+        "disks of SNAPSHOT"),
     FLAG_OPTION("yes", struct vm_options, yes,
                 "with SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
     VM_OPTIONS_WAIT("wait until the machine runs"),

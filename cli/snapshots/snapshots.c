@@ -281,7 +281,7 @@ static int snapshots_verify_one(const struct subcommand *command,
     struct error why = {0};
     int r =
         common->in_cluster
-            ? vm_snapshots_verify(common, common->arguments[0], name, false, &why)
+            ? vm_snapshots_verify(common, common->arguments[0], name, VERIFY_ONLY, &why)
             : snapshot_verify(SNAPSHOTS_OF(common->runtime_dir, common->arguments[0]), name, &why);
     if (r < 0)
         return command_fail(command, &why);

@@ -26,10 +26,13 @@
 #include "host/machines/restore_check.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/saved_changes.h"
+#include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
+#include "migrate/snapshot/snapshot.h"
 #include "migrate/snapshot_carrier.h"
 #include "vmm/disks/disk_epoch.h"
+#include "vmm/machine_migration.h"
 
 enum {
     ANSWER_MS = 8000, // after this, the caller is told that the job is still running
@@ -298,10 +301,22 @@ int snapshot_op_prepare_disks(struct snapshot_op *op, struct error *err)
     return r || !op->location.directory[0] ? r : snapshot_restore_finish(&op->location.home, err);
 }
 
+static int snapshot_op_check_created(const struct machine_config *config, struct error *err)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (config->disks[i].size && access(config->disks[i].path, F_OK) != 0 && errno == ENOENT)
+            return error_set(err, ENOENT,
+                             "disk%u is only made at the next start: start the machine first",
+                             config->disks[i].number);
+    return 0;
+}
+
 int snapshot_op_save(struct snapshot_op *op, const struct snapshot_home *home, struct error *err)
 {
     struct snapshot_copy copy;
     int r = snapshot_op_prepare_disks(op, err);
+    if (!r)
+        r = snapshot_op_check_created(&op->config, err);
     if (r)
         return r;
     r = snapshot_copy_begin(&copy, home, &op->config, op->name, err);
@@ -335,16 +350,85 @@ static int restore_check_start(const struct machine_config *config, bool runs, s
     return r ? r : restore_check_networks(config, runs ? config : NULL, err);
 }
 
-static int snapshot_op_verify(struct snapshot_op *op, struct error *err)
+// Clears `base` for disks without an overlay map. Such a disk doesn't need its base: it is a
+// reflink copy, or a migration has copied it in full.
+static void snapshot_op_forget_unused_bases(struct machine_config *config)
 {
-    const struct snapshot_home *home = &op->location.home;
-    if (!json_is_true(json_object_get(op->request, "restore")))
-        return snapshot_verify(home, op->name, err) < 0 ? -err->code : 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (snapshot_has_map(&config->disks[i]))
+            continue;
+        free(config->disks[i].base);
+        config->disks[i].base = NULL;
+    }
+}
+
+static int snapshot_op_read_description(const json_t *description, struct machine_config *config,
+                                        struct error *err)
+{
+    if (machine_config_init(config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = machine_config_from_json(config, description, ORIGIN_HOST, err);
+    snapshot_op_forget_unused_bases(config);
+    managed_disks_read_identities(config);
+    return r;
+}
+
+// A cluster's machine keeps its description, so a disk that it has lost can't come back. The guest
+// would then have disks of different moments, which the user must ask for.
+static int restore_check_disks(const struct snapshot_op *op, const struct snapshot_home *home,
+                               struct error *err)
+{
+    const bool may_be_partial = json_is_true(json_object_get(op->request, "partial"));
+    auto_source struct snapshot_source source;
+    int r = snapshot_source_open(&source, home, op->name, err);
+    for (unsigned i = 0; !r && i < source.then.disk_count; i++) {
+        const struct disk_config *then = &source.then.disks[i];
+        const struct disk_config *now = snapshot_source_find_disk(&source, then);
+        uint64_t epoch;
+        if (then->read_only)
+            continue;
+        if (now && !now->read_only) {
+            if (disk_epoch_read(now->path, &home->config->uuid, &epoch, &(struct error){0}) != 0)
+                r = error_set(err, EINVAL,
+                              "'%s' isn't the file that the snapshot has as disk%u: attach that "
+                              "file again, or remove this one (ferry set)",
+                              now->path, then->number);
+        } else if (!may_be_partial) {
+            r = error_set(err, ENODEV,
+                          "the snapshot has disk%u, which is no longer a writable disk of the "
+                          "machine: attach it again, or restore only the other disks with --force",
+                          then->number);
+        }
+    }
+    return r;
+}
+
+// After a restore, the machine starts with its description for the next start.
+static int snapshot_op_check_restore(const struct snapshot_op *op, struct error *err)
+{
+    auto_config struct machine_config next = {0};
+    struct snapshot_home home = op->location.home;
+    home.config = &next;
     int r = snapshot_op_check_disks(op, err);
     if (!r)
-        r = restore_check_start(&op->config, json_is_true(json_object_get(op->request, "runs")),
-                                err);
-    return r ? r : snapshot_restore_check(home, op->name, err);
+        r = snapshot_op_read_description(json_object_get(op->request, "next"), &next, err);
+    // Volumes that aren't files may only be made at the start.
+    for (unsigned i = next.disk_count; !r && i-- > 0;)
+        if (!managed_disk_is_file(&(struct disk_config){.path = next.disks[i].path}) &&
+            !machine_config_find_path(&op->config, next.disks[i].path))
+            machine_config_remove_disk(&next, i);
+    if (!r)
+        r = restore_check_start(&next, json_is_true(json_object_get(op->request, "runs")), err);
+    if (!r)
+        r = restore_check_disks(op, &home, err);
+    return r ? r : snapshot_restore_check(&home, op->name, err);
+}
+
+static int snapshot_op_verify(struct snapshot_op *op, struct error *err)
+{
+    if (json_is_true(json_object_get(op->request, "restore")))
+        return snapshot_op_check_restore(op, err);
+    return snapshot_verify(&op->location.home, op->name, err) < 0 ? -err->code : 0;
 }
 
 static int snapshot_op_remove(struct snapshot_op *op, struct error *err)
@@ -399,27 +483,10 @@ static int snapshot_op_list(const struct snapshot_op *op, bool has_directory, js
     return 0;
 }
 
-// Clears `base` for disks without an overlay map. Such a disk doesn't need its base: it is a
-// reflink copy, or a migration has copied it in full.
-static void snapshot_op_forget_unused_bases(struct machine_config *config)
-{
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        if (snapshot_has_map(&config->disks[i]))
-            continue;
-        free(config->disks[i].base);
-        config->disks[i].base = NULL;
-    }
-}
-
 int snapshot_op_open(struct snapshot_op *op, const json_t *request, struct error *err)
 {
     *op = (struct snapshot_op){.request = request, .name = json_field_text(request, "snapshot")};
-    if (machine_config_init(&op->config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&op->config, json_object_get(request, "description"),
-                                     ORIGIN_HOST, err);
-    snapshot_op_forget_unused_bases(&op->config);
-    managed_disks_read_identities(&op->config);
+    int r = snapshot_op_read_description(json_object_get(request, "description"), &op->config, err);
     if (snapshot_dir_find(&op->location, &op->config, json_field_text(request, "machine"), NULL))
         op->location.directory[0] = 0;
     return r;
@@ -627,9 +694,29 @@ bool snapshot_op_memory_fits(const struct machine_config *then, const struct mac
                 then->screen == now->screen;
     for (unsigned i = 0; fits && i < now->disk_count; i++)
         fits = then->disks[i].number == now->disks[i].number &&
+               then->disks[i].read_only == now->disks[i].read_only &&
                strcmp(basename(then->disks[i].path), basename(now->disks[i].path)) == 0;
     for (unsigned i = 0; fits && i < now->net_count; i++)
         fits = then->nets[i].number == now->nets[i].number;
+    return fits;
+}
+
+// Whether the disks are as the saved memory knows them. A restore leaves read-only disks alone, and
+// they may have changed. The start reports files that can't be opened.
+static bool restore_disks_fit(const char *state_path, const struct machine_config *config)
+{
+    struct snapshot_file *state;
+    if (snapshot_open(&state, state_path, &(struct error){0}) != 0)
+        return true;
+    bool fits = snapshot_config(state)->disk_count == config->disk_count;
+    for (unsigned i = 0; fits && i < config->disk_count; i++) {
+        uint64_t size, changed_ns, size_then, changed_then_ns;
+        auto_close int fd = path_open(config->disks[i].path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+        snapshot_disk_fingerprint(state, i, &size_then, &changed_then_ns);
+        if (fd >= 0 && machine_file_fingerprint(fd, &size, &changed_ns) == 0)
+            fits = size == size_then && changed_ns == changed_then_ns;
+    }
+    snapshot_close(state);
     return fits;
 }
 
@@ -654,6 +741,8 @@ int cluster_restore_before_start(const struct machine_config *config, const char
     if (json_is_true(json_object_get(record, "memory")) && snapshot_op_memory_fits(&then, config) &&
         snapshot_has_run_since(&location.home, record, epoch, NULL) == 0)
         r = snapshot_file_path(&location.home, name, "state", state, err);
+    if (!r && *state && !restore_disks_fit(state, config))
+        *state = 0;
     machine_config_free(&then);
     return r;
 }

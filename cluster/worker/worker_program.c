@@ -17,6 +17,7 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/disks/managed_disks.h"
 #include "host/images/catalogue.h"
+#include "host/machines/image_check.h"
 #include "host/machines/restore_check.h"
 #include "host/pools/volumes.h"
 
@@ -167,13 +168,18 @@ static int worker_check_files(json_t *request, json_t **result, struct error *er
         const struct disk_config *disk = &config.disks[i];
         const bool is_created = (is_restore && !disk->read_only) ||
                                 ((new_disks >> i & 1) && (disk->size || disk->base));
-        if (is_created || !managed_disk_is_file(&(struct disk_config){.path = disk->path}))
+        const bool is_file = managed_disk_is_file(&(struct disk_config){.path = disk->path});
+        if (is_created && is_file && !disk->base)
+            r = restore_check_directory("the disk", disk->path, err);
+        if (is_created || !is_file)
             machine_config_remove_disk(&config, i);
     }
     if (!r)
         r = restore_check_files(&config, err);
     if (!r) // the placement has counted the memory
         r = restore_check_settings(&config, NULL, err);
+    if (!r && config.kernel)
+        r = image_check_kernel(&config, err);
     *result = r ? NULL : json_object();
     return r;
 }

@@ -2,12 +2,15 @@
 
 #include <fcntl.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/control/local_socket.h"
 #include "base/files/bounded_read.h"
 #include "base/files/confined_path.h"
 #include "base/process/run_program.h"
+#include "devices/block/block_image.h"
 #include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
@@ -18,16 +21,16 @@
 #include "vmm/cpu/cpu_control.h"
 #include "vmm/cpu/cpu_host.h"
 #include "vmm/helpers/port_forward.h"
+#include "vmm/qcow2/qcow2_chain.h"
 #include "vmm/qcow2/qcow2_helper.h"
 #include "vmm/ram.h"
 
-static int restore_check_socket(const char *path, struct error *err)
+int restore_check_directory(const char *what, const char *path, struct error *err)
 {
     const char *name;
     auto_close int dir = path_open_parent(path, &name);
     if (dir < 0 || faccessat(dir, ".", W_OK, 0) != 0)
-        return error_set_errno(err, dir < 0 ? -dir : errno, "the directory of the socket '%s'",
-                               path);
+        return error_set_errno(err, dir < 0 ? -dir : errno, "the directory of %s '%s'", what, path);
     return 0;
 }
 
@@ -45,7 +48,7 @@ static int restore_check_net(const struct net_config *net, const struct machine_
     int fds[MACHINE_NET_QUEUES_LIMIT];
     struct error why = {0};
     if (net->kind == NET_SOCKET && net->listens)
-        return restore_check_socket(net->interface, err);
+        return restore_check_directory("the socket", net->interface, err);
     if (!net_has_tap(net))
         return 0;
     memset(fds, 0xff, sizeof(fds));
@@ -63,7 +66,9 @@ int restore_check_networks(const struct machine_config *config,
     int r = 0;
     for (unsigned i = 0; i < config->net_count && !r; i++)
         r = restore_check_net(&config->nets[i], running, err);
-    return r || !config->vsock.socket ? r : restore_check_socket(config->vsock.socket, err);
+    if (r || !config->vsock.socket)
+        return r;
+    return restore_check_directory("the socket", config->vsock.socket, err);
 }
 
 static int restore_check_packet_filter(const char *name, struct error *err)
@@ -161,6 +166,87 @@ int restore_check_files(const struct machine_config *config, struct error *err)
     return r;
 }
 
+// Opens the disks as a start does, but only for reading, and without their locks. Servers aren't
+// asked, because some take only one client.
+static int restore_check_disks(const struct machine_config *config, struct error *err)
+{
+    auto_config struct machine_config settled = {0};
+    int r = machine_config_copy(&settled, config, err);
+    if (!r) // creates nothing, and forgets the bases that aren't needed
+        r = machine_files_create_disks(&settled, 0, false, err);
+    for (unsigned i = 0; i < settled.disk_count && !r; i++) {
+        struct disk_config *disk = &settled.disks[i];
+        auto_chain struct qcow2_chain chain = {0};
+        struct block_files files;
+        if (block_nbd_is_address(disk->path) || block_incomplete_exists(disk->path))
+            continue;
+        if (disk->is_qcow2) {
+            r = qcow2_chain_open(&chain, disk, false, err);
+            continue;
+        }
+        disk->read_only = true;
+        r = machine_files_open_disk(disk, false, &files, err);
+        if (!r)
+            block_files_close(&files);
+    }
+    return r;
+}
+
+// Returns 1 if a process has locked the disk, 0 if none has, and -1 if it isn't a file of this
+// host.
+static int restore_check_find_lock(const struct disk_config *disk, struct stat *st)
+{
+    char holder[80];
+    auto_close int fd = path_open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+    if (block_nbd_is_address(disk->path) || fd < 0 || fstat(fd, st) != 0 || !S_ISREG(st->st_mode))
+        return -1;
+    return block_image_holder(fd, disk->read_only, holder, sizeof(holder));
+}
+
+int restore_check_same_files(const struct machine_config *running, struct error *err)
+{
+    for (unsigned i = 0; i < running->disk_count; i++) {
+        const struct disk_config *disk = &running->disks[i];
+        if (!disk->read_only && restore_check_find_lock(disk, &(struct stat){0}) == 0)
+            return error_set(err, ESTALE,
+                             "'%s' is no longer the file that the machine writes to: put that file "
+                             "back, or give its data up by stopping the machine",
+                             disk->path);
+    }
+    return 0;
+}
+
+// A disk that the running machine has under another name, or may have, counts as its own.
+static bool restore_check_may_own(const struct machine_config *running, const struct stat *file)
+{
+    for (unsigned i = 0; i < running->disk_count; i++) {
+        const char *path = running->disks[i].path;
+        struct stat st;
+        if (block_nbd_is_address(path))
+            continue;
+        if (stat(path, &st) != 0 || (st.st_dev == file->st_dev && st.st_ino == file->st_ino))
+            return true;
+    }
+    return false;
+}
+
+// Checks the disks and the socket that the running machine doesn't occupy itself.
+static int restore_check_new_files(const struct machine_config *config,
+                                   const struct machine_config *running, struct error *err)
+{
+    const char *socket = config->vsock.socket, *own_socket = running->vsock.socket;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct stat st;
+        if (restore_check_find_lock(&config->disks[i], &st) == 1 &&
+            !restore_check_may_own(running, &st))
+            return error_set(err, EBUSY, "disk image '%s' is in use by another process",
+                             config->disks[i].path);
+    }
+    if (!socket || (own_socket && strcmp(socket, own_socket) == 0))
+        return 0;
+    return local_socket_check_path(socket, err);
+}
+
 // Whether a list such as "tcp=8080:80,udp=53" may occupy one of these ports of the host.
 static bool restore_check_overlaps(const char *forwards, const struct port_forward *wanted)
 {
@@ -214,6 +300,12 @@ int restore_check_restart(const struct machine_config *config, const struct mach
         r = restore_check_settings(config, running, err);
     if (!r && config->kernel)
         r = image_check_kernel(config, err);
+    if (!r && config->firmware_vars)
+        r = restore_check_directory("the UEFI variables", config->firmware_vars, err);
+    if (!r)
+        r = restore_check_disks(config, err);
+    if (!r && running)
+        r = restore_check_new_files(config, running, err);
     for (unsigned i = 0; running && i < config->net_count && !r; i++)
         if (config->nets[i].kind == NET_USER)
             r = restore_check_new_ports(config->nets[i].forwards, running, err);

@@ -15,6 +15,7 @@
 #include "base/files/file_range.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
+#include "host/machines/machine_client.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/recorded_process.h"
 
@@ -100,6 +101,18 @@ json_t *run_record_read(struct control_client *machine)
     auto_close int fd = -1;
     json_auto_t *record = run_record_open(machine, LOCK_SH, &fd);
     return json_object_get(record, "description") ? json_incref(record) : NULL;
+}
+
+bool run_record_describe_running(const struct runtime_dir *dir, const char *name,
+                                 struct machine_config *config)
+{
+    enum { CONNECT_MS = 2000 };
+    struct control_client *client = NULL;
+    struct error ignored = {0};
+    const bool answers = machine_client_connect(dir, name, CONNECT_MS, &client, &ignored) == 0;
+    json_auto_t *record = answers ? run_record_read(client) : NULL;
+    control_client_close(client);
+    return record && run_record_describe(record, config, &ignored) == 0;
 }
 
 int run_record_describe(const json_t *record, struct machine_config *config, struct error *err)

@@ -6,6 +6,8 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/restore_check.h"
+#include "host/machines/run_record.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
@@ -116,7 +118,11 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
                                        .without_memory = request->disks_only,
                                        .with_hardware = request->with_hardware};
     struct snapshot_restore restore;
+    auto_config struct machine_config running = {0};
     int r = machine_snapshot_check_at_home(&home, err);
+    // The restore would overwrite a file that the machine has never used.
+    if (!r && home.is_running && run_record_describe_running(dir, machine, &running))
+        r = restore_check_same_files(&running, err);
     if (r)
         return r;
     auto_close int record = -1;

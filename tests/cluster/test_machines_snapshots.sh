@@ -148,6 +148,33 @@ check "a file needn't be on a host that the machine leaves" quiet on 1 restart i
 quiet on 1 vm delete idle --wait
 rm -f "$work"/near1/there.img*
 
+# The disks have changed since the snapshot.
+head -c 1M /dev/zero | tee "$work/pool/cd.iso" >"$work/pool/cd.copy"
+quiet on 1 vm create varies --wait --kernel "$guest" --append test=idle --memory 32M --host h2 --disk data:1M --disk data:2M \
+    --disk data:cd.iso,ro
+quiet on 1 snapshot varies old
+epoch=$(machine_field varies epoch)
+quiet on 1 set varies --disk data:typo.img
+check "a restore needs the disks of the next start" refuses "typo.img" on 1 restore varies old --yes
+quiet on 1 set varies --remove disk3 --kernel data:cd.copy
+check "and its kernel" refuses "not a kernel" on 1 restore varies old --yes
+quiet on 1 set varies --kernel "$guest" --disk "$work/pool/nowhere/new.img,size=1M"
+check "a restart needs the directory of a new disk" refuses "nowhere/new.img" on 1 restart varies
+quiet on 1 set varies --remove disk3 --remove disk1
+check "a disk of the snapshot isn't left out silently" refuses "has disk1, which is no longer.*--force" on 1 restore varies old --yes
+check "no new disk gets the ID of one that is still plugged in" refuses "ID of disk1" on 1 device add varies --disk data:3M
+check "nothing of this has stopped the machine" test "$(machine_field varies state) $(machine_field varies epoch)" = "running $epoch"
+check "the other disks can be restored" quiet on 1 restore varies old --yes --force
+quiet on 1 snapshot varies newer
+quiet on 1 kill varies
+head -c 2M /dev/urandom >"$work/pool/cd.iso"
+check "a machine whose read-only disk has changed boots from the snapshot" quiet on 1 restore varies newer --yes
+quiet on 1 kill varies
+quiet on 1 set varies --disk data:2M
+check "a snapshot needs all disks" refuses "start the machine first" on 1 snapshot varies early
+quiet on 1 vm delete varies --wait --all-disks
+rm -f "$work"/pool/cd.*
+
 # A snapshot takes longer than a call waits: the process that makes it stops.
 ferryd_kill 2
 check "a restart fails while the host's ferryd is dead" refuses "'roams'" on 1 restart roams --timeout 1s

@@ -76,9 +76,26 @@ if [ "$(cat /proc/sys/vm/overcommit_memory)" = 1 ]; then
 else
     refuses "choose less with --memory" "--memory 60T" "--memory 32M"
 fi
+refuses "is in use" "--vsock cid=6,socket=$work/kernel" "--remove vsock"
+
+ferry snapshot needy before >/dev/null && mv "$work/data" "$work/away" && cp "$work/away" "$work/data"
+says "a restart doesn't drop a disk whose path another file has taken" 1 "*no longer the file*" ferry restart needy --timeout 1ms
+says "nor does a restore overwrite that file" 1 "*no longer the file*" ferry restore needy before --yes
+mv "$work/away" "$work/data" && ferry snapshot rm needy before >/dev/null
 check "and hasn't stopped the machine" [ "$(pid_of needy)" = "$pid" ]
 says "which restarts without those settings" 0 needy ferry restart needy --timeout 1ms
 ferry kill needy >/dev/null && ferry rm needy
+
+truncate -s 1M "$work/backing" "$work/lent"
+qemu-img create -q -f qcow2 -b "$work/backing" -F raw "$work/top.qcow2"
+require "a machine with more disks" run layered disks --disk "$work/top.qcow2,backing=$work/backing" --disk "$work/lent"
+mv "$work/backing" "$work/away"
+says "a restart needs the backing file" 1 "*'layered' runs on*backing file*No such file*" ferry restart layered --timeout 1ms
+mv "$work/away" "$work/backing"
+await grep -q 'disks ready' "$FERRY_RUNTIME_DIR/layered/console.log"
+ferry device remove layered disk1 >/dev/null 2>&1 && run borrower idle --disk "$work/lent" >/dev/null
+says "and a disk that was unplugged" 1 "*'layered' runs on*lent' is in use*" ferry restart layered --timeout 1ms
+ferry rm --force layered borrower 2>/dev/null
 
 # ---- the program that starts a machine again ----
 mkdir "$work/bin"
