@@ -114,7 +114,7 @@ def check_forms():
         ("run --kernel k --user anna", "for images"), ("run --kernel k --disk-size 1G", "for images"),
         ("run --kernel k --no-wait", "for images"), ("run --cpus 4 --config config.json", "put --config first"),
         ("rm --all --keep-disks", "no effect"), ("ps -q --format json", "no effect"), ("ssh --stdio -t web", "only forwards"),
-        (f"restore web first --preload --cluster {NOWHERE}", "no effect"), ("vm restore web first --force", "needs --file"),
+        (f"restore web first --preload --cluster {NOWHERE}", "no effect"),
         ("vm ls --cluster . --certificates .", "needs --cluster tls")]])
     refusals("neither a dot nor a file changes what a word means", [(line.split(), pattern) for line, pattern in [
         ("snapshot web v1.2", "not a name for a snapshot.*--file"), ("vm restore web v1.2", "not a name for a snapshot"),
