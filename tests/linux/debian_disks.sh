@@ -31,8 +31,12 @@ extract "$work/lab2" /results new
 image=$(find "$work/old/images" -type f -size +500M)
 old=$work/old/results new=$work/new/results
 
-# The disk has come back from a host without the image, so it is one file without a base.
-check "at the last switch, both hosts had the same disk" cmp "$old/disk" "$new/switched"
+# The first host still has its overlay of the image. The second has no image, so its copy is one file.
+is_same_disk() {
+    python3 share/ferry-to-qcow2.py "$old/disk" "$work/chain" --base "$image" &&
+        qemu-img compare -f qcow2 -F raw "$work/chain/disk.qcow2" "$new/switched"
+}
+check "at the last switch, both hosts had the same disk" is_same_disk
 
 root=$(tests/linux/image_root "$new/disk")
 check "fsck finds nothing in the end" e2fsck -fn "$root"

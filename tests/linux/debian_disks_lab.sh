@@ -63,6 +63,7 @@ step "it is paused" lab1 on lab1 ferry pause web
 step "and arrives" lab1 eval 'await status lab1 ".phase == \"completed\" or .error" && status lab1 ".error | not"'
 new=$(disk_of lab2)
 on lab1 ln "$old" /srv/data/results/disk
+on lab1 ln "$old.map" /srv/data/results/disk.map
 on lab2 /usr/local/bin/cp --sparse=always "$new" /srv/data/results/switched
 on lab2 ferry resume web >/dev/null
 step "they work on there" lab2 works_on lab2
