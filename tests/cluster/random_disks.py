@@ -332,10 +332,14 @@ class World:
     def restore(self, dice):
         machine = self.pick(dice)
         name = dice.pick(machine.snapshots)
+        options = ["--yes"]
+        if any(disk not in machine.disks.values() for disk in machine.snapshots[name]):
+            self.ferry("restore", machine, name, *options, refusal="no longer a writable disk")
+            options.append("--force")
         if any(disk in machine.snapshots[name] and self.file_of(disk.path, machine.host).is_symlink() for disk in machine.disks.values()):
-            self.ferry("restore", machine, name, "--yes", refusal="symbolic link")
+            self.ferry("restore", machine, name, *options, refusal="symbolic link")
             return
-        self.ferry("restore", machine, name, "--yes")
+        self.ferry("restore", machine, name, *options)
         for disk in machine.disks.values():
             disk.data[:] = machine.snapshots[name].get(disk, disk.data)
         self.await_boot(machine)

@@ -51,7 +51,7 @@ create linked --disk all:mine.img && quiet on 1 snapshot linked first --disks-on
 check "a restore doesn't part a user's shared file from its links" refuses "hard links" on 1 restore linked first --yes
 says "a deletion says what it does" 0 "*keeping the disk all:mine.img*deleting the snapshot first*" on 1 vm delete linked --wait
 require "the first disk is removed" quiet on 1 vm set web --remove disk0
-check "and the snapshot is still restored" quiet on 1 restore web first --yes
+check "and the snapshot is still restored on request" quiet on 1 restore web first --yes --force
 check "with the other disk's contents" has all/b.img "at the snapshot"
 says "the snapshot is verified" 0 "first: intact" on 2 snapshot verify web
 check "a disk that is in use isn't exported" refuses "stop the machine" on 2 disk export web/disk1 "$work/export"
@@ -59,7 +59,7 @@ check "its snapshot is, from another host" quiet on 2 disk export web/disk1 "$wo
 check "with all contents" cmp "$work/export" "$work/all/b.img"
 printf damage 1<>"$(echo "$work"/all/a.img.ferry-*/snapshots/first/1)"
 check "a damaged snapshot is found" refuses "damaged" on 2 snapshot verify web
-check "and isn't restored" refuses "damaged" on 2 restore web first --yes
+check "and isn't restored" refuses "damaged" on 2 restore web first --yes --force
 check "so the machine still runs" machine_is web running
 
 require "a machine has two local disks" create db --disk own:1M --disk own:archive.img,size=1M
