@@ -118,10 +118,11 @@ moves_on() {
     await differs "$1" "$2"
 }
 
-# Nothing of machine NAME is left on HOST.
+has_no_files() { [ -z "$(ls -A "$1" 2>/dev/null)" ]; }
+# Nothing of machine NAME stays on HOST. A receiver tells its source of a refusal first, and tidies up afterwards. An empty
+# directory may stay, which the next command removes.
 nothing_left() {
-    # An empty directory may stay, which the next command removes.
-    [ -z "$(ls -A "$work/$1/$2" 2>/dev/null)" ] && return
+    await has_no_files "$work/$1/$2" && return
     ls -a "$work/$1/$2"
     return 1
 }

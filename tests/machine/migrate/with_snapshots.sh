@@ -109,7 +109,7 @@ check "the status shows the copy" await is_copying
 check "it can be cancelled" at a ferry migrate live --cancel
 check "which leaves nothing either" await [ ! -e "$work/b/.machines/live" ]
 await phase_is a live failed
-await nothing_left b live
+check "not in the runtime directory, either" nothing_left b live
 
 require "it migrates" move a live
 check "the snapshot is restored there" at b ferry restore live first --yes
