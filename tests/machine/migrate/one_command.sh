@@ -131,8 +131,9 @@ done
 # ---- devices that were changed for one run ----
 run plugged idle --disk "$work/first,size=64K" --disk "$work/second,size=64K" --net user >/dev/null
 require "a machine's devices change" sh -ec "ferry device add plugged --disk $work/third,size=64K
-    ferry device remove plugged disk1 --force; ferry device remove plugged net0 --force; ferry set plugged --screen"
-says "the user learns what becomes of the disks" 0 "*second' is unplugged*disk2 *becomes permanent*" move plugged b
+    ferry device remove plugged disk1 --force; ferry device remove plugged net0 --force; ferry set plugged --screen --firmware bios"
+says "the user learns what becomes of the disks and the firmware" 0 \
+    "*second' is unplugged*disk2 *becomes permanent*repeat the change of its firmware*" move plugged b
 check "it starts again on the target" on b sh -ec 'ferry kill plugged; ferry start plugged'
 says "with its card" 0 "disk0 disk2 net0" query b plugged '[.disks[].id, .nets[].id] | join(" ")'
 
