@@ -710,11 +710,8 @@ static bool restore_disks_fit(const char *state_path, const struct machine_confi
         return true;
     bool fits = snapshot_config(state)->disk_count == config->disk_count;
     for (unsigned i = 0; fits && i < config->disk_count; i++) {
-        uint64_t size, changed_ns, size_then, changed_then_ns;
         auto_close int fd = path_open(config->disks[i].path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
-        snapshot_disk_fingerprint(state, i, &size_then, &changed_then_ns);
-        if (fd >= 0 && machine_file_fingerprint(fd, &size, &changed_ns) == 0)
-            fits = size == size_then && changed_ns == changed_then_ns;
+        fits = fd < 0 || snapshot_check_disk(state, i, fd, &(struct error){0}) != -ESTALE;
     }
     snapshot_close(state);
     return fits;

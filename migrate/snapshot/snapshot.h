@@ -71,6 +71,9 @@ int snapshot_give_images(struct snapshot_file *file, struct machine_files *files
 // has.
 int snapshot_check_disks(const struct snapshot_file *file, const struct machine_files *files,
                          struct error *err);
+// Does the same for one disk of the snapshot's description, whose image is open as `fd`.
+int snapshot_check_disk(const struct snapshot_file *file, unsigned index, int fd,
+                        struct error *err);
 // Returns what machine_file_fingerprint() gave for a disk of the snapshot's description.
 void snapshot_disk_fingerprint(const struct snapshot_file *file, unsigned index, uint64_t *size,
                                uint64_t *changed_ns);

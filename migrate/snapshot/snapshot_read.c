@@ -193,22 +193,28 @@ void snapshot_disk_fingerprint(const struct snapshot_file *f, unsigned index, ui
     *changed_ns = f->layout.disks[index].changed_ns;
 }
 
+int snapshot_check_disk(const struct snapshot_file *f, unsigned index, int fd, struct error *err)
+{
+    uint64_t size, changed_ns;
+    const char *path = f->description.config.disks[index].path;
+    const int rc = machine_file_fingerprint(fd, &size, &changed_ns);
+    if (rc < 0)
+        return error_set_errno(err, -rc, "disk '%s'", path);
+    if (size != f->layout.disks[index].size || changed_ns != f->layout.disks[index].changed_ns)
+        return error_set(err, ESTALE,
+                         "disk '%s' has changed since the snapshot: the guest would damage it "
+                         "(--force restores anyway)",
+                         path);
+    return 0;
+}
+
 int snapshot_check_disks(const struct snapshot_file *f, const struct machine_files *files,
                          struct error *err)
 {
-    for (uint32_t i = 0; i < f->layout.disk_count; i++) {
-        uint64_t size, changed_ns;
-        int rc = machine_file_fingerprint(files->disks[i].fds[BLOCK_IN_IMAGE], &size, &changed_ns);
-        const char *path = f->description.config.disks[i].path;
-        if (rc < 0)
-            return error_set_errno(err, -rc, "disk '%s'", path);
-        if (size != f->layout.disks[i].size || changed_ns != f->layout.disks[i].changed_ns)
-            return error_set(err, ESTALE,
-                             "disk '%s' has changed since the snapshot: the guest would damage it "
-                             "(--force restores anyway)",
-                             path);
-    }
-    return 0;
+    int rc = 0;
+    for (uint32_t i = 0; i < f->layout.disk_count && !rc; i++)
+        rc = snapshot_check_disk(f, i, files->disks[i].fds[BLOCK_IN_IMAGE], err);
+    return rc;
 }
 
 static int snapshot_reader_map_region(const struct snapshot_file *f,
