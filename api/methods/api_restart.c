@@ -57,6 +57,11 @@ static void restart_check_files(struct api_call *call, const struct machine_entr
         const json_int_t new_disks = machine_record_new_disks(machine, entry->owner.new_disks);
         json_t *request = json_pack("{s:o, s:I, s:O*}", "description", next, "new_disks", new_disks,
                                     "restore", json_object_get(call->params, "restore"));
+        // A migrating machine releases the locks by which the worker recognises its files.
+        if (strcmp(entry->owner.host, call->api->host) == 0 &&
+            machine_may_migrate_live(&call->view, entry))
+            json_object_set_new(request, "running",
+                                api_worker_description(call, entry, machine->description));
         result = api_ask_worker(call, "files", request, "looking for the machine's files");
     }
     if (!result)

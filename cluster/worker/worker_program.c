@@ -154,6 +154,17 @@ static int worker_print_space(json_t *facts, struct error *err)
     return 0;
 }
 
+static int worker_check_same_files(json_t *description, struct error *err)
+{
+    auto_config struct machine_config running = {0};
+    if (machine_config_init(&running) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    const int r = machine_config_from_json(&running, description, ORIGIN_HOST, err);
+    return r ? r : restore_check_same_files(&running, err);
+}
+
+// The request has the "description" of the next start. If the machine runs on this host, "running"
+// is its present description.
 static int worker_check_files(json_t *request, json_t **result, struct error *err)
 {
     auto_config struct machine_config config = {0};
@@ -163,6 +174,9 @@ static int worker_check_files(json_t *request, json_t **result, struct error *er
     const bool is_restore = json_is_true(json_object_get(request, "restore"));
     int r = machine_config_from_json(&config, json_object_get(request, "description"), ORIGIN_HOST,
                                      err);
+    json_t *running = json_object_get(request, "running");
+    if (!r && running)
+        r = worker_check_same_files(running, err);
     // The start creates some new disks, and activates volumes. A restore replaces writable disks.
     for (unsigned i = config.disk_count; !r && i-- > 0;) {
         const struct disk_config *disk = &config.disks[i];

@@ -154,6 +154,11 @@ quiet on 1 vm create varies --wait --kernel "$guest" --append test=idle --memory
     --disk data:cd.iso,ro
 quiet on 1 snapshot varies old
 epoch=$(machine_field varies epoch)
+own=$(find "$work/pool" -maxdepth 1 -name "varies-????????" -size 1024k)
+mv "$own" "$work/away" && cp "$work/away" "$own"
+check "a restart doesn't drop a disk whose path another file has taken" refuses "no longer the file" on 1 restart varies --timeout 1s
+check "nor does a restore overwrite that file" refuses "no longer the file" on 1 restore varies old --yes
+mv "$work/away" "$own"
 quiet on 1 set varies --disk data:typo.img
 check "a restore needs the disks of the next start" refuses "typo.img" on 1 restore varies old --yes
 quiet on 1 set varies --remove disk3 --kernel data:cd.copy
