@@ -68,12 +68,13 @@ static void path_policy_visit_devices(struct visitor *visitor,
                                       struct cluster_description *description)
 {
     struct machine_config *config = &description->config;
-    // The last disk of a machine from an image is its seed. It needs write access even if the guest
-    // only reads it, because cluster_disk_make() writes it.
-    const bool has_seed = description->image && !cluster_copy_of(description);
+    // For a machine from an image, cluster_disk_make() writes the first disk and the last one, the
+    // seed. They need write access even if the guest only reads them.
+    const bool has_image = description->image && !cluster_copy_of(description);
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct disk_config *disk = &config->disks[i];
-        const bool is_written = !disk->read_only || (has_seed && i + 1 == config->disk_count);
+        const bool is_made = has_image && (i == 0 || i + 1 == config->disk_count);
+        const bool is_written = !disk->read_only || is_made;
         path_policy_visit_one(visitor, &disk->path, is_written ? USE_WRITE : USE_READ);
         path_policy_visit_one(visitor, &disk->base, USE_READ);
     }
@@ -187,6 +188,22 @@ static json_t *list_names(const struct machine_record *record)
     return all.names;
 }
 
+// Returns the level of a key after a change by `caller`. `old` is from list_names().
+static enum trust_level path_policy_level_after(const json_t *old, const char *key,
+                                                enum trust_level caller)
+{
+    const json_t *known = json_object_get(old, key);
+    if (known)
+        return (enum trust_level)json_integer_value(known);
+    // A file that was only read can need write access after a change that doesn't name it, for
+    // example as the last disk that is left. That isn't the caller's approval.
+    char read_key[KEY_SIZE];
+    write_key(read_key, USE_READ, strchr(key, ' ') + 1);
+    const json_t *read = json_object_get(old, read_key);
+    const bool is_lower = read && json_integer_value(read) < caller;
+    return is_lower ? (enum trust_level)json_integer_value(read) : caller;
+}
+
 char *path_policy_update(const struct machine_record *before, const struct machine_record *after,
                          enum trust_level caller)
 {
@@ -194,8 +211,7 @@ char *path_policy_update(const struct machine_record *before, const struct machi
            *value;
     const char *key;
     json_object_foreach (names, key, value) {
-        const json_t *known = json_object_get(old, key);
-        enum trust_level trust = known ? (enum trust_level)json_integer_value(known) : caller;
+        const enum trust_level trust = path_policy_level_after(old, key, caller);
         if (trust > TRUST_OPERATOR)
             json_object_set_new(path_policy, key, json_string(trust_level_names[trust]));
     }
@@ -442,6 +458,10 @@ int path_policy_resolve_description(const json_t *facts, const char *path_policy
     json_auto_t *all = path_policy_load(path_policy);
     for (unsigned i = 0; i < description->config.disk_count; i++) {
         struct disk_config *disk = &description->config.disks[i];
+        // The API refuses qcow2, but client hosts write records themselves. The policy doesn't
+        // cover backing files.
+        if (disk->is_qcow2)
+            return disk_config_refuse_qcow2(disk->path, "a cluster", err);
         const json_t *pool = facts_find_pool(facts, disk->path);
         disk->is_local = pool && !json_is_true(json_object_get(pool, "shared"));
         // The pool has already created this volume (facts_list_volumes()). Remove the size, so that

@@ -58,6 +58,11 @@ static const struct {
     {"\"image\": {}, \"disks\": [{\"path\": \"disks:a\"}, {\"path\": \"/srv/iso/seed\", "
      "\"read_only\": true}]",
      "operator", NULL},
+    {"\"image\": {}, \"disks\": [{\"path\": \"/srv/iso/new\", \"read_only\": true}, "
+     "{\"path\": \"disks:seed\", \"read_only\": true}]",
+     "operator", NULL},
+    {"\"disks\": [{\"path\": \"disks:a\", \"format\": \"qcow2\", \"backing\": [\"/etc/shadow\"]}]",
+     "operator", NULL},
     {"\"disks\": [{\"path\": \"san:web\"}]", "operator", "/dev/vg0/web"},
     {"\"disks\": [{\"path\": \"far:web\"}]", "operator", "nbd://10.0.0.1/web?x=1"},
     {"\"disks\": [{\"path\": \"far:web?socket=/run/x\"}]", "operator", NULL},
@@ -153,6 +158,19 @@ START_TEST(changes_raise_nothing)
                            reads.path_policy, writes.path_policy, now.path_policy};
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
         free(texts[i]);
+}
+END_TEST
+
+// Without the seed, the operator's disk is the last one, which needs write access.
+START_TEST(a_new_use_of_a_file_raises_nothing)
+{
+#define DISKS                                                                                      \
+    "{\"image\": {}, \"disks\": [{\"path\": \"/a\"}, {\"path\": \"/b\", \"read_only\": true}"
+    struct machine_record made = change(NULL, DISKS ", {\"path\": \"/seed\"}]}", TRUST_OPERATOR);
+    struct machine_record later = change(&made, DISKS "]}", TRUST_LOCAL);
+    ck_assert(!is_local(&later, "/b"));
+    free(made.path_policy);
+    free(later.path_policy);
 }
 END_TEST
 
@@ -262,6 +280,7 @@ int main(void)
     TCase *tc = tcase_create("path policy");
     tcase_add_loop_test(tc, hosts_offer, 0, sizeof(cases) / sizeof(cases[0]));
     tcase_add_test(tc, changes_raise_nothing);
+    tcase_add_test(tc, a_new_use_of_a_file_raises_nothing);
     tcase_add_test(tc, client_hosts_raise_nothing);
     tcase_add_test(tc, keys_are_not_offered);
     tcase_add_loop_test(tc, an_unreadable_description_hides_no_path, 0, 2);
