@@ -10,6 +10,7 @@
 #include "base/json_fields.h"
 #include "cluster/placement/placement.h"
 #include "cluster/records/machine_counts.h"
+#include "cluster/records/quota.h"
 
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
                                        const struct machine_record *record)
@@ -31,13 +32,14 @@ struct restart_place api_restart_place(struct api_call *call, const struct machi
     return place;
 }
 
-// Sets `chosen` to the host on which the machine would start, or to "".
+// Checks the tenant's limits, too. Sets `chosen` to the host on which the machine would start, or
+// to "".
 static int restart_check_placement(struct api_call *call, const struct machine_entry *entry,
                                    char chosen[NAME_LIMIT + 1], struct error *obstacle)
 {
     struct record_view own;
     const int r = api_all_begin(call, &own);
-    if (!r) {
+    if (!r && quota_check_restart(&call->view, entry, obstacle) == 0) {
         const struct restart_place place = api_restart_place(call, entry, &entry->machine);
         if (!place.fits)
             error_set(obstacle, EBUSY, "%s", place.reason);
@@ -102,7 +104,7 @@ static int restart_find_obstacle(struct api_call *call, const struct machine_ent
     char chosen[NAME_LIMIT + 1];
     snprintf(chosen, sizeof(chosen), "%s", call->api->host);
     const int r = checks_placement ? restart_check_placement(call, entry, chosen, obstacle) : 0;
-    if (r || !chosen[0])
+    if (r || obstacle->code || !chosen[0])
         return r;
     if (strcmp(chosen, call->api->host) == 0)
         restart_check_files(call, entry, obstacle);
@@ -118,7 +120,8 @@ int api_vm_check_restart(struct api_call *call)
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
     if (!entry || restart_find_obstacle(call, entry, &obstacle))
         return -call->err.code;
-    if (obstacle.code && call->caller->tenant[0]) // the details would reveal resources and paths
+    // Other details than a tenant's own limits would reveal resources and paths.
+    if (obstacle.code && obstacle.code != EDQUOT && call->caller->tenant[0])
         error_set(&obstacle, EBUSY, "no host fits: ask an operator");
     call->err = (struct error){0};
     call->result = json_pack("{s:s}", "obstacle", obstacle.message);

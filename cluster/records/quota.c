@@ -92,11 +92,15 @@ int quota_check_limits(const json_t *limits, struct error *err)
     return 0;
 }
 
-char *quota_text(const struct record_view *view, const char *tenant, const char *key)
+static json_t *quota_limits(const struct record_view *view, const char *tenant)
 {
     const struct tenant_entry *entry = tenant[0] ? record_view_tenant(view, tenant) : NULL;
-    json_auto_t *limits =
-        entry && entry->tenant.limits ? json_loads(entry->tenant.limits, 0, NULL) : NULL;
+    return entry && entry->tenant.limits ? json_loads(entry->tenant.limits, 0, NULL) : NULL;
+}
+
+char *quota_text(const struct record_view *view, const char *tenant, const char *key)
+{
+    json_auto_t *limits = quota_limits(view, tenant);
     const char *text = json_string_value(json_object_get(limits, key));
     return text ? strdup(text) : NULL;
 }
@@ -240,10 +244,11 @@ static int quota_compare(const struct comparison *c, struct error *err)
     return 0;
 }
 
+// `entry` is the machine before the change, or NULL.
 static int quota_check(const struct record_view *view, const char *uuid,
-                       const struct machine_record *after, const json_t *limits, struct error *err)
+                       const struct machine_entry *entry, const struct machine_record *after,
+                       const json_t *limits, struct error *err)
 {
-    const struct machine_entry *entry = record_view_machine(view, uuid);
     bool exists = entry && entry->machine.mod, owned = entry && owner_is_for_guest(&entry->owner);
     json_auto_t *others = quota_use(view, after->tenant, limits, uuid);
     json_t *now = json_deep_copy(others), *then = json_deep_copy(others);
@@ -276,12 +281,12 @@ int quota_reserve(const struct record_view *view, const char *uuid,
         return error_set(err, ENOENT,
                          "there is no tenant '%s' (`ferry cluster tenant set %s` creates it)", name,
                          name);
-    json_auto_t *limits = tenant->tenant.limits ? json_loads(tenant->tenant.limits, 0, NULL) : NULL;
-    int r = json_object_size(limits) ? quota_check(view, uuid, after, limits, err) : 0;
+    json_auto_t *limits = quota_limits(view, name);
+    const struct machine_entry *before = record_view_machine(view, uuid);
+    int r = json_object_size(limits) ? quota_check(view, uuid, before, after, limits, err) : 0;
     if (!r)
         change_compare(change, RECORD_TENANT, name, tenant->tenant.mod);
     // Without limits, only a new machine must conflict with another change: the tenant's removal.
-    const struct machine_entry *before = record_view_machine(view, uuid);
     const bool is_new =
         !before || !before->machine.mod || strcmp(before->machine.tenant, name) != 0;
     if (!r && (is_new || json_object_size(limits))) {
@@ -292,11 +297,23 @@ int quota_reserve(const struct record_view *view, const char *uuid,
     return r;
 }
 
+int quota_check_restart(const struct record_view *view, const struct machine_entry *entry,
+                        struct error *err)
+{
+    json_auto_t *limits = quota_limits(view, entry->machine.tenant);
+    if (!json_object_size(limits))
+        return 0;
+    struct machine_entry stopped = *entry;
+    struct machine_record started = entry->machine;
+    stopped.machine.desired = DESIRED_STOPPED;
+    started.desired = DESIRED_RUNNING;
+    machine_record_advance(&started);
+    return quota_check(view, entry->uuid, &stopped, &started, limits, err);
+}
+
 uint64_t quota_free_disk(const struct record_view *view, const char *tenant)
 {
-    const struct tenant_entry *entry = tenant[0] ? record_view_tenant(view, tenant) : NULL;
-    json_auto_t *limits =
-        entry && entry->tenant.limits ? json_loads(entry->tenant.limits, 0, NULL) : NULL;
+    json_auto_t *limits = quota_limits(view, tenant);
     if (!json_is_integer(json_object_get(limits, "disk")))
         return UINT64_MAX;
     json_auto_t *use = quota_use(view, tenant, NULL, NULL);

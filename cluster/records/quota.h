@@ -50,3 +50,7 @@ json_t *quota_use(const struct record_view *view, const char *tenant, const json
 // this.
 int quota_reserve(const struct record_view *view, const char *uuid,
                   const struct machine_record *after, struct change *change, struct error *err);
+// Fails with -EDQUOT if the machine, once stopped, couldn't start again, as after a limit was
+// lowered. The view must have all machines of the tenant.
+int quota_check_restart(const struct record_view *view, const struct machine_entry *entry,
+                        struct error *err);

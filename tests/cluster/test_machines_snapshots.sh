@@ -148,6 +148,12 @@ check "a file needn't be on a host that the machine leaves" quiet on 1 restart i
 quiet on 1 vm delete idle --wait
 rm -f "$work"/near1/there.img*
 
+quiet on 1 cluster tenant set acme --cpus 2
+quiet on 1 vm create over --tenant acme --wait --kernel "$guest" --append test=idle --memory 32M --cpus 2
+quiet on 1 cluster tenant set acme --cpus 1
+check "a restart must fit the tenant's limits" refuses "limit of tenant 'acme' for vCPUs" on 1 restart acme/over --timeout 1s
+quiet on 1 vm delete acme/over --wait
+
 # The disks have changed since the snapshot.
 head -c 1M /dev/zero | tee "$work/pool/cd.iso" >"$work/pool/cd.copy"
 quiet on 1 vm create varies --wait --kernel "$guest" --append test=idle --memory 32M --host h2 --disk data:1M --disk data:2M \
