@@ -126,6 +126,9 @@ int record_device_plug(const struct runtime_dir *dir, struct control_client *cli
     json_auto_t *machine = NULL;
     if (daemon_client_call(dir, "vm.show", json_pack("{s:s}", "name", uuid), &machine, err))
         return -err->code;
+    // The policy must be that of this host, and a client host can name itself in an owner record.
+    if (!json_is_true(json_object_get(machine, "here")))
+        return error_set(err, ESTALE, "the cluster's records have the machine on another host");
     auto_description struct cluster_description device = {0};
     int r = record_device_pick(machine, id, &device, err);
     if (!r)

@@ -68,13 +68,13 @@ static void path_policy_visit_devices(struct visitor *visitor,
                                       struct cluster_description *description)
 {
     struct machine_config *config = &description->config;
-    // For a machine from an image, cluster_disk_make() writes the first disk and the last one, the
-    // seed. They need write access even if the guest only reads them.
+    // The seed needs write access even if the guest only reads it, because cluster_disk_make()
+    // writes it.
     const bool has_image = description->image && !cluster_copy_of(description);
+    const struct disk_config *seed = has_image ? machine_config_find_seed(config) : NULL;
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct disk_config *disk = &config->disks[i];
-        const bool is_made = has_image && (i == 0 || i + 1 == config->disk_count);
-        const bool is_written = !disk->read_only || is_made;
+        const bool is_written = !disk->read_only || disk == seed;
         path_policy_visit_one(visitor, &disk->path, is_written ? USE_WRITE : USE_READ);
         path_policy_visit_one(visitor, &disk->base, USE_READ);
     }
@@ -196,7 +196,7 @@ static enum trust_level path_policy_level_after(const json_t *old, const char *k
     if (known)
         return (enum trust_level)json_integer_value(known);
     // A file that was only read can need write access after a change that doesn't name it, for
-    // example as the last disk that is left. That isn't the caller's approval.
+    // example as the seed beside another first disk. That isn't the caller's approval.
     char read_key[KEY_SIZE];
     write_key(read_key, USE_READ, strchr(key, ' ') + 1);
     const json_t *read = json_object_get(old, read_key);

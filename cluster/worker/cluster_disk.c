@@ -25,6 +25,7 @@
 #include "host/machines/image_check.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
+#include "vmm/config/cluster_description.h"
 
 struct preparation {
     struct machine_config config;
@@ -204,14 +205,9 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
         r = cluster_machine_read_image(p->image, &p->version, err);
     if (r || !p->image)
         return r;
-    const struct disk_config *disks = p->config.disks;
-    unsigned count = p->config.disk_count;
-    return count >= (p->only_fills ? 1 : 2) && disks[0].path[0] == '/' &&
-                   disks[count - 1].path[0] == '/'
-               ? 0
-               : error_set(err, EINVAL,
-                           "a machine from an image needs two disk files: its system disk first, "
-                           "and its cloud-init seed last");
+    if (!p->config.disk_count || p->config.disks[0].path[0] != '/')
+        return error_set(err, EINVAL, "the first disk of a machine from an image must be a file");
+    return 0;
 }
 
 // Creates all files except the system disk, and chooses that disk's size. The disk is created last,
@@ -220,13 +216,18 @@ static int cluster_disk_prepare(void *opaque, const struct image *image, uint64_
                                 struct error *err)
 {
     struct preparation *p = opaque;
+    const struct disk_config *seed = machine_config_find_seed(&p->config);
+    if (!seed)
+        return error_set(err, EINVAL,
+                         "a machine from an image needs its cloud-init seed as a disk: the file "
+                         "seed.iso beside its system disk");
     uint64_t wanted = (uint64_t)json_integer_value(json_object_get(p->image, "disk_size"));
     int r = new_machine_choose_size(image, wanted, size, err);
     if (!r)
         r = pool_check_mounted(p->config.disks[0].path, err);
     if (!r)
         r = pool_make_directory_of(p->config.disks[0].path, &p->config.uuid, err);
-    return r ? r : make_seed(p, p->config.disks[p->config.disk_count - 1].path, err);
+    return r ? r : make_seed(p, seed->path, err);
 }
 
 static int cluster_disk_obtain(void *opaque, const struct image_pull_options *options,
@@ -259,6 +260,8 @@ static int pull_and_make(struct preparation *p, struct error *err)
                                       .prepare = cluster_disk_prepare};
     struct image image = {.lock = -1};
     uint64_t size;
+    if (p->config.disks[0].read_only) // the path policy has allowed only reading
+        return 0;
     if (!block_incomplete_exists(start.path) &&
         (p->only_fills || cluster_disk_exists(start.path))) {
         disk_filler_tidy(start.path);

@@ -46,7 +46,9 @@ int block_image_open(const char *path, const struct block_file_config *config, s
         flags |= O_DIRECT;
     const struct open_how how = {.flags = (uint64_t)flags,
                                  .resolve = config->no_links ? RESOLVE_NO_SYMLINKS : 0};
-    int fd = config->no_links ? -EINTR : path_open(path, flags, 0);
+    // path_open() follows no link below the directory of a confined path, and checks more.
+    const bool is_confined = strstr(path, CONFINED_SEPARATOR) != NULL;
+    int fd = config->no_links && !is_confined ? -EINTR : path_open(path, flags, 0);
     while (fd == -EINTR) {
         fd = (int)syscall(SYS_openat2, AT_FDCWD, path, &how, sizeof(how));
         fd = fd < 0 ? -errno : fd;

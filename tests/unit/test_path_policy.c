@@ -55,12 +55,6 @@ static const struct {
     {"\"disks\": [{\"path\": \"disks:../web\"}]", "operator", NULL},
     {"\"disks\": [{\"path\": \"disks:.ferry-private\"}]", "operator", NULL},
     {"\"disks\": [{\"path\": \"/srv/vm/.ferry-private/a\"}]", "operator", NULL},
-    {"\"image\": {}, \"disks\": [{\"path\": \"disks:a\"}, {\"path\": \"/srv/iso/seed\", "
-     "\"read_only\": true}]",
-     "operator", NULL},
-    {"\"image\": {}, \"disks\": [{\"path\": \"/srv/iso/new\", \"read_only\": true}, "
-     "{\"path\": \"disks:seed\", \"read_only\": true}]",
-     "operator", NULL},
     {"\"disks\": [{\"path\": \"disks:a\", \"format\": \"qcow2\", \"backing\": [\"/etc/shadow\"]}]",
      "operator", NULL},
     {"\"disks\": [{\"path\": \"san:web\"}]", "operator", "/dev/vg0/web"},
@@ -161,16 +155,31 @@ START_TEST(changes_raise_nothing)
 }
 END_TEST
 
-// Without the seed, the operator's disk is the last one, which needs write access.
+#define IMAGE_WITH(disks) "{\"image\": {}, \"disks\": [" disks "]}"
+#define WRITABLE(path)    "{\"path\": \"" path "\"}"
+#define READ_ONLY(path)   "{\"path\": \"" path "\", \"read_only\": true}"
+
+// Without the first disk, the operator's file is the seed, which needs write access.
 START_TEST(a_new_use_of_a_file_raises_nothing)
 {
-#define DISKS                                                                                      \
-    "{\"image\": {}, \"disks\": [{\"path\": \"/a\"}, {\"path\": \"/b\", \"read_only\": true}"
-    struct machine_record made = change(NULL, DISKS ", {\"path\": \"/seed\"}]}", TRUST_OPERATOR);
-    struct machine_record later = change(&made, DISKS "]}", TRUST_LOCAL);
-    ck_assert(!is_local(&later, "/b"));
+#define OTHERS WRITABLE("/b/disk") "," READ_ONLY("/b/seed.iso")
+    struct machine_record made =
+        change(NULL, IMAGE_WITH(WRITABLE("/a") "," OTHERS), TRUST_OPERATOR);
+    struct machine_record later = change(&made, IMAGE_WITH(OTHERS), TRUST_LOCAL);
+    ck_assert(!is_local(&later, "/b/seed.iso"));
     free(made.path_policy);
     free(later.path_policy);
+}
+END_TEST
+
+START_TEST(only_the_seed_is_a_read_only_disk_with_write_access)
+{
+    struct machine_record made = change(
+        NULL, IMAGE_WITH(WRITABLE("/a/disk") "," READ_ONLY("/a/seed.iso") "," READ_ONLY("/cd")),
+        TRUST_LOCAL);
+    ck_assert_int_eq(path_policy_level_of_disk(made.path_policy, "/a/seed.iso"), TRUST_LOCAL);
+    ck_assert_int_eq(path_policy_level_of_disk(made.path_policy, "/cd"), TRUST_OPERATOR);
+    free(made.path_policy);
 }
 END_TEST
 
@@ -281,6 +290,7 @@ int main(void)
     tcase_add_loop_test(tc, hosts_offer, 0, sizeof(cases) / sizeof(cases[0]));
     tcase_add_test(tc, changes_raise_nothing);
     tcase_add_test(tc, a_new_use_of_a_file_raises_nothing);
+    tcase_add_test(tc, only_the_seed_is_a_read_only_disk_with_write_access);
     tcase_add_test(tc, client_hosts_raise_nothing);
     tcase_add_test(tc, keys_are_not_offered);
     tcase_add_loop_test(tc, an_unreadable_description_hides_no_path, 0, 2);

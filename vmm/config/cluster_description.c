@@ -210,3 +210,18 @@ const char *machine_config_first_disk(const struct machine_config *config)
             return config->disks[i].path;
     return "";
 }
+
+const struct disk_config *machine_config_find_seed(const struct machine_config *config)
+{
+    const struct disk_config *system = &config->disks[0];
+    const char *slash = config->disk_count ? strrchr(system->path, '/') : NULL;
+    if (!slash || system->read_only)
+        return NULL;
+    const size_t length = (size_t)(slash + 1 - system->path);
+    for (unsigned i = 1; i < config->disk_count; i++) {
+        const char *path = config->disks[i].path;
+        if (strncmp(path, system->path, length) == 0 && strcmp(path + length, "seed.iso") == 0)
+            return &config->disks[i];
+    }
+    return NULL;
+}

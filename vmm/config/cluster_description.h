@@ -71,3 +71,6 @@ static inline json_t *cluster_copy_of(const struct cluster_description *descript
 json_t *config_members_pick(const json_t *object, config_members members);
 // Returns the path of the first writable disk, or "".
 const char *machine_config_first_disk(const struct machine_config *config);
+// Returns the cloud-init seed of a machine from an image: the disk "seed.iso" in the directory of
+// the first disk, which must be writable. Returns NULL if there is none.
+const struct disk_config *machine_config_find_seed(const struct machine_config *config);
