@@ -69,7 +69,9 @@ void failed_starts_record(const struct agent_self *self, const struct record_vie
     struct host_record *about = &change_put(change, RECORD_HOST, self->host)->host;
     *about = host->host;
     struct failed_start *failed = &about->failed_starts.list[about->failed_starts.count++];
-    *failed = (struct failed_start){.incarnation = self->incarnation, .time_ms = view->time_ms};
+    *failed = (struct failed_start){.incarnation = self->incarnation,
+                                    .time_ms = view->time_ms,
+                                    .machine_mod = entry->machine.mod};
     memcpy(failed->uuid, entry->uuid, sizeof(failed->uuid));
     memcpy(failed->name, entry->machine.name, sizeof(failed->name));
     memcpy(failed->reason, local->failure, sizeof(failed->reason));

@@ -518,23 +518,37 @@ static void release_machine(struct record_view *view, struct machine_entry *entr
     show_owner(changes, entry, owner);
 }
 
+// Such a stop may be the first half of a restart.
+static bool manager_has_just_stopped(const struct record_view *view,
+                                     const struct machine_entry *entry)
+{
+    enum { HOLD_MS = 5000 };
+    const struct state_record *state = &entry->state;
+    return view->time_ms < state->since_ms + HOLD_MS && state->since_ms < view->time_ms + HOLD_MS &&
+           entry->owner.stage == OWNER_NONE && !entry->owner.stopped_with_cluster &&
+           strcmp(state->state, "stopped") == 0;
+}
+
 // Whether a machine that has waited for room must leave the room on this host alone for a moment.
-// Another machine has just stopped there, and that may be the first half of a restart.
 static bool manager_room_is_held(const struct record_view *view, const struct machine_entry *entry,
                                  const char *host)
 {
-    enum { HOLD_MS = 5000 };
     if (strcmp(entry->state.state, "pending") != 0)
         return false;
-    for (size_t i = 0; i < view->machine_count; i++) {
-        const struct owner_record *owner = &view->machines[i].owner;
-        const struct state_record *state = &view->machines[i].state;
-        const bool is_recent =
-            view->time_ms < state->since_ms + HOLD_MS && state->since_ms < view->time_ms + HOLD_MS;
-        if (is_recent && owner->stage == OWNER_NONE && !owner->stopped_with_cluster &&
-            strcmp(owner->home, host) == 0 && strcmp(state->state, "stopped") == 0)
+    for (size_t i = 0; i < view->machine_count; i++)
+        if (manager_has_just_stopped(view, &view->machines[i]) &&
+            strcmp(view->machines[i].owner.home, host) == 0)
             return true;
-    }
+    return false;
+}
+
+// Whether this step places a machine that restarts. Then waiting machines skip the step, because
+// their placement would reserve its room, even if they don't get that room.
+static bool manager_places_a_restart(const struct manager *manager, const struct record_view *view)
+{
+    for (const struct machine_entry **entry = manager->unsettled; *entry; entry++)
+        if ((*entry)->machine.desired == DESIRED_RUNNING && manager_has_just_stopped(view, *entry))
+            return true;
     return false;
 }
 
@@ -815,6 +829,7 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
             end_hold(view, changes);
         return;
     }
+    const bool places_a_restart = manager_places_a_restart(manager, view);
     for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
         struct machine_entry *entry = manager_entry(manager, view, i);
         const struct owner_record *owner = &entry->owner;
@@ -838,6 +853,8 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
             manager_withdraw_request(view, entry, changes);
         if (free && entry->tombstone.mod)
             remove_machine(view, entry, changes);
+        else if (free && wanted && places_a_restart && strcmp(entry->state.state, "pending") == 0)
+            continue;
         else if (free && wanted)
             place_machine(manager, view, entry, changes);
         else if (free && owner->stage != OWNER_NONE)

@@ -89,6 +89,9 @@ static bool failed_start_is_current(const struct record_view *view, const struct
         return false;
     if (failed->is_confirmed)
         return true;
+    // If a changed machine starts elsewhere, the change may be the reason.
+    if (failed->machine_mod != entry->machine.mod)
+        return false;
     // Placement returns the machine to a host that has failed only if no other host is left.
     const struct owner_record *owner = &entry->owner;
     const bool is_back =

@@ -491,6 +491,7 @@ static const struct field failed_start_fields[] = {
     FIELD("reason", failed_start, reason, FIELD_TEXT, false),
     FIELD("incarnation", failed_start, incarnation, FIELD_NUMBER, false),
     FIELD("time_ms", failed_start, time_ms, FIELD_NUMBER, false),
+    FIELD("machine_mod", failed_start, machine_mod, FIELD_NUMBER, true),
     FIELD("confirmed", failed_start, is_confirmed, FIELD_BOOL, false),
     {0},
 };

@@ -138,6 +138,7 @@ struct failed_start {
     char reason[RECORD_TEXT_SIZE];
     uint64_t incarnation; // of the host
     uint64_t time_ms;     // the common time (common_clock.h)
+    uint64_t machine_mod; // the revision of the machine's record that has failed
     bool is_confirmed;    // the machine has started on another host, so the fault is this host's
 };
 

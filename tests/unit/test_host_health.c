@@ -22,7 +22,8 @@ static const char *const names[HOSTS] = {"a", "b", "c"};
 static struct {
     struct record_view view;
     struct manager manager;
-    uint64_t now;
+    uint64_t now, reserved_at;
+    struct machine_entry reserved;
     struct test_host {
         bool is_cut_off; // it runs on confirmations
         bool fails;      // the machine doesn't start there
@@ -66,8 +67,18 @@ static bool place(void *opaque, const struct record_view *view, const struct mac
 {
     struct placement *placement = placer_create(view);
     struct placement_decision decision;
+    // Like the manager's driver, reserve the room until the end of the step.
+    if (cluster.reserved.uuid[0] && cluster.reserved_at == cluster.now)
+        placer_set_machine(placement, view, &cluster.reserved);
     ck_assert_int_eq(placement_decide(placement, entry->uuid, &decision), 0);
     snprintf(host, NAME_LIMIT + 1, "%s", decision.host ? decision.host : "");
+    if (host[0]) {
+        cluster.reserved = *entry;
+        cluster.reserved.owner.stage = OWNER_ASSIGNED;
+        cluster.reserved.owner.incarnation = 1;
+        strcpy(cluster.reserved.owner.host, host);
+        cluster.reserved_at = cluster.now;
+    }
     placement_destroy(placement);
     return host[0];
 }
@@ -269,6 +280,19 @@ START_TEST(test_a_machine_leaves_for_the_host_to_which_it_is_bound_later)
 }
 END_TEST
 
+START_TEST(test_a_machine_that_starts_after_a_change_says_nothing_about_a_host)
+{
+    cluster.hosts[0].fails = true;
+    create_machine(NULL);
+    while (!machine()->owner.failed_hosts[0])
+        run_for(1);
+    put(RECORD_MACHINE, UUID, (union record_value){.machine = machine()->machine});
+    run_for(20);
+    ck_assert_int_eq(machine()->owner.stage, OWNER_STARTED);
+    ck_assert_int_eq(condition_of(0), HOST_HEALTHY);
+}
+END_TEST
+
 // Further machines fail on "a" just after the first one, and are never seen to run elsewhere.
 START_TEST(test_later_failures_do_not_hide_a_sick_host)
 {
@@ -438,6 +462,7 @@ int main(void)
     tcase_add_loop_test(tc, test_a_failed_pool_makes_a_host_the_last_resort, 0, 3);
     tcase_add_test(tc, test_a_machine_leaves_hosts_on_which_it_does_not_start);
     tcase_add_test(tc, test_a_machine_leaves_for_the_host_to_which_it_is_bound_later);
+    tcase_add_test(tc, test_a_machine_that_starts_after_a_change_says_nothing_about_a_host);
     tcase_add_test(tc, test_later_failures_do_not_hide_a_sick_host);
     tcase_add_loop_test(tc, test_a_machine_that_fails_everywhere_makes_no_host_sick, 0, HOSTS);
     tcase_add_test(tc, test_a_guest_that_crashes_stays_on_its_host);
