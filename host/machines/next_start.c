@@ -129,8 +129,11 @@ static int next_start_apply(struct machine_config *next, const struct machine_co
     int r = machine_config_copy(next, arrived, err);
     if (r || !saved)
         return r;
-    r = machine_config_take(next, saved, machine_config_differences(running, saved) & ~HOST_MEMBERS,
-                            err);
+    config_members changed = machine_config_differences(running, saved);
+    // A change of the firmware doesn't migrate, so the kernel must keep its command line.
+    if (changed & CONFIG_FIRMWARE)
+        changed &= ~(config_members)CONFIG_APPEND;
+    r = machine_config_take(next, saved, changed & ~HOST_MEMBERS, err);
     if (!r)
         r = next_start_merge_cards(next, arrived, running, saved, err);
     if (r)

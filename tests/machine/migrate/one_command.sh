@@ -135,6 +135,7 @@ require "a machine's devices change" sh -ec "ferry device add plugged --disk $wo
 says "the user learns what becomes of the disks and the firmware" 0 \
     "*second' is unplugged*disk2 *becomes permanent*repeat the change of its firmware*" move plugged b
 check "it starts again on the target" on b sh -ec 'ferry kill plugged; ferry start plugged'
+says "with its kernel's command line" 0 "test=idle*" query b plugged .append
 says "with its card" 0 "disk0 disk2 net0" query b plugged '[.disks[].id, .nets[].id] | join(" ")'
 
 # ---- a card of which the host has no record ----
