@@ -451,6 +451,8 @@ static int set_check(struct change *change, struct error *err)
     if (!r && set_count_added(change))
         r = host_path_check_machine(&trial, err);
     if (!r)
+        r = host_path_check_former_shares(&trial, &change->before, err);
+    if (!r)
         r = machine_config_check(&trial, err);
     machine_config_free(&trial);
     if (!r)

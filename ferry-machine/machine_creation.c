@@ -408,7 +408,8 @@ static int create_restored(struct process *p, struct error *err)
         r = open_epochs(p, err);
     if (!r)
         r = machine_creation_check_cluster_disks(p, p->request->force, err);
-    if (!r && !p->request->force && !p->request->again) // a restore has checked the contents
+    // The restore of a named snapshot has checked the contents.
+    if (!r && !p->request->force && !p->request->again && !p->request->has_checked_disks)
         r = snapshot_check_disks(snapshot, &p->files, err);
     if (!r && !p->request->own_images)
         r = snapshot_give_images(snapshot, &p->files, err);
@@ -464,6 +465,10 @@ int machine_creation_machine(struct process *p, struct error *err)
     int taken = is_forced ? 0 : machine_files_check_macs(p->config, err);
     if (taken)
         return taken;
+    // A cluster's description keeps a base that the restored disk may no longer need. This creates
+    // nothing, and forgets such bases.
+    if (p->request->has_checked_disks && machine_files_create_disks(p->config, 0, false, err) < 0)
+        return -err->code;
     if (p->request->snapshot)
         return create_restored(p, err);
     // At a later start, a missing image means that its storage is missing. A new image would be

@@ -266,8 +266,10 @@ static int machine_program_start(struct parsed_request *parsed, struct error *er
         return STATUS_FAILED;
     if (is_ferryds && parsed->request.is_clone && snapshot)
         return cluster_clone_launch(snapshot, config, &parsed->request, err);
-    if (*state)
+    if (*state) {
         snapshot = state;
+        parsed->request.has_checked_disks = true;
+    }
     return snapshot ? machine_launch_snapshot(snapshot, &parsed->request, err)
                     : machine_program_start_new(parsed, err);
 }

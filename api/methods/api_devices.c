@@ -190,11 +190,16 @@ static int device_plug(struct api_call *call, const char *id)
     return r;
 }
 
+// The guest may have released the device already, after an earlier command had stopped waiting.
 static int device_unplug(struct api_call *call, const char *id)
 {
     struct control_client *client = NULL;
+    json_auto_t *list = NULL;
     int r = reach_control(call, &client);
     if (!r)
+        r = control_client_call(client, "device.list", NULL, NULL, 0, API_DEVICE_SECONDS * 1000,
+                                &list, &call->err);
+    if (!r && json_list_find(json_object_get(list, "devices"), "id", id))
         r = device_call_remove(client, id, json_is_true(json_object_get(call->params, "force")),
                                api_number(call, "timeout_ns", DEVICE_REMOVE_NS), &call->err);
     control_client_close(client);
@@ -241,7 +246,8 @@ int api_vm_device_remove(struct api_call *call)
         return r;
     if (device_unplug(call, change.id))
         return error_prefix(&call->err,
-                            "'%s' loses %s at its next start, but still has the device for now",
+                            "'%s' loses %s at its next start, but has the device until this "
+                            "command succeeds",
                             name, change.id);
     return device_follow(call, &change);
 }

@@ -11,6 +11,7 @@
 #include "cluster/placement/placement.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/quota.h"
+#include "vmm/runtime_dir.h"
 
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
                                        const struct machine_record *record)
@@ -62,8 +63,7 @@ static void restart_check_files(struct api_call *call, const struct machine_entr
         // A migrating machine releases the locks by which the worker recognises its files.
         if (strcmp(entry->owner.host, call->api->host) == 0 &&
             machine_may_migrate_live(&call->view, entry))
-            json_object_set_new(request, "running",
-                                api_worker_description(call, entry, machine->description));
+            json_object_set_new(request, "runtime_dir", json_string(call->api->dir->path));
         result = api_ask_worker(call, "files", request, "looking for the machine's files");
     }
     if (!result)

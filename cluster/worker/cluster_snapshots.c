@@ -26,6 +26,7 @@
 #include "host/machines/restore_check.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/saved_changes.h"
+#include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
@@ -702,16 +703,20 @@ bool snapshot_op_memory_fits(const struct machine_config *then, const struct mac
 }
 
 // Whether the disks are as the saved memory knows them. A restore leaves read-only disks alone, and
-// they may have changed. The start reports files that can't be opened.
-static bool restore_disks_fit(const char *state_path, const struct machine_config *config)
+// they may have changed. A migration's copy only has another time, so its contents decide. The
+// start reports files that can't be opened.
+static bool restore_disks_fit(const char *state_path, const json_t *record,
+                              const struct machine_config *config)
 {
     struct snapshot_file *state;
     if (snapshot_open(&state, state_path, &(struct error){0}) != 0)
         return true;
     bool fits = snapshot_config(state)->disk_count == config->disk_count;
     for (unsigned i = 0; fits && i < config->disk_count; i++) {
-        auto_close int fd = path_open(config->disks[i].path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
-        fits = fd < 0 || snapshot_check_disk(state, i, fd, &(struct error){0}) != -ESTALE;
+        const struct disk_config *disk = &config->disks[i];
+        auto_close int fd = path_open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+        fits = fd < 0 || snapshot_check_disk(state, i, fd, &(struct error){0}) == 0 ||
+               (disk->read_only && snapshot_seal_fits_read_only_disk(record, disk->number, fd));
     }
     snapshot_close(state);
     return fits;
@@ -738,7 +743,7 @@ int cluster_restore_before_start(const struct machine_config *config, const char
     if (json_is_true(json_object_get(record, "memory")) && snapshot_op_memory_fits(&then, config) &&
         snapshot_has_run_since(&location.home, record, epoch, NULL) == 0)
         r = snapshot_file_path(&location.home, name, "state", state, err);
-    if (!r && *state && !restore_disks_fit(state, config))
+    if (!r && *state && !restore_disks_fit(state, record, config))
         *state = 0;
     machine_config_free(&then);
     return r;

@@ -5,8 +5,11 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/options.h"
@@ -19,6 +22,7 @@
 #include "host/images/catalogue.h"
 #include "host/machines/image_check.h"
 #include "host/machines/restore_check.h"
+#include "host/machines/run_record.h"
 #include "host/pools/volumes.h"
 
 enum { PATH_SIZE = 32 };
@@ -154,17 +158,31 @@ static int worker_print_space(json_t *facts, struct error *err)
     return 0;
 }
 
-static int worker_check_same_files(json_t *description, struct error *err)
+static int worker_check_same_files(const char *runtime_dir, const char *name, struct error *err)
 {
     auto_config struct machine_config running = {0};
-    if (machine_config_init(&running) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    const int r = machine_config_from_json(&running, description, ORIGIN_HOST, err);
-    return r ? r : restore_check_same_files(&running, err);
+    struct runtime_dir dir;
+    const int r = runtime_dir_open(&dir, runtime_dir, err);
+    if (r)
+        return r;
+    const bool is_known = run_record_describe_running(&dir, name, &running);
+    runtime_dir_close(&dir);
+    return is_known ? restore_check_same_files(&running, err) : 0;
 }
 
-// The request has the "description" of the next start. If the machine runs on this host, "running"
-// is its present description.
+// A start writes an epoch file beside each writable disk.
+static int worker_check_space(const char *path, struct error *err)
+{
+    const char *name;
+    struct statvfs space;
+    auto_close int dir = path_open_parent(path, &name);
+    if (dir < 0 || fstatvfs(dir, &space) != 0 || !space.f_blocks || space.f_bavail)
+        return 0;
+    return error_set(err, ENOSPC, "the file system of '%s' is full: free some space", path);
+}
+
+// The request has the "description" of the next start, and a "runtime_dir" if the machine runs on
+// this host.
 static int worker_check_files(json_t *request, json_t **result, struct error *err)
 {
     auto_config struct machine_config config = {0};
@@ -174,9 +192,9 @@ static int worker_check_files(json_t *request, json_t **result, struct error *er
     const bool is_restore = json_is_true(json_object_get(request, "restore"));
     int r = machine_config_from_json(&config, json_object_get(request, "description"), ORIGIN_HOST,
                                      err);
-    json_t *running = json_object_get(request, "running");
-    if (!r && running)
-        r = worker_check_same_files(running, err);
+    const char *runtime_dir = json_field_text(request, "runtime_dir");
+    if (!r && *runtime_dir)
+        r = worker_check_same_files(runtime_dir, config.name, err);
     // The start creates some new disks, and activates volumes. A restore replaces writable disks.
     for (unsigned i = config.disk_count; !r && i-- > 0;) {
         const struct disk_config *disk = &config.disks[i];
@@ -185,6 +203,8 @@ static int worker_check_files(json_t *request, json_t **result, struct error *er
         const bool is_file = managed_disk_is_file(&(struct disk_config){.path = disk->path});
         if (is_created && is_file && !disk->base)
             r = restore_check_directory("the disk", disk->path, err);
+        if (!r && is_file && !disk->read_only)
+            r = worker_check_space(disk->path, err);
         if (is_created || !is_file)
             machine_config_remove_disk(&config, i);
     }

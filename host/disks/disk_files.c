@@ -137,6 +137,13 @@ int disk_files_delete_moved(const char *path, bool is_copied, struct error *err)
              : 0;
 }
 
+bool disk_files_can_share(int from, int dir)
+{
+    const struct file_clone_range start = {.src_fd = from, .src_length = 64 << 10};
+    auto_close int probe = openat(dir, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+    return probe >= 0 && ioctl(probe, FICLONERANGE, &start) == 0;
+}
+
 uint64_t disk_files_measure_copy(const char *path)
 {
     struct stat st;
@@ -144,9 +151,7 @@ uint64_t disk_files_measure_copy(const char *path)
     auto_free char *target = disk_files_link_target(path);
     auto_close int from = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     auto_close int dir = path_open_parent(target ? target : path, &name);
-    auto_close int probe = openat(dir, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
-    const struct file_clone_range start = {.src_fd = from, .src_length = 64 << 10};
-    if (fstat(from, &st) != 0 || ioctl(probe, FICLONERANGE, &start) == 0)
+    if (fstat(from, &st) != 0 || disk_files_can_share(from, dir))
         return 0;
     return (uint64_t)st.st_blocks * 512;
 }

@@ -35,6 +35,9 @@ int disk_files_move(const char *from, const char *to, struct error *err);
 // the image if that was copied. Returns 0 or -errno with a message.
 int disk_files_delete_moved(const char *path, bool is_copied, struct error *err);
 
+// Whether a copy of the file `from` in the directory `dir` can be a reflink, which needs almost no
+// space.
+bool disk_files_can_share(int from, int dir);
 // Returns the bytes that a copy of the file would take beside it. A reflink takes none.
 uint64_t disk_files_measure_copy(const char *path);
 // Gives the file `staged` the owner, the mode and the extended attributes of `path`, if that

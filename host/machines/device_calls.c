@@ -141,11 +141,13 @@ int device_record_disks(const char *runtime_dir, const struct machine_config *co
 }
 
 static json_t *describe_disk(struct control_client *client, const struct machine_config *config,
-                             unsigned index, bool keep_id)
+                             unsigned index, bool keep_id, bool managed)
 {
     const struct disk_config *disk = &config->disks[index];
     json_t *object = disk_config_to_json(&config->disks[index]);
     forget_slot(client, object, disk->slot, keep_id);
+    if (managed) // a cluster's programs know the disk by the path that the policy has resolved
+        return object;
     char whole[PATH_MAX]; // absolute paths, so that the description means the same everywhere
     if (realpath(disk->path, whole))
         json_object_set_new(object, "path", json_string(whole));
@@ -180,7 +182,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         block_files_close(&files);
         return r;
     }
-    json_t *object = describe_disk(client, config, index, keep_id);
+    json_t *object = describe_disk(client, config, index, keep_id, managed);
     if (!control_client_has_feature(client, "disk-identity"))
         disk_identity_strip_json(object);
     for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {

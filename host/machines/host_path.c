@@ -2,8 +2,10 @@
 
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <linux/openat2.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 
 #include "base/cleanup.h"
 #include "devices/block/block_nbd.h"
@@ -194,7 +196,7 @@ static bool host_path_open_shared(struct host_path *place, const char *path,
     return place->is_shared;
 }
 
-static bool host_path_is_shared(const char *path, const struct machine_config *config)
+bool host_path_is_shared(const char *path, const struct machine_config *config)
 {
     struct host_path place;
     const bool is_shared = host_path_open_shared(&place, path, config);
@@ -230,17 +232,35 @@ int host_path_check(const char *path, const struct machine_config *config, struc
     return host_path_check_components(path, config, err) ? error_prefix(err, "'%s'", path) : 0;
 }
 
+// Whoever has named a disk with "no_links" may be able to write to its directory.
+static int host_path_check_disk_file(const char *path, const struct disk_config *disk,
+                                     const struct machine_config *config, struct error *err)
+{
+    if (!path || !disk->no_links)
+        return host_path_check(path, config, err);
+    const struct open_how how = {.flags = O_PATH | O_CLOEXEC, .resolve = RESOLVE_NO_SYMLINKS};
+    auto_close int fd = (int)syscall(SYS_openat2, AT_FDCWD, path, &how, sizeof(how));
+    if (fd >= 0 || errno != ELOOP)
+        return 0;
+    return error_set(err, ELOOP,
+                     "'%s': ferry follows no symbolic links in the path of a disk that a migration "
+                     "or a snapshot has named",
+                     path);
+}
+
 static int host_path_check_disk(const struct disk_config *disk, const struct machine_config *config,
                                 struct error *err)
 {
     char map[PATH_MAX];
     if (block_nbd_is_address(disk->path))
         return 0;
-    int r = host_path_check(disk->path, config, err) ?: host_path_check(disk->base, config, err);
+    int r = host_path_check_disk_file(disk->path, disk, config, err);
+    if (!r)
+        r = host_path_check_disk_file(disk->base, disk, config, err);
     if (!r && block_overlay_map_path(disk->path, map) == 0)
-        r = host_path_check(map, config, err);
+        r = host_path_check_disk_file(map, disk, config, err);
     for (unsigned i = 0; i < DISK_BACKING_LIMIT && !r; i++)
-        r = host_path_check(disk->backing[i], config, err);
+        r = host_path_check_disk_file(disk->backing[i], disk, config, err);
     return r;
 }
 
@@ -258,8 +278,6 @@ static int host_path_check_socket(const char *path, const struct machine_config 
 int host_path_check_machine(const struct machine_config *config, struct error *err)
 {
     const char *const files[] = {config->kernel, config->initrd, config->firmware_vars};
-    if (!config->share_count)
-        return 0;
     int r = host_path_check_socket(config->vsock.socket, config, err);
     for (size_t i = 0; i < sizeof(files) / sizeof(files[0]) && !r; i++)
         r = host_path_check(files[i], config, err);
@@ -271,6 +289,17 @@ int host_path_check_machine(const struct machine_config *config, struct error *e
         if (config->nets[i].kind == NET_SOCKET)
             r = host_path_check_socket(config->nets[i].interface, config, err);
     return r;
+}
+
+int host_path_check_former_shares(const struct machine_config *config,
+                                  const struct machine_config *before, struct error *err)
+{
+    struct machine_config former = *config; // borrows the strings
+    former.share_count = 0;
+    for (unsigned i = 0; i < before->share_count; i++)
+        if (!host_path_is_shared(before->shares[i].path, config))
+            former.shares[former.share_count++] = before->shares[i];
+    return former.share_count ? host_path_check_machine(&former, err) : 0;
 }
 
 static bool host_path_contains(const char *path, const char *pattern, const char *folder)

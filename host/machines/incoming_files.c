@@ -248,6 +248,8 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
         r = incoming_disks_choose(&incoming->disks, c->inventory, c->machine, config, index,
                                   incoming->directory != NULL, path, err);
     if (!r)
+        r = pool_check_mounted(path, err);
+    if (!r)
         r = incoming_files_choose_base(c, index, path, copy, err);
     incoming->new_disks |= r ? 0 : 1u << index;
     if (!r)

@@ -180,6 +180,9 @@ static int restore_check_disks(const struct machine_config *config, struct error
         struct block_files files;
         if (block_nbd_is_address(disk->path) || block_incomplete_exists(disk->path))
             continue;
+        if (!disk->read_only && disk->path[0] == '/' &&
+            faccessat(AT_FDCWD, disk->path, W_OK, AT_EACCESS) != 0)
+            return error_set_errno(err, errno, "disk image '%s' can't be written", disk->path);
         if (disk->is_qcow2) {
             r = qcow2_chain_open(&chain, disk, false, err);
             continue;

@@ -111,8 +111,18 @@ bool run_record_describe_running(const struct runtime_dir *dir, const char *name
     struct error ignored = {0};
     const bool answers = machine_client_connect(dir, name, CONNECT_MS, &client, &ignored) == 0;
     json_auto_t *record = answers ? run_record_read(client) : NULL;
+    json_auto_t *list = NULL;
+    if (record)
+        control_client_call(client, "device.list", NULL, NULL, 0, CONNECT_MS, &list, &ignored);
     control_client_close(client);
-    return record && run_record_describe(record, config, &ignored) == 0;
+    if (!record || run_record_describe(record, config, &ignored) != 0)
+        return false;
+    // The record still has a disk that the guest has released while no command was waiting.
+    const json_t *devices = json_object_get(list, "devices");
+    for (unsigned i = config->disk_count; devices && i-- > 0;)
+        if (!json_list_find(devices, "id", DISK_ID(config->disks[i].number)))
+            machine_config_remove_disk(config, i);
+    return true;
 }
 
 int run_record_describe(const json_t *record, struct machine_config *config, struct error *err)

@@ -29,8 +29,8 @@ json_t *run_record_read(struct control_client *machine);
 // Replaces `config`, which may be zeroed, by a record's description. Returns 0 or -errno with a
 // message.
 int run_record_describe(const json_t *record, struct machine_config *config, struct error *err);
-// The same for a machine of this host, by its name. Returns false if it doesn't answer, or has no
-// record.
+// The same for a machine of this host, by its name, without the disks that its guest has released.
+// Returns false if it doesn't answer, or has no record.
 bool run_record_describe_running(const struct runtime_dir *dir, const char *name,
                                  struct machine_config *config);
 // For a process without a record: applies the requests that commands have made since its start to

@@ -49,6 +49,8 @@ struct start_request {
     // With a snapshot: restore it even if a disk has changed since. With `again`: start the machine
     // even if it may run on another host.
     bool force;
+    // In the machine's process: the disks are known to fit the snapshot, whatever their times are.
+    bool has_checked_disks;
     // Keep the description for `ferry start` (host/machines/saved_machine.h).
     bool save;
     bool paused; // the guest doesn't run until it is resumed

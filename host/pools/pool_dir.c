@@ -94,7 +94,7 @@ int pool_check_mounted(const char *path, struct error *err)
     while (!r && getmntent_r(table, &entry, line, sizeof(line)))
         if (pool_dir_misses_mount(&entry, path))
             r = error_set(err, ENODEV,
-                          "the pool's storage '%s' is in /etc/fstab, but isn't mounted: mount it",
+                          "the storage '%s' is in /etc/fstab, but isn't mounted: mount it",
                           entry.mnt_dir);
     endmntent(table);
     return r;

@@ -11,6 +11,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
@@ -234,6 +235,17 @@ static int disk_move_record(const struct move *move, struct error *err)
     return r ? r : inventory_note_move(root, move->machine->name, move->disk, move->to, err);
 }
 
+static int disk_move_check_links(const struct move *move, const char *to, struct error *err)
+{
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    if (saved_machine_read(move->runtime_dir, move->machine->name, &config, NULL) != 0)
+        return 0;
+    const int r = host_path_check(move->disk->path, &config, err);
+    return r ? r : host_path_check(to, &config, err);
+}
+
 static int disk_move_locked(struct move *move, struct error *err)
 {
     const struct snapshot_home *home = SNAPSHOTS_OF(move->runtime_dir, move->machine->name);
@@ -292,6 +304,8 @@ int disk_move(const char *runtime_dir, const char *reference, const char *to, ch
         r = disk_move_find(runtime_dir, reference, &inventory, &move, err);
     if (!r && strcmp(name, move.machine->name) != 0)
         r = error_set(err, EBUSY, "another command has just changed '%s': try again", reference);
+    if (!r)
+        r = disk_move_check_links(&move, to, err);
     if (!r)
         r = disk_move_choose_path(move.disk->path, to, path, err);
     return r ? r : disk_move_locked(&move, err);

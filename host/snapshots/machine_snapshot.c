@@ -112,16 +112,19 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
 {
     const struct runtime_dir *dir = request->dir;
     const char *machine = request->machine, *name = request->name;
+    auto_config struct machine_config running = {0};
+    const bool is_running = runtime_dir_is_alive(dir, machine) == 1;
+    const bool is_known = is_running && run_record_describe_running(dir, machine, &running);
     const struct snapshot_home home = {.runtime_dir = request->runtime_dir,
                                        .machine = machine,
-                                       .is_running = runtime_dir_is_alive(dir, machine) == 1,
+                                       .is_running = is_running,
+                                       .running = is_known ? &running : NULL,
                                        .without_memory = request->disks_only,
                                        .with_hardware = request->with_hardware};
     struct snapshot_restore restore;
-    auto_config struct machine_config running = {0};
     int r = machine_snapshot_check_at_home(&home, err);
     // The restore would overwrite a file that the machine has never used.
-    if (!r && home.is_running && run_record_describe_running(dir, machine, &running))
+    if (!r && is_known)
         r = restore_check_same_files(&running, err);
     if (r)
         return r;

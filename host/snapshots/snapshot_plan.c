@@ -1,9 +1,8 @@
 #include "host/snapshots/snapshot_plan.h"
+#include "host/disks/disk_files.h"
 
 #include <fcntl.h>
-#include <linux/fs.h>
 #include <string.h>
-#include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 
@@ -15,14 +14,6 @@
 #include "migrate/snapshot/snapshot.h"
 
 enum { MARK_TIMEOUT_MS = 60000 };
-
-// Whether the snapshot can be a reflink copy of the file, which needs almost no space.
-static bool plan_can_share(const struct snapshot_copy *copy, int from)
-{
-    const struct file_clone_range start = {.src_fd = from, .src_length = 64 << 10};
-    auto_close int probe = openat(copy->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
-    return probe >= 0 && ioctl(probe, FICLONERANGE, &start) == 0;
-}
 
 // The point of the disk's map of changes at which the parent was made, or "".
 static const char *plan_point_of_parent(const struct snapshot_copy *copy, const json_t *file)
@@ -145,7 +136,7 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
             return error_set_errno(err, from < 0 ? -from : errno, "copying '%s'",
                                    snapshot_path_of(file));
         const struct disk_config *qcow2 = snapshot_plan_find_qcow2(copy, file);
-        if (!qcow2 && plan_can_share(copy, from))
+        if (!qcow2 && disk_files_can_share(from, copy->fd))
             continue;
         int r = layers > 0 && copy->parent_record && json_is_true(json_object_get(file, "disk"))
                     ? plan_begin_layer(copy, client, i, from, err)

@@ -19,6 +19,7 @@
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
+#include "host/machines/host_path.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_description.h"
@@ -369,15 +370,23 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
                             char copy[PATH_MAX], struct error *err)
 {
     const struct snapshot_home *home = &restore->home;
+    if (home->is_running && host_path_is_shared(path, home->running ?: &restore->before))
+        return error_set(err, EBUSY,
+                         "'%s' is in a shared folder, where the running guest could replace it by "
+                         "a link: stop the machine first",
+                         path);
     struct stat st;
-    bool is_link = !home->config && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
+    const struct disk_config *disk = machine_config_find_path(&restore->before, path);
+    const bool follows = !home->config && !(disk && disk->no_links);
+    bool is_link = follows && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
     auto_free char *target = is_link ? realpath(path, NULL) : strdup(path);
     if (!target || (access(path, W_OK) != 0 && errno != ENOENT))
         return error_set_errno(err, errno, "'%s' can't be replaced", path);
     if (stat(path, &st) == 0 && !S_ISREG(st.st_mode))
         return error_set(err, EINVAL, "'%s' is not a regular file, so it can't be replaced", path);
-    int r =
-        home->config ? 0 : saved_machine_check_file(home->runtime_dir, home->machine, path, err);
+    int r = pool_check_mounted(target, err);
+    if (!r && !home->config)
+        r = saved_machine_check_file(home->runtime_dir, home->machine, path, err);
     if (r)
         return r;
     if (!snapshots_name_copy(restore->record, target, copy) ||
@@ -445,6 +454,12 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     int kind = block_overlay_find_kind(disk->path, NULL);
     bool has_map = then->base || disk->base || kind == BLOCK_OVERLAY_NEEDED;
     const bool made_by_ferry = restore_is_made_by_ferry(&restore->home, disk->path);
+    if (!made_by_ferry && access(disk->path, F_OK) != 0)
+        json_array_append_new(
+            restore->notes, json_sprintf("'%s' was missing, and is a new file now. If its storage "
+                                         "isn't mounted, stop the machine, delete that file, mount "
+                                         "the storage, and restore again",
+                                         disk->path));
     int r = restore_add_file(restore, disk->path, made_by_ferry, image_copy, err);
     if (!r && has_map && block_overlay_map_path(disk->path, map) == 0)
         r = restore_add_file(restore, map, made_by_ferry, map_copy, err);
@@ -561,6 +576,8 @@ int snapshot_restore_check(const struct snapshot_home *home, const char *name, s
             r = snapshot_source_copy_disk(&source, plan.from[i], NULL, NULL, &base, err);
     if (!r && snapshot_source_has_variables(&source))
         r = snapshot_source_copy_file(&source, source.then.firmware_vars, NULL, err);
+    if (!r)
+        r = snapshot_source_check_space(&source, plan.from, &plan.config, err);
     machine_config_free(&plan.config);
     return r;
 }

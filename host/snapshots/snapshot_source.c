@@ -1,11 +1,15 @@
 #include "host/snapshots/snapshot_source.h"
+#include "host/disks/disk_files.h"
 
 #include <fcntl.h>
 #include <string.h>
 #include <sys/file.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
@@ -247,4 +251,53 @@ int snapshot_verify(const struct snapshot_home *home, const char *name, struct e
     const json_t *file = json_array_get(json_object_get(source.record, "files"), 0);
     return file ? json_object_get(file, "sums") != NULL
                 : !source.has_memory || json_object_get(source.record, "state");
+}
+
+// Returns the bytes that the restored image of a disk takes in the directory `dir`. Errors are left
+// to the copy.
+static uint64_t source_measure_disk(const struct snapshot_source *source,
+                                    const struct disk_config *then, int dir)
+{
+    auto_layers struct snapshot_layers image = {0};
+    struct block_reader *reader = &image.reader;
+    if (snapshot_tree_open(source->snapshots, source->name, then->path, &image, &(struct error){0}))
+        return 0;
+    if (reader->count == 1 && disk_files_can_share(reader->layers[0].fd, dir))
+        return 0;
+    uint64_t bytes = 0;
+    for (uint64_t offset = 0; offset < reader->size;) {
+        const size_t length = block_reader_find_data(reader, &offset, reader->size);
+        bytes += length;
+        offset += length;
+    }
+    return bytes;
+}
+
+int snapshot_source_check_space(const struct snapshot_source *source,
+                                const struct disk_config *const *from,
+                                const struct machine_config *config, struct error *err)
+{
+    uint64_t bytes[MACHINE_DISKS_LIMIT] = {0};
+    dev_t devices[MACHINE_DISKS_LIMIT] = {0};
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const char *path = config->disks[i].path, *name;
+        struct statvfs space;
+        struct stat st;
+        auto_close int dir = from[i] ? path_open_parent(path, &name) : -1;
+        if (dir < 0 || fstat(dir, &st) != 0 || fstatvfs(dir, &space) != 0 || !space.f_blocks)
+            continue;
+        devices[i] = st.st_dev;
+        bytes[i] = source_measure_disk(source, from[i], dir);
+        uint64_t needed = 0;
+        for (unsigned k = 0; k <= i; k++)
+            needed += devices[k] == devices[i] ? bytes[k] : 0;
+        const uint64_t available = (uint64_t)space.f_bavail * space.f_frsize;
+        if (needed > available)
+            return error_set(err, ENOSPC,
+                             "the restore needs %llu MiB, and there are %llu MiB free beside '%s': "
+                             "free some space",
+                             (unsigned long long)(needed >> 20),
+                             (unsigned long long)(available >> 20), path);
+    }
+    return 0;
 }

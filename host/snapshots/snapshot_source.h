@@ -58,3 +58,8 @@ int snapshot_source_copy_disk(const struct snapshot_source *source, const struct
                               struct error *err);
 // Whether the snapshot has UEFI variables, under the path source->then.firmware_vars.
 bool snapshot_source_has_variables(const struct snapshot_source *source);
+// Fails with -ENOSPC if copies of the snapshot's disks wouldn't fit beside the disks of `config`.
+// `from` has the snapshot's disk for each of those, or NULL.
+int snapshot_source_check_space(const struct snapshot_source *source,
+                                const struct disk_config *const *from,
+                                const struct machine_config *config, struct error *err);

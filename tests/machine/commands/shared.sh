@@ -23,9 +23,13 @@ says "a socket can't be in the folder" 125 "*socket*is in a shared folder*" $onc
 
 truncate -s 1M data.img
 require "a machine has a disk in the folder" ferry run "$OLDPWD/$GUEST" --name own -d --append test=idle --memory 32M --share . --disk data.img
+ferry kill own >/dev/null && ferry snapshot own before >/dev/null && ferry start own >/dev/null
+says "a running guest could swap that disk during a restore" 1 "*shared folder*stop the machine first*" ferry restore own before --yes
 ferry kill own >/dev/null
+check "a stopped one can't" ferry restore own before --yes
+says "a disk doesn't move through a link" 1 "*'dist' is a symbolic link in a shared folder*" ferry disk move own/disk0 dist/moved
 ln -sf "$work/private/key" data.img
-for command in "start own" "snapshot own one" "disk export own/disk0 $work/copy"; do
+for command in "start own" "snapshot own one" "disk export own/disk0 $work/copy" "disk convert own" "set own --remove share0"; do
     # shellcheck disable=SC2086 # several words
     says "${command%% own*} refuses a link in its place" 1 "*'data.img' is a symbolic link in a shared folder*" ferry $command
 done

@@ -1,0 +1,58 @@
+#!/bin/sh
+# test: check kvm namespaces
+# Restarts and restores of a cluster's machines after other changes. Each works, or is refused while the machine still runs.
+security=
+. tests/lib/hosts.sh
+
+mkdir "$work/near1" "$work/near2" "$work/pool"
+ln -s pool "$work/mounted"
+for i in 1 2; do facts $i --host-pool "near=$work/near$i,local" --host-pool "data=$work/mounted"; done
+require "two hosts form a cluster" hosts_start 2 1
+
+create() { # NAME [OPTION]...
+    quiet on 1 vm create "$@" --wait --kernel "$guest" --append test=disks --memory 32M --host h1 &&
+        await has_booted "$1" && quiet on 1 vm set "$1" --any-host
+}
+has_booted() { grep -q 'disks ready' "$work/run$(machine_field "$1" host | tr -d h)/$(machine_field "$1" uuid)/console.log"; }
+# A guest that boots answers only after it has said that it is ready.
+continues() {
+    PYTHONPATH=$root/tests/lib python3 -c 'import disk_guest, sys; disk_guest.Guest(sys.argv[1]).disks()' \
+        "$work/run$(machine_field "$1" host | tr -d h)/$(machine_field "$1" uuid)" && ! has_booted "$1"
+}
+delete() { quiet on 1 kill "$1" && quiet on 1 vm delete "$1" --wait --yes; }
+
+# ---- a migration copies the disks ----
+head -c 256K /dev/urandom | tee "$work/near1/cd.iso" >"$work/base"
+require "a machine has an overlay and a read-only disk" create moved --disk "near:over.img,base=$work/base" --disk near:cd.iso,ro
+quiet on 1 snapshot moved before
+require "it migrates" quiet on 1 migrate moved h2
+check "its snapshot is restored there" quiet on 1 restore moved before --yes
+check "with its memory" continues moved
+delete moved
+
+# ---- disks come and go ----
+require "a machine has a disk in a pool behind a link" create plugged --disk data:1M
+check "it gets another one" quiet on 1 device add plugged --disk data:2M
+check "which a snapshot finds" quiet on 1 snapshot plugged both
+lacks_disk1() { ! on 1 device ls plugged | grep disk1; }
+quiet on 1 pause plugged
+check "a paused guest doesn't release a disk" refuses "until this command succeeds" on 1 device remove plugged disk1 --timeout 100ms
+quiet on 1 resume plugged
+check "but does so later" await lacks_disk1
+check "that doesn't prevent a restart" test "$(on 1 api vm.check_restart name=plugged --format json | jq .obstacle)" = '""'
+check "the repeated removal succeeds" quiet on 1 device remove plugged disk1
+check "and so does a snapshot" quiet on 1 snapshot plugged one
+delete plugged
+
+# ---- the pool is full ----
+in_host1() { nsenter --target "$(cat "$work/init1")" --mount "$@"; }
+if in_host1 mount -t tmpfs -o size=16M tmpfs "$work/near1"; then
+    in_host1 dd if=/dev/urandom of="$work/near1/data.img" bs=1M count=6 status=none
+    require "a machine's disk fills a third of its pool" create large --disk near:data.img
+    check "a snapshot fits" quiet on 1 snapshot large one --disks-only
+    check "but not its restore" refuses "the restore needs 6 MiB" on 1 restore large one --yes
+    in_host1 dd if=/dev/zero of="$work/near1/filler" bs=1M count=16 status=none 2>/dev/null
+    check "a restart needs some space, too" refuses "couldn't start again" on 1 restart large
+    check "so the machine runs on" machine_is large running
+fi
+finish
