@@ -271,6 +271,8 @@ static int commit_token(struct api_call *call, const char *id, const struct toke
         change_remove(&change, RECORD_TOKEN, creation->expired[i]);
     switch (record_client_commit(&call->records, &change, &revision, &call->err)) {
     case CHANGE_COMMITTED:
+        // After this pause, each host reads its list again for an unknown token.
+        clock_sleep_ns(REREAD_UNKNOWN_NS);
         return 0;
     case CHANGE_REFUSED:
         return error_set(&call->err, EAGAIN,

@@ -178,6 +178,12 @@ new_is_gone() {
     web "$operator" GET /v1/machines/new | grep -q "404$"
 }
 check "soon" await new_is_gone
+# The request with an unknown token makes the host read the list just before the new token exists.
+works_at_once() {
+    web "ferry_$(printf %016d 0)_$(printf %064d 0)" GET /v1/machines >/dev/null
+    web "$(on 1 cluster token create --role viewer)" GET /v1/machines | grep -q "200$"
+}
+check "a new token works at once" works_at_once
 helper=$(on 1 cluster token create --role operator --name helper)
 check "an operator can't open the hosts to a guest" answers "only an administrator.*403$" \
     web "$helper" POST /v1/machines '{"name": "x", "description": {"cpus": 1, "memory": 67108864, "kernel": "/x", "nets": [{"kind": "user", "allow": ["169.254.169.254"]}]}}'
