@@ -101,7 +101,7 @@ check "a machine migrates with a disk that both hosts reach" move a linked
 at b ferry kill linked >/dev/null
 mv "$work/shared/disk" "$work/shared/other"
 ln -s "$work/secret" "$work/shared/disk"
-says "a link that replaces the disk isn't followed" 1 "*shared/disk' can't be opened*" at b ferry start linked
+says "a link that replaces the disk isn't followed" 1 "*shared/disk': ferry follows no symbolic links*" at b ferry start linked
 
 truncate -s 16M "$work/large"
 truncate -s 1M "$work/new/large-disk.img"
