@@ -298,7 +298,17 @@ static int machine_creation_receive_snapshots(const struct process *p, struct er
     if (p->request->lease ? !cluster_snapshots_need_copy(p->config, incoming_files->new_disks)
                           : !incoming_files->may_bring_disks || p->saving.migration_fd < 0)
         return 0;
-    int r = snapshot_receiver_start(p->request, p->config, machine_creation_snapshot_limit(p),
+    // This host's older snapshots may be overlays, although the disk no longer needs its base. A
+    // cluster's record still names that base.
+    struct machine_config with_bases = *p->config; // borrows the strings
+    for (unsigned i = 0; p->request->lease && i < with_bases.disk_count; i++) {
+        struct disk_config *disk = &with_bases.disks[i];
+        const struct disk_config *granted =
+            machine_config_find_disk(&p->request->grants->devices, disk->number);
+        if (granted && !disk->base)
+            disk->base = granted->base;
+    }
+    int r = snapshot_receiver_start(p->request, &with_bases, machine_creation_snapshot_limit(p),
                                     &helper, err);
     if (!r)
         migration_target_receive_snapshots(p->request->incoming, helper);

@@ -195,8 +195,10 @@ static enum trust_level path_policy_level_after(const json_t *old, const char *k
     const json_t *known = json_object_get(old, key);
     if (known)
         return (enum trust_level)json_integer_value(known);
-    // A file that was only read can need write access after a change that doesn't name it, for
-    // example as the seed beside another first disk. That isn't the caller's approval.
+    if (strcmp(basename(key), CLUSTER_COPY_SEED) != 0)
+        return caller;
+    // A read-only disk can become the seed through a change that doesn't name it, such as the
+    // removal of the first disk. That isn't the caller's approval.
     char read_key[KEY_SIZE];
     write_key(read_key, USE_READ, strchr(key, ' ') + 1);
     const json_t *read = json_object_get(old, read_key);

@@ -21,6 +21,7 @@
 #include "host/machines/machine_options.h"
 #include "host/machines/removal_proof.h"
 #include "host/machines/saved_machine.h"
+#include "host/pools/pools.h"
 #include "host/snapshots/disk_export.h"
 #include "vmm/config/claimed_settings.h"
 #include "vmm/config/guest_hardware.h"
@@ -649,7 +650,8 @@ static int restoring_check_in_place(const struct disk_restoring *s, struct error
     if (block_nbd_is_address(path) || s->spare->read_only ||
         (exists && (stat(path, &st) != 0 || !S_ISREG(st.st_mode))))
         return error_set(err, EINVAL, "it isn't a file");
-    if (s->now->is_qcow2 && qcow2_contents_check(s->now, err) != 0)
+    if ((!exists && pool_check_mounted(path, err) != 0) ||
+        (s->now->is_qcow2 && qcow2_contents_check(s->now, err) != 0))
         return -err->code;
     auto_free char *target = disk_files_link_target(path) ?: strdup(path);
     auto_free char *directory =

@@ -247,7 +247,7 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
     if (!r)
         r = incoming_disks_choose(&incoming->disks, c->inventory, c->machine, config, index,
                                   incoming->directory != NULL, path, err);
-    if (!r)
+    if (!r && copy && copy->is_missing)
         r = pool_check_mounted(path, err);
     if (!r)
         r = incoming_files_choose_base(c, index, path, copy, err);

@@ -4,6 +4,7 @@
 #include <fnmatch.h>
 #include <mntent.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
@@ -68,6 +69,31 @@ static int pool_dir_make(int directory, const char *volume, uint64_t size,
     return r || fsync(directory) == 0 ? r : -errno;
 }
 
+// Resolves the symbolic links in `path`, as far as it exists. Below an empty mount point, the rest
+// is missing, also in the target of a link. Returns false if nothing can be resolved.
+static bool pool_dir_resolve(const char *path, char resolved[PATH_MAX])
+{
+    enum { LINKS_LIMIT = 40 };
+    char rest[PATH_MAX], target[PATH_MAX];
+    snprintf(rest, sizeof(rest), "%s", path);
+    for (unsigned links = 0; !realpath(rest, resolved);) {
+        const ssize_t length = links++ < LINKS_LIMIT ? readlink(rest, target, PATH_MAX - 1) : -1;
+        char *slash = strrchr(rest, '/');
+        if (!slash)
+            return false;
+        if (length <= 0) {
+            *slash = 0;
+            continue;
+        }
+        target[length] = 0;
+        char *name = target[0] == '/' ? rest : slash + 1;
+        if (snprintf(name, PATH_MAX - (size_t)(name - rest), "%s", target) >=
+            PATH_MAX - (name - rest))
+            return false;
+    }
+    return true;
+}
+
 // Whether the entry of the fstab is for a file system that should hold `path`, but isn't mounted.
 static bool pool_dir_misses_mount(const struct mntent *entry, const char *path)
 {
@@ -85,14 +111,16 @@ static bool pool_dir_misses_mount(const struct mntent *entry, const char *path)
 
 int pool_check_mounted(const char *path, struct error *err)
 {
-    char line[2 * PATH_MAX];
+    char line[2 * PATH_MAX], resolved[PATH_MAX];
     struct mntent entry;
+    const bool is_resolved = pool_dir_resolve(path, resolved);
     int r = 0;
     FILE *table = setmntent("/etc/fstab", "r");
     if (!table)
         return 0;
     while (!r && getmntent_r(table, &entry, line, sizeof(line)))
-        if (pool_dir_misses_mount(&entry, path))
+        if (pool_dir_misses_mount(&entry, path) ||
+            (is_resolved && pool_dir_misses_mount(&entry, resolved)))
             r = error_set(err, ENODEV,
                           "the storage '%s' is in /etc/fstab, but isn't mounted: mount it",
                           entry.mnt_dir);

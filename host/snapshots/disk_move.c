@@ -14,6 +14,7 @@
 #include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/saved_machine.h"
+#include "host/pools/pools.h"
 #include "host/snapshots/disk_export.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/qcow2/qcow2_chain.h"
@@ -123,7 +124,7 @@ static int disk_move_check(struct move *move, struct error *err)
                          disk->path);
     if (strcmp(disk->path, move->to) == 0)
         return error_set(err, EEXIST, "the disk is at '%s' already", move->to);
-    if (disk_move_check_target(move, err) != 0)
+    if (pool_check_mounted(move->to, err) != 0 || disk_move_check_target(move, err) != 0)
         return -err->code;
     move->is_there = lstat(move->to, &st) == 0;
     if (move->is_there && !disk->is_missing && !inventory_is_same_file(move->to, disk->path))

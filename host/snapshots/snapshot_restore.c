@@ -384,9 +384,8 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
         return error_set_errno(err, errno, "'%s' can't be replaced", path);
     if (stat(path, &st) == 0 && !S_ISREG(st.st_mode))
         return error_set(err, EINVAL, "'%s' is not a regular file, so it can't be replaced", path);
-    int r = pool_check_mounted(target, err);
-    if (!r && !home->config)
-        r = saved_machine_check_file(home->runtime_dir, home->machine, path, err);
+    int r =
+        home->config ? 0 : saved_machine_check_file(home->runtime_dir, home->machine, path, err);
     if (r)
         return r;
     if (!snapshots_name_copy(restore->record, target, copy) ||
@@ -559,6 +558,10 @@ static int restore_make_plan(struct restore_plan *plan, const struct snapshot_so
     int r = snapshot_describe_restored(plan, source, memory, notes, err);
     if (!r)
         r = saved_machine_root(source->home.runtime_dir, root, err);
+    // A cluster refuses missing disks anyway.
+    for (unsigned i = 0; i < plan->config.disk_count && !r; i++)
+        if (plan->from[i] && access(plan->config.disks[i].path, F_OK) != 0)
+            r = pool_check_mounted(plan->config.disks[i].path, err);
     // Like a start, a restore must not write to the old copy of a machine that has migrated away.
     return r ? r : inventory_admit(root, &plan->config, plan->config.force ? ADMIT_FORCE : 0, err);
 }

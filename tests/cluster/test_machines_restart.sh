@@ -28,6 +28,8 @@ quiet on 1 snapshot moved before
 require "it migrates" quiet on 1 migrate moved h2
 check "its snapshot is restored there" quiet on 1 restore moved before --yes
 check "with its memory" continues moved
+check "it returns to the host that has its older snapshot" quiet on 1 migrate moved h1
+check "where that is restored, too" quiet on 1 restore moved before --yes
 delete moved
 
 # ---- disks come and go ----

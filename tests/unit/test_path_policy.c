@@ -172,6 +172,16 @@ START_TEST(a_new_use_of_a_file_raises_nothing)
 }
 END_TEST
 
+START_TEST(root_makes_a_disk_of_an_operator_writable)
+{
+    struct machine_record made = change(NULL, "{\"disks\": [" READ_ONLY("/a") "]}", TRUST_OPERATOR);
+    struct machine_record later = change(&made, "{\"disks\": [" WRITABLE("/a") "]}", TRUST_LOCAL);
+    ck_assert_int_eq(path_policy_level_of_disk(later.path_policy, "/a"), TRUST_LOCAL);
+    free(made.path_policy);
+    free(later.path_policy);
+}
+END_TEST
+
 START_TEST(only_the_seed_is_a_read_only_disk_with_write_access)
 {
     struct machine_record made = change(
@@ -290,6 +300,7 @@ int main(void)
     tcase_add_loop_test(tc, hosts_offer, 0, sizeof(cases) / sizeof(cases[0]));
     tcase_add_test(tc, changes_raise_nothing);
     tcase_add_test(tc, a_new_use_of_a_file_raises_nothing);
+    tcase_add_test(tc, root_makes_a_disk_of_an_operator_writable);
     tcase_add_test(tc, only_the_seed_is_a_read_only_disk_with_write_access);
     tcase_add_test(tc, client_hosts_raise_nothing);
     tcase_add_test(tc, keys_are_not_offered);

@@ -209,14 +209,15 @@ check "with another disk at the old path" ferry restore old b --yes
 check "which keeps its data" cmp "$work/old" "$work/plain"
 
 # The disk's storage isn't mounted.
-mkdir "$work/nas"
-run away idle --disk "$work/nas/away.img,size=1M" >/dev/null && ferry kill away >/dev/null && ferry snapshot away one >/dev/null
+mkdir "$work/nas" && ln -s nas "$work/vms"
+run away idle --disk "$work/vms/away.img,size=1M" >/dev/null && ferry kill away >/dev/null && ferry snapshot away one >/dev/null
 rm "$work/nas/away.img"
 echo "nas:/vm $work/nas nfs defaults 0 0" >"$work/fstab"
 with_fstab() { unshare --mount sh -c 'mount --bind "$0" /etc/fstab && exec "$@"' "$work/fstab" "$@"; }
 if with_fstab true 2>/dev/null; then
     says "a restore doesn't write into an empty mount point" 1 "*nas' is in /etc/fstab, but isn't mounted*" \
         with_fstab ferry restore away one --yes
+    says "nor does a disk move there" 1 "*isn't mounted*" with_fstab ferry disk move away/disk0 "$work/vms/moved.img"
 fi
 says "a restore tells that it has made a missing file" 0 "*away.img' was missing*" ferry restore away one --yes
 finish
