@@ -5,9 +5,8 @@
 // image: later hosts find all files in the pool. Before the first start, ferryd makes the files
 // there (cluster/worker/cluster_disk.h). Everything needed for that is in the description:
 //
-//   "disks"   the first one is the system disk, and seed.iso beside it is its seed
-//   (host/images/seed.h) "image"   {name, checksum, url, http, user, firmware, disk_size, seed:
-//   {name, user, keys,
+//   "disks"   the system disk first, and its seed as seed.iso beside it (host/images/seed.h)
+//   "image"   {name, checksum, url, http, user, firmware, disk_size, seed: {name, user, keys,
 //             user_data}}: the exact version of the image, the size of the disk if the user has
 //             chosen it, and what the seed will say. `user_data` is in Base64.
 //             ferryd adds `near`: hosts that had the image then, which placement prefers.

@@ -705,12 +705,9 @@ bool snapshot_op_memory_fits(const struct machine_config *then, const struct mac
 // Whether the disks are as the saved memory knows them. A restore leaves read-only disks alone, and
 // they may have changed. A migration's copy only has another time, so its contents decide. The
 // start reports files that can't be opened.
-static bool restore_disks_fit(const char *state_path, const json_t *record,
+static bool restore_disks_fit(struct snapshot_file *state, const json_t *record,
                               const struct machine_config *config)
 {
-    struct snapshot_file *state;
-    if (snapshot_open(&state, state_path, &(struct error){0}) != 0)
-        return true;
     bool fits = snapshot_config(state)->disk_count == config->disk_count;
     for (unsigned i = 0; fits && i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
@@ -718,6 +715,22 @@ static bool restore_disks_fit(const char *state_path, const json_t *record,
         fits = fd < 0 || snapshot_check_disk(state, i, fd, &(struct error){0}) == 0 ||
                (disk->read_only && snapshot_seal_fits_read_only_disk(record, disk->number, fd));
     }
+    return fits;
+}
+
+// `then` is the description in the snapshot's record. It gets the cards of the saved memory,
+// because the record of a snapshot that has come with an offline migration has none.
+static bool restore_memory_fits(const char *state_path, const json_t *record,
+                                struct machine_config *then, const struct machine_config *config)
+{
+    struct snapshot_file *state;
+    struct error ignored = {0};
+    if (snapshot_open(&state, state_path, &ignored) != 0)
+        return snapshot_op_memory_fits(then, config);
+    if (!then->net_count)
+        machine_config_take(then, snapshot_config(state), CONFIG_NETS, &ignored);
+    const bool fits =
+        snapshot_op_memory_fits(then, config) && restore_disks_fit(state, record, config);
     snapshot_close(state);
     return fits;
 }
@@ -740,10 +753,10 @@ int cluster_restore_before_start(const struct machine_config *config, const char
     json_auto_t *record = snapshot_read(&location.home, name, &then, err);
     r = record ? 0 : -err->code;
     // If an earlier start has claimed the disks, its guest may have changed them.
-    if (json_is_true(json_object_get(record, "memory")) && snapshot_op_memory_fits(&then, config) &&
+    if (json_is_true(json_object_get(record, "memory")) &&
         snapshot_has_run_since(&location.home, record, epoch, NULL) == 0)
         r = snapshot_file_path(&location.home, name, "state", state, err);
-    if (!r && *state && !restore_disks_fit(state, record, config))
+    if (!r && *state && !restore_memory_fits(state, record, &then, config))
         *state = 0;
     machine_config_free(&then);
     return r;

@@ -1,5 +1,4 @@
 #include "host/snapshots/snapshot_plan.h"
-#include "host/disks/disk_files.h"
 
 #include <fcntl.h>
 #include <string.h>
@@ -9,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/json_fields.h"
+#include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "migrate/snapshot/snapshot.h"

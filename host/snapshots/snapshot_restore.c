@@ -453,7 +453,8 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     int kind = block_overlay_find_kind(disk->path, NULL);
     bool has_map = then->base || disk->base || kind == BLOCK_OVERLAY_NEEDED;
     const bool made_by_ferry = restore_is_made_by_ferry(&restore->home, disk->path);
-    if (!made_by_ferry && access(disk->path, F_OK) != 0)
+    if (!made_by_ferry && machine_config_find_path(&source->present, disk->path) &&
+        access(disk->path, F_OK) != 0)
         json_array_append_new(
             restore->notes, json_sprintf("'%s' was missing, and is a new file now. If its storage "
                                          "isn't mounted, stop the machine, delete that file, mount "
@@ -558,7 +559,7 @@ static int restore_make_plan(struct restore_plan *plan, const struct snapshot_so
     int r = snapshot_describe_restored(plan, source, memory, notes, err);
     if (!r)
         r = saved_machine_root(source->home.runtime_dir, root, err);
-    // A cluster refuses missing disks anyway.
+    // A missing disk is made anew, but not in an empty mount point.
     for (unsigned i = 0; i < plan->config.disk_count && !r; i++)
         if (plan->from[i] && access(plan->config.disks[i].path, F_OK) != 0)
             r = pool_check_mounted(plan->config.disks[i].path, err);

@@ -1,5 +1,4 @@
 #include "host/snapshots/snapshot_source.h"
-#include "host/disks/disk_files.h"
 
 #include <fcntl.h>
 #include <string.h>
@@ -14,6 +13,7 @@
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
 #include "host/machines/host_path.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_tree.h"
@@ -296,7 +296,7 @@ int snapshot_source_check_space(const struct snapshot_source *source,
             return error_set(err, ENOSPC,
                              "the restore needs %llu MiB, and there are %llu MiB free beside '%s': "
                              "free some space",
-                             (unsigned long long)(needed >> 20),
+                             (unsigned long long)((needed + (1 << 20) - 1) >> 20),
                              (unsigned long long)(available >> 20), path);
     }
     return 0;

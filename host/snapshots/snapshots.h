@@ -40,8 +40,8 @@ struct snapshot_home {
     const struct machine_config *config;
     // Only for the restore of a single host's machine.
     bool is_running, without_memory;
-    const struct machine_config *running; // the description of its process, if that is known
     bool with_hardware; // even without its memory, the machine gets the hardware of that time
+    const struct machine_config *running; // the description of its process, if that is known
 };
 // The snapshot_home for a machine of this host.
 #define SNAPSHOTS_OF(dir, name)                                                                    \

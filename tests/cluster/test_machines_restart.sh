@@ -32,6 +32,13 @@ check "it returns to the host that has its older snapshot" quiet on 1 migrate mo
 check "where that is restored, too" quiet on 1 restore moved before --yes
 delete moved
 
+require "a machine has a choice of network" create parked --disk near:1M --net none
+quiet on 1 snapshot parked before && quiet on 1 kill parked
+require "it migrates while it is stopped" quiet on 1 migrate parked h2 --offline
+check "its snapshot is restored there" quiet on 1 restore parked before --yes
+check "with its memory, too" continues parked
+delete parked
+
 # ---- disks come and go ----
 require "a machine has a disk in a pool behind a link" create plugged --disk data:1M
 check "it gets another one" quiet on 1 device add plugged --disk data:2M
