@@ -166,13 +166,7 @@ check "which has the machine, too" machine_is web stopped
 power_off 1
 
 # etcd is restored from an old backup.
-etcd_kill 1
-etcd_kill 2
-etcd_kill 3
-for one in 1 2 3; do
-    cp -a "$work/etcd$one" "$work/past$one"
-    etcd_start "$one"
-done
+etcd_save
 host_boot 1
 changes() {
     on 1 vm set web --memory 32M >/dev/null
@@ -183,12 +177,7 @@ seen() {
 }
 await seen "$(cat "$work/data1/etcd-revision" 2>/dev/null)"
 power_off 1
-for one in 1 2 3; do
-    etcd_kill "$one"
-    rm -rf "$work/etcd$one"
-    mv "$work/past$one" "$work/etcd$one"
-    etcd_start "$one"
-done
+etcd_roll_back
 refuses_old_state() {
     grep -qs "etcd has lost changes" "$work/log1"
 }

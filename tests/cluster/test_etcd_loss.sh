@@ -59,21 +59,10 @@ network_add 3
 members=3
 join_client
 check "a client host joins" await hosts_alive 3
-for one in 1 2 3; do
-    etcd_kill "$one"
-done
-for one in 1 2 3; do
-    cp -a "$work/etcd$one" "$work/past$one"
-    etcd_start "$one"
-done
+etcd_save
 check "it migrates to h2" await moves solo h2
 check "the other machine migrates to the client host" await moves web h3
-for one in 1 2 3; do
-    etcd_kill "$one"
-    rm -rf "$work/etcd$one"
-    mv "$work/past$one" "$work/etcd$one"
-    etcd_start "$one"
-done
+etcd_roll_back
 notices() { # HOST
     grep -qs "etcd has lost changes" "$work/log$1"
 }

@@ -9,9 +9,6 @@ lease_times="--lease 7s --deadline 6s --stop 500ms --renew 500ms"
 
 require "two hosts are a cluster in etcd" hosts_start 2
 cut_store() { ip netns exec "$net-$1" nft add rule inet cut in meta l4proto tcp drop; }
-each_etcd() { for each in 1 2 3; do "$@" "$each"; done; }
-save_etcd() { cp -a "$work/etcd$1" "$work/past$1"; }
-restore_etcd() { rm -r "$work/etcd$1" && mv "$work/past$1" "$work/etcd$1"; }
 runs_on_h2() { [ "$(process_field "$uuid" 2 state)" = running ]; }
 logs() { grep -qs "$2" "$work/log$1"; }
 
@@ -19,9 +16,7 @@ on 1 vm create web --wait --host h1 --kernel "$guest" --append "test=idle" --mem
 on 1 vm set web --any-host >/dev/null
 require "a machine with a deadline runs on h1" await machine_runs_with web .deadline
 uuid=$(machine_field web uuid)
-each_etcd etcd_kill
-each_etcd save_etcd
-each_etcd etcd_start
+etcd_save
 moves() { machine_runs_off web h1 1 || quiet on 1 vm migrate web --to h2 --wait; }
 require "after a backup of etcd, it migrates to h2" await moves
 : >"$work/log2"
@@ -40,9 +35,7 @@ check "h1 finds the machine's record in etcd" not logs 1 "etcd has lost changes"
 
 ferryd_kill 1
 rm "$work/data1/etcd-revision" # so h1 is like a host that has seen none of the lost changes
-each_etcd etcd_kill
-each_etcd restore_etcd
-each_etcd etcd_start
+etcd_roll_back
 ferryd_start 1
 check "h1 learns from the questions of h2 that etcd has lost changes" await status_warns "lost changes, as host 'h2'"
 check "the machine runs on" runs_on_h2

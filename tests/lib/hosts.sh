@@ -68,6 +68,18 @@ etcd_kill() { # I
     rm -f "$work/etcd-pid$1"
 }
 
+# Copies the data of all members, for etcd_roll_back.
+etcd_save() {
+    for one in 1 2 3; do etcd_kill "$one"; done
+    for one in 1 2 3; do cp -a "$work/etcd$one" "$work/past$one" && etcd_start "$one"; done
+}
+
+# All members end first. One that came back with its old log would panic at the next heartbeat of the former leader.
+etcd_roll_back() {
+    for one in 1 2 3; do etcd_kill "$one"; done
+    for one in 1 2 3; do rm -rf "$work/etcd$one" && mv "$work/past$one" "$work/etcd$one" && etcd_start "$one"; done
+}
+
 etcd_signal() { # NAME I
     kill "-$1" "$(cat "$work/etcd-pid$2")"
 }
