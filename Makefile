@@ -81,15 +81,15 @@ WITHOUT := $(strip $(foreach feature,$(FEATURES),$(if $(call has_header,$(HEADER
 $(if $(filter-out $(FEATURES),$(WITHOUT)),$(error WITHOUT can name only these features: $(FEATURES)))
 UNUSED_SRCS := $(foreach feature,$(FEATURES),$(if $(filter $(feature),$(WITHOUT)),$(WITH_$(feature)),$(WITHOUT_$(feature))))
 
-LIBRARY := base devices user_net vmm migrate host libvirt store cluster api ferryd ferry-machine
+LIBRARY := base devices vmm migrate host cluster $(addprefix programs/,libvirt ferryd ferry-machine)
 LIB_SRCS := $(filter-out $(UNUSED_SRCS),$(sort $(shell find $(wildcard $(LIBRARY)) -name '*.c' ! -name '*_main.c')))
-CLI_SRCS := $(sort $(shell find cli -name '*.c'))
+CLI_SRCS := $(sort $(shell find programs/ferry -name '*.c'))
 LIB_OBJS := $(LIB_SRCS:%.c=$(B)/obj/%.o)
 CLI_OBJS := $(CLI_SRCS:%.c=$(B)/obj/%.o)
 
 PROGRAMS := $(if $(CLI_SRCS),$(B)/ferry)
 
--include $(sort $(wildcard */module.mk */*/module.mk tests/*/*/module.mk))
+-include $(sort $(wildcard */module.mk */*/module.mk */*/*/module.mk))
 
 all: $(PROGRAMS)
 	@$(if $(WITHOUT),echo "built without: $(WITHOUT). To add them: scripts/setup features && make",:)
@@ -108,7 +108,7 @@ $(B)/obj/%.o: %.c
 	$(Q)$(CC) $(ALL_CPPFLAGS) $(ALL_CFLAGS) -MMD -MP -c -o $@ $<
 
 # These objects have the version in them.
-$(patsubst %.c,$(B)/obj/%.o,$(shell grep -rl --include='*.c' FERRY_VERSION $(LIBRARY) cli tests/unit)): Makefile
+$(patsubst %.c,$(B)/obj/%.o,$(shell grep -rl --include='*.c' FERRY_VERSION $(LIBRARY) programs/ferry tests/unit)): Makefile
 
 # This file's name changes with WITHOUT, so the library is made again when headers were installed or removed.
 FEATURES_STAMP := $(B)/gen/without$(subst $() ,,$(WITHOUT:%=-%))
@@ -119,7 +119,7 @@ $(B)/obj/base/optional_features.o: ALL_CPPFLAGS += -DFERRY_WITHOUT='"$(WITHOUT)"
 
 # Link-time optimisation doesn't see the symbols that assembler code defines for embedded files.
 ifneq ($(filter -flto%,$(CFLAGS)),)
-$(patsubst %.c,$(B)/obj/%.o,$(shell grep -rlE --include='*.c' 'incbin|file_symbol\.h' $(LIBRARY) cli)): ALL_CFLAGS += -fno-lto
+$(patsubst %.c,$(B)/obj/%.o,$(shell grep -rlE --include='*.c' 'incbin|file_symbol\.h' $(LIBRARY) programs/ferry)): ALL_CFLAGS += -fno-lto
 endif
 
 ifneq ($(V),1)
@@ -156,8 +156,8 @@ shell: setup-shell
 linux:
 	@scripts/linux-guest
 
-LINT_SRCS = $(LIB_SRCS) $(UNUSED_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c ferry-machine/machine_main.c cluster/heartbeat/heartbeat_main.c $(shell find guest ferry-guest tests performance -name '*.c')
-LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest ferry-guest tests performance -name '*.h')
+LINT_SRCS = $(LIB_SRCS) $(UNUSED_SRCS) $(CLI_SRCS) programs/ferryd/ferryd_main.c programs/ferry-machine/machine_main.c cluster/heartbeat/heartbeat_main.c $(shell find guest programs/ferry-guest tests -name '*.c')
+LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) programs/ferry guest programs/ferry-guest tests -name '*.h')
 # clang-tidy takes long: a file is checked again only when its object is new.
 LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)
 lint: setup-lint
@@ -202,16 +202,16 @@ install: all
 	    $(BASH_DIR) $(ZSH_DIR) $(FISH_DIR))
 	install -m 755 $(PROGRAMS) $(DESTDIR)$(PREFIX)/bin
 	install -D -m 755 -t $(DESTDIR)$(PREFIX)/libexec/ferry $(MACHINE_PROGRAM) $(HEARTBEAT_PROGRAM)
-	for file in $(BENCH_PROGRAM_FILES); do install -D -m 644 $$file $(DESTDIR)$(PREFIX)/libexec/ferry/$$file || exit; done
+	for file in $(BENCH_PROGRAM_FILES); do install -D -m 644 programs/$$file $(DESTDIR)$(PREFIX)/libexec/ferry/$$file || exit; done
 	install -m 644 docs/man/*.1 $(DESTDIR)$(PREFIX)/share/man/man1
 	install -m 644 $(UNITS) $(DESTDIR)$(UNIT_DIR)
 	sed -i 's,/usr/bin/,$(PREFIX)/bin/,' $(UNITS:packaging/systemd/%=$(DESTDIR)$(UNIT_DIR)/%)
 	if [ -e $(PAGE)/index.html ]; then \
 	    install -d $(DESTDIR)$(PREFIX)/share/ferry/page && install -m 644 $(PAGE)/* $(DESTDIR)$(PREFIX)/share/ferry/page; \
 	fi
-	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry share/ferry-to-qcow2.py
-	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry/prometheus share/prometheus/ferry.rules.yml
-	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry/grafana share/grafana/ferry.json
+	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry packaging/share/ferry-to-qcow2.py
+	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry/prometheus packaging/share/prometheus/ferry.rules.yml
+	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry/grafana packaging/share/grafana/ferry.json
 	[ -e $(DESTDIR)$(SYSCONF_DIR)/ferry/ferryd.conf ] || \
 	    install -m 644 packaging/ferryd.conf $(DESTDIR)$(SYSCONF_DIR)/ferry
 	install -m 644 packaging/completion/ferry.bash $(DESTDIR)$(BASH_DIR)/ferry

@@ -19,7 +19,7 @@ struct json_field {
 // values. Returns NULL if one of these is NULL, or without memory.
 json_t *json_from_fields(const struct json_field *fields);
 // Returns the string in a field, or "" if it is missing or something else. For text that is
-// printed, see cli/text/output.h.
+// printed, see programs/ferry/text/output.h.
 const char *json_field_text(const json_t *object, const char *name);
 // Returns the whole number in a field, or 0 if it is missing, negative or something else.
 uint64_t json_field_number(const json_t *object, const char *name);

@@ -153,7 +153,7 @@ struct subcommand {
     void (*advise)(const struct subcommand *command, char *const *argv);
     // Called as `ferry vm ...`, so that it only finds machines of the cluster.
     bool cluster_only;
-    // What the command does, in one of these ways (cli/command.h).
+    // What the command does, in one of these ways (programs/ferry/command.h).
     const struct machine_command *machines;
     const struct method_command *calls;
     int (*act)(const struct subcommand *command, void *values, struct error *err);

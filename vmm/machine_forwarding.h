@@ -3,7 +3,7 @@
 #pragma once
 
 #include "base/bytes.h"
-#include "user_net/user_request.h"
+#include "devices/net/user/user_request.h"
 
 struct machine;
 

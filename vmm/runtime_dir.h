@@ -5,10 +5,10 @@
 //   DIR/.run-NAME        what the host has given to the process (host/machines/run_record.h)
 //   DIR/NAME/lock        locked by the machine's process while it lives
 //   DIR/NAME/control.sock, console.sock, log, console.log
-//   DIR/NAME/command.json, command.log   of the machine's command (cli/guest/command_record.h)
-//   DIR/NAME/lease.sock  only for a cluster's machine (vmm/control/lease_listener.h)
-//   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
-//   DIR/NAME/restart     locked by a process that will start the machine again
+//   DIR/NAME/command.json, command.log   of the machine's command
+//   (programs/ferry/guest/command_record.h) DIR/NAME/lease.sock  only for a cluster's machine
+//   (vmm/control/lease_listener.h) DIR/NAME/ssh-answer  changed when the machine's SSH server has
+//   answered ferry DIR/NAME/restart     locked by a process that will start the machine again
 //   (host/machines/supervisor.h) DIR/NAME/exit.json   how the last run ended; missing if a signal
 //                                                     ended
 //   the process

@@ -1,4 +1,4 @@
-// Begins a stream with another host's ferryd (api/streams/stream.h has the protocol).
+// Begins a stream with another host's ferryd (cluster/api/streams/stream.h has the protocol).
 #pragma once
 
 #include <jansson.h>

@@ -4,8 +4,9 @@
 //
 // Three transports carry the data. They differ in who waits for the socket:
 //   base/tls/tls_stream.c   the calling thread. Use this one wherever a thread may block.
-//   store/net/tls.c         ferryd's event loop, which must not block: GnuTLS works in memory.
-//   migrate/channel_tls.c   a migration's threads. It collects records, because tls_stream.c makes
+//   cluster/store/net/tls.c         ferryd's event loop, which must not block: GnuTLS works in
+//   memory. migrate/channel_tls.c   a migration's threads. It collects records, because
+//   tls_stream.c makes
 //                           a system call for each 16 KiB, and a migration sends gigabytes.
 #pragma once
 

@@ -13,7 +13,7 @@
 #include "base/log.h"
 #include "cluster/heartbeat/confirmations.h"
 #include "cluster/records/host_directory.h"
-#include "store/client/store_admin.h"
+#include "cluster/store/client/store_admin.h"
 
 enum { PEM_LIMIT = 1 << 20 };
 #define GRACE_NS (750 * NSEC_PER_MSEC) // grace for a late heartbeat report; granted twice

@@ -9,7 +9,7 @@
 #include "base/clock.h"
 #include "base/control/stream_request.h"
 #include "base/files/directory_names.h"
-#include "store/client/protocol.h"
+#include "cluster/store/client/protocol.h"
 
 enum { TIMEOUT_MS = 5000 };
 

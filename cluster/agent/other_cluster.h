@@ -1,13 +1,13 @@
 // A client of another cluster, to which machines of this cluster can migrate. An administrator
-// enables that by putting a client directory of that cluster (store/client/cluster_directory.h) on
-// this host.
+// enables that by putting a client directory of that cluster
+// (cluster/store/client/cluster_directory.h) on this host.
 //
 // All connections go to the other cluster's port for clients, with TLS. The calls block, and each
 // thread has its own struct other_cluster.
 #pragma once
 
 #include "cluster/records/cross_cluster.h"
-#include "store/client/cluster_directory.h"
+#include "cluster/store/client/cluster_directory.h"
 
 struct other_cluster {
     const char *clusters;      // directory with a subdirectory per cluster; set by the caller

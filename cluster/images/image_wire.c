@@ -7,7 +7,7 @@
 #include "base/control/stream_request.h"
 #include "base/message_header.h"
 #include "base/net/host_port.h"
-#include "store/client/protocol.h"
+#include "cluster/store/client/protocol.h"
 
 enum { STATUS_LIMIT = 64 << 10 };
 #define DIAL_NS (5 * NSEC_PER_SEC)

@@ -9,7 +9,7 @@
 #pragma once
 
 #include "base/error.h"
-#include "store/client/protocol.h"
+#include "cluster/store/client/protocol.h"
 
 enum { CLIENT_HOST_MEMBERS = 32 };
 

@@ -8,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
+#include "base/tls/certificates.h"
 #include "cluster/member/filter_index.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
@@ -15,7 +16,6 @@
 #include "cluster/member/watch_filter.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/records/records.h"
-#include "store/net/certificates.h"
 
 bool member_find_client_host(struct member *member, uint64_t id, struct member_record *record)
 {

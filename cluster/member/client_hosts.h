@@ -13,8 +13,8 @@
 
 #include "base/tls/tls.h"
 #include "cluster/records/records.h"
-#include "store/client/protocol.h"
-#include "store/state/store.h"
+#include "cluster/store/client/protocol.h"
+#include "cluster/store/state/store.h"
 
 struct member;
 struct request;

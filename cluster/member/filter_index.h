@@ -8,7 +8,7 @@
 #include <jansson.h>
 
 #include "base/ids.h"
-#include "store/state/mvcc.h"
+#include "cluster/store/state/mvcc.h"
 
 enum { RECORD_NAMES_MAX = 24 }; // indexed strings per record; legitimate records have fewer
 

@@ -3,9 +3,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/tls/certificates.h"
 #include "cluster/member/host_files.h"
 #include "cluster/member/member.h"
-#include "store/net/certificates.h"
 
 int member_make_tls(const struct member_options *options, const struct certificate_pair *ca,
                     uint64_t member_id, struct error *err)

@@ -2,12 +2,12 @@
 // its last writes, its member has forgotten votes and acknowledgements that others rely on. If it
 // continued, acknowledged writes could be lost, and two leaders could be elected.
 //
-// The leader's heartbeats detect some of these cases (APP7 in store/raft/raft.h). For the others,
-// each running member remembers two values of each peer: the highest term that the peer has sent,
-// and the last committed entry that it has acknowledged. The peer had both on its disk before it
-// sent them, and neither ever decreases, because committed entries are never replaced.
-// A leader acknowledges nothing, so its followers remember what it has reported as applied, and
-// what was committed while no majority was possible without it.
+// The leader's heartbeats detect some of these cases (APP7 in cluster/store/raft/raft.h). For the
+// others, each running member remembers two values of each peer: the highest term that the peer has
+// sent, and the last committed entry that it has acknowledged. The peer had both on its disk before
+// it sent them, and neither ever decreases, because committed entries are never replaced. A leader
+// acknowledges nothing, so its followers remember what it has reported as applied, and what was
+// committed while no majority was possible without it.
 //
 // When a peer has restarted (its hello has another run id), this member sends it a reminder with
 // the two values of its earlier processes. The peer compares them with what its disk held at

@@ -21,7 +21,7 @@
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
 #include "cluster/member/membership.h"
-#include "store/wal/wal_names.h"
+#include "cluster/store/wal/wal_names.h"
 
 void member_end(struct member *member, int error, const char *format, ...)
 {

@@ -19,8 +19,8 @@
 
 #include "base/error.h"
 #include "cluster/records/owner_claim.h"
-#include "store/client/protocol.h"
-#include "store/wal/files.h"
+#include "cluster/store/client/protocol.h"
+#include "cluster/store/wal/files.h"
 
 struct connection;
 struct connection_callbacks;

@@ -12,12 +12,12 @@
 
 #include "base/clock.h"
 #include "base/ids.h"
+#include "base/tls/certificates.h"
 #include "base/tls/tls.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
 #include "cluster/member/subject.h"
 #include "cluster/records/records.h"
-#include "store/net/certificates.h"
 
 enum { REVOKED_AT_ONCE = 64, EXPIRED_AT_ONCE = 16 };
 

@@ -20,13 +20,13 @@
 #include "base/ids.h"
 #include "base/secret_digest.h"
 #include "base/text/hex.h"
+#include "base/tls/certificates.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/client_host_file.h"
 #include "cluster/member/etcd/etcd_create.h"
 #include "cluster/member/etcd/etcd_file.h"
 #include "cluster/member/host_files.h"
-#include "store/client/store_admin.h"
-#include "store/net/certificates.h"
+#include "cluster/store/client/store_admin.h"
 
 enum { JOIN_TIMEOUT_SECONDS = 5, ETCD_LOCATION_MAX = 1 << 20 };
 

@@ -32,10 +32,10 @@
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
 #include "base/log.h"
+#include "base/tls/certificates.h"
 #include "cluster/member/host_files.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
-#include "store/net/certificates.h"
 
 enum { AGAIN_MS = 500, NO_VOTER_SECONDS = 10 };
 

@@ -3,7 +3,7 @@
 
 #include "base/tls/tls.h"
 #include "cluster/member/member_clients.h"
-#include "store/client/txn_patch.h"
+#include "cluster/store/client/txn_patch.h"
 
 struct client {
     LIST_ENTRY(client) link;

@@ -19,10 +19,10 @@
 #include "cluster/member/handover.h"
 #include "cluster/member/lost_writes.h"
 #include "cluster/member/member.h"
-#include "store/net/connection.h"
-#include "store/raft/raft.h"
-#include "store/state/state_machine.h"
-#include "store/wal/wal_thread.h"
+#include "cluster/store/net/connection.h"
+#include "cluster/store/raft/raft.h"
+#include "cluster/store/state/state_machine.h"
+#include "cluster/store/wal/wal_thread.h"
 
 enum {
     MEMBER_TICK_DIVIDER = 10,           // ticks per heartbeat

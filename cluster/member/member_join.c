@@ -12,12 +12,12 @@
 #include "base/clock.h"
 #include "base/secret_digest.h"
 #include "base/text/hex.h"
+#include "base/tls/certificates.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
-#include "store/client/store_admin.h"
-#include "store/net/certificates.h"
+#include "cluster/store/client/store_admin.h"
 
 enum {
     TOKEN_PREFIX = 7,

@@ -3,7 +3,7 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cluster/member/member.h"
-#include "store/state/state_machine.h"
+#include "cluster/store/state/state_machine.h"
 
 void member_options_default(struct member_options *options)
 {

@@ -14,12 +14,12 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/tls/certificates.h"
 #include "base/tls/tls.h"
 #include "cluster/member/host_files.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/member_peers.h"
 #include "cluster/member/membership.h"
-#include "store/net/certificates.h"
 
 enum { CHECK_SECONDS = 1, AGAIN_SECONDS = 3 };
 

@@ -6,7 +6,7 @@
 #include <stdint.h>
 
 #include "base/tls/tls.h"
-#include "store/client/protocol.h" // subject_is_client_host(), which the store needs, too
+#include "cluster/store/client/protocol.h" // subject_is_client_host(), which the store needs, too
 
 // Parses the id of a host or client as certificates and the command line write it. Returns false if
 // it is invalid.

@@ -5,8 +5,8 @@
 #include "base/array.h"
 #include "base/crc32c.h"
 #include "cluster/records/records.h"
-#include "store/client/protocol.h"
-#include "store/net/connection.h"
+#include "cluster/store/client/protocol.h"
+#include "cluster/store/net/connection.h"
 
 enum {
     NAMES_MAX = 4096,                // most host and machine names in a filter

@@ -10,7 +10,7 @@
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
 #include "base/files/replace_file.h"
-#include "store/wal/wal_names.h"
+#include "cluster/store/wal/wal_names.h"
 
 int host_file_write(const char *directory, const char *name, const char *text, struct error *err)
 {

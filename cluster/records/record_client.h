@@ -7,7 +7,7 @@
 
 #include "base/files/file_stamp.h"
 #include "cluster/records/view.h"
-#include "store/client/client.h"
+#include "cluster/store/client/client.h"
 
 struct json_t;
 

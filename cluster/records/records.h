@@ -21,8 +21,8 @@
 
 #include "base/error.h"
 #include "base/ids.h"
+#include "cluster/store/state/store.h"
 #include "host/disks/disk_record.h"
-#include "store/state/store.h"
 
 enum {
     REQUEST_ID_LIMIT = 64,         // characters in the ID that a client gives to a request

@@ -9,7 +9,7 @@
 #include "host/images/file_symbol.h"
 #include "host/images/seed.h"
 
-FILE_SYMBOL("ferry_guest_identity", "ferry-guest/identity.sh");
+FILE_SYMBOL("ferry_guest_identity", "programs/ferry-guest/identity.sh");
 extern const char ferry_guest_identity[];
 
 enum { CARDS_SIZE = 2 * NET_MAC_TEXT_SIZE * MACHINE_NETS_LIMIT + 1 };

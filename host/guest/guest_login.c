@@ -5,7 +5,7 @@
 #include "host/images/file_symbol.h"
 #include "host/machines/login.h"
 
-FILE_SYMBOL("guest_login_script", "ferry-guest/check_login.sh");
+FILE_SYMBOL("guest_login_script", "programs/ferry-guest/check_login.sh");
 extern const char guest_login_script[];
 
 int guest_login_check(struct guest_client *client, const char *directory, bool has_ssh,

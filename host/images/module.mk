@@ -10,4 +10,4 @@ $(IMAGE_KEYS): $(IMAGE_DATA) host/images/module.mk
 
 $(B)/obj/host/images/catalogue_data.o: $(IMAGE_KEYS) $(IMAGE_DATA)
 $(B)/obj/host/images/boot_reader.o: host/images/boot_files.sh
-$(B)/obj/host/images/seed.o: ferry-guest/prepare_login.sh ferry-guest/mount_shares.sh
+$(B)/obj/host/images/seed.o: programs/ferry-guest/prepare_login.sh programs/ferry-guest/mount_shares.sh

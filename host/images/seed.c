@@ -17,8 +17,8 @@
 #include "host/images/file_symbol.h"
 #include "host/images/iso9660.h"
 
-FILE_SYMBOL("seed_login_script", "ferry-guest/prepare_login.sh");
-FILE_SYMBOL("seed_shares_script", "ferry-guest/mount_shares.sh");
+FILE_SYMBOL("seed_login_script", "programs/ferry-guest/prepare_login.sh");
+FILE_SYMBOL("seed_shares_script", "programs/ferry-guest/mount_shares.sh");
 extern const char seed_login_script[], seed_shares_script[];
 
 enum { USER_LIMIT = 32 };

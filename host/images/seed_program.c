@@ -2,7 +2,7 @@
 #include "host/images/seed.h"
 
 FILE_SYMBOL("ferry_guest_program", "guest/ferry-guest");
-FILE_SYMBOL("ferry_guest_start", "ferry-guest/start.sh");
+FILE_SYMBOL("ferry_guest_start", "programs/ferry-guest/start.sh");
 extern const char ferry_guest_program[], ferry_guest_program_end[], ferry_guest_start[];
 
 const void *seed_program(size_t *length)

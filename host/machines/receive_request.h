@@ -1,5 +1,5 @@
 // The options with which ferry-machine waits for a machine from another host
-// (ferry-machine/receiver.h).
+// (programs/ferry-machine/receiver.h).
 #pragma once
 
 #include "host/machines/start_request.h"

@@ -38,6 +38,7 @@ struct migration_answer {
     bool through_ssh;
     const json_t *answer; // as the target has sent it
 };
-// Joins the findings of both hosts. Returns a new object for cli/text/migration_plan.h, or NULL.
+// Joins the findings of both hosts. Returns a new object for programs/ferry/text/migration_plan.h,
+// or NULL.
 json_t *migration_request_plan(const struct migration_request *request,
                                const struct migration_answer *target);

@@ -7,11 +7,11 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/tls/certificates.h"
 #include "host/guest/command_forwarder.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
-#include "store/net/certificates.h"
 #include "vmm/config/machine_macs.h"
 #include "vmm/control/migration_sockets.h"
 

@@ -7,7 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "ferryd/ferryd.h"
+#include "programs/ferryd/ferryd.h"
 
 static struct files real;
 

@@ -17,7 +17,7 @@
 
 #include "base/clock.h"
 #include "base/units.h"
-#include "store/client/client.h"
+#include "cluster/store/client/client.h"
 #include "tests/sim/linearize.h"
 
 enum { CLIENTS_MAX = 64, OPERATIONS_MAX = 200000, EVENTS_MAX = 400000, STEPS_MAX = 50000000 };

@@ -7,11 +7,11 @@
 #include <string.h>
 #include <sys/stat.h>
 
+#include "base/tls/certificates.h"
 #include "cluster/member/host_files.h"
 #include "cluster/member/member.h"
-#include "store/net/certificates.h"
-#include "store/state/state_machine.h"
-#include "store/wal/wal.h"
+#include "cluster/store/state/state_machine.h"
+#include "cluster/store/wal/wal.h"
 
 enum { WORDS = 5, MOST = 5 };
 

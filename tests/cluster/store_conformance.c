@@ -1,5 +1,5 @@
-// What store/state/store.h promises, asked of the members of a running cluster. Whether they keep
-// the data themselves or in etcd makes no difference to these tests.
+// What cluster/store/state/store.h promises, asked of the members of a running cluster. Whether
+// they keep the data themselves or in etcd makes no difference to these tests.
 //
 //   store_conformance ADDRESSES
 //
@@ -14,7 +14,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "store/client/client.h"
+#include "cluster/store/client/client.h"
 
 enum { MEMBERS_MAX = 8, WRITES = 120, LARGE = 900000, AT_ONCE = 120, FILLING = 3600 };
 

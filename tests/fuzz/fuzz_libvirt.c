@@ -3,12 +3,12 @@
 #include <sys/mman.h>
 
 #include "base/cleanup.h"
-#include "libvirt/domains/domain_xml.h"
-#include "libvirt/domains/metadata.h"
-#include "libvirt/networks/network_xml.h"
-#include "libvirt/procedures.h"
-#include "libvirt/rpc/stream.h"
-#include "libvirt/storage/pools.h"
+#include "programs/libvirt/domains/domain_xml.h"
+#include "programs/libvirt/domains/metadata.h"
+#include "programs/libvirt/networks/network_xml.h"
+#include "programs/libvirt/procedures.h"
+#include "programs/libvirt/rpc/stream.h"
+#include "programs/libvirt/storage/pools.h"
 
 enum { UPLOAD_LIMIT = 1 << 16 };
 

@@ -1,7 +1,7 @@
 // Bytes as frames and as what members keep about each other.
-#include "store/client/protocol.h"
-#include "store/client/txn_patch.h"
-#include "store/net/connection.h"
+#include "cluster/store/client/protocol.h"
+#include "cluster/store/client/txn_patch.h"
+#include "cluster/store/net/connection.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

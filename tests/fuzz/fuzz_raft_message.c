@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "store/raft/raft_message.h"
+#include "cluster/store/raft/raft_message.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

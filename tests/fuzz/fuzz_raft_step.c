@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "store/raft/raft.h"
+#include "cluster/store/raft/raft.h"
 
 #define IDS 6 // servers 1 to 5 and an unknown one
 

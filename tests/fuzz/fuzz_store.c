@@ -1,7 +1,7 @@
 // Bytes as a transaction, as an answer, as a command and as a snapshot.
 #include <stdlib.h>
 
-#include "store/state/state_machine.h"
+#include "cluster/store/state/state_machine.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

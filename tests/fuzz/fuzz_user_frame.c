@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "user_net/user_dns.h"
-#include "user_net/user_frame.h"
+#include "devices/net/user/user_dns.h"
+#include "devices/net/user/user_frame.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -11,7 +11,7 @@
 #include "base/bytes.h"
 #include "base/control/descriptor_message.h"
 #include "devices/net/net_backend.h"
-#include "user_net/user_relay_internal.h"
+#include "devices/net/user/user_relay_internal.h"
 
 enum { MACHINE, PASST, HELPER, SOURCE, ACCEPTED, TARGET, DIRECT, PEERS, DEPART = PEERS, STEPS };
 

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 
 #include "base/crc32c.h"
-#include "store/wal/wal.h"
+#include "cluster/store/wal/wal.h"
 #include "tests/unit/model_disk.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

@@ -33,7 +33,7 @@ old=$work/old/results new=$work/new/results
 
 # The first host still has its overlay of the image. The second has no image, so its copy is one file.
 is_same_disk() {
-    python3 share/ferry-to-qcow2.py "$old/disk" "$work/chain" --base "$image" &&
+    python3 packaging/share/ferry-to-qcow2.py "$old/disk" "$work/chain" --base "$image" &&
         qemu-img compare -f qcow2 -F raw "$work/chain/disk.qcow2" "$new/switched"
 }
 check "at the last switch, both hosts had the same disk" is_same_disk

@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { accessSync, constants, readFileSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { chromium } from '../../page/node_modules/playwright-core/index.mjs';
+import { chromium } from '../../programs/page/node_modules/playwright-core/index.mjs';
 
 const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
 export const LIMIT_MS = 60_000; // for everything that should come to be so
@@ -58,7 +58,7 @@ export async function serve(environment, machines = 0) {
     return String(address).trim();
 }
 
-const axe = readFileSync(new URL('../../page/node_modules/axe-core/axe.min.js', import.meta.url), 'utf8');
+const axe = readFileSync(new URL('../../programs/page/node_modules/axe-core/axe.min.js', import.meta.url), 'utf8');
 
 // Returns a line for each thing that axe-core finds on the page, or in its element `within`.
 export async function axeFinds(page, name, within = 'html') {

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 
-const { resolve } = createRequire(new URL('../../page/package.json', import.meta.url))
+const { resolve } = createRequire(new URL('../../programs/page/package.json', import.meta.url))
 const { Validator } = await import(resolve('@seriousme/openapi-schema-validator'))
 const validator = new Validator()
 const result = await validator.validate(JSON.parse(readFileSync(0, 'utf8')))

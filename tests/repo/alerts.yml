@@ -1,6 +1,6 @@
 # Which alerts fire when: for `promtool test rules`.
 rule_files:
-  - ../../share/prometheus/ferry.rules.yml
+  - ../../packaging/share/prometheus/ferry.rules.yml
 evaluation_interval: 30s
 tests:
   - name: a host is lost, as two ferryds see it

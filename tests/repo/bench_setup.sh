@@ -5,7 +5,7 @@
 
 # needs CASE WHAT: a package or program
 needs() {
-    { scripts/setup --list bench "$1" | sed 's/:.*//' && make -n bench CASE="$1" | grep -v 'performance/run'; } | grep "$2" >/dev/null
+    { scripts/setup --list bench "$1" | sed 's/:.*//' && make -n bench CASE="$1" | grep -v 'tests/performance/run'; } | grep "$2" >/dev/null
 }
 
 check "all cases need etcd" sh -c 'scripts/setup --list bench | grep -q ^etcd-server:'

@@ -59,10 +59,10 @@ def check_links():
 def check_mentions():
     """Comments and messages name pages by their paths."""
     for folder in ROOT.iterdir():
-        if folder.name in ("build", "page") or folder.name.startswith("."):
+        if folder.name == "build" or folder.name.startswith("."):
             continue
         for path in folder.rglob("*"):
-            if path.suffix in (".c", ".h", ".py", ".sh", ".mk", ".1"):
+            if path.suffix in (".c", ".h", ".py", ".sh", ".mk", ".1") and "node_modules" not in path.parts:
                 for page in set(re.findall(r"docs/(?:guide|internals|reference)/[\w/-]+\.md", path.read_text(errors="replace"))):
                     if not (ROOT / page).exists():
                         faults.append(f"{path.relative_to(ROOT)}: there is no {page}")
@@ -126,7 +126,7 @@ def check_options():
 
 def check_messages():
     text = "".join(path.read_text(errors="replace") for path in ROOT.rglob("*.[ch]")
-                   if path.relative_to(ROOT).parts[0] not in ("tests", "performance", "build"))
+                   if path.relative_to(ROOT).parts[0] not in ("tests", "build"))
     text = re.sub(r'"\s*\n\s*"', "", text)  # literals over several lines
     page = ROOT / "docs/guide/troubleshooting.md"
     messages = re.findall(r"^`(.*)`\\$", page.read_text(), re.M)
@@ -143,7 +143,7 @@ def check_messages():
 
 def check_examples():
     """Code in CONTRIBUTING.md is that of the sources."""
-    sources = "".join(path.read_text(errors="replace") for path in [*(ROOT / "api").rglob("*.[ch]"), *(ROOT / "cli").rglob("*.c")])
+    sources = "".join(path.read_text(errors="replace") for path in [*(ROOT / "cluster/api").rglob("*.[ch]"), *(ROOT / "programs/ferry").rglob("*.c")])
     examples = re.findall(r"^```c\n(.*?)^```$", (ROOT / "CONTRIBUTING.md").read_text(), re.M | re.S)
     for example in examples:
         if example not in sources:
@@ -202,7 +202,7 @@ def check_methods():
 
 
 def check_figures():
-    result = subprocess.run([sys.executable, "-B", "performance/publish", "--check"], capture_output=True, text=True, check=False)
+    result = subprocess.run([sys.executable, "-B", "tests/performance/publish", "--check"], capture_output=True, text=True, check=False)
     if result.returncode:
         faults.append(result.stderr)
     return report("the pages of benchmarks have the recorded figures")

@@ -12,15 +12,15 @@ says "it has no paths" 1 "*path*" compiles 'config->kernel = offer->hardware.dis
 says "and is no description" 1 "*guest_hardware*" compiles 'machine_config_to_json(&offer->hardware)'
 says "a claim is no path" 1 "*struct claim*" compiles 'config->kernel = offer->disks[0].path'
 
-files_with() { grep -rlE --include='*.c' "$1" api cli cluster ferry-machine ferryd host migrate vmm | LC_ALL=C sort; }
-says "only these files read claims" 0 "api/backups/restore.c
-api/methods/api_inbound.c
-ferry-machine/machine_launch.c
+files_with() { grep -rlE --include='*.c' "$1" cluster host migrate programs vmm | LC_ALL=C sort; }
+says "only these files read claims" 0 "cluster/api/backups/restore.c
+cluster/api/methods/api_inbound.c
 host/backups/backup_restore.c
 host/machines/incoming_files.c
 host/machines/peer_request.c
 host/machines/running_machine.c
 host/machines/ssh_server.c
+programs/ferry-machine/machine_launch.c
 vmm/config/claimed_settings.c
 vmm/config/machine_offer.c
 vmm/grants.c" files_with '(\.|->)unchecked\b'

@@ -9,7 +9,7 @@ import subprocess
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-FOLDERS = ("devices", "user_net", "vmm", "migrate", "ferry-machine")
+FOLDERS = ("devices", "vmm", "migrate", "programs/ferry-machine")
 # Only /dev/kvm answers these, which a machine closes before its main thread enters the filter.
 OF_DEVICE = {"KVM_GET_API_VERSION", "KVM_CREATE_VM", "KVM_GET_MSR_INDEX_LIST", "KVM_GET_MSR_FEATURE_INDEX_LIST",
              "KVM_GET_SUPPORTED_CPUID", "KVM_GET_VCPU_MMAP_SIZE"}

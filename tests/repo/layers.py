@@ -17,8 +17,8 @@ LAYERS = {
     "base": [],
     "devices": ["base"],
     "vmm/cpu/features": ["base"],
-    "user_net": ["devices"],
-    "vmm": ["user_net", "vmm/cpu/features"],
+    "devices/net/user": ["devices"],
+    "vmm": ["devices/net/user", "vmm/cpu/features"],
     "migrate": ["vmm"],
     "host/images": ["migrate"],
     "host/networks": ["migrate"],
@@ -32,43 +32,44 @@ LAYERS = {
     "host/backups": ["host/provision"],
     "host/diagnose": ["host/backups"],
     "host": ["host/diagnose"],
-    "host/outgoing": ["host/snapshots", "store/net"],
-    "libvirt/rpc": ["vmm"],
-    "libvirt": ["libvirt/rpc", "host", "host/outgoing"],
-    "store": ["base"],
-    "store/raft": ["base"],
-    "store/wal": ["store/raft"],
-    "store/state": ["base"],
-    "store/net": ["base"],
-    "store/etcd": ["store/state"],
-    "store/client": ["store/net", "store/state"],
+    "host/outgoing": ["host/snapshots"],
+    "programs/libvirt/rpc": ["vmm"],
+    "programs/libvirt": ["programs/libvirt/rpc", "host", "host/outgoing"],
+    "cluster/store": ["base"],
+    "cluster/store/raft": ["base"],
+    "cluster/store/wal": ["cluster/store/raft"],
+    "cluster/store/state": ["base"],
+    "cluster/store/net": ["base"],
+    "cluster/store/etcd": ["cluster/store/state"],
+    "cluster/store/client": ["cluster/store/net", "cluster/store/state"],
     "cluster/placement": ["vmm/cpu/features"],
     "cluster/worker": ["host"],
-    "ferry-machine": ["cluster/worker"],
-    "cluster/records": ["store/client", "store/wal", "cluster/placement", "cluster/worker"],
+    "programs/ferry-machine": ["cluster/worker"],
+    "cluster/records": ["cluster/store/client", "cluster/store/wal", "cluster/placement", "cluster/worker"],
     "cluster/heartbeat": ["cluster/records"],
     "cluster/agent": ["cluster/heartbeat"],
     "cluster/manager": ["cluster/heartbeat"],
     "cluster/images": ["cluster/records"],
-    "cluster/member": ["store/etcd", "store/wal", "cluster/records"],
+    "cluster/member": ["cluster/store/etcd", "cluster/store/wal", "cluster/records"],
     "cluster": ["cluster/agent", "cluster/images", "cluster/manager", "cluster/member"],
-    "api": ["cluster"],
-    "ferryd": ["api"],
-    "cli": ["ferryd", "libvirt"],
+    "cluster/api": ["cluster"],
+    "programs/ferryd": ["cluster/api"],
+    "programs/ferry": ["programs/ferryd", "programs/libvirt"],
+    "programs/ferry-guest": ["base"],
 }
 
 # Each file that starts programs, and what it starts. ferry's own are named by their entries, such as MACHINE_PROGRAM. The
 # header that defines an entry must be one that the file may include, so started programs point down, too.
 STARTS_PROGRAMS = {
-    "api/ask_worker.c": "WORKER_PROGRAM",
-    "api/backups/jobs.c": "WORKER_PROGRAM",
-    "api/streams/stream_process.c": "STREAM_PROGRAM",
-    "cli/access/ssh_target.c": "ssh",
-    "cli/bench.c": "python3",
-    "cli/host/cpu_model.c": "ssh",
-    "cli/host/disk_server.c": "nbdkit",
-    "cli/screen.c": "xtigervncviewer",
-    "cli/ssh.c": "ssh scp",
+    "cluster/api/ask_worker.c": "WORKER_PROGRAM",
+    "cluster/api/backups/jobs.c": "WORKER_PROGRAM",
+    "cluster/api/streams/stream_process.c": "STREAM_PROGRAM",
+    "programs/ferry/access/ssh_target.c": "ssh",
+    "programs/ferry/bench.c": "python3",
+    "programs/ferry/host/cpu_model.c": "ssh",
+    "programs/ferry/host/disk_server.c": "nbdkit",
+    "programs/ferry/screen.c": "xtigervncviewer",
+    "programs/ferry/ssh.c": "ssh scp",
     "cluster/agent/local_machines.c": "MACHINE_PROGRAM WORKER_PROGRAM",
     "cluster/heartbeat/heartbeat_link.c": "HEARTBEAT_PROGRAM",
     "cluster/images/image_driver.c": "WORKER_PROGRAM",
@@ -92,7 +93,7 @@ STARTS_PROGRAMS = {
     "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
     "vmm/helpers/passt_process.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",
-    "libvirt/storage/volume_changes.c": "qemu-img",
+    "programs/libvirt/storage/volume_changes.c": "qemu-img",
     "vmm/qcow2/qcow2_helper.c": "qemu-nbd qemu-img",
 }
 # Other people's programs start by base/sandbox/confined_program.h or confined_spawn.h. These files start them otherwise, and
@@ -100,12 +101,12 @@ STARTS_PROGRAMS = {
 SSH = "ssh needs the user's configuration, keys and ProxyCommand, and is made for hostile servers"
 NETWORK = "changes the host's network as root, and reads only what ferry, the kernel and the host's firewall write"
 UNCONFINED = {
-    "cli/access/ssh_target.c": SSH,
-    "cli/bench.c": "runs the user's own commands",
-    "cli/host/cpu_model.c": SSH,
-    "cli/host/disk_server.c": "nbdkit inherits the filter of its connection, and serves only hosts with a certificate",
-    "cli/screen.c": "the viewer needs the user's desktop; it speaks with ferry's own VNC server",
-    "cli/ssh.c": SSH,
+    "programs/ferry/access/ssh_target.c": SSH,
+    "programs/ferry/bench.c": "runs the user's own commands",
+    "programs/ferry/host/cpu_model.c": SSH,
+    "programs/ferry/host/disk_server.c": "nbdkit inherits the filter of its connection, and serves only hosts with a certificate",
+    "programs/ferry/screen.c": "the viewer needs the user's desktop; it speaks with ferry's own VNC server",
+    "programs/ferry/ssh.c": SSH,
     "host/backups/backup_timer.c": "systemctl only asks the service manager",
     "host/backups/sftp_login.c": SSH,
     "host/machines/logout.c": "busctl only asks the service manager",
@@ -118,20 +119,20 @@ UNCONFINED = {
     "host/pools/pools.c": "LVM's and Ceph's tools manage the administrator's storage as root",
     "host/snapshots/disk_export.c": "qemu-img is told that its input is raw, so it parses nothing of the guest's",
     "host/snapshots/snapshot_export.c": "tar only packs files that ferry has named",
-    "libvirt/storage/volume_changes.c": "qemu-img creates an empty file, and opens no other",
+    "programs/libvirt/storage/volume_changes.c": "qemu-img creates an empty file, and opens no other",
     "vmm/helpers/helper_share.c": "virtiofsd makes a sandbox of its own",
     "vmm/helpers/passt_process.c": "passt makes a sandbox of its own",
     "vmm/qcow2/qcow2_helper.c": "the programs inherit the helper's sandbox, and get a stricter filter",
 }
 # These files find ferry's own program, and don't start it.
 FINDS_OWN_PROGRAM = {
-    "api/web/files.c": "the page is beside it",
+    "cluster/api/web/files.c": "the page is beside it",
     "base/process/own_program.c": "the other programs are beside it",
     "cluster/heartbeat/heartbeat.c": "ferryd replaces a heartbeat whose file is outdated",
-    "cli/access/ssh_target.c": "ssh starts it on another host",
-    "cli/bench.c": "ferry-bench is a client of the commands, like a user's script",
+    "programs/ferry/access/ssh_target.c": "ssh starts it on another host",
+    "programs/ferry/bench.c": "ferry-bench is a client of the commands, like a user's script",
     "host/backups/backup_timer.c": "systemd starts it for scheduled backups",
-    "cli/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
+    "programs/ferry/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
 }
 # A copy of a process has its parent's secrets. So helpers start by base/sandbox/helper_process.h. These are all other
 # places that copy a process: how many a file has, and why the copy is no helper.
@@ -142,27 +143,27 @@ FORKS = {
     "base/sandbox/confined_spawn.c": (1, "enters a sandbox, and executes a program"),
     "base/sandbox/sandbox_loop.c": (1, "makes an event loop, and ends"),
     "base/sandbox/sandbox_namespaces.c": (1, "tries namespaces, and ends"),
-    "cli/clone.c": (1, "the command itself, for one clone"),
-    "cli/guest/background.c": (1, "the command continues in the background"),
-    "cli/host/image_trial.c": (1, "the command itself, for one step of `ferry image check`"),
-    "cli/host/serve_disks.c": (1, "the server itself, for one connection: it needs the only key that its parent has"),
-    "cli/report/machine_report.c": (1, "the command continues beside its machine, to write the report"),
-    "cli/screen.c": (1, "the command itself, for one viewer, whose bytes it only passes on"),
-    "cli/snapshots/snapshots.c": (1, "the command continues in the background"),
+    "programs/ferry/clone.c": (1, "the command itself, for one clone"),
+    "programs/ferry/guest/background.c": (1, "the command continues in the background"),
+    "programs/ferry/host/image_trial.c": (1, "the command itself, for one step of `ferry image check`"),
+    "programs/ferry/host/serve_disks.c": (1, "the server itself, for one connection: it needs the only key that its parent has"),
+    "programs/ferry/report/machine_report.c": (1, "the command continues beside its machine, to write the report"),
+    "programs/ferry/screen.c": (1, "the command itself, for one viewer, whose bytes it only passes on"),
+    "programs/ferry/snapshots/snapshots.c": (1, "the command continues in the background"),
     "cluster/agent/local_machines.c": (1, "executes a program"),
     "cluster/worker/cluster_snapshots.c": (2, "the worker continues in the background"),
     "cluster/worker/early_start.c": (1, "the worker itself, which gets an image with the host's key"),
-    "ferry-machine/machine_launch.c": (1, "becomes the machine"),
-    "ferry-machine/machine_program.c": (1, "becomes the machine"),
-    "ferry-machine/receiver_command.c": (2, "becomes the machine"),
-    "ferry-machine/ssh_receiver.c": (1, "becomes the machine"),
+    "programs/ferry-machine/machine_launch.c": (1, "becomes the machine"),
+    "programs/ferry-machine/machine_program.c": (1, "becomes the machine"),
+    "programs/ferry-machine/receiver_command.c": (2, "becomes the machine"),
+    "programs/ferry-machine/ssh_receiver.c": (1, "becomes the machine"),
     "host/diagnose/self_test_guest.c": (1, "executes ferry-machine"),
-    "libvirt/server.c": (1, "the server itself, for one connection"),
-    "libvirt/session.c": (1, "the server itself, for one slow call"),
-    "libvirt/domains/events.c": (1, "the server itself, which watches the machines"),
-    "libvirt/domains/transient.c": (1, "the server itself, which waits for a machine's end"),
-    "libvirt/domains/vnc_port.c": (2, "the server itself, for a machine's VNC port, and for one viewer, whose bytes it passes on"),
-    "libvirt/domains/migration.c": (1, "executes ferry-machine"),
+    "programs/libvirt/server.c": (1, "the server itself, for one connection"),
+    "programs/libvirt/session.c": (1, "the server itself, for one slow call"),
+    "programs/libvirt/domains/events.c": (1, "the server itself, which watches the machines"),
+    "programs/libvirt/domains/transient.c": (1, "the server itself, which waits for a machine's end"),
+    "programs/libvirt/domains/vnc_port.c": (2, "the server itself, for a machine's VNC port, and for one viewer, whose bytes it passes on"),
+    "programs/libvirt/domains/migration.c": (1, "executes ferry-machine"),
     "host/machines/supervisor.c": (1, "the part of a machine that stays outside the sandbox"),
     "host/provision/boot_reader.c": (2, "the command continues in the background, and executes ferry-machine"),
     "vmm/qcow2/qcow2_helper.c": (1, "enters a stricter filter, and executes a program"),
@@ -173,13 +174,13 @@ FORK = re.compile(r"(?<![\w>.])(?<!^pid_t )(?:v?fork|_Fork|forkpty|clone3?|daemo
 # anything is here, by the beginning of its path, with what that is.
 REMOVES_FILES = {
     "host/disks/disk_files": "disks",
-    "api/backups/jobs.c": "the reports of jobs",
-    "api/backups/secrets.c": "the passwords of removed repositories",
-    "api/metrics/history.c": "old graphs",
+    "cluster/api/backups/jobs.c": "the reports of jobs",
+    "cluster/api/backups/secrets.c": "the passwords of removed repositories",
+    "cluster/api/metrics/history.c": "old graphs",
     "base/control/local_socket.c": "dead sockets",
     "base/files/": "what the caller names",
     "base/guest_link/file_tree_receive.c": "unfinished copies, and the files that a user copies over",
-    "cli/screen.c": "a socket",
+    "programs/ferry/screen.c": "a socket",
     "cluster/worker/cluster_templates.c": "templates, on which no disk depends",
     "host/backups/backup_timer.c": "its systemd units",
     "cluster/agent/outbound.c": "a socket",
@@ -207,8 +208,8 @@ REMOVES_FILES = {
     "host/snapshots/snapshot_restore.c": "the record of a restore",
     "host/snapshots/snapshot_tree.c": "merged snapshots",
     "host/snapshots/snapshots.c": "unfinished snapshots and copies",
-    "libvirt/domains/variables.c": "the UEFI variables of undefined domains",
-    "store/wal/": "the store's log",
+    "programs/libvirt/domains/variables.c": "the UEFI variables of undefined domains",
+    "cluster/store/wal/": "the store's log",
     "vmm/helpers/helper_passt.c": "a socket",
     "vmm/runtime_dir.c": "sockets, locks and logs",
     "vmm/sched/cpu_cgroup.c": "control groups",
@@ -225,14 +226,14 @@ INTO_DESCRIPTION = re.compile(
     r"|\bjson_loads\([^;]*(?:\.|->)(?:description|next)\b"
     r"|hardware(?:\.|->)settings|(?:description|record)(?:\.|->)stored\b|\bguest_(?:disk_to_json|card_to_json|hardware_put_settings)")
 OTHER_FORMATS = {
-    "api/backups/restore.c": "nets",
-    "api/methods/api_networks.c": "nets",
-    "cli/cluster/cluster_disks.c": "disks",
-    "cli/cluster/vm_set.c": "nets",
-    "cli/migrate.c": "disks",
-    "cli/report/conditions.c": "kernel initrd",
-    "cli/text/migration_plan.c": "disks nets vsock",
-    "cli/text/migration_progress.c": "disks",
+    "cluster/api/backups/restore.c": "nets",
+    "cluster/api/methods/api_networks.c": "nets",
+    "programs/ferry/cluster/cluster_disks.c": "disks",
+    "programs/ferry/cluster/vm_set.c": "nets",
+    "programs/ferry/migrate.c": "disks",
+    "programs/ferry/report/conditions.c": "kernel initrd",
+    "programs/ferry/text/migration_plan.c": "disks nets vsock",
+    "programs/ferry/text/migration_progress.c": "disks",
     "cluster/agent/host_networks.c": "nets",
     "cluster/agent/network_driver.c": "nets",
     "cluster/agent/preparation.c": "disks",
@@ -272,6 +273,25 @@ def layer_of(folder):
         folder = folder.rpartition("/")[0]
     return folder or None
 
+def sources(pattern):
+    """The product's files that run on hosts, relative to the checkout, with their texts."""
+    for top in sorted({layer.split("/")[0] for layer in LAYERS}):
+        for path in sorted((ROOT / top).rglob(pattern)):
+            name = path.relative_to(ROOT).as_posix()
+            if not name.startswith(("programs/ferry-guest/", "programs/page/")):
+                yield name, path.read_text(encoding="utf-8")
+
+def check_coverage():
+    """A folder that has moved, or is new, must not escape the other checks."""
+    files = [path.relative_to(ROOT).as_posix() for top in ROOT.iterdir() if top.name not in ("build", "guest", "tests", ".git")
+             for path in top.rglob("*.[ch]") if "node_modules" not in path.parts]
+    faults = [f"{name}: LAYERS has no entry for its folder" for name in sorted(files) if not layer_of(name)]
+    faults += [f"{name} is listed, but doesn't exist"
+               for table in (LAYERS, STARTS_PROGRAMS, UNCONFINED, FINDS_OWN_PROGRAM, FORKS, REMOVES_FILES, OTHER_FORMATS)
+               for name in table if not any(file.startswith(name) for file in files)]
+    print(f"{'not ok' if faults else 'ok'} - each C file has a layer, and each listed path exists", *faults, sep="\n# ")
+    return not faults
+
 def reachable(layer, above=()):
     """All layers that `layer` may include, itself among them."""
     if layer in above:
@@ -304,9 +324,8 @@ def check_symbols():
     works = (upward_calls("vmm/a.o: f U\nhost/disks/b.o: f T 0 1\n")
              and not upward_calls("vmm/a.o: f T 0 1\nhost/disks/b.o: f U\n"))
     print(f"{'ok' if works else 'not ok'} - a call that points up is found")
-    objects = sorted({path.relative_to(ROOT).with_suffix(".o") for layer in LAYERS for path in (ROOT / layer).rglob("*.c")
-                      if path.name not in ("compile_main.c", "descriptors_main.c")  # these aren't linked with ferry
-                      and not path.name.endswith("_absent.c")})
+    objects = [name.removesuffix(".c") + ".o" for name, _ in sources("*.c")
+               if not name.endswith(("/compile_main.c", "/descriptors_main.c", "_absent.c"))]  # these aren't linked with ferry
     wrong = upward_calls(subprocess.check_output(["nm", "-gPA", *objects], cwd=ROOT / "build/obj", text=True))
     print(f"{'not ok' if wrong else 'ok'} - every call points down", *wrong, sep="\n# ")
     return works and not wrong
@@ -346,9 +365,7 @@ def check_removals():
     works = (removal_faults("host/machines/supervisor.c", "unlink(path);")
              and removal_faults("host/machines/login.c", "unlink(config->disks[0].path);")
              and not removal_faults("host/machines/login.c", "unlink(key);"))
-    faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
-              for path in sorted((ROOT / top).rglob("*.c"))
-              for fault in removal_faults(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))]
+    faults = [fault for name, text in sources("*.c") for fault in removal_faults(name, text)]
     print(f"{'ok' if works and not faults else 'not ok'} - only one module deletes and renames the files of disks")
     for line in faults:
         print(f"# {line}")
@@ -365,14 +382,12 @@ def description_faults(path, text):
 
 
 def check_descriptions():
-    works = (description_faults("cli/x.c", 'json_array_foreach (json_object_get(a, "disks"), i, disk)')
-             and description_faults("cli/x.c", 'json_field_number(q->description, "cpus");')
-             and description_faults("cli/x.c", "json_loads(entry->machine.next, 0, NULL);")
-             and description_faults("cli/x.c", 'json_pack("{s:s,\n s:s}", "name", f(a), "append", b);')
-             and not description_faults("cli/x.c", 'json_object_get(record, "description");'))
-    faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
-              for path in sorted((ROOT / top).rglob("*.[ch]"))
-              for fault in description_faults(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))]
+    works = (description_faults("programs/ferry/x.c", 'json_array_foreach (json_object_get(a, "disks"), i, disk)')
+             and description_faults("programs/ferry/x.c", 'json_field_number(q->description, "cpus");')
+             and description_faults("programs/ferry/x.c", "json_loads(entry->machine.next, 0, NULL);")
+             and description_faults("programs/ferry/x.c", 'json_pack("{s:s,\n s:s}", "name", f(a), "append", b);')
+             and not description_faults("programs/ferry/x.c", 'json_object_get(record, "description");'))
+    faults = [fault for name, text in sources("*.[ch]") for fault in description_faults(name, text)]
     print(f"{'ok' if works and not faults else 'not ok'} - only vmm/config knows the JSON of descriptions", *faults, sep="\n# ")
     return works and not faults
 
@@ -383,19 +398,16 @@ def fork_faults(path, text):
 
 
 def check_forks():
-    works = (fork_faults("host/images/download.c", "child = _Fork();") and fork_faults("cli/screen.c", "fork(); fork();")
-             and not fork_faults("cli/screen.c", "fork(); // fork()"))
-    faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
-              for path in sorted((ROOT / top).rglob("*.[ch]"))
-              for fault in fork_faults(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))]
+    works = (fork_faults("host/images/download.c", "child = _Fork();") and fork_faults("programs/ferry/screen.c", "fork(); fork();")
+             and not fork_faults("programs/ferry/screen.c", "fork(); // fork()"))
+    faults = [fault for name, text in sources("*.[ch]") for fault in fork_faults(name, text)]
     print(f"{'ok' if works and not faults else 'not ok'} - only the listed places copy a process", *faults, sep="\n# ")
     return works and not faults
 
 
 def check_holes():
     """A loop that ends when lseek() fails takes the rest of a disk for a hole."""
-    found = [path.relative_to(ROOT).as_posix() for top in sorted({layer.split("/")[0] for layer in LAYERS})
-             for path in sorted((ROOT / top).rglob("*.c")) if re.search(r"lseek\([^;]*SEEK_(DATA|HOLE)", path.read_text(encoding="utf-8"))]
+    found = [name for name, text in sources("*.c") if re.search(r"lseek\([^;]*SEEK_(DATA|HOLE)", text)]
     holds = found == ["base/files/file_range.c"]
     print(f"{'ok' if holds else 'not ok'} - only file_range.c asks for a file's holes", *([] if holds else found), sep="\n# ")
     return holds
@@ -419,9 +431,7 @@ def check_density():
     works = (dense_faults("x.c", "if (r ||\n (r = f(a)))") and dense_faults("x.c", "return -(*err = why).code;")
              and dense_faults("x.c", "r = fd < 0 ? fd : fsync(fd) ? -errno : 0;")
              and not dense_faults("x.c", 'if (a)\n while ((n = f("(a = ? ? ", b ? 1 : 2, c ? 3 : 4)) > 0)'))
-    faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
-              for path in sorted((ROOT / top).rglob("*.c"))
-              for fault in dense_faults(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))]
+    faults = [fault for name, text in sources("*.c") for fault in dense_faults(name, text)]
     print(f"{'ok' if works and not faults else 'not ok'} - no assignment or conditional hides in another expression", *faults, sep="\n# ")
     return works and not faults
 
@@ -429,7 +439,7 @@ def check_density():
 def main():
     # The check itself: an include that points up is found, one that points down is not.
     works = (violations("base/log.c", '#include "vmm/machine.h"\n')
-             and violations("store/raft/raft.c", '#include "store/wal/wal.h"\n')
+             and violations("cluster/store/raft/raft.c", '#include "cluster/store/wal/wal.h"\n')
              and not violations("vmm/boot/elf_image.c", '#include "base/error.h"\n#include "vmm/ram.h"\n'))
     print(f"{'ok' if works else 'not ok'} - an include that points up is found")
     counts = (program_faults("host/machines/rm.c", 'run_program(words, "coreutils", err);')
@@ -439,16 +449,14 @@ def main():
               and not program_faults("host/machines/supervisor.c", "a[] = {PROGRAM_SELF, MACHINE_PROGRAM, b, NULL}; execv(a);"))
     print(f"{'ok' if counts else 'not ok'} - a program that isn't listed is found, and so is the command line")
     wrong, runners = [], []
-    for top in sorted({layer.split("/")[0] for layer in LAYERS}):
-        for path in sorted((ROOT / top).rglob("*.[ch]")):
-            name, text = path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8")
-            wrong += violations(name, text)
-            runners += program_faults(name, text)
+    for name, text in sources("*.[ch]"):
+        wrong += violations(name, text)
+        runners += program_faults(name, text)
     print(f"{'not ok' if wrong else 'ok'} - every include points down")
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    others = [check_descriptions(), check_removals(), check_forks(), check_holes(), check_density(), check_symbols()]
+    others = [check_coverage(), check_descriptions(), check_removals(), check_forks(), check_holes(), check_density(), check_symbols()]
     return 1 if not all(others) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 // Prints docs/reference/libvirt.md.
 
-#include "libvirt/procedures.h"
+#include "programs/libvirt/procedures.h"
 
 int main(void)
 {

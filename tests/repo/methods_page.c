@@ -6,12 +6,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "api/methods.h"
+#include "cluster/api/methods.h"
 
 static const char head[] =
     "# Methods of a cluster\n"
     "\n"
-    "`make methods-page` writes this page from ferryd's own table (`api/method_table.h`).\n"
+    "`make methods-page` writes this page from ferryd's own table (`cluster/api/method_table.h`).\n"
     "\n"
     "Each method can be called over [ferryd's socket](cluster-api.md#connections), and most of "
     "them\n"

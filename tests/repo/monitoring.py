@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # test: check background
-"""check.py [METRICS]: the alert rules and the dashboard in share/ are right. Prints TAP.
+"""check.py [METRICS]: the alert rules and the dashboard in packaging/share/ are right. Prints TAP.
 
 Without an argument promtool (Debian: prometheus) checks the rules, plays tests/repo/*alerts.yml, and parses each query
 of the dashboard. With a file of metrics, as a real ferryd has sent them, each metric that the rules and the dashboard
@@ -15,8 +15,8 @@ import tempfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-RULES = ROOT / "share/prometheus/ferry.rules.yml"
-DASHBOARD = ROOT / "share/grafana/ferry.json"
+RULES = ROOT / "packaging/share/prometheus/ferry.rules.yml"
+DASHBOARD = ROOT / "packaging/share/grafana/ferry.json"
 SAMPLE = re.compile(r"^(\w+)(?:\{(.*)\})? \S+$")
 # What a query may name beside metrics and their labels: labels that Prometheus adds.
 ADDED = {"instance"}

@@ -30,8 +30,8 @@ rm "$installed/libexec/ferry/ferry-machine"
 says "without it, ferry says what is missing" 1 "*ferry-machine*make install*" "$installed/bin/ferry" restore /nothing
 
 version=$(sed -n 's/^VERSION := //p' Makefile)
-check "debian/changelog is about this version" grep -q "^ferry ($version) " debian/changelog
-for script in debian/ferry.postrm debian/ferry.prerm; do
+check "packaging/debian/changelog is about this version" grep -q "^ferry ($version) " packaging/debian/changelog
+for script in packaging/debian/ferry.postrm packaging/debian/ferry.prerm; do
     check "$script" sh -n "$script"
 done
 # Each library that ferry loads when it needs it must be in the package's recommendations.
@@ -39,9 +39,9 @@ for library in $(grep -ho 'dlopen("lib[a-z-]*' -r base devices host vmm | sed 's
     case $library in
     curl | gnutls | rados) continue ;; # the other name of curl-gnutls; linked; comes with librbd
     # Only suggested, with the programs that need them.
-    rbd) check "lib$library" grep -q "librbd1" debian/control ;;
-    sanlock) check "lib$library" grep -q "sanlock" debian/control ;;
-    *) check "lib$library" grep -q -e "-l$library" debian/rules ;;
+    rbd) check "lib$library" grep -q "librbd1" packaging/debian/control ;;
+    sanlock) check "lib$library" grep -q "sanlock" packaging/debian/control ;;
+    *) check "lib$library" grep -q -e "-l$library" packaging/debian/rules ;;
     esac
 done
 finish

@@ -5,11 +5,11 @@
 import re
 import sys
 
-from layers import LAYERS, ROOT
+from layers import ROOT, sources
 
 PAGE = "docs/internals/processes.md"
 NAMED = re.compile(r'HELPER_KIND\([^;]*?\.name = "([^"]+)"|PR_SET_NAME, "([^"]+)"|#define \w+_PROGRAM +"(ferry[^"]*|__\w+)"')
-WITHOUT_NAME = {"ferryd": "ferryd/ferryd_main.c", "ferry-bench": "cli/bench.c"}
+WITHOUT_NAME = {"ferryd": "programs/ferryd/ferryd_main.c", "ferry-bench": "programs/ferry/bench.c"}
 
 
 def check(what, faults):
@@ -22,9 +22,8 @@ def main():
     cells = re.findall(r"^\| ([^|]*) \|", page.partition("### Other people's programs")[0], re.M)
     listed = {name for cell in cells for name in re.findall(r"`(?:ferryd (?=__))?([^`]+)`", cell)}
     found = dict(WITHOUT_NAME)
-    for top in {layer.split("/")[0] for layer in LAYERS}:
-        for path in (ROOT / top).rglob("*.[ch]"):
-            found |= {"".join(groups): path.relative_to(ROOT) for groups in NAMED.findall(path.read_text(encoding="utf-8"))}
+    for name, text in sources("*.[ch]"):
+        found |= {"".join(groups): name for groups in NAMED.findall(text)}
     owners = re.findall(r"`([\w/-]+/\w+\.(?:[ch]|py))`", page)
     return not all([check("each process is listed", [f"{found[name]}: add {name} to {PAGE}" for name in found.keys() - listed]),
                     check("each listed process exists", listed - found.keys()),

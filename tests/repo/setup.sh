@@ -11,7 +11,7 @@ says "flags of the environment come last" 0 "* -DMINE *-fPIE*-O3 -MMD*" compile_
 fortified_once() { [ "$(compile_command CPPFLAGS=-D_FORTIFY_SOURCE=3 | grep -o '_FORTIFY_SOURCE=.')" = _FORTIFY_SOURCE=3 ]; }
 check "and replace the level of _FORTIFY_SOURCE" fortified_once
 check "no name collides with call_once(), which newer C libraries declare in stdlib.h" \
-    gcc -D_GNU_SOURCE -DFERRY_VERSION='""' -I. -Ibuild/gen -include threads.h -fsyntax-only api/methods.c
+    gcc -D_GNU_SOURCE -DFERRY_VERSION='""' -I. -Ibuild/gen -include threads.h -fsyntax-only cluster/api/methods.c
 
 says "make demo has a setup of its own" 0 "scripts/setup demo*" make -sn MAKE=: demo
 check "without the packages of tests" not sh -c 'scripts/setup --list demo | grep -E "pytest|clang|qemu|grub"'

@@ -1,6 +1,6 @@
 # Alerts that fire after days. promtool has one interval for a file, and would evaluate all rules 26,000 times with 30 s.
 rule_files:
-  - ../../share/prometheus/ferry.rules.yml
+  - ../../packaging/share/prometheus/ferry.rules.yml
 evaluation_interval: 1h
 tests:
   - name: what comes slowly

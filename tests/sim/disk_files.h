@@ -1,12 +1,12 @@
-// The simulated disk behind the product's own file interface (store/wal/files.h), so that the
-// real write-ahead log can be crashed on it.
+// The simulated disk behind the product's own file interface (cluster/store/wal/files.h), so that
+// the real write-ahead log can be crashed on it.
 //
 // A file that is open stays what it is while its name goes away or to another file, as on a real
 // disk. A crash ends all handles.
 #pragma once
 
+#include "cluster/store/wal/files.h"
 #include "disk.h"
-#include "store/wal/files.h"
 
 #define SIM_DISK_HANDLES 32
 

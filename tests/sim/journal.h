@@ -1,5 +1,5 @@
 // What a simulated member keeps on its simulated disk: a journal of checksummed records, behind the
-// interface that the Raft core reads through (store/raft/storage.h).
+// interface that the Raft core reads through (cluster/store/raft/storage.h).
 //
 // Records are appended and synced; what a completed sync covers is then replayed into the view that
 // the core reads, by the same code that replays the whole file after a crash. The tail that a crash
@@ -17,8 +17,8 @@
 //   are gone
 #pragma once
 
+#include "cluster/store/raft/raft.h"
 #include "disk.h"
-#include "store/raft/raft.h"
 
 #include "base/bytes.h"
 

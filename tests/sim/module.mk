@@ -23,7 +23,7 @@ $(B)/tests/sim/raft_sim $(B)/tests/sim/raft_adversary $(B)/tests/sim/wal_crashes
 
 $(B)/tests/sim/raft_sim_mutants: $(B)/obj/tests/sim/raft_sim.o
 $(B)/tests/sim/raft_mutants: $(B)/obj/tests/sim/raft_mutants.o
-$(B)/tests/sim/raft_sim_mutants $(B)/tests/sim/raft_mutants: $(filter $(B)/defects/store/raft/%,$(DEFECT_OBJS)) \
+$(B)/tests/sim/raft_sim_mutants $(B)/tests/sim/raft_mutants: $(filter $(B)/defects/cluster/store/raft/%,$(DEFECT_OBJS)) \
     $(SIM_OBJS) $(MUTANT_OBJ) $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"

@@ -1,9 +1,9 @@
 // What a seed means: the shape of the cluster, how often what goes wrong, and for how long.
 #pragma once
 
+#include "cluster/store/raft/raft.h"
 #include "disk.h"
 #include "network.h"
-#include "store/raft/raft.h"
 
 #define SIM_FAULTS(X)                                                                              \
     X(CRASH)       /* power loss of one member */                                                  \

@@ -1,12 +1,12 @@
-// What a member's log must hold, kept beside the real one (store/wal): plans of what the member
-// writes next, as a Raft core would, and the judgement of what a crash left.
+// What a member's log must hold, kept beside the real one (cluster/store/wal): plans of what the
+// member writes next, as a Raft core would, and the judgement of what a crash left.
 //
 // An entry's length and bytes are a function of (index, term), a snapshot's of its position: so
 // that any mix-up shows, and nothing needs to be remembered.
 #pragma once
 
+#include "cluster/store/wal/wal.h"
 #include "random.h"
-#include "store/wal/wal.h"
 
 #define WAL_MODEL_ENTRIES 1024 // the highest index of a run
 #define WAL_MODEL_BATCH   24

@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "store/wal/files.h"
+#include "cluster/store/wal/files.h"
 
 enum { MODEL_FILES = 96, MODEL_HISTORY = 24, MODEL_SECTOR = 512, MODEL_HANDLES = 32 };
 

@@ -10,8 +10,8 @@
 #include <unistd.h>
 
 #include "base/text/base64.h"
-#include "store/etcd/etcd.h"
-#include "store/etcd/etcd_txn.h"
+#include "cluster/store/etcd/etcd.h"
+#include "cluster/store/etcd/etcd_txn.h"
 
 #define PREFIX "/f/"
 

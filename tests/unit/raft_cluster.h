@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "store/raft/raft.h"
+#include "cluster/store/raft/raft.h"
 #include "tests/unit/run_suite.h"
 
 #define UNUSED        __attribute__((unused))

@@ -12,7 +12,7 @@
 
 #include "base/clock.h"
 #include "base/crc32c.h"
-#include "store/net/connection.h"
+#include "cluster/store/net/connection.h"
 #include "tests/unit/await.h"
 
 static void send_answer(int fd, uint64_t id, const struct byte_writer *answer)

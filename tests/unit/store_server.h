@@ -5,8 +5,8 @@
 #include <pthread.h>
 
 #include "cluster/records/record_client.h"
-#include "store/client/txn_patch.h"
-#include "store/state/state_machine.h"
+#include "cluster/store/client/txn_patch.h"
+#include "cluster/store/state/state_machine.h"
 
 struct store_server {
     struct state_machine *machine;

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "api/methods.h"
+#include "cluster/api/methods.h"
 #include "tests/unit/run_suite.h"
 
 START_TEST(test_parameters)

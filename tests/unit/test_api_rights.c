@@ -3,12 +3,12 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "api/addressing.h"
-#include "api/methods.h"
-#include "api/record_rules.h"
-#include "api/tokens.h"
 #include "base/clock.h"
 #include "base/secret_digest.h"
+#include "cluster/api/addressing.h"
+#include "cluster/api/methods.h"
+#include "cluster/api/record_rules.h"
+#include "cluster/api/tokens.h"
 #include "cluster/member/member.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/scene.h"

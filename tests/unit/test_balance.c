@@ -4,8 +4,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "api/balance/load_meter.h"
 #include "base/text/text_list.h"
+#include "cluster/api/balance/load_meter.h"
 #include "cluster/records/loads.h"
 #include "tests/unit/placement_parts.h"
 #include "tests/unit/run_suite.h"

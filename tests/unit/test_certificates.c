@@ -7,9 +7,9 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/tls/certificates.h"
 #include "base/tls/tls.h"
-#include "store/client/protocol.h"
-#include "store/net/certificates.h"
+#include "cluster/store/client/protocol.h"
 #include "tests/unit/run_suite.h"
 
 // Seconds by which this host's clock is wrong.

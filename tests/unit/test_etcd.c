@@ -3,7 +3,7 @@
 #include <stdatomic.h>
 #include <stdio.h>
 
-#include "store/etcd/etcd.h"
+#include "cluster/store/etcd/etcd.h"
 #include "tests/unit/await.h"
 #include "tests/unit/fake_etcd.h"
 #include "tests/unit/run_suite.h"

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "store/etcd/etcd_txn.h"
+#include "cluster/store/etcd/etcd_txn.h"
 #include "tests/unit/run_suite.h"
 
 #define KEY(text) ((struct store_bytes){(const uint8_t *)(text), sizeof(text) - 1})

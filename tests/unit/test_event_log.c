@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "api/events/event_log.h"
+#include "cluster/api/events/event_log.h"
 #include "tests/unit/run_suite.h"
 
 static struct event_log *log_;

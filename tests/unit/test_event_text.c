@@ -3,7 +3,7 @@
 #include <check.h>
 #include <string.h>
 
-#include "cli/text/event_text.h"
+#include "programs/ferry/text/event_text.h"
 #include "tests/unit/run_suite.h"
 
 static const struct {

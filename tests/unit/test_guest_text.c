@@ -2,7 +2,7 @@
 #include <check.h>
 #include <string.h>
 
-#include "cli/text/guest_text.h"
+#include "programs/ferry/text/guest_text.h"
 #include "tests/unit/run_suite.h"
 
 // Filters the text in pieces of `piece` bytes, and compares the result.

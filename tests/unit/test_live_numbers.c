@@ -6,9 +6,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "api/metrics/history.h"
-#include "api/metrics/measure.h"
 #include "base/clock.h"
+#include "cluster/api/metrics/history.h"
+#include "cluster/api/metrics/measure.h"
 #include "cluster/records/host_directory.h"
 #include "tests/unit/run_suite.h"
 

@@ -16,7 +16,7 @@
 #include "cluster/member/etcd/etcd_memory.h"
 #include "cluster/member/member.h"
 #include "cluster/records/records.h"
-#include "store/client/store_admin.h"
+#include "cluster/store/client/store_admin.h"
 #include "tests/unit/await.h"
 #include "tests/unit/model_etcd.h"
 #include "tests/unit/run_suite.h"

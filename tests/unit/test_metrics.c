@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "api/metrics/metrics.h"
+#include "cluster/api/metrics/metrics.h"
 #include "tests/unit/run_suite.h"
 
 START_TEST(test_labels_are_escaped)

@@ -1,4 +1,4 @@
-// Raft: its bounds, and the contract with its owner and its storage (store/raft/raft.h,
+// Raft: its bounds, and the contract with its owner and its storage (cluster/store/raft/raft.h,
 // storage.h).
 #include "tests/unit/raft_cluster.h"
 

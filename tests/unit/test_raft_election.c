@@ -1,5 +1,5 @@
 // Raft: elections. One test for each sentence of the rules ALL2 to ALL4, FOL1, CAND* and VOTE* at
-// the top of store/raft/raft.h.
+// the top of cluster/store/raft/raft.h.
 #include "tests/unit/raft_cluster.h"
 
 static struct raft_message vote_request(enum raft_message_type type, uint64_t from, uint64_t term,

@@ -1,5 +1,5 @@
 // Raft: membership and leadership transfer. One test for each sentence of the rules CONF* and
-// TRANS* at the top of store/raft/raft.h, and of configurations as values.
+// TRANS* at the top of cluster/store/raft/raft.h, and of configurations as values.
 #include "tests/unit/raft_cluster.h"
 
 // Members by their roles: "VVL" is voters 1 and 2 and learner 3; '-' is no member.

@@ -1,5 +1,5 @@
 // Raft: pre-votes, check-quorum and what makes a leader give up. One test for each sentence of the
-// rules PRE*, LEASE1, QUORUM1 and LEAD7 at the top of store/raft/raft.h.
+// rules PRE*, LEASE1, QUORUM1 and LEAD7 at the top of cluster/store/raft/raft.h.
 #include "tests/unit/raft_cluster.h"
 
 static struct raft_message vote_request(enum raft_message_type type, uint64_t from, uint64_t term,

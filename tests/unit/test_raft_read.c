@@ -1,5 +1,5 @@
 // Raft: linearizable reads. One test for each sentence of the rules READ* at the top of
-// store/raft/raft.h.
+// cluster/store/raft/raft.h.
 #include "tests/unit/raft_cluster.h"
 
 // Leader 1 of n, with its no-op committed.

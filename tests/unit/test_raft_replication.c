@@ -1,5 +1,5 @@
 // Raft: replication. One test for each sentence of the rules ALL1, ALL4, APP* and LEAD1 to LEAD6 at
-// the top of store/raft/raft.h, and of its bounds.
+// the top of cluster/store/raft/raft.h, and of its bounds.
 #include "tests/unit/raft_cluster.h"
 
 #define TERMS(...)         ((const uint64_t[]){__VA_ARGS__})

@@ -1,5 +1,5 @@
 // Raft: snapshots and compaction. One test for each sentence of the rules SNAP* at the top of
-// store/raft/raft.h.
+// cluster/store/raft/raft.h.
 #include "tests/unit/raft_cluster.h"
 
 static uint8_t pattern[SNAPSHOT_SIZE]; // of the snapshot at index 9

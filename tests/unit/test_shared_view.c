@@ -33,7 +33,7 @@ static struct {
     struct byte_writer frame;
 } store;
 
-// ---- in place of cluster/records/record_client.c and store/client/client.c ----
+// ---- in place of cluster/records/record_client.c and cluster/store/client/client.c ----
 
 int record_view_take(struct record_view *view, const struct store_key_value *kv, struct error *err)
 {

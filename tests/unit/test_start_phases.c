@@ -11,7 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "cli/text/start_phases.h"
+#include "programs/ferry/text/start_phases.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"

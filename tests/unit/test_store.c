@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "store/state/state_machine.h"
+#include "cluster/store/state/state_machine.h"
 #include "tests/unit/run_suite.h"
 
 enum { KEYS = 12, REVISIONS = 700 };

@@ -7,9 +7,9 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/tls/certificates.h"
 #include "base/tls/tls_signer.h"
 #include "migrate/channel.h"
-#include "store/net/certificates.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"

@@ -7,8 +7,8 @@
 #include <sys/socket.h>
 
 #include "devices/net/net_backend.h"
+#include "devices/net/user/user_relay_internal.h"
 #include "tests/unit/run_suite.h"
-#include "user_net/user_relay_internal.h"
 
 #define COUNT(table) ((unsigned)(sizeof(table) / sizeof((table)[0])))
 

@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "base/net/net_reach.h"
+#include "devices/net/user/user_frame.h"
 #include "tests/unit/run_suite.h"
-#include "user_net/user_frame.h"
 
 static const struct {
     const char *rule, *address;

@@ -9,7 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "store/wal/wal_thread.h"
+#include "cluster/store/wal/wal_thread.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 

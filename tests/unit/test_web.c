@@ -6,10 +6,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "api/web/limits.h"
-#include "api/web/parse.h"
-#include "api/web/turns.h"
 #include "base/share.h"
+#include "cluster/api/web/limits.h"
+#include "cluster/api/web/parse.h"
+#include "cluster/api/web/turns.h"
 #include "tests/unit/run_suite.h"
 
 #define SECOND UINT64_C(1000000000)

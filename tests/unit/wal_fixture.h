@@ -3,7 +3,7 @@
 
 #include <check.h>
 
-#include "store/wal/wal.h"
+#include "cluster/store/wal/wal.h"
 #include "tests/unit/model_disk.h"
 
 enum { SEGMENT = 8 * WAL_BLOCK, ENTRIES_MAX = 400 };

@@ -6,7 +6,7 @@
 #pragma once
 
 #include "base/guest_link/guest_frame.h"
-#include "user_net/user_stream.h"
+#include "devices/net/user/user_stream.h"
 
 struct guest_hub;
 

@@ -20,8 +20,8 @@
 #include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_user.h"
 #include "base/wait_ready.h"
-#include "user_net/user_relay.h"
-#include "user_net/user_request.h"
+#include "devices/net/user/user_relay.h"
+#include "devices/net/user/user_request.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/helpers/passt_process.h"
 

@@ -1,4 +1,4 @@
-// The helper of a `user` network. It runs passt and the relay (user_net/user_relay.h), and
+// The helper of a `user` network. It runs passt and the relay (devices/net/user/user_relay.h), and
 // starts both again if one ends. After a migration it outlives the machine's process for as long as
 // the relay forwards, and answers at a socket in the runtime directory. On the machine's new host,
 // it keeps the links of former hosts while the machine restarts.
@@ -21,7 +21,7 @@ struct helper_passt_options {
     bool at_once; // fail if passt can't have its ports now, instead of waiting until they are free
 };
 // *socket provides connections for devices/net/net_stream.h, and takes the requests of
-// user_net/user_request.h. Returns 0 or -errno with a message.
+// devices/net/user/user_request.h. Returns 0 or -errno with a message.
 int helper_passt_start(const struct helper_passt_options *options, int *socket, struct error *err);
 
 // ---- the socket of a helper that forwards (host/machines/forwarding.h is its client) ----

@@ -17,7 +17,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/process/process_spawn.h"
-#include "user_net/user_dns.h"
+#include "devices/net/user/user_dns.h"
 #include "vmm/helpers/helper.h"
 
 enum { PASST_ARGUMENTS = 40 + 2 * PORT_FORWARDS_LIMIT };

@@ -23,7 +23,7 @@
 #include "cluster/member/etcd/etcd_memory.h"
 #include "cluster/member/etcd/etcd_rights.h"
 #include "cluster/member/membership.h"
-#include "store/etcd/etcd_txn.h"
+#include "cluster/store/etcd/etcd_txn.h"
 
 enum {
     CONTACT_SECONDS = 3,   // time without an answer until etcd counts as lost

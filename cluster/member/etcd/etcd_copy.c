@@ -8,7 +8,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/log.h"
-#include "store/etcd/etcd_txn.h"
+#include "cluster/store/etcd/etcd_txn.h"
 
 enum { BEHIND_SECONDS = 2 };
 #define PAGE_NS (10 * NSEC_PER_SEC)

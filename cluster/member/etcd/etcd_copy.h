@@ -2,8 +2,8 @@
 // watch.
 #pragma once
 
-#include "store/etcd/etcd.h"
-#include "store/state/state_machine.h"
+#include "cluster/store/etcd/etcd.h"
+#include "cluster/store/state/state_machine.h"
 
 enum { ETCD_PAGE_KEYS = 1000 };
 

@@ -6,7 +6,7 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cluster/member/etcd/etcd_file.h"
-#include "store/etcd/etcd_txn.h"
+#include "cluster/store/etcd/etcd_txn.h"
 
 enum { KEYS_AT_ONCE = 100, BYTES_AT_ONCE = 256 << 10 };
 #define WRITE_NS (10 * NSEC_PER_SEC)

@@ -3,7 +3,7 @@
 
 #include "cluster/member/etcd/etcd_file.h"
 #include "cluster/member/member.h"
-#include "store/state/state_machine.h"
+#include "cluster/store/state/state_machine.h"
 
 // This key has the cluster's ID. It is written last.
 struct store_bytes etcd_cluster_key(void);

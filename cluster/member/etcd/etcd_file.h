@@ -3,7 +3,7 @@
 // that joins gets these settings from the member that admits it.
 #pragma once
 
-#include "store/etcd/etcd.h"
+#include "cluster/store/etcd/etcd.h"
 
 enum { ETCD_PREFIX_SIZE = 256 };
 

@@ -5,7 +5,7 @@
 
 #include "base/ids.h"
 #include "cluster/member/etcd/etcd_file.h"
-#include "store/state/mvcc.h"
+#include "cluster/store/state/mvcc.h"
 
 // Writes the loss report, unless it exists or etcd has another cluster. `host` has noticed the
 // loss. Blocks until etcd has answered. Returns 0, or a negative errno and the message in `err`.

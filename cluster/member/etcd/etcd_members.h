@@ -1,7 +1,7 @@
 // What `ferry cluster status` says about etcd's own members.
 #pragma once
 
-#include "store/etcd/etcd.h"
+#include "cluster/store/etcd/etcd.h"
 
 enum { ETCD_MEMBER_LAG = 5000 }; // changes that a member may be behind
 

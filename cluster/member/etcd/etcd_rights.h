@@ -4,8 +4,8 @@
 
 #include "base/ids.h"
 #include "cluster/records/owner_claim.h"
-#include "store/state/mvcc.h"
-#include "store/state/store.h"
+#include "cluster/store/state/mvcc.h"
+#include "cluster/store/state/store.h"
 
 struct etcd_rights {
     bool lasts; // the host may rely on the change after a restart, so it must be saved

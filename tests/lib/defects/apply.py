@@ -7,7 +7,7 @@
 The *.edits files beside this program read like patches without line numbers:
 
     VOTE_TWICE (VOTE2): forgets whom it voted for in this term
-    @@ store/raft/election.c raft_step_vote_request
+    @@ cluster/store/raft/election.c raft_step_vote_request
     +    if (IS_MUTANT(VOTE_TWICE))
     +        free_to_vote = raft->role == RAFT_FOLLOWER;
          if (message->type == RAFT_MESSAGE_PRE_VOTE_REQUEST)

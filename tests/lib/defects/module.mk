@@ -47,7 +47,7 @@ $(B)/defects/ferryd: | $(B)/defects/ferry-heartbeat
 $(B)/defects/ferry-machine: $(MACHINE_MAIN)
 $(B)/defects/ferry $(B)/defects/ferryd: | $(B)/defects/ferry-machine
 $(B)/defects/ferry: $(CLI_OBJS)
-$(B)/defects/ferryd: $(B)/obj/ferryd/ferryd_main.o
+$(B)/defects/ferryd: $(B)/obj/programs/ferryd/ferryd_main.o
 $(DEFECT_PROGRAMS): $(DEFECT_OBJS) $(MUTANT_OBJ) $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"

@@ -174,7 +174,7 @@ def parse_head(path, variant, text):
 def jobs_of(path):
     """The jobs of a file, whose path is relative to the checkout."""
     file = ROOT / path
-    if file.suffix not in (".sh", ".py", ".c") or path.startswith("tests/lib/"):
+    if file.suffix not in (".sh", ".py", ".c") or path.startswith(("tests/lib/", "tests/performance/")):
         return []
     with open(file, encoding="utf-8") as lines:
         heads = [match.groups() for line, _ in zip(lines, range(HEAD_LINES)) if (match := HEAD.match(line))]

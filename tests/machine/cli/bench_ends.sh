@@ -8,7 +8,7 @@ fi
 
 cat >"$work/bench.py" <<'PY'
 import subprocess, sys, time
-sys.path.insert(0, "performance")
+sys.path.insert(0, "tests/performance")
 import harness
 harness.take_along()
 subprocess.run([harness.FERRY, "run", "--name", "left", "--detach", "--kernel", sys.argv[1], "--memory", "32M", "--append", "test=idle"],

@@ -284,7 +284,7 @@ def main():
     run("ip address add 10.9.0.1/24 dev lo")
     for step in download_in_cluster, import_archive, copy_files, list_backups, migrate, use_shared_disks, use_devices:
         step()
-    folders = [folder for folder in ROOT.iterdir() if folder.name not in ("build", "tests", "page")] + [ROOT / "tests/lib/defects"]
+    folders = [folder for folder in ROOT.iterdir() if folder.name not in ("build", "tests")] + [ROOT / "tests/lib/defects"]
     defined = {name for folder in folders for path in folder.glob("**/*.c")
                for name in re.findall(r'^HELPER_KIND\([^;]*?\.name = "([^"]+)"', path.read_text(), re.M)}
     report("this test knows all kinds of helpers", defined ^ set(KINDS))

@@ -167,7 +167,7 @@ def chosen_lies(hosts, name, is_sample):
 
 
 def check_all_commands_run():
-    source = (lies.ROOT / "cli/main.c").read_text()
+    source = (lies.ROOT / "programs/ferry/main.c").read_text()
     commands = {name.replace("_", "-") for name in re.findall(r"&command_(\w+)", source)}
     used = {command.lstrip("?&").split()[0] for group in (READING | CHANGING).values() for command in group}
     if commands != used | OTHERS:

@@ -43,7 +43,7 @@ long_lines() {
 says "the common options of run come first" 0 "*Most used:*--name*--rm*A command:*--setup*Other options:*--help*" ferry run --help
 # Prints the commands in hints that don't exist, or lack an option that the hint names.
 wrong_hints() {
-    tr -d '\n' <cli/text/other_names.c | sed 's/"  *"//g' | grep -o '`ferry [^`]*`' | tr -d '`' | sort -u | while read -r hint; do
+    tr -d '\n' <programs/ferry/text/other_names.c | sed 's/"  *"//g' | grep -o '`ferry [^`]*`' | tr -d '`' | sort -u | while read -r hint; do
         command=$(echo "$hint" | sed -E 's/ ([^a-z]|debian|net0).*//')
         [ "$command" = "ferry help" ] || $command --help >"$work/help" || echo "$hint"
         for option in $(echo "$hint" | sed 's/ -- .*//' | grep -o ' --[a-z-]*'); do

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
-sys.path.append(str(ROOT / "ferry-bench"))
+sys.path.append(str(ROOT / "programs/ferry-bench"))
 
 import page
 import plan

@@ -112,7 +112,7 @@ says "but not over another file" 1 "*out.raw' exists*" ferry disk export thin/di
 says "nor a disk that is being written" 1 "*--snapshot*" ferry disk export web/disk0 "$work/torn"
 ferry set thin --remove disk0 >/dev/null
 check "a detached disk is exported" exports "$work/thin" "$work/detached.raw"
-describes() { qemu-img compare -F raw "$(python3 share/ferry-to-qcow2.py "$@")" "$work/plain"; }
+describes() { qemu-img compare -F raw "$(python3 packaging/share/ferry-to-qcow2.py "$@")" "$work/plain"; }
 check "qcow2 headers describe an overlay" describes "$work/thin" "$work/headers1" --base "$work/image"
 check "and the layers of its snapshot" describes "$machines/thin/snapshots/second" "$work/headers2"
 says "nothing can be written through them" 1 "*" qemu-io -c "write 0 4k" "$work/headers1/disk.qcow2"

@@ -31,7 +31,7 @@ static const struct machine_entry *choose(struct tenant_client *client)
     return NULL;
 }
 
-// vm.start (api/methods/api_vm.c)
+// vm.start (cluster/api/methods/api_vm.c)
 static void start_machine(struct tenant_client *client)
 {
     struct world *world = client->world;

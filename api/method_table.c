@@ -1,1 +1,0 @@
-#include "api/method_table.h"

@@ -1,9 +1,0 @@
-// Killing a machine, for `ferry kill`, and for `ferry stop` after its timeout.
-#pragma once
-
-#include "base/control/local_socket.h"
-#include "cli/access/machine_access.h"
-#include "host/machines/machine_kill.h"
-
-// Kills a machine of the cluster, which stays stopped.
-int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err);

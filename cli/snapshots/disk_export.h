@@ -1,6 +1,0 @@
-// ferry disk export
-#pragma once
-
-#include "cli/options.h"
-
-extern const struct subcommand disk_export_command;

@@ -1,0 +1,14 @@
+// Storage and image servers can hang, so methods access them through a worker process
+// (cluster/worker/worker_program.h).
+#pragma once
+
+#include "cluster/api/api.h"
+
+// Returns a new reference to the description `text` of the machine, with the files of this host, as
+// a worker expects it. Returns NULL with an error in call->err if the path policy refuses a file.
+json_t *api_worker_description(struct api_call *call, const struct machine_entry *entry,
+                               const char *text);
+
+// Returns the result of the task, or NULL with the worker's error in call->err. Takes ownership of
+// `request`. `doing` is for the message after a timeout, such as "looking up the image".
+json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request, const char *doing);

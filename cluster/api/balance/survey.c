@@ -1,0 +1,373 @@
+// cluster.balance_plan, cluster.balance, and what cluster.status says about room and load
+#include "cluster/api/balance/survey.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/array.h"
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/json_fields.h"
+#include "base/log.h"
+#include "cluster/api/methods.h"
+#include "cluster/manager/restart.h"
+#include "cluster/records/loads.h"
+
+enum {
+    NAMES_PER_HOST = 20, // of the machines that would stay down, so that an answer fits into a line
+    NAMES_IN_ALL = 500,
+    REST_FACTOR = 20,
+    QUICK_MS = 50,               // a survey that takes less CPU time isn't used again
+    RESTART_MS = 10 * 60 * 1000, // a start within this time after a stop may be a restart
+};
+
+// What is kept of the view.
+struct survey {
+    struct api_call *call;
+    struct placement *placement;
+    struct settings_record settings;
+    struct overload_record overload;
+    uint64_t now_ms;
+    struct balance_report *reports; // own their names
+    size_t report_count, report_capacity;
+};
+
+static int survey_no_memory(struct api_call *call)
+{
+    return error_set(&call->err, ENOMEM, "out of memory");
+}
+
+static void survey_end(struct survey *survey)
+{
+    for (size_t i = 0; i < survey->report_count; i++) {
+        free((void *)(uintptr_t)survey->reports[i].host);
+        load_free(&survey->reports[i].load);
+    }
+    free(survey->reports);
+    placement_destroy(survey->placement);
+}
+
+#define auto_survey __attribute__((cleanup(survey_end)))
+
+static int survey_begin(struct survey *survey, struct api_call *call)
+{
+    *survey = (struct survey){.call = call,
+                              .settings = call->view.settings,
+                              .overload = call->view.overload,
+                              .now_ms = record_client_time_ms(&call->records)};
+    survey->placement = api_take_placement(call, NULL);
+    return survey->placement && room_anticipate(survey->placement) == 0 ? 0
+                                                                        : survey_no_memory(call);
+}
+
+// ---- room ----
+
+struct survey_room {
+    json_t *hosts;
+    unsigned named[2]; // machines that lack room, and bound ones
+};
+
+static void survey_add_loss(void *opaque, const struct room_loss *loss)
+{
+    struct survey_room *room = opaque;
+    json_t *machines = json_array();
+    unsigned counts[2] = {0};
+    for (unsigned i = 0; i < loss->stranded_count; i++) {
+        const struct room_stranded *stranded = &loss->stranded[i];
+        const bool is_bound = stranded->is_bound;
+        if (counts[is_bound]++ < NAMES_PER_HOST && room->named[is_bound]++ < NAMES_IN_ALL)
+            json_array_append_new(machines,
+                                  json_pack("{s:s, s:b, s:s}", "name", stranded->name, "bound",
+                                            is_bound, "reason", stranded->reason));
+    }
+    json_array_append_new(room->hosts, json_pack("{s:s, s:i, s:i, s:i, s:o}", "host", loss->host,
+                                                 "machines", loss->machines, "unplaced", counts[0],
+                                                 "bound", counts[1], "stranded", machines));
+}
+
+static json_t *survey_room(struct survey *survey)
+{
+    struct survey_room room = {.hosts = json_array()};
+    if (room_play_losses(survey->placement, survey_add_loss, &room) == 0)
+        return room.hosts;
+    json_decref(room.hosts);
+    return NULL;
+}
+
+void survey_add_warning(const json_t *survey, json_t *warnings)
+{
+    const json_t *host;
+    size_t i;
+    json_array_foreach (json_object_get(survey, "room"), i, host) {
+        if (!json_field_number(host, "unplaced"))
+            continue;
+        json_array_append_new(
+            warnings, json_sprintf("the cluster should keep room for a failure, but couldn't take "
+                                   "the loss of host '%s': add a host, or stop machines",
+                                   json_field_text(host, "host")));
+        return;
+    }
+}
+
+// ---- new starts ----
+
+// Tenants can't use the room at will, but their restarts may, like all others.
+static bool survey_may_use_room(struct api_call *call, const struct machine_entry *before)
+{
+    const bool has_just_stopped = before->owner.ran && (before->owner.stage != OWNER_NONE ||
+                                                        record_client_time_ms(&call->records) <
+                                                            before->state.since_ms + RESTART_MS);
+    const bool restarts = json_is_true(json_object_get(call->params, "is_restart")) ||
+                          strcmp(call->method->name, "vm.restore") == 0;
+    return (restarts && has_just_stopped) ||
+           (!call->caller->tenant[0] && json_is_true(json_object_get(call->params, "use_room")));
+}
+
+static int survey_refuse_start(struct api_call *call, const char *name, const char *reason)
+{
+    bool has_option = false;
+    for (const struct api_field *param = call->method->params; param->name; param++)
+        has_option |= strcmp(param->name, "use_room") == 0;
+    if (call->caller->tenant[0]) // the reason would reveal hosts and other tenants' machines
+        return error_refuse(&call->err, "no-room", EBUSY,
+                            "'%s' would use up the room that the cluster keeps for a failure: ask "
+                            "an operator of the cluster",
+                            name);
+    return error_refuse(
+        &call->err, "no-room", EBUSY,
+        "'%s' would use up the room that the cluster keeps for a failure: %s. Add a "
+        "host, stop machines, or %s",
+        name, reason,
+        has_option ? "override this with --use-room" : "run `ferry cluster set --keep-room off`");
+}
+
+// No machine finds a host in a stopped cluster, so all starts would seem harmless.
+static int survey_check_not_stopped(struct api_call *call)
+{
+    for (size_t i = 0; i < call->view.host_count; i++)
+        if (restart_misses_host(&call->view.hosts[i]))
+            return error_refuse(&call->err, "no-room", EBUSY,
+                                "the cluster keeps room for a failure, and can't check that while "
+                                "it is stopped: try again when it has started");
+    return 0;
+}
+
+int survey_admit(struct api_call *call, const struct machine_entry *before, const char *uuid,
+                 struct change *change)
+{
+    struct machine_entry after = *before;
+    struct record admission;
+    struct record_view own;
+    char reason[ROOM_REASON_SIZE];
+    if (survey_may_use_room(call, before))
+        return 0;
+    snprintf(after.uuid, sizeof(after.uuid), "%.36s", uuid);
+    for (unsigned i = 0; i < change->put_count; i++) {
+        if (change->puts[i].key.kind == RECORD_MACHINE)
+            after.machine = change->puts[i].value.machine;
+        else if (change->puts[i].key.kind == RECORD_OWNER)
+            after.owner = change->puts[i].value.owner;
+    }
+    after.machine.mod = after.owner.mod = 1;
+    // This is read before the view. So of two starts that don't see each other, one is refused by
+    // the store, and is checked again.
+    int r = record_client_get(&call->records, RECORD_ADMISSION, "", &admission, &call->err);
+    if (r)
+        return r;
+    change_compare(change, RECORD_ADMISSION, "", admission.value.mod);
+    change_put(change, RECORD_ADMISSION, "");
+    r = api_all_begin(call, &own);
+    if (!r)
+        r = survey_check_not_stopped(call);
+    struct placement *placement = r ? NULL : api_take_placement(call, &after);
+    api_all_end(call, &own);
+    if (r)
+        return r;
+    r = placement ? room_admit(placement, uuid, reason) : -ENOMEM;
+    placement_destroy(placement);
+    if (r == -ENOSPC)
+        return survey_refuse_start(call, after.machine.name, reason);
+    return r ? survey_no_memory(call) : 0;
+}
+
+// ---- balancing ----
+
+// A report that can't be read counts as missing, so that no host can break the status of all.
+static int survey_take_report(void *opaque, const struct store_key_value *kv, struct error *err)
+{
+    struct survey *survey = opaque;
+    struct record record;
+    if (record_key_parse(kv->key, &record.key) ||
+        record_decode(RECORD_LOAD, kv->value, &record.value, &(struct error){0}))
+        return 0;
+    struct balance_report report = {.host = strdup(record.key.name)};
+    if (report.host &&
+        loads_are_recent(&survey->settings, record.value.load.time_ms, survey->now_ms) &&
+        loads_decode(record.value.load.report, &report.load) == 0 &&
+        array_reserve(survey->reports, survey->report_count, survey->report_capacity) == 0) {
+        survey->reports[survey->report_count++] = report;
+    } else {
+        free((void *)(uintptr_t)report.host);
+        load_free(&report.load);
+    }
+    record_free(RECORD_LOAD, &record.value);
+    return 0;
+}
+
+// The plan points into the survey. `refill` may be NULL.
+static int survey_plan(struct survey *survey, const char *refill, struct balance_plan *plan)
+{
+    struct api_call *call = survey->call;
+    if (survey->overload.mod && !survey->settings.held &&
+        loads_are_recent(&survey->settings, survey->overload.time_ms, survey->now_ms) &&
+        record_client_scan(&call->records, RECORD_LOAD, 0, survey_take_report, survey, &call->err))
+        return -call->err.code;
+    const struct balance_question question = {.reports = survey->reports,
+                                              .report_count = (unsigned)survey->report_count,
+                                              .now_ms = survey->now_ms,
+                                              .patience_ms = loads_patience_ms(&survey->settings),
+                                              .refill = refill};
+    int r = balance_plan(survey->placement, &question, plan);
+    if (r == -ENOENT)
+        return api_refuse_host(call, refill);
+    return r ? survey_no_memory(call) : 0;
+}
+
+static json_t *survey_describe_plan(const struct survey *survey, const struct balance_plan *plan)
+{
+    json_t *moves = json_array(), *overloaded = json_array();
+    for (unsigned i = 0; i < plan->move_count; i++) {
+        const struct balance_move *move = &plan->moves[i];
+        json_array_append_new(moves, json_pack("{s:s, s:s, s:s, s:s, s:I, s:s}", "name", move->name,
+                                               "uuid", move->id, "from", move->from, "to", move->to,
+                                               "disk_bytes", (json_int_t)move->disk_bytes, "reason",
+                                               move->reason));
+    }
+    for (unsigned i = 0; i < plan->overload_count; i++) {
+        const struct balance_overload *overload = &plan->overloads[i];
+        json_array_append_new(overloaded,
+                              json_pack("{s:s, s:s, s:s}", "host", overload->host, "symptom",
+                                        overload->symptom, "obstacle", overload->obstacle));
+    }
+    return json_pack("{s:s, s:o, s:o, s:s}", "mode", balance_mode_name(survey->settings.balance),
+                     "overloaded", overloaded, "moves", moves, "refill_obstacle",
+                     plan->refill_obstacle);
+}
+
+// Requests a move. Returns 1 if the machine has changed meanwhile, else 0 or an error.
+static int survey_request_move(struct api_call *call, const struct balance_move *move)
+{
+    struct change change;
+    uint64_t revision;
+    if (record_client_read_machine(&call->records, move->id, &call->view, &call->err))
+        return -call->err.code;
+    call->view.time_ms = record_client_time_ms(&call->records);
+    if (!loads_request_move(&call->view, record_view_machine(&call->view, move->id), move, &change))
+        return 1;
+    enum change_outcome outcome =
+        record_client_commit(&call->records, &change, &revision, &call->err);
+    if (outcome == CHANGE_UNKNOWN)
+        return error_prefix(&call->err, "it is unknown whether '%s' will migrate", move->name);
+    if (outcome == CHANGE_COMMITTED)
+        log_info("balancing: '%s' is to migrate to host '%s', because %s", move->name, move->to,
+                 move->reason);
+    return outcome == CHANGE_REFUSED;
+}
+
+// Later moves count on earlier ones, so the first one that fails ends the plan.
+static int survey_apply(struct api_call *call, const struct balance_plan *plan)
+{
+    for (unsigned i = 0; i < plan->move_count; i++) {
+        int r = survey_request_move(call, &plan->moves[i]);
+        if (r > 0)
+            r = error_refuse(&call->err, "changed", EAGAIN, "'%s' has changed meanwhile: try again",
+                             plan->moves[i].name);
+        if (r && i)
+            return error_prefix(&call->err, "only %u of %u migrations were requested", i,
+                                plan->move_count);
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+int api_cluster_balance(struct api_call *call)
+{
+    auto_survey struct survey survey = {0};
+    auto_free struct balance_plan *plan = malloc(sizeof(*plan));
+    struct record_view own;
+    if (!plan)
+        return survey_no_memory(call);
+    int r = api_all_begin(call, &own);
+    if (!r)
+        r = survey_begin(&survey, call);
+    api_all_end(call, &own);
+    if (!r)
+        r = survey_plan(&survey, api_text(call, "refill"), plan);
+    if (!r && api_method_changes(call->method))
+        r = survey_apply(call, plan);
+    if (!r)
+        call->result = survey_describe_plan(&survey, plan);
+    return r;
+}
+
+// ---- the status ----
+
+struct survey_cache *survey_cache_create(void)
+{
+    struct survey_cache *cache = calloc(1, sizeof(*cache));
+    if (cache)
+        pthread_mutex_init(&cache->lock, NULL);
+    return cache;
+}
+
+void survey_cache_destroy(struct survey_cache *cache)
+{
+    if (!cache)
+        return;
+    json_decref(cache->survey);
+    pthread_mutex_destroy(&cache->lock);
+    free(cache);
+}
+
+static json_t *survey_compute(struct api_call *call)
+{
+    auto_survey struct survey survey = {0};
+    auto_free struct balance_plan *plan = calloc(1, sizeof(*plan));
+    if (survey_begin(&survey, call))
+        return NULL;
+    json_t *room = survey_room(&survey);
+    // The status matters most when the store is in trouble, so it does without the loads then.
+    if (plan && !call->records.stale && survey_plan(&survey, NULL, plan))
+        plan->move_count = plan->overload_count = 0;
+    call->err = (struct error){0};
+    json_t *result = json_pack("{s:o, s:o}", "room", room, "balance",
+                               plan ? survey_describe_plan(&survey, plan) : NULL);
+    if (!result)
+        survey_no_memory(call);
+    return result;
+}
+
+// Threads don't share JSON values, because Jansson's reference counts aren't thread-safe.
+json_t *survey_cluster(struct api_call *call)
+{
+    struct survey_cache *cache = call->api->surveys;
+    pthread_mutex_lock(&cache->lock);
+    json_t *survey =
+        clock_monotonic_ns() < cache->valid_until_ns ? json_deep_copy(cache->survey) : NULL;
+    // While this thread makes a new survey, the others use the old one.
+    if (!survey && cache->survey)
+        cache->valid_until_ns = clock_monotonic_ns() + 10 * NSEC_PER_SEC;
+    pthread_mutex_unlock(&cache->lock);
+    if (survey)
+        return survey;
+    const uint64_t began = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
+    survey = survey_compute(call);
+    const uint64_t took = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - began;
+    pthread_mutex_lock(&cache->lock);
+    json_decref(cache->survey);
+    cache->survey = took >= QUICK_MS * NSEC_PER_MSEC ? json_deep_copy(survey) : NULL;
+    cache->valid_until_ns = clock_monotonic_ns() + REST_FACTOR * took;
+    pthread_mutex_unlock(&cache->lock);
+    return survey;
+}

@@ -1,0 +1,1 @@
+#include "cluster/api/method_table.h"

@@ -1,0 +1,824 @@
+// cluster.init, status, hosts, token, drain, undrain, remove
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/json_fields.h"
+#include "base/text/hex.h"
+#include "base/text/text_list.h"
+#include "cluster/agent/host_lease.h"
+#include "cluster/api/balance/survey.h"
+#include "cluster/api/methods.h"
+#include "cluster/api/methods/api_lease.h"
+#include "cluster/api/methods/api_maintenance.h"
+#include "cluster/images/image_context.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/host_health.h"
+#include "cluster/records/loads.h"
+#include "cluster/records/machine_counts.h"
+#include "cluster/records/own_disks.h"
+#include "cluster/records/restored.h"
+#include "cluster/records/shared_view.h"
+#include "cluster/store/client/store_admin.h"
+
+// ---- init ----
+
+static void api_cluster_take_time(const json_t *params, const char *name, uint64_t *ns)
+{
+    const json_t *value = json_object_get(params, name);
+    if (value)
+        *ns = (uint64_t)json_integer_value(value);
+}
+
+int api_take_settings(const json_t *params, uint64_t election_max_ns,
+                      struct settings_record *settings, struct error *err)
+{
+    settings_default(settings);
+    settings->failsafe = FAILSAFE_ON;
+    api_cluster_take_time(params, "lease_ns", &settings->lease_ns);
+    api_cluster_take_time(params, "deadline_ns", &settings->deadline_ns);
+    if (settings->renew_ns > settings->deadline_ns / 4)
+        settings->renew_ns = settings->deadline_ns / 4;
+    api_cluster_take_time(params, "renew_ns", &settings->renew_ns);
+    api_cluster_take_time(params, "stop_ns", &settings->stop_ns);
+    return settings_check_new(settings, election_max_ns, err);
+}
+
+int api_cluster_init(struct api_call *call)
+{
+    struct settings_record settings;
+    struct change change;
+    struct uuid uuid;
+    uint64_t revision;
+    int r = api_take_settings(call->params, call->api->election_max_ns, &settings, &call->err);
+    if (!r && uuid_generate_random(&uuid))
+        r = error_set(&call->err, EIO, "getrandom() failed");
+    if (r)
+        return r;
+    uuid_format(&uuid, settings.cluster);
+    change_clear(&change);
+    change_compare(&change, RECORD_SETTINGS, "", 0);
+    change_put(&change, RECORD_SETTINGS, "")->settings = settings;
+    switch (record_client_commit(&call->records, &change, &revision, &call->err)) {
+    case CHANGE_COMMITTED:
+        call->result = json_pack("{s:s}", "cluster", settings.cluster);
+        return 0;
+    case CHANGE_REFUSED:
+        return error_set(&call->err, EBUSY, "this cluster is set up already");
+    default:
+        return error_prefix(&call->err, "the outcome is unknown");
+    }
+}
+
+// ---- reading ----
+
+static json_t *settings_json(const struct settings_record *s)
+{
+    return json_from_fields((struct json_field[]){
+        {"cluster", json_string(s->cluster)},
+        {"generation", json_integer(s->generation)},
+        {"held", json_boolean(s->held)},
+        {"lease_ns", json_integer(s->lease_ns)},
+        {"deadline_ns", json_integer(s->deadline_ns)},
+        {"renew_ns", json_integer(s->renew_ns)},
+        {"next_lease_ns", json_integer(s->next_lease_ns)},
+        {"next_deadline_ns", json_integer(s->next_deadline_ns)},
+        {"next_renew_ns", json_integer(s->next_renew_ns)},
+        {"stop_ns", json_integer(s->stop_ns)},
+        {"drift_ppm", json_integer(s->drift_ppm)},
+        {"failsafe", json_boolean(s->failsafe == FAILSAFE_ON)},
+        {"keep_room", json_boolean(s->keep_room)},
+        {"balance", json_string(balance_mode_name(s->balance))},
+        {"balance_after_ns", json_integer(loads_patience_ms(s) * NSEC_PER_MSEC)},
+        {NULL, NULL},
+    });
+}
+
+// The host's health together with what operators have decided. A degraded host is alive.
+static const char *host_state(const struct host_entry *host)
+{
+    const struct host_health health = host_health_of(host);
+    if (host->status.unreported && !host->status.declared_dead)
+        return "unreported";
+    if (!health.takes_machines)
+        return host_condition_name(health.condition);
+    return host->host.draining ? "drained" : "alive";
+}
+
+// Lists the hosts from before a restore that haven't joined the restored cluster yet.
+static json_t *unreported_json(const struct record_view *view)
+{
+    json_t *list = json_array();
+    for (size_t i = 0; i < view->host_count; i++)
+        if (restored_host_is_missing(view, &view->hosts[i]))
+            json_array_append_new(list, json_string(view->hosts[i].name));
+    return list;
+}
+
+// Computers that were started with a copy of a host's disk, during the last day.
+static json_t *copies_json(const struct record_view *view)
+{
+    const uint64_t day_ms = 24 * 3600 * 1000;
+    uint64_t now = clock_realtime_ns() / NSEC_PER_MSEC;
+    json_t *list = json_array();
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_copy_record *copy = &view->hosts[i].copy;
+        if (copy->mod && now < copy->time_ms + day_ms)
+            json_array_append_new(list, json_pack("{s:s, s:s, s:I}", "host", view->hosts[i].name,
+                                                  "address", copy->address, "time_ms",
+                                                  (json_int_t)copy->time_ms));
+    }
+    return list;
+}
+
+// Returns an object that maps host names to roles: "leader", "voter", "learner", "leaving" or
+// "joining" for a member of the store, and "client" for a client host.
+static json_t *roles_json(const json_t *members)
+{
+    json_t *roles = json_object();
+    const char *const lists[] = {"members", "client_hosts"};
+    const json_t *one;
+    size_t i;
+    for (int k = 0; k < 2; k++)
+        json_array_foreach (json_object_get(members, lists[k]), i, one) {
+            const char *name = json_string_value(json_object_get(one, "name"));
+            if (!json_object_get(roles, name))
+                json_object_set_new(roles, name,
+                                    k ? json_string("client")
+                                      : json_incref(json_object_get(one, "role")));
+        }
+    return roles;
+}
+
+// Adds the host's facts, without the long list of CPU features.
+static void add_facts(json_t *object, const struct host_record *about)
+{
+    static const char *const shown[] = {"labels",    "pools",  "directories", "nets",
+                                        "cpu_level", "cpu_id", "cpu_ratio",   "memory_ratio"};
+    json_auto_t *facts = about->facts ? json_loads(about->facts, 0, NULL) : NULL;
+    for (size_t i = 0; i < sizeof(shown) / sizeof(shown[0]); i++)
+        if (json_object_get(facts, shown[i]))
+            json_object_set(object, shown[i], json_object_get(facts, shown[i]));
+}
+
+struct host_sums *api_host_sums(const struct record_view *view)
+{
+    struct host_sums *sums = calloc(view->host_count + 1, sizeof(*sums));
+    for (size_t i = 0; sums && i < view->machine_count; i++) {
+        const struct machine_record *machine = &view->machines[i].machine;
+        const struct owner_record *owner = &view->machines[i].owner;
+        bool migrates = owner->mod && migration_is_under_way(owner);
+        const struct host_entry *target =
+            migrates ? record_view_host(view, owner->migration.target) : NULL;
+        const struct host_entry *host = owner->mod ? record_view_host(view, owner->host) : NULL;
+        if (target)
+            sums[target - view->hosts].reserved += machine->memory;
+        if (!host)
+            continue;
+        struct host_sums *sum = &sums[host - view->hosts];
+        sum->machines++;
+        sum->cpus += machine->cpus;
+        sum->memory += machine->memory;
+    }
+    return sums;
+}
+
+static json_t *host_json(const struct host_entry *host, const struct host_sums *sums,
+                         const json_t *roles)
+{
+    const struct host_record *about = &host->host;
+    char problem[HOST_PROBLEM_SIZE];
+    json_t *object = json_from_fields((struct json_field[]){
+        {"name", json_string(host->name)},
+        {"state", json_string(host_state(host))},
+        {"health", json_string(host_condition_name(host_health_of(host).condition))},
+        {"problem", json_string(host_health_describe(host, problem))},
+        {"role", json_string(json_field_text(roles, host->name))},
+        {"incarnation", json_integer(host->status.incarnation)},
+        {"cpus", json_integer(about->cpus)},
+        {"cpus_used", json_integer(sums->cpus)},
+        {"memory", json_integer(about->memory)},
+        {"memory_used", json_integer(sums->memory)},
+        {"memory_reserved", json_integer(sums->reserved)},
+        {"machines", json_integer(sums->machines)},
+        {"version", json_string(about->version)},
+        {"address", json_string(about->address)},
+        {NULL, NULL},
+    });
+    add_facts(object, about);
+    return object;
+}
+
+// Adds the witnesses: voters that run no machines, and so have no record of a host. An ordinary
+// host that has just joined has no record yet, either, but its desired role isn't "voter".
+static void add_witnesses(json_t *list, const struct record_view *view, const json_t *members)
+{
+    const json_t *member;
+    size_t i;
+    json_array_foreach (json_object_get(members, "members"), i, member) {
+        const char *name = json_string_value(json_object_get(member, "name"));
+        const char *desired = json_string_value(json_object_get(member, "desired_role"));
+        if (!name || !desired || strcmp(desired, "voter") != 0 || record_view_host(view, name))
+            continue;
+        struct host_entry witness = {.name = ""};
+        json_t *object = host_json(&witness, &(struct host_sums){0}, NULL);
+        json_object_set_new(object, "name", json_string(name));
+        const bool is_alive = api_member_is_alive(member);
+        json_object_set_new(object, "state", json_string(is_alive ? "alive" : "dead"));
+        json_t *problem = json_array_get(json_object_get(member, "problems"), 0);
+        const enum host_condition condition = problem ? HOST_DEGRADED : HOST_HEALTHY;
+        json_object_set_new(object, "health",
+                            json_string(host_condition_name(is_alive ? condition : HOST_DEAD)));
+        if (problem)
+            json_object_set(object, "problem", problem);
+        json_object_set_new(object, "role", json_string("witness"));
+        json_array_append_new(list, object);
+    }
+}
+
+// Returns only what a tenant needs to know about a host: nothing about its hardware or its other
+// users.
+static json_t *host_for_tenants(const struct host_entry *host)
+{
+    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    json_t *pools = json_array(), *pool;
+    size_t i;
+    json_array_foreach (json_object_get(facts, "pools"), i, pool)
+        json_array_append_new(pools,
+                              json_pack("{s:O, s:O, s:O*}", "name", json_object_get(pool, "name"),
+                                        "shared", json_object_get(pool, "shared"), "type",
+                                        json_object_get(pool, "type")));
+    return json_pack("{s:s, s:s, s:o}", "name", host->name, "state", host_state(host), "pools",
+                     pools);
+}
+
+int api_cluster_hosts(struct api_call *call)
+{
+    json_t *members = api_store_json(call, REQUEST_MEMBERS), *list;
+    if (!members)
+        return -call->err.code;
+    int r = api_read(call);
+    struct host_sums *sums = r ? NULL : api_host_sums(&call->view);
+    if (!r && !sums)
+        r = error_set(&call->err, ENOMEM, "out of memory");
+    json_auto_t *roles = roles_json(members);
+    list = json_array();
+    for (size_t i = 0; !r && i < call->view.host_count; i++)
+        json_array_append_new(list, call->caller->tenant[0]
+                                        ? host_for_tenants(&call->view.hosts[i])
+                                        : host_json(&call->view.hosts[i], &sums[i], roles));
+    if (!r && !call->caller->tenant[0])
+        add_witnesses(list, &call->view, members);
+    free(sums);
+    json_decref(members);
+    call->result = json_pack("{s:o}", "hosts", list);
+    return r;
+}
+
+// This host is a member already, so it can't join.
+int api_cluster_join(struct api_call *call)
+{
+    return error_set(&call->err, EBUSY,
+                     "this host is a %s of a cluster already (`ferry cluster status`). To join "
+                     "another cluster, stop ferryd, empty its data directory, and start it again",
+                     call->api->client_host ? "client" : "member");
+}
+
+int api_cluster_restore(struct api_call *call)
+{
+    return error_set(&call->err, EBUSY,
+                     "this host belongs to a cluster: restore on a host whose ferryd has an empty "
+                     "data directory");
+}
+
+// Reads the members of the store. In failsafe mode (`confirmed`) with etcd as the store, etcd
+// doesn't answer, so the call uses this host's possibly stale copy.
+static json_t *read_members(struct api_call *call, bool confirmed)
+{
+    json_t *status = confirmed && !call->api->client_host ? api_store_status(call) : NULL;
+    call->records.stale = json_object_get(status, "etcd") != NULL;
+    if (call->records.stale)
+        return status;
+    json_decref(status);
+    return api_store_json(call, REQUEST_MEMBERS);
+}
+
+// Adds the machine to a list of names, if its only disks are on this host.
+static void api_cluster_name_held(const struct record_view *view, const struct machine_entry *entry,
+                                  const struct host_entry *host, char names[RECORD_TEXT_SIZE])
+{
+    size_t length = strlen(names);
+    // After a restore, each host has a new data directory. That says nothing about its pools.
+    if (entry->owner.restored && !host->status.fenced)
+        return;
+    if (length + 1 < RECORD_TEXT_SIZE && own_disks_are_on(view, entry, host))
+        snprintf(names + length, RECORD_TEXT_SIZE - length, "%s'%s'", length ? ", " : "",
+                 entry->machine.name);
+}
+
+static bool api_cluster_may_be_installed_anew(const struct host_entry *host)
+{
+    return host->status.fenced && !host->status.declared_dead;
+}
+
+// Warns of local disks that reinstalling a host would destroy, or has destroyed.
+static void api_cluster_warn_of_disks(const struct record_view *view, json_t *endangered,
+                                      json_t *list)
+{
+    auto_free char(*names)[RECORD_TEXT_SIZE] = calloc(view->host_count + 1, sizeof(*names));
+    auto_free const struct machine_entry **machines = record_view_select(view, endangered);
+    for (size_t i = 0; names && machines && machines[i]; i++) {
+        const struct host_entry *host =
+            record_view_host(view, own_disks_holder(&machines[i]->owner));
+        api_cluster_name_held(view, machines[i], host, names[host - view->hosts]);
+    }
+    for (size_t i = 0; names && i < view->host_count; i++)
+        if (names[i][0])
+            json_array_append_new(
+                list,
+                json_sprintf(api_cluster_may_be_installed_anew(&view->hosts[i])
+                                 ? "host '%s' is dead, and has the only disks of %s: keep its "
+                                   "local pools if you reinstall it"
+                                 : "host '%s' was installed anew, and had the only disks of %s: "
+                                   "restore the disks and start these machines, or delete them",
+                             view->hosts[i].name, names[i]));
+}
+
+static void api_cluster_warn_of_hold(const struct record_view *view, json_t *list)
+{
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        if (host->status.awaited && !host->status.fenced)
+            json_array_append_new(
+                list, json_sprintf("'%s' has joined, but is still stopping old processes, or isn't "
+                                   "the computer that had this name (its log says which). If that "
+                                   "computer runs no machines: `ferry cluster declare-dead %s`",
+                                   host->name, host->name));
+    }
+    if (view->settings.unasked[0])
+        json_array_append_new(
+            list,
+            json_sprintf("machines may have migrated to clusters that haven't answered yet (%s): "
+                         "copy clusters/ from the old data directory into the new one. Or delete "
+                         "the machines that have left, and run `ferry cluster release`",
+                         view->settings.unasked));
+}
+
+static json_t *api_cluster_describe_brake(struct api_call *call)
+{
+    static const char *const reasons[] = {
+        [BRAKE_OUTAGE] = "the cluster has just had an outage, so they get more time",
+        [BRAKE_MANY] = "they stopped responding at the same time, so they get more time",
+        [BRAKE_MAJORITY] = "they are the majority, so the network has probably failed",
+    };
+    const struct record_view *view = &call->view;
+    char names[RECORD_TEXT_SIZE] = "";
+    for (size_t i = 0; i < view->host_count; i++)
+        if (!view->hosts[i].status.fenced && record_view_renewal_is_old(view, &view->hosts[i]))
+            text_list_add(names, sizeof(names), ", ", "%s", view->hosts[i].name);
+    return json_sprintf(
+        "silent hosts aren't fenced (%u%s%s): %s. Check the network. If a host is certainly off, "
+        "`ferry cluster declare-dead HOST` starts its machines elsewhere",
+        view->manager.overdue, names[0] ? ": " : "", names, reasons[view->manager.brake]);
+}
+
+// Lists conditions that reduce the cluster's fault tolerance, and optional services that have
+// failed on hosts.
+static json_t *warnings_json(struct api_call *call, const json_t *members,
+                             const struct machine_counts *counts)
+{
+    const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
+    json_t *list = json_array();
+    call->view.time_ms = record_client_time_ms(&call->records);
+    api_maintenance_warn_of_stop(&call->view, list);
+    api_lease_add_warnings(call, members, list);
+    if (!json_object_get(members, "etcd"))
+        api_maintenance_check_voters(&call->view, json_object_get(members, "members"), list);
+    if (lost)
+        json_array_append_new(
+            list,
+            json_sprintf("etcd has lost changes, as host '%s' has noticed: no machine starts, "
+                         "and no host is fenced (docs/guide/etcd.md, \"After etcd has lost "
+                         "changes\")",
+                         lost));
+    if (call->view.manager.brake != BRAKE_NONE)
+        json_array_append_new(list, api_cluster_describe_brake(call));
+    if (call->view.settings.held)
+        api_cluster_warn_of_hold(&call->view, list);
+    if (call->api->unprotected)
+        json_array_append_new(list, json_string(API_UNPROTECTED));
+    for (size_t i = 0; i < call->view.host_count; i++) {
+        const struct host_entry *host = &call->view.hosts[i];
+        if (host->host.problems[0] && !host->status.fenced)
+            json_array_append_new(list, json_sprintf("%s: %s", host->name, host->host.problems));
+    }
+    if (json_object_size(counts->endangered))
+        api_cluster_warn_of_disks(&call->view, counts->endangered, list);
+    return list;
+}
+
+// Notes for each host of `room` whether it is one of `needed`, the members that can't fail.
+static void api_cluster_mark_needed(json_t *room, const json_t *needed)
+{
+    json_t *loss;
+    size_t i;
+    json_array_foreach (room, i, loss) {
+        const json_t *member = json_list_find(needed, "name", json_field_text(loss, "host"));
+        json_object_set_new(
+            loss, "is_needed",
+            json_boolean(member && api_member_votes(member) && api_member_is_alive(member)));
+    }
+}
+
+// This comes last, because it releases the view.
+static int api_cluster_add_survey(struct api_call *call, const json_t *needed_members)
+{
+    const bool keeps_room = call->view.settings.keep_room;
+    json_auto_t *survey = survey_cluster(call);
+    if (!survey)
+        return -call->err.code;
+    api_cluster_mark_needed(json_object_get(survey, "room"), needed_members);
+    if (keeps_room)
+        survey_add_warning(survey, json_object_get(call->result, "warnings"));
+    json_object_update(call->result, survey);
+    return 0;
+}
+
+int api_cluster_status(struct api_call *call)
+{
+    struct host_lease *lease = call->api->lease;
+    bool confirmed = lease && host_lease_is_confirmed(lease);
+    json_auto_t *members = read_members(call, confirmed);
+    if (!members)
+        return -call->err.code;
+    int r = api_read(call);
+    const struct record_view *view = &call->view;
+    const struct machine_counts counts =
+        call->shares ? shared_view_counts(call->api->shared) : machine_counts_of(view);
+    int alive = 0, voters = 0, voters_alive = 0;
+    size_t i;
+    const json_t *member;
+    for (i = 0; i < view->host_count; i++)
+        alive += host_health_of(&view->hosts[i]).is_up;
+    json_t *store = json_object_get(members, "etcd");
+    if (!store)
+        store = json_object_get(members, "members");
+    json_array_foreach (store, i, member) {
+        bool votes = api_member_votes(member);
+        voters += votes;
+        voters_alive += votes && api_member_is_alive(member);
+    }
+    int needed = voters / 2 + 1;
+    if (!r) {
+        call->result = json_from_fields((struct json_field[]){
+            {"unreported", unreported_json(view)},
+            {"copies", copies_json(view)},
+            {"settings", settings_json(&view->settings)},
+            {"revision", json_integer(view->revision)},
+            {"host", json_string(call->api->host)},
+            {"drain_at_shutdown_ns", json_integer(call->api->drain_at_shutdown_ns)},
+            {"manager", json_string(view->manager.host)},
+            {"on_confirmations", json_boolean(confirmed)},
+            {"warnings", warnings_json(call, members, &counts)},
+            {"members", json_incref(store)},
+            {"client_hosts",
+             json_integer(json_array_size(json_object_get(members, "client_hosts")))},
+            {"voters", json_integer(voters)},
+            {"voters_alive", json_integer(voters_alive)},
+            {"may_fail", json_integer(voters_alive > needed ? voters_alive - needed : 0)},
+            {"hosts", json_integer(view->host_count)},
+            {"hosts_alive", json_integer(alive)},
+            {"machines", json_integer(counts.machines)},
+            {"machines_running", json_integer(counts.running)},
+            {"machines_pending", json_integer(counts.pending)},
+            {"machines_deleted", json_integer(counts.deleted)},
+            {"migrations", json_integer(counts.migrating)},
+            {"migrations_waiting", json_integer(counts.waiting)},
+            {NULL, NULL},
+        });
+    }
+    json_decref(counts.endangered);
+    // The members of etcd aren't hosts, and a single host has no successor anyway.
+    const bool needs_all =
+        voters_alive <= needed && view->host_count > 1 && !json_object_get(members, "etcd");
+    return r ? r : api_cluster_add_survey(call, needs_all ? store : NULL);
+}
+
+// ---- after a restore ----
+
+static int fill_release(struct api_call *call, struct change *change)
+{
+    const struct settings_record *old = &call->view.settings;
+    if (!old->held)
+        return 1;
+    change_compare(change, RECORD_SETTINGS, "", call->view.settings.mod);
+    struct settings_record *new = &change_put(change, RECORD_SETTINGS, "")->settings;
+    *new = *old;
+    new->held = false;
+    new->unasked[0] = 0;
+    return 0;
+}
+
+// An operator confirms that no host of the old cluster runs any machine. The old cluster's last
+// leases must be over as well. This ferryd was started after the old cluster had ended, so they
+// have expired once its uptime exceeds the lease time.
+int api_cluster_release(struct api_call *call)
+{
+    int r = api_read(call);
+    if (r)
+        return r;
+    const struct settings_record *settings = &call->view.settings;
+    uint64_t up = clock_boottime_ns() - call->api->started_at;
+    if (settings->held && up < settings->lease_ns)
+        return error_refuse(&call->err, "wrong-state", EAGAIN,
+                            "leases of the old cluster may still be valid: try again in %.1f s",
+                            (double)(settings->lease_ns - up) / 1e9);
+    return api_change(call, fill_release);
+}
+
+// ---- members and drains ----
+
+int api_cluster_token(struct api_call *call)
+{
+    char token[STORE_TOKEN_SIZE];
+    uint64_t ttl = api_number(call, "ttl_ns", 3600 * NSEC_PER_SEC);
+    struct record none;
+    if (call->caller->role != API_LOCAL && !call->api->admins_add_hosts)
+        return error_set(
+            &call->err, EPERM,
+            "a new host can change everything in the cluster, so only users of a host can create "
+            "join tokens: run `ferry cluster token` on '%s'. To allow it here, write "
+            "`admins-add-hosts = yes` into its ferryd.conf, and restart ferryd",
+            call->api->host);
+    int r = record_client_get(&call->records, RECORD_SETTINGS, "", &none, &call->err);
+    if (r)
+        return r;
+    enum store_status status = store_admin_token(call->records.client, ttl / NSEC_PER_SEC,
+                                                 call->api->records.ca, token, &call->err);
+    if (status != STORE_OK)
+        return call->err.code
+                   ? -call->err.code
+                   : error_set(&call->err, EAGAIN, "store: %s", store_status_text(status));
+    call->result = json_pack("{s:s, s:s}", "token", token, "address", call->api->address);
+    return 0;
+}
+
+// Sums the sizes of the local disks that must be copied when a host is drained.
+static uint64_t sum_own_disks(const struct record_view *view, const struct host_entry *host,
+                              bool with_stopped)
+{
+    json_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    uint64_t mib = 0;
+    for (size_t i = 0; i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        if ((entry->owner.stage != OWNER_STARTED && !with_stopped) ||
+            strcmp(own_disks_holder(&entry->owner), host->name) != 0)
+            continue;
+        char *sizes = (char *)(uintptr_t)entry->owner.usage.disks;
+        for (uint32_t disks = facts_list_local(facts, entry->machine.description); disks;
+             disks >>= 1) {
+            uint64_t size = strtoul(sizes, &sizes, 10);
+            mib += disks & 1 ? size : 0;
+        }
+    }
+    json_decref(facts);
+    return mib << 20;
+}
+
+static int change_drain(struct api_call *call, struct change *change, bool draining)
+{
+    const char *name = api_text(call, "host");
+    const struct host_entry *host = record_view_host(&call->view, name);
+    if (!host || !host->host.mod)
+        return api_refuse_host(call, name);
+    bool until_boot = draining && json_is_true(json_object_get(call->params, "until_boot"));
+    bool stops = until_boot && json_is_true(json_object_get(call->params, "stop"));
+    // A host that shuts down after `ferry cluster stop` doesn't begin to migrate its machines.
+    const bool stays_stopped = until_boot && host->host.stops_with_cluster &&
+                               host->host.stop_incarnation == host->status.incarnation;
+    uint64_t stopping = stops || stays_stopped ? host->status.incarnation : 0;
+    // A drain without `until_boot` lasts across reboots.
+    bool lasts = host->host.draining && !host->host.drain_incarnation;
+    uint64_t forward_ns = draining ? host->host.drain_forward_ns : 0;
+    if (json_object_get(call->params, "forward_ns")) // in the record, 0 means the default
+        forward_ns = MAX(json_field_number(call->params, "forward_ns"), 1);
+    const bool is_forgiven = !draining && host->host.failed_starts.count;
+    if (!is_forgiven && host->host.draining == draining &&
+        host->host.drain_forward_ns == forward_ns && host->host.stop_incarnation == stopping &&
+        (until_boot || lasts || !draining))
+        return 1;
+    change_compare(change, RECORD_HOST, name, host->host.mod);
+    struct host_record *new = &change_put(change, RECORD_HOST, name)->host;
+    *new = host->host;
+    new->draining = draining;
+    new->drain_incarnation = until_boot && !lasts ? host->status.incarnation : 0;
+    new->drain_forward_ns = forward_ns;
+    new->stop_incarnation = stopping;
+    new->stops_with_cluster = stays_stopped;
+    if (!stopping)
+        new->stop_boot_id[0] = 0;
+    if (is_forgiven)
+        new->failed_starts.count = 0;
+    json_decref(call->result);
+    call->result =
+        draining ? json_pack("{s:I}", "disk_bytes",
+                             (json_int_t)sum_own_disks(&call->view, host, !new->drain_incarnation))
+                 : NULL;
+    return 0;
+}
+
+int api_cluster_drain(struct api_call *call, struct change *change)
+{
+    return change_drain(call, change, true);
+}
+
+int api_cluster_undrain(struct api_call *call, struct change *change)
+{
+    return change_drain(call, change, false);
+}
+
+// ---- removing a host ----
+
+// Refuses the certificate of a removed host, if another CA has made it. The cluster's own
+// certificates carry the member's ID, which is refused anyway. A certificate that another host also
+// uses stays valid.
+static void refuse_certificate(struct api_call *call, const struct host_entry *host,
+                               struct change *change)
+{
+    static const char digest[] = "sha256:";
+    const char *certificate = host->host.certificate;
+    if (!host->host.mod || strncmp(certificate, digest, sizeof(digest) - 1) != 0)
+        return;
+    for (size_t i = 0; i < call->view.host_count; i++)
+        if (&call->view.hosts[i] != host && call->view.hosts[i].host.mod &&
+            strcmp(call->view.hosts[i].host.certificate, certificate) == 0)
+            return;
+    struct refused_record *refused =
+        &change_put(change, RECORD_REFUSED, certificate + sizeof(digest) - 1)->refused;
+    snprintf(refused->host, sizeof(refused->host), "%s", host->name);
+    if (call->leaves)
+        snprintf(refused->member, sizeof(refused->member), "%016lx", call->api->lease->member);
+}
+
+static int refuse_removal_with(struct api_call *call, const struct machine_entry *entry)
+{
+    const char *host = entry->owner.host, *name = entry->machine.name;
+    if (owner_is_transferred(&entry->owner))
+        return error_set(&call->err, EBUSY,
+                         "host '%s' may get '%s' back from '%s': resolve that migration first "
+                         "(`ferry vm migrate %s --cancel` says how)",
+                         entry->owner.migration.source, name, host, name);
+    if (entry->owner.unbounded)
+        return error_set(&call->err, EBUSY,
+                         "host '%s' may still run '%s', which has no deadline: run `ferry vm "
+                         "declare-dead %s` if you are sure that the machine has stopped",
+                         host, name, name);
+    if (strcmp(entry->machine.host, host) == 0)
+        return error_set(&call->err, EBUSY,
+                         "'%s' may only run on host '%s': `ferry vm set %s --any-host`, or delete "
+                         "it",
+                         name, host, name);
+    return error_set(&call->err, EBUSY,
+                     "host '%s' still has a machine, '%s', which fits nowhere else (`ferry vm "
+                     "explain %s`)",
+                     host, name, name);
+}
+
+int api_check_disks(struct api_call *call, const struct host_entry *host)
+{
+    char names[RECORD_TEXT_SIZE] = "";
+    for (size_t i = 0; i < call->view.machine_count && !host->status.declared_dead; i++)
+        api_cluster_name_held(&call->view, &call->view.machines[i], host, names);
+    return names[0] ? error_set(&call->err, EBUSY,
+                                "host '%s' has the only disks of %s: drain it while it runs, or "
+                                "delete these machines (if the host is lost for good: `ferry "
+                                "cluster declare-dead %s`)",
+                                host->name, names, host->name)
+                    : 0;
+}
+
+// Removes a host only if no owner record names it, and if it is fenced, or leaves and has drained
+// itself. No record can name it later, because a transaction that assigns a machine to a host fails
+// if the host's status record has changed.
+static int fill_removal(struct api_call *call, struct change *change)
+{
+    const char *name = call->removed;
+    const struct host_entry *host = record_view_host(&call->view, name);
+    if (!host || (!host->host.mod && !host->status.mod))
+        return 1;
+    if (restored_host_is_missing(&call->view, host))
+        return error_set(&call->err, EBUSY,
+                         "host '%s' hasn't joined since the restore: if it never will, run `ferry "
+                         "cluster declare-dead %s`",
+                         name, name);
+    if (host->status.mod && !host->status.fenced && !(call->leaves && host->host.draining))
+        return error_set(
+            &call->err, EBUSY,
+            "host '%s' is alive: drain it, stop its ferryd, and wait until it counts as dead",
+            name);
+    if (call->leaves && api_leave_check(call, change))
+        return -call->err.code;
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct owner_record *owner = &call->view.machines[i].owner;
+        if (call->view.machines[i].owner.mod && strcmp(owner_responsible_host(owner), name) == 0)
+            return refuse_removal_with(call, &call->view.machines[i]);
+    }
+    int r = api_check_disks(call, host);
+    if (r)
+        return r;
+    change_compare(change, RECORD_HOST_STATUS, name, host->status.mod);
+    change_compare(change, RECORD_HOST, name, host->host.mod);
+    change_remove(change, RECORD_HOST_STATUS, name);
+    change_remove(change, RECORD_RENEWAL, name);
+    change_remove(change, RECORD_HOST, name);
+    change_remove(change, RECORD_HOST_COPY, name);
+    change_remove(change, RECORD_LOAD, name);
+    refuse_certificate(call, host, change);
+    return 0;
+}
+
+int api_remove_host(struct api_call *call, const char *name)
+{
+    call->removed = name;
+    int r = api_change(call, fill_removal);
+    // Remaining image records are harmless: other hosts just ask the removed host in vain.
+    if (!r)
+        image_records_forget_host(&call->records, name, &(struct error){0});
+    return r;
+}
+
+enum { REMOVED_AT_ONCE = 16 };
+
+// Finds a host's member IDs in `list`, and returns their number. If `host` is NULL, entries are
+// matched by name. Otherwise they are matched by the ID in the host's certificate, because the
+// member's name may differ from the host's. If the certificate has no ID, only dead members are
+// matched by name: a live one belongs to another host that once had this name.
+static unsigned ids_of(const json_t *list, const struct host_entry *host, const char *name,
+                       uint64_t *ids)
+{
+    const char *certificate = host && !host->host.client ? host->host.certificate : "";
+    const json_t *member;
+    unsigned count = 0;
+    size_t i;
+    json_array_foreach (list, i, member) {
+        const char *hex = json_string_value(json_object_get(member, "id"));
+        if (!hex || count == REMOVED_AT_ONCE)
+            continue;
+        bool is_own = strncmp(certificate, "id:", 3) == 0
+                          ? hex_parse_id(certificate + 3) == hex_parse_id(hex)
+                          : strcmp(json_field_text(member, "name"), name) == 0 &&
+                                (!host || !json_is_true(json_object_get(member, "alive")));
+        if (is_own)
+            ids[count++] = hex_parse_id(hex);
+    }
+    return count;
+}
+
+// The view is from before the removal, so it still has a host that was removed just now.
+static bool host_existed(const struct api_call *call, const char *name)
+{
+    const struct host_entry *host = record_view_host(&call->view, name);
+    return host && (host->host.mod || host->status.mod);
+}
+
+// Removes the host's member of the store too, so that it doesn't count for a majority any more.
+static int api_cluster_remove_member(struct api_call *call, const char *name)
+{
+    uint64_t ids[REMOVED_AT_ONCE];
+    json_auto_t *members = api_store_json(call, REQUEST_MEMBERS);
+    if (!members)
+        return -call->err.code;
+    const struct host_entry *host = record_view_host(&call->view, name);
+    // Match client hosts by name, which is unique. A client host writes its own host record, so the
+    // ID in that record can't be trusted.
+    unsigned count = ids_of(json_object_get(members, "client_hosts"), NULL, name, ids);
+    if (!count)
+        count = ids_of(json_object_get(members, "members"), host, name, ids);
+    if (!count && !host_existed(call, name))
+        return api_refuse_host(call, name);
+    if (!count)
+        return 0;
+    enum store_status status = store_admin_remove(call->records.client, ids, count, &call->err);
+    if (status == STORE_OK || status == STORE_MEMBER_NOT_FOUND)
+        return 0;
+    const struct error why = call->err;
+    return error_set(
+        &call->err, EAGAIN,
+        "the host is removed, but is still a member of the store (repeat this command): %s",
+        why.message);
+}
+
+int api_cluster_remove(struct api_call *call)
+{
+    const char *name = api_text(call, "host");
+    json_auto_t *answer = api_store_json(call, REQUEST_MEMBERS);
+    if (!answer)
+        return -call->err.code;
+    int r = api_check_removal(call, json_object_get(answer, "members"), name);
+    if (!r)
+        r = api_remove_host(call, name);
+    return r ? r : api_cluster_remove_member(call, name);
+}

@@ -1,0 +1,265 @@
+// vm.device.add, remove and set. A device is added or removed in three steps, so that no step can
+// be lost: first in the description of the next start, then in the running machine, then in its
+// present description, which the target of a migration uses.
+#include <stdio.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "cluster/api/methods.h"
+#include "cluster/api/reach.h"
+#include "cluster/api/record_rules.h"
+#include "cluster/api/streams/record_device.h"
+#include "host/machines/device_calls.h"
+#include "host/machines/machine_options.h"
+#include "host/pools/volumes.h"
+#include "vmm/config/machine_limits.h"
+#include "vmm/machine_hotplug.h"
+
+enum { TRIES = 20 };
+
+struct device_change {
+    char id[MACHINE_ID_SIZE];
+    bool running; // whether the machine was running when the record was last changed
+};
+
+// A machine's record, as vm.show has returned it.
+struct device_record {
+    const char *name;
+    bool has_host;
+    struct cluster_description now, next;
+};
+
+typedef int device_edit(struct api_call *call, struct device_change *change,
+                        struct device_record *record);
+
+// ---- the record ----
+
+// Returns the lists of devices that an edit has changed, for vm.set.
+static json_t *device_list_changes(const struct cluster_description *edited, const json_t *stored)
+{
+    auto_description struct cluster_description before = {0};
+    cluster_description_read(&before, stored, NULL);
+    return cluster_description_changes(&edited->config,
+                                       machine_config_differences(&before.config, &edited->config) &
+                                           CONFIG_DEVICES);
+}
+
+static int device_edit_once(struct api_call *call, struct device_change *change, device_edit *edit)
+{
+    json_auto_t *machine = NULL, *result = NULL;
+    int r = api_step(call, "vm.show", json_pack("{s:s}", "name", api_text(call, "name")), &machine);
+    const json_t *now = json_object_get(machine, "description"),
+                 *next = record_next_description(machine);
+    struct device_record record = {.name = json_field_text(machine, "name"),
+                                   .has_host = *json_field_text(machine, "host")};
+    if (!r && !now)
+        r = error_set(&call->err, EBUSY, "the machine is being deleted");
+    if (!r && (cluster_description_read(&record.now, now, &call->err) ||
+               cluster_description_read(&record.next, next, &call->err)))
+        r = error_prefix(&call->err, "'%s'", api_text(call, "name"));
+    if (!r)
+        r = edit(call, change, &record);
+    if (!r)
+        r = api_step(call, "vm.set",
+                     json_pack("{s:s, s:O, s:o, s:o}", "name", json_field_text(machine, "uuid"),
+                               "revision", json_object_get(machine, "revision"), "now",
+                               device_list_changes(&record.now, now), "next",
+                               device_list_changes(&record.next, next)),
+                     &result);
+    change->running = json_is_true(json_object_get(result, "running"));
+    cluster_description_free(&record.now);
+    cluster_description_free(&record.next);
+    return r;
+}
+
+// Tries again if the machine is starting, or was changed meanwhile.
+static int device_edit_record(struct api_call *call, struct device_change *change,
+                              device_edit *edit)
+{
+    int r = device_edit_once(call, change, edit);
+    for (int i = 1; r && i < TRIES && (r == -EAGAIN || error_is(&call->err, "changed")); i++)
+        r = device_edit_once(call, change, edit);
+    return r;
+}
+
+// Adds the parameter `disk` or `net`, and notes the ID that it gets.
+static int device_add_to(struct api_call *call, struct device_change *change,
+                         struct device_record *record)
+{
+    const json_t *disk = json_object_get(call->params, "disk");
+    struct machine_config *config = &record->next.config;
+    const enum config_origin origin = record_rules_origin(call);
+    auto_config struct machine_config added = {0};
+    if (disk ? machine_config_add_disk_json(&added, disk, origin, &call->err)
+             : machine_config_add_net_json(&added, json_object_get(call->params, "net"), origin,
+                                           &call->err))
+        return -call->err.code;
+    if (!disk && !machine_config_card_count(&added))
+        return error_set(&call->err, EINVAL, "the network 'none' can't be added");
+    if (!disk && !machine_config_card_count(config) && config->net_count)
+        machine_config_remove_net(config, 0);
+    if (machine_options_add_devices(config, &added, &call->err))
+        return -call->err.code;
+    snprintf(change->id, sizeof(change->id), "%s",
+             disk ? DISK_ID(config->disks[config->disk_count - 1].number)
+                  : NET_ID(config->nets[config->net_count - 1].number));
+    if (record->has_host && machine_config_has_device(&record->now.config, change->id))
+        return error_set(&call->err, EBUSY,
+                         "the new device would get the ID of %s, which goes at the next start: "
+                         "remove that one now (ferry device remove), or restart the machine",
+                         change->id);
+    return volumes_choose_names(config, record->name, &call->err);
+}
+
+// Checks the next description after an edit that has returned `result`.
+static int device_check_next(struct api_call *call, const struct device_record *record, int result)
+{
+    return result || machine_config_check(&record->next.config, &call->err)
+               ? error_prefix(&call->err, "'%s'", api_text(call, "name"))
+               : 0;
+}
+
+static int device_edit_add(struct api_call *call, struct device_change *change,
+                           struct device_record *record)
+{
+    return device_check_next(call, record, device_add_to(call, change, record));
+}
+
+// Removes the device from the next description. It may be gone already, if an earlier call failed
+// because the guest didn't release the device.
+static int device_edit_remove(struct api_call *call, struct device_change *change,
+                              struct device_record *record)
+{
+    if (machine_config_has_device(&record->now.config, change->id) &&
+        !machine_config_has_device(&record->next.config, change->id))
+        return 0;
+    return device_check_next(
+        call, record, machine_config_remove_device(&record->next.config, change->id, &call->err));
+}
+
+// Copies this device's state from the next description to a running machine's current description.
+static int device_edit_follow(struct api_call *call, struct device_change *change,
+                              struct device_record *record)
+{
+    struct machine_config *now = &record->now.config;
+    const struct disk_config *disk = machine_config_find_disk_id(&record->next.config, change->id);
+    const struct net_config *net = machine_config_find_net_id(&record->next.config, change->id);
+    machine_config_remove_device(now, change->id, &(struct error){0});
+    if (net && !machine_config_card_count(now) && now->net_count)
+        machine_config_remove_net(now, 0);
+    if (disk)
+        return machine_config_append_disk(now, disk, disk->number, &call->err);
+    return net ? machine_config_append_net(now, net, net->number, &call->err) : 0;
+}
+
+// Applies the request to the limits of the record. The limits in the machine's answer are ignored:
+// a guest that has taken over its process could lift its own limits for good.
+static int device_edit_limits(struct api_call *call, struct device_change *change,
+                              struct device_record *record)
+{
+    struct rate_limits *now = machine_limits_of(&record->now.config, change->id);
+    struct rate_limits *next = machine_limits_of(&record->next.config, change->id);
+    struct rate_limits limits = now ? *now : (struct rate_limits){0};
+    int r = machine_limits_from_json(&limits, json_object_get(call->params, "limits"), &call->err);
+    if (now)
+        *now = limits;
+    if (next)
+        *next = limits;
+    return r;
+}
+
+static int device_follow(struct api_call *call, struct device_change *change)
+{
+    if (device_edit_record(call, change, device_edit_follow) == 0)
+        return 0;
+    return error_prefix(&call->err, "'%s' was changed, but its record wasn't updated",
+                        api_text(call, "name"));
+}
+
+// ---- the running machine ----
+
+// The machine's host finds the device in the record, and opens its files.
+static int device_plug(struct api_call *call, const char *id)
+{
+    struct control_client *client = NULL;
+    int r = reach_control(call, &client);
+    if (!r)
+        r = control_client_call(client, "device.add", json_pack("{s:s}", "id", id), NULL, 0,
+                                API_DEVICE_SECONDS * 1000, NULL, &call->err);
+    control_client_close(client);
+    return r;
+}
+
+// The guest may have released the device already, after an earlier command had stopped waiting.
+static int device_unplug(struct api_call *call, const char *id)
+{
+    struct control_client *client = NULL;
+    json_auto_t *list = NULL;
+    int r = reach_control(call, &client);
+    if (!r)
+        r = control_client_call(client, "device.list", NULL, NULL, 0, API_DEVICE_SECONDS * 1000,
+                                &list, &call->err);
+    if (!r && json_list_find(json_object_get(list, "devices"), "id", id))
+        r = device_call_remove(client, id, json_is_true(json_object_get(call->params, "force")),
+                               api_number(call, "timeout_ns", DEVICE_REMOVE_NS), &call->err);
+    control_client_close(client);
+    return r;
+}
+
+// ---- the methods ----
+
+int api_vm_device_add(struct api_call *call)
+{
+    struct device_change change = {0};
+    if (!json_object_get(call->params, "disk") == !json_object_get(call->params, "net"))
+        return error_set(&call->err, EINVAL, "give either \"disk\" or \"net\"");
+    int r = device_edit_record(call, &change, device_edit_add);
+    if (r)
+        return r;
+    call->result = json_pack("{s:s, s:b}", "id", change.id, "running", change.running);
+    if (!change.running)
+        return 0;
+    r = device_plug(call, change.id);
+    if (!r)
+        return device_follow(call, &change);
+    const struct error refusal = call->err;
+    device_edit_record(call, &change, device_edit_remove);
+    call->err = refusal;
+    return r;
+}
+
+int api_vm_device_remove(struct api_call *call)
+{
+    struct device_change change = {0};
+    json_auto_t *before = NULL;
+    const char *name = api_text(call, "name");
+    snprintf(change.id, sizeof(change.id), "%s", api_text(call, "id"));
+    int r = api_step(call, "vm.show", json_pack("{s:s}", "name", name), &before);
+    if (!r)
+        r = device_edit_record(call, &change, device_edit_remove);
+    // A device that was only added for the next start needs no unplugging.
+    auto_description struct cluster_description present = {0};
+    cluster_description_read(&present, json_object_get(before, "description"), NULL);
+    bool waited =
+        json_object_get(before, "next") && !machine_config_has_device(&present.config, change.id);
+    if (r || !change.running || waited)
+        return r;
+    if (device_unplug(call, change.id))
+        return error_prefix(&call->err,
+                            "'%s' loses %s at its next start, but has the device until this "
+                            "command succeeds",
+                            name, change.id);
+    return device_follow(call, &change);
+}
+
+int api_vm_device_set(struct api_call *call)
+{
+    int r = api_vm_forward(call);
+    if (r || !json_object_get(call->params, "limits"))
+        return r;
+    struct device_change change = {0};
+    snprintf(change.id, sizeof(change.id), "%s", api_text(call, "id"));
+    if (device_edit_record(call, &change, device_edit_limits) == 0)
+        return 0;
+    return error_prefix(&call->err, "%s is limited, but only until the next start", change.id);
+}

@@ -1,0 +1,437 @@
+// vm.set: changes a machine's description. CPU time and the limits of devices can change while it
+// runs. Everything else takes effect with its next start, because its host and the target of a
+// migration must use what it was started with. Hotplugged devices are an exception: the next
+// start's description has that change first, then the current description follows.
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "cluster/api/methods.h"
+#include "cluster/api/methods/api_restart.h"
+#include "cluster/api/record_rules.h"
+#include "cluster/records/constraints.h"
+#include "cluster/records/machine_counts.h"
+#include "cluster/records/networks.h"
+#include "vmm/config/machine_slots.h"
+
+// Whether a description has the device with this index of `from`, in which the cards follow the
+// disks. Limits don't count, because they can change at run time.
+static bool api_set_has_device(const struct machine_config *config,
+                               const struct machine_config *from, unsigned index)
+{
+    if (index < from->disk_count) {
+        struct disk_config disk = from->disks[index];
+        const struct disk_config *found = machine_config_find_disk(config, disk.number);
+        disk.limits = found ? found->limits : disk.limits;
+        return disk_config_equal(found, &disk);
+    }
+    struct net_config net = from->nets[index - from->disk_count];
+    const struct net_config *found = machine_config_find_net(config, net.number);
+    net.limits = found ? found->limits : net.limits;
+    return net_config_equal(found, &net);
+}
+
+static unsigned api_set_count_devices(const struct machine_config *config)
+{
+    return config->disk_count + machine_config_card_count(config);
+}
+
+// Whether a running machine can change from `before` to `now`: each added device is in `next`, and
+// each removed device isn't. *devices returns whether the list of devices changes.
+static bool may_become(const struct machine_config *before, const struct machine_config *now,
+                       const struct machine_config *next, bool *devices)
+{
+    bool may = !(machine_config_differences(before, now) & ~(CONFIG_CPU_TIME | CONFIG_DEVICES));
+    for (unsigned i = 0; i < api_set_count_devices(now); i++) {
+        const bool is_added = !api_set_has_device(before, now, i);
+        may = may && (!is_added || api_set_has_device(next, now, i));
+        *devices = *devices || is_added;
+    }
+    for (unsigned i = 0; i < api_set_count_devices(before); i++) {
+        const bool is_removed = !api_set_has_device(now, before, i);
+        may = may && (!is_removed || !api_set_has_device(next, before, i));
+        *devices = *devices || is_removed;
+    }
+    for (unsigned i = 0; i < now->disk_count && i < before->disk_count; i++)
+        *devices = *devices || now->disks[i].number != before->disks[i].number;
+    return may;
+}
+
+// Reads the present description and that of the next start. Their invalid members can be replaced.
+static int api_set_read(const struct machine_record *machine, struct cluster_description *now,
+                        struct cluster_description *next, struct error *err)
+{
+    if (cluster_description_parse(now, machine->description, NULL) == -ENOMEM ||
+        cluster_description_parse(next, machine->next ? machine->next : machine->description,
+                                  NULL) == -ENOMEM)
+        return error_set(err, ENOMEM, "out of memory");
+    return 0;
+}
+
+static int check_now(struct api_call *call, const struct machine_entry *entry,
+                     const struct cluster_description *now)
+{
+    const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
+    auto_description struct cluster_description before = {0}, next = {0};
+    bool devices = false;
+    if (api_set_read(machine, &before, &next, &call->err))
+        return -call->err.code;
+    const bool has_same_image = before.image == now->image || json_equal(before.image, now->image);
+    struct machine_config wanted = now->config; // shares its strings
+    machine_slots_assign(&before.config);
+    machine_slots_assign(&wanted);
+    machine_slots_assign(&next.config);
+    if (!may_become(&before.config, &wanted, &next.config, &devices) || !has_same_image)
+        return error_set(
+            &call->err, EINVAL,
+            "\"now\" can change only CPU time, the limits of devices, and devices that "
+            "an earlier \"next\" has added or removed");
+    // Until the machine has run, the bits of owner.new_disks refer to the current description's
+    // list of disks, so that list must not change.
+    if (devices && owner->stage != OWNER_NONE && (!owner->ran || owner->new_disks))
+        return error_set(&call->err, EAGAIN, "'%s' is still starting: try again", machine->name);
+    return 0;
+}
+
+// Changes the members of placement rules, a JSON object as text. null removes one.
+static json_t *change_members(const char *text, const json_t *changes)
+{
+    json_t *object = json_loads(text ? text : "{}", 0, NULL), *value;
+    const char *key;
+    json_object_foreach ((json_t *)(uintptr_t)changes, key, value) {
+        if (json_is_null(value))
+            json_object_del(object, key);
+        else
+            json_object_set(object, key, value);
+    }
+    return object;
+}
+
+// Refuses a change after which no host could restart a running machine, unless no host could before
+// the change either.
+static int api_set_check_start(struct api_call *call, const struct machine_entry *entry,
+                               const struct machine_record *after)
+{
+    struct record_view own;
+    if (entry->owner.stage == OWNER_NONE)
+        return 0;
+    int r = api_all_begin(call, &own);
+    if (!r) {
+        const struct restart_place place = api_restart_place(call, entry, after);
+        // The reason would reveal details of the hosts to a tenant.
+        const char *reason = call->caller->tenant[0] ? "no host fits" : place.reason;
+        if (!place.fits && api_restart_place(call, entry, &entry->machine).fits)
+            r = error_set(&call->err, EBUSY,
+                          "'%s' runs, and couldn't start again with this change: %s", after->name,
+                          reason);
+    }
+    api_all_end(call, &own);
+    return r;
+}
+
+static int api_set_check(struct api_call *call, const struct machine_entry *entry,
+                         const struct cluster_description *now,
+                         const struct cluster_description *next)
+{
+    if (entry->tombstone.mod)
+        return error_set(&call->err, EBUSY, "the machine is being deleted");
+    if (api_check_revision(call, entry) || check_now(call, entry, now))
+        return -call->err.code;
+    const config_members valid = next->given & ~next->faulty;
+    if (!(valid & CONFIG_CPUS) || !(valid & CONFIG_MEMORY))
+        return error_set(&call->err, EINVAL, "\"cpus\" and \"memory\" must be positive numbers");
+    json_auto_t *placement =
+        entry->machine.placement ? json_loads(entry->machine.placement, 0, NULL) : NULL;
+    return constraints_check(placement, &next->config, &call->err);
+}
+
+static char *api_set_text_of(const json_t *object)
+{
+    return json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS); // the same encoding as in records
+}
+
+static void api_set_free_texts(struct machine_record *machine)
+{
+    free(machine->description);
+    free(machine->next);
+    free(machine->path_policy);
+    machine->description = machine->next = machine->path_policy = NULL;
+}
+
+static bool equal(const char *a, const char *b)
+{
+    return a && b ? strcmp(a, b) == 0 : a == b;
+}
+
+// Fills in call->changed, whose texts the change borrows.
+static int change_record(struct api_call *call, const struct machine_entry *entry,
+                         const struct cluster_description *now,
+                         const struct cluster_description *next, struct change *change)
+{
+    const struct machine_record *before = &entry->machine;
+    struct machine_record *texts = call->changed;
+    api_set_free_texts(texts);
+    texts->description = cluster_description_to_text(now);
+    texts->next = cluster_description_to_text(next);
+    if (!texts->description || !texts->next)
+        return error_set(&call->err, ENOMEM, "out of memory");
+    const bool later = strcmp(texts->description, texts->next) != 0;
+    if (!later) {
+        free(texts->next);
+        texts->next = NULL;
+    }
+    struct machine_record after = *before;
+    after.description = texts->description;
+    after.next = texts->next;
+    after.path_policy = texts->path_policy =
+        path_policy_update(before, &after, api_trust_level(call));
+    if (!after.path_policy)
+        return error_set(&call->err, ENOMEM, "out of memory");
+    after.next_cpus = later ? next->config.cpus : 0;
+    after.next_memory = later ? next->config.memory : 0;
+    uint32_t new_disks = machine_record_new_disks(&after, entry->owner.new_disks);
+    if (entry->owner.stage == OWNER_NONE)
+        machine_record_advance(&after);
+    // The previous attempt, whose outcome was unknown, may have made the change.
+    if (equal(after.description, before->description) && equal(after.next, before->next))
+        return 1;
+    int r = api_set_check(call, entry, now, next);
+    if (!r && later)
+        r = api_set_check_start(call, entry, &after);
+    if (!r)
+        r = api_snapshots_check_change(call, entry, texts->next);
+    if (r)
+        return r;
+    change_compare(change, RECORD_MACHINE, entry->uuid, before->mod);
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    change_put(change, RECORD_MACHINE, entry->uuid)->machine = after;
+    bool stopped = entry->owner.stage == OWNER_NONE;
+    bool removed = stopped && usage_remove_disks(&entry->owner.usage, &now->config, &next->config,
+                                                 call->disks, &call->disk_usage);
+    call->usage = removed ? &call->disk_usage : NULL;
+    if (stopped && (removed || new_disks != entry->owner.new_disks)) {
+        struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
+        *owner = entry->owner;
+        owner->new_disks = new_disks;
+    }
+    return 0;
+}
+
+// A device that is plugged into the running machine has the slot that it got for the next start.
+static void api_set_take_slots(struct machine_config *now, const struct machine_config *before,
+                               const struct machine_config *next)
+{
+    for (unsigned i = 0; i < now->disk_count; i++) {
+        struct disk_config *disk = &now->disks[i];
+        const struct disk_config *planned = machine_config_find_disk(next, disk->number);
+        if (planned && !machine_config_find_disk(before, disk->number))
+            disk->slot = planned->slot;
+    }
+    for (unsigned i = 0; i < now->net_count; i++) {
+        struct net_config *net = &now->nets[i];
+        const struct net_config *planned = machine_config_find_net(next, net->number);
+        const struct net_config *old = machine_config_find_net(before, net->number);
+        if (planned && (!old || old->kind == NET_NONE))
+            net->slot = planned->slot;
+    }
+}
+
+// Keeps all devices of the changed descriptions `now` and `next` in their PCI slots.
+static int api_set_keep_slots(struct api_call *call, const struct machine_entry *entry,
+                              struct cluster_description *now, struct cluster_description *next)
+{
+    auto_description struct cluster_description old_now = {0}, old_next = {0};
+    if (api_set_read(&entry->machine, &old_now, &old_next, &call->err))
+        return -call->err.code;
+    machine_slots_assign(&old_now.config);
+    machine_slots_assign(&old_next.config);
+    api_set_take_slots(&now->config, &old_now.config, &old_next.config);
+    cluster_description_keep_slots(now, &old_now.config, 0);
+    // A new device may be plugged into the running machine next.
+    const uint32_t reserved =
+        entry->owner.stage == OWNER_NONE ? 0 : machine_slots_used(&old_now.config);
+    cluster_description_keep_slots(next, &old_next.config, reserved);
+    if (!(config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS))
+        return 0;
+    // A disk that replaces another one also takes its place in the boot order.
+    machine_slots_sort_disks(&next->config);
+    cluster_description_keep_slots(next, &old_next.config, reserved);
+    return 0;
+}
+
+static int api_set_fill_set(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    const struct machine_record *machine = &entry->machine;
+    if (entry->owner.offline)
+        return error_set(&call->err, EBUSY, "'%s' is migrating offline: change it afterwards",
+                         machine->name);
+    const json_t *later = json_object_get(call->params, "next");
+    const enum config_origin origin = record_rules_origin(call);
+    auto_description struct cluster_description now = {0}, next = {0};
+    if (api_set_read(machine, &now, &next, &call->err) ||
+        cluster_description_change(&now, json_object_get(call->params, "now"), origin,
+                                   &call->err) ||
+        cluster_description_change(&next, later, origin, &call->err) ||
+        (config_members_in(later) & CONFIG_CPU_MODEL && api_cpu_model_resolve(call, &next)) ||
+        api_set_keep_slots(call, entry, &now, &next))
+        return -call->err.code;
+    int r = change_record(call, entry, &now, &next, change);
+    json_decref(call->result);
+    call->result = json_pack("{s:b}", "running", entry->owner.stage != OWNER_NONE);
+    return r;
+}
+
+// ---- vm.cpu ----
+
+static int fill_cpu_time(struct api_call *call, struct change *change)
+{
+    const json_t *changes = json_object_get(call->params, "cpu_time");
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    auto_description struct cluster_description now = {0}, next = {0};
+    if (api_set_read(&entry->machine, &now, &next, &call->err) ||
+        cpu_settings_from_json(&now.config.cpu_time, changes, &call->err) ||
+        cpu_settings_from_json(&next.config.cpu_time, changes, &call->err))
+        return -call->err.code;
+    return change_record(call, entry, &now, &next, change);
+}
+
+int api_set_cpu_time(struct api_call *call)
+{
+    struct machine_record changed = {0};
+    call->read = api_read_tenant;
+    call->changed = &changed;
+    int r = api_change(call, fill_cpu_time);
+    api_set_free_texts(&changed);
+    return r;
+}
+
+// ---- vm.set ----
+
+int api_vm_set(struct api_call *call)
+{
+    struct machine_record changed = {0};
+    call->read = api_read_tenant;
+    call->changed = &changed;
+    // A tenant's forbidden request is refused whatever the state of the machine is.
+    const enum config_origin origin = record_rules_origin(call);
+    int r = config_origin_check(origin, json_object_get(call->params, "now"), &call->err);
+    if (!r)
+        r = config_origin_check(origin, json_object_get(call->params, "next"), &call->err);
+    if (!r)
+        r = api_change(call, api_set_fill_set);
+    api_set_free_texts(&changed);
+    return r;
+}
+
+// ---- vm.ports ----
+
+// Sets *text to the description in which `card` has new rules. Without `open`, all ports are
+// open.
+static int api_ports_change_text(char **text, const char *before, const json_t *card,
+                                 const json_t *open, struct error *err)
+{
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, before, NULL);
+    struct net_config *net =
+        machine_config_find_net_id(&description.config, json_field_text(card, "id"));
+    if (net && net->kind == NET_NAMED &&
+        strcmp(net->interface, json_field_text(card, "network")) == 0) {
+        net->rules.limits_ports = false;
+        net->rules.open_count = 0;
+        if (open && card_rules_set_member(&net->rules, "open", open, err))
+            return -err->code;
+    }
+    *text = cluster_description_to_text(&description);
+    return *text ? 0 : error_set(err, ENOMEM, "out of memory");
+}
+
+static int api_ports_fill(struct api_call *call, struct change *change)
+{
+    const json_t *open = json_object_get(call->params, "open");
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    json_auto_t *cards = networks_cards(entry, true);
+    const json_t *card = json_list_find(cards, "id", api_text(call, "id"));
+    if (!card)
+        return error_refuse(&call->err, "not-found", ENOENT,
+                            "'%s' has no card '%s' in a network of the cluster",
+                            entry->machine.name, api_text(call, "id"));
+    struct machine_record *texts = call->changed, after = entry->machine;
+    api_set_free_texts(texts);
+    if (api_ports_change_text(&texts->description, after.description, card, open, &call->err) ||
+        (after.next && api_ports_change_text(&texts->next, after.next, card, open, &call->err)))
+        return -call->err.code;
+    after.description = texts->description;
+    after.next = texts->next;
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    change_put(change, RECORD_MACHINE, entry->uuid)->machine = after;
+    return 0;
+}
+
+int api_vm_ports(struct api_call *call)
+{
+    struct machine_record changed = {0};
+    call->read = api_read_tenant;
+    call->changed = &changed;
+    int r = api_change(call, api_ports_fill);
+    api_set_free_texts(&changed);
+    return r;
+}
+
+// ---- vm.rules ----
+
+static int fill_rules(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    const char *host = api_text(call, "host"), *restart = api_text(call, "restart");
+    const json_t *changes = json_object_get(call->params, "placement");
+    if (!entry)
+        return -call->err.code;
+    if (entry->tombstone.mod)
+        return error_set(&call->err, EBUSY, "the machine is being deleted");
+    struct record status;
+    if (host && host[0] &&
+        record_client_get(&call->records, RECORD_HOST_STATUS, host, &status, &call->err))
+        return -call->err.code;
+    if (host && host[0] && !status.value.mod)
+        return api_refuse_host(call, host);
+    struct machine_record after = entry->machine;
+    if (host)
+        snprintf(after.host, sizeof(after.host), "%s", host);
+    if (restart)
+        cluster_restart_parse(restart, &after.restart);
+    if (changes) {
+        auto_description struct cluster_description description = {0};
+        cluster_description_parse(&description, after.next ? after.next : after.description, NULL);
+        json_auto_t *placement = change_members(after.placement, changes);
+        int r = constraints_check(placement, &description.config, &call->err);
+        free(call->changed->placement);
+        after.placement = call->changed->placement = api_set_text_of(placement);
+        if (r)
+            return r;
+    }
+    int r = host || changes ? api_set_check_start(call, entry, &after) : 0;
+    if (r)
+        return r;
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    change_put(change, RECORD_MACHINE, entry->uuid)->machine = after;
+    return 0;
+}
+
+int api_vm_rules(struct api_call *call)
+{
+    struct machine_record changed = {0};
+    call->read = api_read_tenant;
+    call->changed = &changed;
+    int r = api_change(call, fill_rules);
+    free(changed.placement);
+    return r;
+}

@@ -1,0 +1,237 @@
+// vm.snapshot.list, create and remove. The snapshots are beside the machine's disks
+// (cluster/worker/cluster_snapshots.h), so a host that has those disks answers. vm.restore is a
+// change of the machine's record, which the agent carries out.
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "base/log.h"
+#include "cluster/api/ask_worker.h"
+#include "cluster/api/methods.h"
+#include "cluster/api/reach.h"
+#include "cluster/records/own_disks.h"
+#include "vmm/config/cluster_description.h"
+#include "vmm/runtime_dir.h"
+
+// Adds a host to the view, which has only those that the machine's owner record names.
+static bool api_snapshots_read_host(struct api_call *call, const char *name)
+{
+    return !name[0] || (api_read_record(call, RECORD_HOST, name) >= 0 &&
+                        api_read_record(call, RECORD_HOST_STATUS, name) >= 0);
+}
+
+const char *api_snapshots_find_host(struct api_call *call, const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *name = entry->machine.name;
+    const char *last = owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
+    if (!api_snapshots_read_host(call, last) || !api_snapshots_read_host(call, call->api->host))
+        return NULL;
+    const struct host_entry *host = record_view_host(&call->view, last);
+    if (entry->tombstone.mod)
+        error_set(&call->err, EBUSY, "the machine is being deleted");
+    else if (host && host->host.mod && !host->status.fenced)
+        return last;
+    else if (owner->stage == OWNER_NONE && !owner->holder.host[0])
+        return call->api->host; // all hosts with the pool have the disks
+    else
+        error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but can't be reached", last,
+                  name);
+    return NULL;
+}
+
+json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry)
+{
+    const struct disk_expectation expected = own_disks_expect(&call->view, entry, call->api->host);
+    json_t *description = api_worker_description(call, entry, entry->machine.description);
+    if (!description)
+        return NULL;
+    json_t *request = json_from_fields((struct json_field[]){
+        {"machine", json_string(entry->machine.name)},
+        {"runtime_dir", json_string(call->api->dir->path)},
+        {"description", description},
+        {"runs", json_boolean(entry->owner.stage == OWNER_STARTED)},
+        {"expected", disk_expectation_to_json(&expected)},
+        {"new_disks", json_integer(entry->owner.ran ? entry->owner.new_disks : UINT32_MAX)},
+        {0},
+    });
+    if (!request)
+        error_set(&call->err, ENOMEM, "out of memory");
+    return request;
+}
+
+static int api_snapshots_ask_worker(struct api_call *call, const struct machine_entry *entry,
+                                    const char *action)
+{
+    json_t *request = api_snapshots_make_request(call, entry);
+    if (!request)
+        return -call->err.code;
+    json_object_set_new(request, "action", json_string(action));
+    if (json_is_true(json_object_get(call->params, "restore"))) {
+        const char *next = entry->machine.next ?: entry->machine.description;
+        if (json_object_set_new(request, "next", api_worker_description(call, entry, next)) != 0) {
+            json_decref(request);
+            return -call->err.code;
+        }
+    }
+    json_object_update_missing(request, (json_t *)(uintptr_t)call->params);
+    call->result = api_ask_worker(call, "snapshots", request, "reading the machine's pool");
+    return call->result ? 0 : -call->err.code;
+}
+
+// Writes the directory of the first writable disk, as the description names it: "POOL:",
+// "POOL:DIR/" or "/DIR/".
+static void api_snapshots_find_directory(const char *text, char out[PATH_MAX])
+{
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    out[0] = 0;
+    for (unsigned i = 0; i < description.config.disk_count && !out[0]; i++) {
+        const char *path = description.config.disks[i].path;
+        const char *end = strrchr(path, strchr(path, '/') ? '/' : ':');
+        if (end && !description.config.disks[i].read_only)
+            snprintf(out, PATH_MAX, "%.*s", (int)(end + 1 - path), path);
+    }
+}
+
+// Whether the machine would no longer find its snapshots with the description `next`.
+static bool api_snapshots_get_lost(const struct machine_entry *entry, const char *next,
+                                   char directory[PATH_MAX])
+{
+    char later[PATH_MAX];
+    api_snapshots_find_directory(entry->machine.description, directory);
+    api_snapshots_find_directory(next, later);
+    return next && directory[0] && strcmp(directory, later) != 0;
+}
+
+// An error in listing the snapshots is ignored: if their host is lost, the operator must still be
+// able to switch to disks from a backup.
+int api_snapshots_check_change(struct api_call *call, const struct machine_entry *entry,
+                               const char *next)
+{
+    char directory[PATH_MAX];
+    json_auto_t *list = NULL;
+    if (!entry->owner.ran || !api_snapshots_get_lost(entry, next, directory))
+        return 0;
+    api_step(call, "vm.snapshot.list", json_pack("{s:s}", "name", entry->uuid), &list);
+    call->err = (struct error){0};
+    if (!json_array_size(json_object_get(list, "snapshots")) && !json_field_text(list, "busy")[0])
+        return 0;
+    return error_set(&call->err, EBUSY,
+                     "the snapshots of '%s' are in '%.100s', so its first writable disk must be "
+                     "there, too: remove the snapshots first (`ferry snapshot ls %s`)",
+                     entry->machine.name, directory, entry->machine.name);
+}
+
+int api_snapshots_check_state(const struct machine_entry *entry, struct error *err)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *name = entry->machine.name;
+    if (!owner->ran)
+        return error_set(err, EBUSY, "'%s' hasn't run yet, so there is nothing to save", name);
+    if (migration_is_under_way(owner) || owner->offline)
+        return error_set(err, EBUSY, "'%s' is migrating: try again afterwards", name);
+    if (entry->machine.restore[0] || owner->stage == OWNER_ASSIGNED)
+        return error_set(err, EBUSY, "'%s' is starting: try again afterwards", name);
+    return 0;
+}
+
+// Fails unless a snapshot can be made now.
+static int api_snapshots_refuse_state(struct api_call *call, const struct machine_entry *entry)
+{
+    const char *name = entry->machine.name;
+    char directory[PATH_MAX];
+    if (api_snapshots_get_lost(entry, entry->machine.next, directory))
+        return error_set(
+            &call->err, EBUSY,
+            "'%s' loses the disk that would hold the snapshot at its next start: restart it first",
+            name);
+    return api_snapshots_check_state(entry, &call->err);
+}
+
+static int api_snapshots_call(struct api_call *call, const char *action)
+{
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    const char *host = entry ? api_snapshots_find_host(call, entry) : NULL;
+    if (!host)
+        return -call->err.code;
+    if (strcmp(action, "create") == 0 && api_snapshots_refuse_state(call, entry))
+        return -call->err.code;
+    if (strcmp(host, call->api->host) == 0)
+        return api_snapshots_ask_worker(call, entry, action);
+    if (json_is_true(json_object_get(call->params, "here")))
+        return error_set(&call->err, EAGAIN, "'%s' is now on another host: try again",
+                         entry->machine.name);
+    json_t *params = json_copy((json_t *)(uintptr_t)call->params);
+    json_object_del(params, "request");
+    json_object_update_new(params, json_pack("{s:s, s:b}", "name", entry->uuid, "here", true));
+    return reach_host(call, host, call->method->name, params);
+}
+
+int api_vm_snapshot_list(struct api_call *call)
+{
+    return api_snapshots_call(call, "list");
+}
+
+int api_vm_snapshot_create(struct api_call *call)
+{
+    return api_snapshots_call(call, "create");
+}
+
+// Puts the ID of a removed snapshot into the machine's record, where the targets of migrations can
+// trust it. The oldest IDs drop out. Returns whether the change was committed.
+static bool api_snapshots_record_removal(struct api_call *call, uint64_t id)
+{
+    struct change change;
+    uint64_t revision;
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    if (!entry)
+        return false;
+    change_clear(&change);
+    change_compare(&change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    struct machine_record *machine = &change_put(&change, RECORD_MACHINE, entry->uuid)->machine;
+    *machine = entry->machine;
+    const char *earlier = entry->machine.removed_snapshots;
+    if (snprintf(machine->removed_snapshots, REMOVED_SNAPSHOTS_SIZE, "%" PRIu64 "%s%s", id,
+                 *earlier ? " " : "", earlier) >= REMOVED_SNAPSHOTS_SIZE)
+        *strrchr(machine->removed_snapshots, ' ') = 0;
+    return record_client_commit(&call->records, &change, &revision, &call->err) == CHANGE_COMMITTED;
+}
+
+int api_vm_snapshot_remove(struct api_call *call)
+{
+    enum { TRIES = 3 };
+    int r = api_snapshots_call(call, "remove");
+    const uint64_t id = json_field_number(call->result, "copied_id");
+    json_object_del(call->result, "copied_id");
+    if (r || !id)
+        return r;
+    bool is_recorded = false;
+    for (unsigned i = 0; i < TRIES && !is_recorded; i++)
+        is_recorded = api_snapshots_record_removal(call, id);
+    if (!is_recorded)
+        log_warning("other hosts will keep their copies of the removed snapshot '%s': %s",
+                    api_text(call, "snapshot"), call->err.message);
+    call->err = (struct error){0};
+    return 0;
+}
+
+int api_vm_snapshot_verify(struct api_call *call)
+{
+    return api_snapshots_call(call, "verify");
+}
+
+int api_vm_disk_locate(struct api_call *call)
+{
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    const char *host = entry ? api_snapshots_find_host(call, entry) : NULL;
+    if (!host)
+        return -call->err.code;
+    if (strcmp(host, call->api->host) != 0)
+        return error_set(&call->err, EBUSY, "the disks of '%s' are on host '%s'",
+                         entry->machine.name, host);
+    json_t *request = api_snapshots_make_request(call, entry);
+    call->result = json_pack("{s:o}", "source", request);
+    return request ? 0 : -call->err.code;
+}

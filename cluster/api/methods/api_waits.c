@@ -1,0 +1,191 @@
+#include "cluster/api/methods/api_waits.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "cluster/records/own_disks.h"
+#include "cluster/records/shared_view.h"
+
+// Builds the migration queue on first use, because usually no listed machine is waiting.
+static bool api_waits_have_queue(struct waits *waits)
+{
+    if (waits->has_queue)
+        return true;
+    auto_free const struct machine_entry **unsettled =
+        waits->call->shares ? shared_view_unsettled(waits->call->api->shared)
+                            : machines_unsettled(&waits->call->view);
+    waits->has_queue = migration_queue_read(&waits->queue, &waits->call->view, unsettled) == 0;
+    return waits->has_queue;
+}
+
+void waits_free(struct waits *waits)
+{
+    migration_queue_free(&waits->queue);
+}
+
+static bool api_waits_have_placement(struct waits *waits)
+{
+    if (!waits->placement)
+        waits->placement = api_placement(waits->call, NULL);
+    return waits->placement != NULL;
+}
+
+void waits_name_machine(const struct record_view *view, char *text, size_t size)
+{
+    enum { UUID_LENGTH = UUID_TEXT_SIZE - 1 };
+    char uuid[UUID_TEXT_SIZE], after[PLACEMENT_REASON_SIZE];
+    size_t length = strlen(text);
+    for (size_t at = 0; at + UUID_LENGTH <= length; at++) {
+        memcpy(uuid, text + at, UUID_LENGTH);
+        uuid[UUID_LENGTH] = 0;
+        const struct machine_entry *entry = record_view_machine(view, uuid);
+        if (!entry || !entry->machine.mod)
+            continue;
+        snprintf(after, sizeof(after), "%s", text + at + UUID_LENGTH);
+        snprintf(text + at, size - at, "'%s'%s", entry->machine.name, after);
+        return;
+    }
+}
+
+// Describes the wait of a machine whose migration an operator has requested.
+static void describe_queued(struct waits *waits, const struct machine_entry *entry,
+                            char text[RECORD_TEXT_SIZE])
+{
+    const struct record_view *view = &waits->call->view;
+    const char *to = entry->machine.migrate_to;
+    struct placement_verdict verdict;
+    char reason[RECORD_TEXT_SIZE], turn[48] = "";
+    if (!api_waits_have_queue(waits))
+        return;
+    size_t position = migration_queue_position(&waits->queue, view, entry);
+    if (waits->queue.waiting_count > 1 && position)
+        snprintf(turn, sizeof(turn), " (%u of %u in the queue)", (unsigned)position,
+                 (unsigned)waits->queue.waiting_count);
+    if (!migration_may_begin(&waits->queue, view, migration_source_of(&entry->owner), to, reason))
+        snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s: %.90s", to, turn, reason);
+    else if (api_waits_have_placement(waits) &&
+             placement_explain_host(waits->placement, entry->uuid, to, &verdict) == 0 &&
+             verdict.reason != PLACEMENT_FITS) {
+        waits_name_machine(view, verdict.text, sizeof(verdict.text));
+        snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s, which can't take it now: %.60s", to,
+                 turn, verdict.text);
+    } else {
+        snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s", to, turn);
+    }
+}
+
+// Describes the wait of a machine on a drained host. Returns true if an operator has to act.
+static bool describe_draining(struct waits *waits, const struct machine_entry *entry,
+                              char text[RECORD_TEXT_SIZE])
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *from = migration_source_of(owner);
+    struct placement_decision decision;
+    char reason[RECORD_TEXT_SIZE];
+    bool again = owner->migration.stage == MIGRATION_ABORTED;
+    if (again && owner->migration.tries >= DRAIN_TRIES_LIMIT) {
+        snprintf(text, RECORD_TEXT_SIZE,
+                 "it doesn't leave '%s': %u migrations were aborted (see the logs); `ferry vm "
+                 "migrate` tries again",
+                 from, owner->migration.tries);
+        return true;
+    }
+    if (api_waits_have_queue(waits) &&
+        !migration_may_begin(&waits->queue, &waits->call->view, from, NULL, reason)) {
+        snprintf(text, RECORD_TEXT_SIZE, "to leave '%s': %.140s", from, reason);
+        return false;
+    }
+    if (api_waits_have_placement(waits) &&
+        placement_decide(waits->placement, entry->uuid, &decision) == 0 && !decision.host) {
+        placement_summary(&decision, reason, sizeof(reason));
+        snprintf(text, RECORD_TEXT_SIZE, "it can't leave '%s': %.140s", from, reason);
+        return true;
+    }
+    snprintf(text, RECORD_TEXT_SIZE, "to leave '%s'%s", from,
+             again ? ": its last migration was aborted, and is tried again" : "");
+    return false;
+}
+
+// Returns true if an operator has to do something.
+static bool describe_cross_cluster(const struct owner_record *owner, char text[RECORD_TEXT_SIZE])
+{
+    bool failed = owner->migration.stage == MIGRATION_ABORTED;
+    if (owner_is_transferred(owner) && !owner->migration.id[0]) {
+        snprintf(text, RECORD_TEXT_SIZE,
+                 "for `ferry vm delete`: it has migrated to '%s' after the backup", owner->host);
+        return true;
+    }
+    snprintf(text, RECORD_TEXT_SIZE,
+             owner_is_transferred(owner)
+                 ? "for '%s' to report whether it has taken over the machine"
+             : failed ? "for '%s' to withdraw the incomplete migration (or `ferry vm delete`)"
+                      : "for its migration from '%s'",
+             owner->host);
+    return failed;
+}
+
+// Returns true if a stopped machine has its only disks on a drained host, and no migration can copy
+// them.
+static bool describe_stranded_disks(const struct record_view *view,
+                                    const struct machine_entry *entry, char text[RECORD_TEXT_SIZE])
+{
+    const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
+    if (entry->owner.stage != OWNER_NONE || entry->tombstone.mod || !host ||
+        !own_disks_are_drained(host) || !own_disks_are_on(view, entry, host) ||
+        own_disks_must_leave(view, entry))
+        return false;
+    bool is_down = host->status.fenced || host->host.stop_incarnation == host->status.incarnation;
+    const char *when =
+        "before the machine has run again: undrain the host, and start the machine once";
+    if (is_down)
+        when = "while that host is down";
+    else if (own_disks_pool_is_missing(entry, host))
+        when = "while the ferryd.conf there lacks their pool";
+    snprintf(text, RECORD_TEXT_SIZE, "its only disks can't leave '%s' %s", host->name, when);
+    return true;
+}
+
+bool waits_may(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct host_entry *host = record_view_host(view, migration_source_of(owner));
+    return entry->machine.mod && owner->stage != OWNER_ASSIGNED &&
+           (entry->machine.migrate_to[0] || (host && host->host.draining));
+}
+
+bool waits_text(struct waits *waits, const struct machine_entry *entry, char text[RECORD_TEXT_SIZE])
+{
+    const struct record_view *view = &waits->call->view;
+    const struct owner_record *owner = &entry->owner;
+    const struct host_entry *host = record_view_host(view, owner->host);
+    text[0] = 0;
+    if (host_is_cluster(owner->host) && !entry->tombstone.mod)
+        return describe_cross_cluster(owner, text);
+    if (entry->tombstone.mod && owner->unbounded && record_view_owner_is_over(view, owner)) {
+        snprintf(text, RECORD_TEXT_SIZE,
+                 "for its lost host, where it may still run: run `ferry vm declare-dead` if you "
+                 "are sure that it has stopped");
+        return true;
+    }
+    if (!waits->hidden && describe_stranded_disks(view, entry, text))
+        return true;
+    if (!waits->hidden && owner->offline && migration_is_under_way(owner))
+        snprintf(text, RECORD_TEXT_SIZE, "for the copy of its disks to '%s'%s%.100s",
+                 owner->migration.target, entry->state.reason[0] ? ": " : "", entry->state.reason);
+    if (!waits->hidden && own_disks_must_leave(view, entry)) {
+        if (!entry->machine.migrate_to[0])
+            return describe_draining(waits, entry, text);
+        describe_queued(waits, entry, text);
+    }
+    if (waits->hidden || owner->offline || entry->tombstone.mod || !entry->machine.mod ||
+        owner->stage != OWNER_STARTED || migration_is_under_way(owner) ||
+        owner->migration.stage == MIGRATION_DONE || record_view_owner_is_over(view, owner))
+        return false;
+    if (entry->machine.migrate_to[0]) {
+        describe_queued(waits, entry, text);
+        return false;
+    }
+    return host && host->host.draining && entry->machine.desired == DESIRED_RUNNING &&
+           describe_draining(waits, entry, text);
+}

@@ -1,0 +1,278 @@
+#include "cluster/api/record_rules.h"
+
+#include <assert.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "cluster/api/addressing.h"
+#include "cluster/api/balance/survey.h"
+#include "cluster/api/methods.h"
+#include "cluster/records/constraints.h"
+#include "cluster/records/tombstones.h"
+#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_slots.h"
+
+static bool record_rules_same_text(const char *a, const char *b)
+{
+    return a == b || (a && b && strcmp(a, b) == 0);
+}
+
+static size_t record_rules_length(const char *text)
+{
+    return text ? strlen(text) : 0;
+}
+
+// The description of the next start.
+static const char *record_rules_next(const struct machine_record *machine)
+{
+    return machine->next ? machine->next : machine->description;
+}
+
+// ---- what a tenant may choose ----
+
+enum config_origin record_rules_origin(const struct api_call *call)
+{
+    return call->caller->tenant[0] ? ORIGIN_TENANT : ORIGIN_CLUSTER;
+}
+
+static bool record_rules_same_image(const struct cluster_description *a,
+                                    const struct cluster_description *b)
+{
+    return a->image == b->image || json_equal(a->image, b->image);
+}
+
+// Removes the cards' open ports before descriptions are compared, because tenants may change them.
+static void record_rules_drop_ports(struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->net_count; i++) {
+        config->nets[i].rules.limits_ports = false;
+        config->nets[i].rules.open_count = 0;
+    }
+}
+
+// Each description field that is added, changed or removed must be allowed for tenants. Network
+// cards aren't allowed, because an operator may have limited or removed them.
+static int record_rules_check_difference(struct api_call *call, struct cluster_description *before,
+                                         struct cluster_description *after)
+{
+    char keys[80];
+    record_rules_drop_ports(&before->config);
+    record_rules_drop_ports(&after->config);
+    // ferryd stores the slots of all devices when a tenant adds a balloon, for example.
+    machine_slots_forget(&before->config);
+    machine_slots_forget(&after->config);
+    const config_members refused =
+        machine_config_differences(&before->config, &after->config) & ~CONFIG_TENANT_SETTINGS;
+    if (refused)
+        return config_origin_refuse(ORIGIN_TENANT,
+                                    config_members_format(refused, keys, sizeof(keys)), &call->err);
+    if (!record_rules_same_image(before, after))
+        return config_origin_refuse(ORIGIN_TENANT, "image", &call->err);
+    // An operator may have left the description incomplete.
+    if (machine_config_check(&before->config, &(struct error){0}) != 0 ||
+        machine_config_check(&after->config, &call->err) == 0)
+        return 0;
+    call->err.answer = "invalid-params";
+    return -call->err.code;
+}
+
+static int record_rules_check_growth(struct api_call *call, const char *before, const char *after)
+{
+    const size_t length = record_rules_length(after);
+    if (!call->caller->tenant[0] || length <= TENANT_TEXT_LIMIT ||
+        length <= record_rules_length(before))
+        return 0;
+    return error_refuse(&call->err, "too-large", EFBIG,
+                        "the description of a tenant's machine can't be larger than %d KiB",
+                        TENANT_TEXT_LIMIT >> 10);
+}
+
+// ---- bases ----
+
+static bool record_rules_has_base(const char *text, const char *path)
+{
+    if (!text || !strstr(text, "\"base\""))
+        return false;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++)
+        if (record_rules_same_text(description.config.disks[i].base, path))
+            return true;
+    return false;
+}
+
+static int record_rules_check_not_base(struct api_call *call, const char *path)
+{
+    struct record_view own;
+    int r = api_all_begin(call, &own);
+    for (size_t i = 0; i < call->view.machine_count && !r; i++) {
+        const struct machine_entry *other = &call->view.machines[i];
+        if (other->owner.ran && !other->tombstone.mod &&
+            record_rules_has_base(other->machine.description, path))
+            r = error_set(&call->err, EBUSY,
+                          "writing to '%s' would destroy a disk of '%s', which is based on that "
+                          "file. Use a copy or ',ro', or remove the disk from that machine",
+                          path,
+                          api_sees(call, other->machine.tenant) ? other->machine.name
+                                                                : "another machine");
+    }
+    api_all_end(call, &own);
+    return r;
+}
+
+// Refuses a writable file on which a machine's disk is based. Locks protect such a file only while
+// that machine runs. Disks that the description `known` has, too, are skipped; it may be NULL.
+static int record_rules_check_bases(struct api_call *call, const char *known,
+                                    const struct machine_record *machine)
+{
+    auto_description struct cluster_description before = {0}, after = {0};
+    cluster_description_parse(&before, known, NULL);
+    cluster_description_parse(&after, record_rules_next(machine), NULL);
+    for (unsigned i = 0; i < after.config.disk_count; i++) {
+        const struct disk_config *disk = &after.config.disks[i];
+        if (!disk->read_only && !tombstone_is_named_for(disk->path, machine->name) &&
+            !disk_config_equal(machine_config_find_path(&before.config, disk->path), disk) &&
+            record_rules_check_not_base(call, disk->path))
+            return -call->err.code;
+    }
+    return 0;
+}
+
+// ---- hosts of older versions ----
+
+static bool record_rules_has_builtin_slots(const char *text)
+{
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    return description.given & CONFIG_SLOTS;
+}
+
+// Returns what the change begins to use, and ferry 0.2.0 would ignore or refuse; or NULL.
+static const char *record_rules_find_new_feature(const struct machine_record *before,
+                                                 const struct machine_record *after)
+{
+    const int32_t priority = constraints_priority(after->placement);
+    if (priority && priority != constraints_priority(before->placement))
+        return "priorities";
+    if (before->mod && record_rules_has_builtin_slots(record_rules_next(after)) &&
+        !record_rules_has_builtin_slots(record_rules_next(before)))
+        return "way to keep the other devices in their PCI slots after this change";
+    return NULL;
+}
+
+static int record_rules_check_versions(struct api_call *call, const struct machine_record *before,
+                                       const struct machine_record *after)
+{
+    const char *feature = record_rules_find_new_feature(before, after);
+    struct record_view own;
+    if (!feature)
+        return 0;
+    int r = api_all_begin(call, &own);
+    if (!r)
+        r = api_check_format(call, FORMAT_BACKUPS, feature);
+    api_all_end(call, &own);
+    return r;
+}
+
+// ---- one record ----
+
+// Whether the machine's next start needs more CPUs or memory than before.
+static bool record_rules_enlarges(struct machine_record before, struct machine_record after)
+{
+    machine_record_advance(&before);
+    machine_record_advance(&after);
+    return after.cpus > before.cpus || after.memory > before.memory;
+}
+
+// `before_text` is NULL for a new machine. For a tenant's new machine, ferryd has built the
+// description itself.
+static int record_rules_check_description(struct api_call *call, const char *before_text,
+                                          const char *after_text)
+{
+    if (record_rules_same_text(before_text, after_text))
+        return 0;
+    auto_description struct cluster_description before = {0}, after = {0};
+    if (cluster_description_parse(&before, before_text, NULL) == -ENOMEM ||
+        cluster_description_parse(&after, after_text, NULL) == -ENOMEM)
+        return error_set(&call->err, EINVAL, "the machine's description can't be read");
+    int r = record_rules_check_growth(call, before_text, after_text);
+    if (!r && call->caller->tenant[0] && before_text)
+        r = record_rules_check_difference(call, &before, &after);
+    if (!r && !record_rules_same_image(&before, &after))
+        r = api_image_check_version(call, after.image);
+    return r;
+}
+
+static int record_rules_check_texts(struct api_call *call, const struct machine_entry *entry,
+                                    const struct machine_record *after)
+{
+    const struct machine_record *before = &entry->machine;
+    int r = api_check_texts(call, after);
+    if (!r)
+        r = record_rules_check_growth(call, before->placement, after->placement);
+    if (!r)
+        r = record_rules_check_description(call, record_rules_next(before),
+                                           record_rules_next(after));
+    // If the machine has no host, the next description has replaced the current one, and was
+    // checked above.
+    if (!r && (entry->owner.stage != OWNER_NONE || after->next))
+        r = record_rules_check_description(call, before->description, after->description);
+    return r;
+}
+
+static int record_rules_check_machine(struct api_call *call, struct change_put *put,
+                                      struct change *change)
+{
+    static const struct machine_entry none;
+    const struct machine_entry *found = record_view_machine(&call->view, put->key.name);
+    const struct machine_entry *entry = found ? found : &none;
+    const struct machine_record *before = &entry->machine, *after = &put->value.machine;
+    if (!api_sees(call, after->tenant) ||
+        (before->mod && strcmp(before->tenant, after->tenant) != 0))
+        return error_set(&call->err, EPERM, "a machine's tenant can't be changed");
+    // Only edited texts are checked, so that a machine that breaks a newer rule can still be
+    // stopped and migrated.
+    const bool is_edited = !record_rules_same_text(before->description, after->description) ||
+                           !record_rules_same_text(before->next, after->next) ||
+                           !record_rules_same_text(before->placement, after->placement);
+    const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
+    int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
+    if (!r && is_edited)
+        r = record_rules_check_versions(call, before, after);
+    if (!r && (is_edited || starts))
+        r = record_rules_check_bases(call, starts ? NULL : record_rules_next(before), after);
+    if (!r && is_edited)
+        r = addressing_follow(call, before, put, change);
+    const bool grows = after->desired == DESIRED_RUNNING && record_rules_enlarges(*before, *after);
+    if (!r && (starts || grows) && call->view.settings.keep_room)
+        r = survey_admit(call, entry, put->key.name, change);
+    if (r || !after->tenant[0] || (!is_edited && !starts))
+        return r;
+    // The quota counts the tenant's other machines, which these two functions don't read.
+    assert(call->read != api_read_machine && call->read != api_read_machine_and_hosts);
+    return api_reserve(call, put->key.name, after, change);
+}
+
+// ---- a change ----
+
+int record_rules_check(struct api_call *call, struct change *change)
+{
+    int r = 0;
+    for (unsigned i = 0; !r && i < change->put_count; i++)
+        if (change->puts[i].key.kind == RECORD_MACHINE && !change->puts[i].remove)
+            r = record_rules_check_machine(call, &change->puts[i], change);
+    return r;
+}
+
+uint64_t record_rules_size(const struct change *change)
+{
+    uint64_t bytes = 0;
+    for (unsigned i = 0; i < change->put_count; i++) {
+        const struct machine_record *machine = &change->puts[i].value.machine;
+        if (change->puts[i].key.kind == RECORD_MACHINE && !change->puts[i].remove)
+            bytes += record_rules_length(machine->description) +
+                     record_rules_length(machine->next) + record_rules_length(machine->placement) +
+                     record_rules_length(machine->path_policy);
+    }
+    return bytes;
+}

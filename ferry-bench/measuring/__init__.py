@@ -1,1 +1,0 @@
-"""The harness that `ferry bench` and the benchmarks in performance/ share: rounds, statistics and plots."""

@@ -1,8 +1,0 @@
-# The cluster's own program.
-PROGRAMS += $(B)/ferryd
-
-$(B)/ferryd: $(B)/obj/ferryd/ferryd_main.o $(B)/libferry.a
-	@echo "LINK $@"
-	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $< $(B)/libferry.a $(LDLIBS)
-
--include $(B)/obj/ferryd/ferryd_main.d

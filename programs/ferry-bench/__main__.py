@@ -1,0 +1,122 @@
+"""`ferry bench` and `ferry bench compare`. The only argument is the JSON that programs/ferry/bench.c makes of the options."""
+
+import importlib.util
+import json
+import os
+import re
+import shutil
+import signal
+import sys
+import time
+from pathlib import Path
+
+import page
+import plan
+import regression
+import results
+import tables
+from errors import Failure, Interrupted, UsageError
+from experiment import Experiment, write_whole
+from measuring import stats
+
+END_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def on_signal(number, _frame):
+    """Further signals would interrupt the clean-up. timeout(1), for one, sends two."""
+    for each in END_SIGNALS:
+        signal.signal(each, signal.SIG_IGN)
+    raise Interrupted(number)
+
+
+def check_needs(request, compares, draws, directory=None):
+    """Before hours of measuring."""
+    if compares and not importlib.util.find_spec("scipy"):
+        raise Failure(f"{sys.executable} needs SciPy (Debian: apt-get install python3-scipy)")
+    if draws and not shutil.which("gnuplot"):
+        raise Failure("the plots need gnuplot (Debian: apt-get install gnuplot-nox)")
+    for option in (key for key in request if key.startswith("export-")):
+        path = Path(plan.last(request, option))
+        if path.is_dir() or not (path.parent == directory or os.access(path if path.exists() else path.parent, os.W_OK)):
+            raise UsageError(f"--{option}: '{path}' can't be written")
+
+
+def publish(request, document, exports):
+    """`exports` has a function for each option --export-NAME."""
+    for name, make in {"markdown": tables.markdown, **exports}.items():
+        if path := plan.last(request, f"export-{name}"):
+            Path(path).write_text(make(document))
+    print(json.dumps(document) if request["format"] == "json" else tables.text(document), flush=True)
+
+
+def bench(request):
+    directory = Path(plan.last(request, "out") or time.strftime("bench-%Y-%m-%d-%H%M%S"))
+    parameters = plan.read_parameters(request)
+    baseline = plan.read_baseline(request, parameters)
+    planned = plan.make(request, parameters, directory)
+    compares = len(planned["combinations"]) > 1 and stats.least_p(request["runs"], request["runs"]) <= stats.ALPHA
+    check_needs(request, compares, True, directory)
+    experiment = Experiment(request, planned, directory)
+    try:
+        experiment.run()
+    except BaseException:
+        experiment.end(may_continue=True)
+        raise
+    experiment.end(may_continue=False)
+    document = experiment.collect(baseline)
+    for name, make in (("results.json", json.dumps), ("summary.csv", tables.summary_csv), ("runs.csv", tables.runs_csv),
+                       ("report.html", lambda document: page.of_results(document, directory))):
+        write_whole(directory / name, make(document))
+    publish(request, document, {"json": json.dumps, "csv": tables.summary_csv})
+    experiment.save_state(finished_runs=request["runs"])
+    print(f"\nThe report is {directory / 'report.html'}", file=sys.stderr)
+    return int(any(row["failed"] for row in document["rows"]))
+
+
+def read_percent(request, option, default):
+    """The sign is required, because 0.05 could mean 5% or 0.05%."""
+    text = plan.last(request, option, default)
+    if not re.fullmatch(r"[0-9]*\.?[0-9]+%", text):
+        raise UsageError(f"--{option}: '{text}' is not a percentage, such as 3%")
+    return float(text[:-1]) / 100
+
+
+def compare(request):
+    tolerance, alpha = read_percent(request, "fail-if-worse", "0%"), read_percent(request, "alpha", "5%")
+    if not 0 < alpha < 1:
+        raise UsageError("--alpha must be between 0% and 100%")
+    check_needs(request, True, "export-html" in request)
+    before, after = (results.read_results(Path(path)) for path in request["arguments"])
+    comparison = results.compare(before, after, request.get("metric", []), alpha)
+    if "fail-if-worse" in request:
+        comparison["regression"] = regression.decide(comparison, tolerance)
+    publish(request, comparison, {"html": lambda document: page.of_comparison(document, before, after, request["arguments"])})
+    if "regression" not in comparison:
+        return 0
+    for reason in comparison["regression"]["reasons"]:
+        complain(request, reason)
+    return regression.STATUSES[comparison["regression"]["answer"]]
+
+
+def complain(request, text):
+    print(tables.printable(f"ferry: {request['subcommand']}: {text}"), file=sys.stderr)
+
+
+def main():
+    request = json.loads(sys.argv[1])
+    for number in END_SIGNALS:
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, on_signal)
+    try:
+        return bench(request) if request["subcommand"] == "bench" else compare(request)
+    except Interrupted as interruption:
+        return 128 + interruption.args[0]
+    except (Failure, OSError) as why:
+        complain(request, why)
+        return getattr(why, "status", Failure.status)
+    except Exception as why:  # Python's own status would be 1, which means "worse"
+        complain(request, f"the benchmark's files may be damaged: {why!r}")
+        return Failure.status
+
+
+sys.exit(main())

@@ -1,0 +1,312 @@
+#include "host/machines/machine_program.h"
+
+#include <fcntl.h>
+#include <jansson.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/files/json_file.h"
+#include "base/json_fields.h"
+#include "base/process/run_program.h"
+#include "cluster/worker/cluster_snapshots.h"
+#include "host/disks/managed_disks.h"
+#include "host/machines/image_check.h"
+#include "programs/ferry-machine/cluster_clone.h"
+#include "programs/ferry-machine/machine_launch.h"
+#include "programs/ferry-machine/receiver_command.h"
+#include "vmm/config/cluster_description.h"
+
+// A parsed start request. Its strings belong to the JSON document.
+struct parsed_request {
+    json_t *document, *answer;
+    struct start_request request;
+    struct machine_lease_params lease;
+    struct disk_expectation expected;
+    struct grants grants; // its `devices` are the description
+};
+
+static bool machine_program_flag(const json_t *object, const char *key)
+{
+    return json_is_true(json_object_get(object, key));
+}
+
+static const char *text_of(const json_t *object, const char *key)
+{
+    return json_string_value(json_object_get(object, key));
+}
+
+// Copies an optional string. Returns whether it fits.
+static bool machine_program_copy_text(const json_t *object, const char *key, char *out, size_t size)
+{
+    const char *text = text_of(object, key);
+    return snprintf(out, size, "%s", text ? text : "") < (int)size;
+}
+
+// Returns the number of strings. Entries beyond the limit are ignored, and so grant nothing.
+static unsigned machine_program_read_allowed(const json_t *object, const char *key,
+                                             const char *texts[GRANTS_ALLOWED_LIMIT])
+{
+    const json_t *list = json_object_get(object, key);
+    unsigned count = 0;
+    while (count < GRANTS_ALLOWED_LIMIT && json_is_string(json_array_get(list, count))) {
+        texts[count] = json_string_value(json_array_get(list, count));
+        count++;
+    }
+    return count;
+}
+
+static int machine_program_read_lease(const json_t *object, struct machine_lease_params *lease,
+                                      struct error *err)
+{
+    const char *uuid = text_of(object, "uuid");
+    *lease = (struct machine_lease_params){
+        .epoch = json_field_number(object, "epoch"),
+        .deadline_ns = json_field_number(object, "deadline_ns"),
+        .begin_until_ns = json_field_number(object, "begin_until_ns"),
+        .new_disks = (unsigned)json_field_number(object, "new_disks")};
+    bool unbounded = machine_program_flag(object, "unbounded");
+    bool has_limit = lease->deadline_ns || (unbounded && json_object_get(object, "begin_until_ns"));
+    bool complete =
+        uuid && uuid_parse(uuid, &lease->uuid) == 0 && lease->epoch && has_limit &&
+        text_of(object, "boot_id") &&
+        machine_program_copy_text(object, "boot_id", lease->boot_id, sizeof(lease->boot_id)) &&
+        machine_program_copy_text(object, "name", lease->name, sizeof(lease->name)) &&
+        (!*lease->name || name_is_valid(lease->name)) &&
+        machine_program_copy_text(object, "host", lease->host, sizeof(lease->host)) &&
+        machine_program_copy_text(object, "trace", lease->trace, sizeof(lease->trace));
+    if (!complete)
+        return error_set(err, EINVAL, "the start request has no valid lease");
+    if (unbounded && lease->deadline_ns)
+        lease->begin_until_ns = lease->deadline_ns;
+    if (unbounded)
+        lease->deadline_ns = LEASE_UNBOUNDED;
+    return 0;
+}
+
+static int machine_program_read_description(struct parsed_request *parsed, struct error *err)
+{
+    const json_t *description = json_object_get(parsed->document, "description");
+    const json_t *granted = json_object_get(parsed->document, "grants");
+    struct grants *grants = &parsed->grants;
+    // Read debug_exit first, because it decides the exit status of the errors below.
+    json_auto_t *first = config_members_pick(description, CONFIG_DEBUG_EXIT);
+    machine_config_from_json(&grants->devices, first, ORIGIN_HOST, &(struct error){0});
+    int r =
+        description ? machine_config_from_json(&grants->devices, description, ORIGIN_HOST, err) : 0;
+    json_object_del(parsed->document, "description"); // no longer needed
+    grants->config = granted ? text_of(granted, "config") : "the start request";
+    grants->directory_count =
+        machine_program_read_allowed(granted, "directories", grants->directories);
+    grants->net_count = machine_program_read_allowed(granted, "nets", grants->nets);
+    parsed->request.grants = grants;
+    // In a cluster, a machine's process has its UUID as its name.
+    const char *name = text_of(parsed->document, "name");
+    parsed->request.name = granted || (name && !description) ? name : grants->devices.name;
+    return r;
+}
+
+static void machine_program_on_started(void *answer, const char *name)
+{
+    json_object_set_new(answer, "name", json_string(name));
+}
+
+static void machine_program_read_expectation(struct parsed_request *parsed)
+{
+    struct disk_expectation *expected = &parsed->expected;
+    const char *holder = text_of(parsed->document, "holder"); // from ferryd 0.2.0
+    disk_expectation_from_json(expected, json_object_get(parsed->document, "expected"));
+    expected->machine = parsed->lease.uuid;
+    if (holder)
+        snprintf(expected->holder, sizeof(expected->holder), "%s", holder);
+    if (!json_object_get(parsed->document, "receive"))
+        return;
+    // During an incoming migration, the source still uses the disks under the previous epoch.
+    expected->is_in_use = true;
+    expected->is_restored = expected->record.is_forced = false;
+    expected->holder[0] = 0;
+    expected->record.epoch = parsed->lease.epoch - 1;
+    expected->record.list.count = 0;
+}
+
+static int machine_program_read_request(struct parsed_request *parsed, struct error *err)
+{
+    const json_t *document = parsed->document, *lease = json_object_get(document, "lease");
+    struct start_request *request = &parsed->request;
+    *request = (struct start_request){.runtime_dir = text_of(document, "runtime_dir"),
+                                      .command = text_of(document, "command"),
+                                      .foreground = machine_program_flag(document, "foreground"),
+                                      .boot_files = text_of(document, "boot_files"),
+                                      .load_whole = machine_program_flag(document, "load_whole"),
+                                      .keep_clock = machine_program_flag(document, "keep_clock"),
+                                      .is_clone = machine_program_flag(document, "is_clone"),
+                                      .force = machine_program_flag(document, "force"),
+                                      .save = machine_program_flag(document, "save"),
+                                      .again = machine_program_flag(document, "again"),
+                                      .paused = machine_program_flag(document, "paused"),
+                                      .offline = machine_program_flag(document, "offline"),
+                                      .record = (int)json_field_number(document, "record"),
+                                      .observer = (int)json_field_number(document, "observer"),
+                                      .lease = lease ? &parsed->lease : NULL,
+                                      .expected = &parsed->expected,
+                                      .sandbox_off = machine_program_flag(document, "sandbox_off")};
+    request->timeout_ns = json_field_number(document, "timeout_ns");
+    request->awaits_client = machine_program_flag(document, "awaits_client");
+    if (!request->command) {
+        request->started = machine_program_on_started;
+        request->opaque = parsed->answer;
+    }
+    if (grants_init(&parsed->grants) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = machine_program_read_description(parsed, err);
+    if (request->observer)
+        fcntl(request->observer, F_SETFD, FD_CLOEXEC);
+    if (!r && request->record && fcntl(request->record, F_SETFD, FD_CLOEXEC) != 0)
+        r = error_set_errno(err, errno, "the record of the start request");
+    if (r || !lease)
+        return r;
+    r = machine_program_read_lease(lease, &parsed->lease, err);
+    machine_program_read_expectation(parsed);
+    return r;
+}
+
+// ---- where the machine comes from ----
+
+static int machine_program_start_new(struct parsed_request *parsed, struct error *err)
+{
+    struct machine_config *config = &parsed->grants.devices;
+    bool checked = machine_program_flag(parsed->document, "checked");
+    int r = checked ? 0 : image_check_disks(config, err);
+    if (!r)
+        r = start_request_manage(config, parsed->request.lease, err);
+    if (!r && !checked)
+        r = machine_config_check(config, err);
+    const char *memory = text_of(parsed->document, "memory_file");
+    if (!r && memory)
+        r = snapshot_open(&parsed->request.snapshot, memory, err);
+    if (r)
+        return start_failure_status(config);
+    const int status = machine_launch(config, &parsed->request, err);
+    if (memory)
+        snapshot_close(parsed->request.snapshot);
+    return status;
+}
+
+static int machine_program_listen(struct receiver *receiver, json_t *answer, struct error *err)
+{
+    char address[sizeof(receiver->params.listen.text)];
+    receiver->token = "auto";
+    int status = receiver_open(receiver, err);
+    if (status != STATUS_OK)
+        return status;
+    pid_t child = program_fork_detached();
+    if (child == 0)
+        _exit(receiver_run(receiver, err));
+    if (child < 0) {
+        error_set_errno(err, errno, "starting a process");
+        return STATUS_FAILED;
+    }
+    channel_address_format(&receiver->params.listen, address, sizeof(address));
+    json_object_set_new(answer, "address", json_string(address));
+    json_object_set_new(answer, "token", json_string(receiver->params.token));
+    return STATUS_OK;
+}
+
+static int machine_program_receive(const struct parsed_request *parsed, const json_t *settings,
+                                   struct error *err)
+{
+    struct receiver receiver = {.listen = text_of(settings, "listen"),
+                                .token = text_of(settings, "token"),
+                                .insecure = machine_program_flag(settings, "insecure"),
+                                .tls_certificate = text_of(settings, "certificate"),
+                                .tls_key = text_of(settings, "key"),
+                                .tls_ca = text_of(settings, "ca"),
+                                .tls_peer = text_of(settings, "peer"),
+                                .new_disks = text_of(settings, "new_disks"),
+                                .new_disks_size = json_field_number(settings, "disk_bytes"),
+                                .snapshots_size = json_field_number(settings, "snapshot_bytes"),
+                                .allow_images = machine_program_flag(settings, "allow_images"),
+                                .keep = machine_program_flag(settings, "keep"),
+                                .detach = machine_program_flag(settings, "detach"),
+                                .stdio = machine_program_flag(settings, "stdio"),
+                                .is_for_peer = machine_program_flag(settings, "is_for_peer"),
+                                .request = parsed->request};
+    return parsed->request.command ? receiver_command_run(&receiver, err)
+                                   : machine_program_listen(&receiver, parsed->answer, err);
+}
+
+// `state` is as for cluster_restore_before_start().
+static int machine_program_check_disks(struct parsed_request *parsed, char state[PATH_MAX],
+                                       struct error *err)
+{
+    struct machine_config *config = &parsed->grants.devices;
+    int r = managed_disks_check(config, &parsed->expected, parsed->lease.new_disks, err);
+    if (r)
+        return r;
+    managed_disks_read_identities(config);
+    return cluster_restore_before_start(config, text_of(parsed->document, "restore"), state, err);
+}
+
+static int machine_program_start(struct parsed_request *parsed, struct error *err)
+{
+    const json_t *document = parsed->document, *settings = json_object_get(document, "receive");
+    const char *saved = text_of(document, "saved"), *snapshot = text_of(document, "snapshot");
+    struct machine_config *config = &parsed->grants.devices;
+    char state[PATH_MAX] = "";
+    if (machine_program_read_request(parsed, err) != 0)
+        return start_failure_status(config);
+    if (saved)
+        return machine_launch_saved(saved, &parsed->request, err);
+    if (settings)
+        return machine_program_receive(parsed, settings, err);
+    // Only ferryd's requests say whether the machine's disks are being restored.
+    bool is_ferryds = parsed->request.lease && !json_object_get(document, "grants") &&
+                      !machine_program_flag(document, "checked");
+    if (is_ferryds && machine_program_check_disks(parsed, state, err))
+        return STATUS_FAILED;
+    if (is_ferryds && parsed->request.is_clone && snapshot)
+        return cluster_clone_launch(snapshot, config, &parsed->request, err);
+    if (*state) {
+        snapshot = state;
+        parsed->request.has_checked_disks = true;
+    }
+    return snapshot ? machine_launch_snapshot(snapshot, &parsed->request, err)
+                    : machine_program_start_new(parsed, err);
+}
+
+// ---- the program ----
+
+static json_t *machine_program_read(int fd, struct error *err)
+{
+    json_error_t why;
+    json_t *document = json_file_read(fd, 0, &why);
+    if (fd != STDIN_FILENO)
+        close(fd);
+    if (!document)
+        error_set(err, EINVAL, "the start request can't be read: %s", why.text);
+    return document;
+}
+
+static void machine_program_answer(json_t *answer, int status, const struct error *err)
+{
+    json_t *text = json_string(err->message);
+    json_object_set_new(answer, "code", json_integer(err->code));
+    json_object_set_new(answer, "text", text ? text : json_string(strerrordesc_np(err->code)));
+    json_object_set_new(answer, "status", json_integer(status));
+    json_dumpf(answer, stdout, JSON_COMPACT);
+}
+
+int machine_program_run(int fd)
+{
+    struct error err = {0};
+    json_auto_t *document = machine_program_read(fd, &err), *answer = json_object();
+    struct parsed_request parsed = {.document = document, .answer = answer};
+    // Not STATUS_FAILED: with debug_exit, that status would seem to come from the guest.
+    int status = document ? machine_program_start(&parsed, &err) : STATUS_USAGE;
+    if (!parsed.request.command)
+        machine_program_answer(answer, status, &err);
+    else if (err.code)
+        fprintf(stderr, "ferry: %s: %s\n", parsed.request.command, err.message);
+    grants_free(&parsed.grants);
+    return status;
+}

@@ -1,0 +1,305 @@
+#include "programs/ferry-machine/machine_saving.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "host/machines/incoming_check.h"
+#include "host/machines/login.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/next_start.h"
+#include "host/machines/saved_memory.h"
+#include "host/snapshots/snapshots.h"
+#include "vmm/machine_migration.h"
+
+// Another program may use the port for `ferry ssh` by now. The description is saved only if the
+// port changes: `ferry set` may have changed it since it was read.
+static int renew_port(struct machine_saving *saving, struct error *err)
+{
+    const char *runtime_dir = saving->request->runtime_dir;
+    char directory[PATH_MAX];
+    uint16_t port = login_find_port(saving->config);
+    int r = saved_machine_path(runtime_dir, saving->config->name, NULL, directory, err);
+    if (!r)
+        r = login_renew_port(saving->config, directory, err);
+    return r || login_find_port(saving->config) == port
+               ? r
+               : saved_machine_write(runtime_dir, saving->config, err);
+}
+
+// A machine from another host may bring the keys for `ferry ssh`. This can change its port.
+static int take_login(const struct machine_saving *saving, struct error *err)
+{
+    const json_t *login = saving->request->incoming_files.login;
+    const char *name = saving->config->name;
+    char directory[PATH_MAX];
+    int r =
+        login ? saved_machine_path(saving->request->runtime_dir, name, NULL, directory, err) : 0;
+    return r || !login
+               ? r
+               : login_import(saving->config, directory, login, saving->former_ssh_port, err);
+}
+
+static bool machine_saving_has_same_disks(const struct machine_config *old,
+                                          const struct machine_config *config)
+{
+    bool same = old->disk_count == config->disk_count;
+    for (unsigned i = 0; same && i < config->disk_count; i++)
+        same =
+            strcmp(old->disks[i].path, config->disks[i].path) == 0 &&
+            disk_identity_compare(&old->disks[i].identity, &config->disks[i].identity) == DISK_SAME;
+    return same;
+}
+
+// Writes an image that came with the machine to its data directory.
+static int keep_image(const struct machine_saving *saving, unsigned which, const char *file,
+                      char **member, struct error *err)
+{
+    const struct start_request *request = saving->request;
+    char path[PATH_MAX];
+    int r = saved_machine_path(request->runtime_dir, saving->config->name, file, path, err);
+    if (!r)
+        r = snapshot_copy_open_file(migration_target_image(request->incoming, which), path, err);
+    return r ? r : machine_config_set_text(member, path, err);
+}
+
+// The source has named the images by their paths on its own host, where this host may have other
+// files. So a machine that comes back uses the paths that it had here, and any other machine keeps
+// the images that came with it.
+static int take_images(const struct machine_saving *saving, const struct machine_config *old,
+                       struct error *err)
+{
+    struct machine_config *config = saving->config;
+    if (saving->request->own_images || !config->kernel)
+        return 0;
+    if (old && old->kernel && !old->initrd == !config->initrd) {
+        int r = machine_config_set_text(&config->kernel, old->kernel, err);
+        return r || !old->initrd ? r : machine_config_set_text(&config->initrd, old->initrd, err);
+    }
+    int r = keep_image(saving, 0, "kernel", &config->kernel, err);
+    return r || !config->initrd ? r : keep_image(saving, 1, "initrd", &config->initrd, err);
+}
+
+// Saves the description of an incoming machine, with what its user has set for the next start.
+static int machine_saving_write_incoming(const struct machine_saving *saving, struct error *err)
+{
+    const struct start_request *request = saving->request;
+    auto_config struct machine_config next = {0};
+    int r = next_start_merge(&next, saving->config, request->requested, request->next_start, err);
+    if (r)
+        return r;
+    return saving->is_next ? saved_machine_write_next(request->runtime_dir, &next, err)
+                           : saved_machine_write(request->runtime_dir, &next, err);
+}
+
+// Saves a machine that was here before. If it comes back with its disks, its old copy stays as it
+// is until the machine runs.
+static int save_return(struct machine_saving *saving, const struct machine_config *old,
+                       struct error *err)
+{
+    const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
+    const struct incoming_files *incoming_files = &saving->request->incoming_files;
+    int migration = saved_migration_read(runtime_dir, name);
+    saving->is_arriving = migration == SAVED_ARRIVING;
+    int r = incoming_check_return(name, migration, err);
+    if (!r)
+        r = take_images(saving, old, err);
+    if (!r)
+        r = take_login(saving, err);
+    bool has_same_disks = machine_saving_has_same_disks(old, saving->config);
+    saving->is_next = !r && (incoming_files->new_disks || !has_same_disks);
+    if (saving->is_next)
+        return machine_saving_write_incoming(saving, err);
+    // A migration over SSH carries along the changes that were made on the other host.
+    bool is_same =
+        !saving->request->requested && !incoming_files->login && !saving->request->offline;
+    return r || is_same ? r : machine_saving_write_incoming(saving, err);
+}
+
+// Gives a UUID to each disk that has none. Returns one bit for each such disk, or -errno.
+static int machine_saving_identify(struct machine_config *config, struct error *err)
+{
+    int identified = 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (disk_identity_is_set(&config->disks[i].identity))
+            continue;
+        int r = disk_identity_create(&config->disks[i].identity, err);
+        if (r)
+            return r;
+        identified |= 1 << i;
+    }
+    return identified;
+}
+
+// The disks of ferry 0.2.0 get their UUIDs now. On a full file system, the machine starts without
+// UUIDs.
+static int machine_saving_take_disks(const struct machine_saving *saving, struct error *err)
+{
+    const char *runtime_dir = saving->request->runtime_dir;
+    struct machine_config *config = saving->config;
+    struct error why = {0};
+    char root[PATH_MAX];
+    int r = saved_machine_root(runtime_dir, root, err);
+    if (!r)
+        r = inventory_take(root, config, err);
+    int identified = r ? r : machine_saving_identify(config, err);
+    if (identified <= 0 || saved_machine_write(runtime_dir, config, &why) == 0)
+        return identified < 0 ? identified : 0;
+    log_warning("the disks have no UUIDs yet: %s", why.message);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (identified & 1 << i)
+            config->disks[i].identity = (struct disk_identity){0};
+    return 0;
+}
+
+static int machine_saving_check_disks(const struct machine_saving *saving, struct error *err)
+{
+    const struct start_request *request = saving->request;
+    char root[PATH_MAX];
+    // Without a data directory, there are no machines that could have left.
+    if (request->lease || !saving->config->disk_count ||
+        saved_machine_root(request->runtime_dir, root, NULL) != 0)
+        return 0;
+    const bool force = request->force || saving->config->force;
+    if (request->save && !request->again)
+        return inventory_admit(root, saving->config, force ? ADMIT_FORCE : 0, err);
+    int r = inventory_check_usable(root, saving->config, force, err);
+    return r || request->offline ? r : inventory_check_bases(root, saving->config, err);
+}
+
+// Prepares the data directory for another start. That needs space only if the port has changed or
+// the machine was elsewhere.
+static int prepare_again(struct machine_saving *saving, struct error *err)
+{
+    const struct start_request *request = saving->request;
+    struct error why = {0};
+    int r =
+        request->force ? 0 : saved_migration_check(request->runtime_dir, saving->config->name, err);
+    if (!r)
+        r = snapshot_restore_finish(SNAPSHOTS_OF(request->runtime_dir, saving->config->name), err);
+    if (!r && !request->snapshot)
+        r = saved_memory_admit_boot(request->runtime_dir, saving->config->name, err);
+    if (!r)
+        r = machine_saving_take_disks(saving, err);
+    if (!r)
+        r = machine_saving_record(saving, SAVED_AT_HOME, err);
+    if (r)
+        return r;
+    if (renew_port(saving, &why) != 0)
+        log_warning("`ferry ssh` may not reach the machine until its next start: %s", why.message);
+    return 0;
+}
+
+// Saves the description of an incoming background machine, so that `ferry start` works on this
+// host. Until the machine runs here, its migration record says that it is elsewhere, so that it
+// can't be started twice.
+static int save_incoming(struct machine_saving *saving, struct error *err)
+{
+    const char *runtime_dir = saving->request->runtime_dir;
+    int fd = saved_migration_open(runtime_dir, saving->config->name, true, err);
+    if (fd < 0)
+        return fd;
+    saving->is_new = true;
+    saving->migration_fd = fd;
+    saving->is_arriving = saving->request->incoming_files.new_disks != 0;
+    int r = migration_record_write(fd, saving->is_arriving ? SAVED_ARRIVING : SAVED_MIGRATED, NULL,
+                                   err);
+    if (!r)
+        r = take_images(saving, NULL, err);
+    if (!r)
+        r = take_login(saving, err);
+    return r ? r : machine_saving_write_incoming(saving, err);
+}
+
+// The source chooses the name, but must not be able to replace or change another machine by that
+// choice.
+static int machine_saving_receive(struct machine_saving *saving, struct error *err)
+{
+    const struct start_request *request = saving->request;
+    const char *runtime_dir = request->runtime_dir, *name = saving->config->name;
+    struct machine_config old;
+    struct error why = {0};
+    if (saved_machine_read_same(runtime_dir, saving->config, &old)) {
+        saving->migration_fd = saved_migration_open(runtime_dir, name, false, err);
+        int r = saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, &old, err);
+        machine_config_free(&old);
+        return r;
+    }
+    if (saved_machine_has_directory(runtime_dir, name))
+        return error_set(err, EEXIST,
+                         "there is already a machine named '%s': remove it (ferry rm %s), or "
+                         "receive the incoming machine under another name (ferry receive NAME)",
+                         name, name);
+    if (request->incoming_files.new_disks || request->incoming_files.login || request->offline ||
+        request->next_start)
+        return save_incoming(saving, err);
+    if (!request->foreground && !saving->config->temporary && save_incoming(saving, &why))
+        log_warning("the machine can't start again on this host: %s", why.message);
+    return 0;
+}
+
+// Saves the description. The machine has its name now, and no other process can start it.
+int machine_saving_begin(struct machine_saving *saving, struct error *err)
+{
+    const struct start_request *request = saving->request;
+    const char *name = saving->config->name;
+    if (request->incoming && !request->lease)
+        return machine_saving_receive(saving, err);
+    int r = machine_saving_check_disks(saving, err);
+    if (r || !request->save)
+        return r;
+    saving->migration_fd =
+        request->record ? request->record
+                        : saved_migration_open(request->runtime_dir, name, !request->again, err);
+    if (saving->migration_fd < 0)
+        return saving->migration_fd;
+    if (request->again)
+        return prepare_again(saving, err);
+    r = saved_machine_check_new(request->runtime_dir, saving->config, err);
+    if (r)
+        return r;
+    saving->is_new = true;
+    r = saved_machine_write(request->runtime_dir, saving->config, err);
+    return r ? r : migration_record_write(saving->migration_fd, SAVED_AT_HOME, NULL, err);
+}
+
+int machine_saving_record(const struct machine_saving *saving, enum saved_migration migration,
+                          struct error *err)
+{
+    if (migration == SAVED_AT_HOME && saving->request->offline)
+        migration = SAVED_STOPPED; // no restart policy may start it
+    return saving->migration_fd < 0
+               ? 0
+               : migration_record_write(saving->migration_fd, migration, NULL, err);
+}
+
+void machine_saving_try_record(const struct machine_saving *saving, enum saved_migration migration)
+{
+    struct error err = {0};
+    if (machine_saving_record(saving, migration, &err) != 0)
+        log_error("%s", err.message);
+}
+
+void machine_saving_record_outgoing(const struct machine_saving *saving, struct machine *machine,
+                                    const char *target)
+{
+    const struct machine_config *config = machine_config(machine);
+    struct error err = {0};
+    if (saving->migration_fd < 0)
+        return;
+    struct outgoing_record outgoing = {.disk_count = config->disk_count};
+    snprintf(outgoing.target, sizeof(outgoing.target), "%s", target);
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct stat st;
+        outgoing.disks[i].is_copied = machine_disk_is_disowned(machine, i, &st);
+        outgoing.disks[i].stamp = disk_stamp_of(&st);
+        outgoing.disks[i].identity = config->disks[i].identity;
+    }
+    if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, &outgoing, &err) != 0)
+        log_error("%s", err.message);
+    // The record's timestamp is evidence, too. On a journaling file system, this fsync() also
+    // commits the disks' timestamps.
+    fsync(saving->migration_fd);
+}

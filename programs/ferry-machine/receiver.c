@@ -1,0 +1,185 @@
+#include "programs/ferry-machine/receiver.h"
+
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/ids.h"
+#include "base/options.h"
+#include "base/text/hex.h"
+#include "base/tls/tls_signer.h"
+#include "host/pools/pools.h"
+#include "programs/ferry-machine/machine_launch.h"
+#include "programs/ferry-machine/machine_process.h"
+
+static int receiver_make_token(char token[MIGRATE_TOKEN_SIZE], struct error *err)
+{
+    uint8_t bytes[16];
+    int r = random_bytes(bytes, sizeof(bytes));
+    if (r < 0)
+        return error_set_errno(err, -r, "generating a token");
+    hex_format(bytes, sizeof(bytes), token);
+    return 0;
+}
+
+// Starts a process that reads and uses the private key, because this process becomes a machine,
+// which must not have the key.
+static int receiver_start_key(struct receiver *receiver, struct error *err)
+{
+    const struct tls_files files = {tls_source(receiver->tls_certificate),
+                                    tls_source(receiver->tls_key), tls_source(receiver->tls_ca)};
+    int signer, r = tls_signer_start_process(&files, TLS_SIGNER_SERVER, &signer, err);
+    if (r == 0)
+        r = tls_credentials_load_signed(&receiver->params.tls, files.certificate, signer, files.ca,
+                                        err);
+    return r; // never freed: the credentials are needed until the process ends
+}
+
+static int receiver_load_tls(struct receiver *receiver, struct error *err)
+{
+    const char *certificate = receiver->tls_certificate, *key = receiver->tls_key,
+               *ca = receiver->tls_ca, *peer = receiver->tls_peer;
+    bool tls = receiver->params.listen.tls;
+    if (peer && !tls_subject_text_is_valid(peer))
+        return error_set(err, EINVAL, "--tls-peer must be sha256:DIGEST or id:ID, not '%s'", peer);
+    if (peer && !tls)
+        return error_set(err, EINVAL, "--tls-peer is for tls://, not for '%s'", receiver->listen);
+    if (!tls)
+        return certificate || key || ca
+                   ? error_set(err, EINVAL, "certificates are for tls://, not for '%s'",
+                               receiver->listen)
+                   : 0;
+    if (!certificate || !key || !ca)
+        return error_set(
+            err, EINVAL,
+            "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides must present a certificate",
+            receiver->listen);
+    receiver->params.tls_peer = peer;
+    return receiver_start_key(receiver, err);
+}
+
+// The cluster says which disks only the source has. Read-only ones may be here already: then their
+// contents are compared. The seed in a machine's own directory is replaced, because it may be
+// incomplete.
+static struct incoming_files plan_incoming_pool_disks(const struct receiver *receiver)
+{
+    const struct start_request *request = &receiver->request;
+    const struct machine_config *devices = &request->grants->devices;
+    struct incoming_files incoming_files = {.new_disks = request->lease->new_disks,
+                                            .lease = request->lease,
+                                            .expected = request->expected,
+                                            .size_limit = receiver->new_disks_size,
+                                            .snapshot_limit = receiver->snapshots_size};
+    for (unsigned i = 0; i < devices->disk_count; i++) {
+        const struct disk_config *disk = &devices->disks[i];
+        if (disk->read_only && access(disk->path, F_OK) == 0 &&
+            !pool_is_seed(disk->path, &request->lease->uuid))
+            incoming_files.new_disks &= ~(1u << i);
+        incoming_files.based_disks |= disk->base ? 1u << i : 0;
+    }
+    return incoming_files;
+}
+
+// A description from this host names all files. Without a token or certificates, anyone could fill
+// this host's disks.
+static struct incoming_files receiver_plan_files(const struct receiver *receiver)
+{
+    const char *directory = receiver->new_disks;
+    if (receiver->request.lease)
+        return plan_incoming_pool_disks(receiver);
+    bool off = directory ? strcmp(directory, "off") == 0 : receiver->insecure;
+    return (struct incoming_files){.may_bring_disks = !off && !receiver->request.grants->config,
+                                   .may_use_images = receiver->allow_images,
+                                   .directory = off ? NULL : directory,
+                                   .size_limit = receiver->new_disks_size,
+                                   .login = receiver->login,
+                                   .removed_snapshots = receiver->removed_snapshots};
+}
+
+static int receiver_prepare(struct receiver *receiver, struct error *err)
+{
+    struct migration_target_params *params = &receiver->params;
+    const struct machine_lease_params *lease = receiver->request.lease;
+    const char *token = receiver->token;
+    if (!receiver->listen)
+        return error_set(err, EINVAL,
+                         "the address to listen at is missing: --listen tcp://ADDRESS:PORT");
+    // A kernel that was restored beside the machine's disks migrates with them.
+    const char *kernel = receiver->request.grants->devices.kernel;
+    params->discard_images =
+        receiver->request.grants->config && !(kernel && strstr(kernel, "/" POOL_COPIED_PREFIX));
+    receiver->request.incoming_files = receiver_plan_files(receiver);
+    // If no source connects before the machine's first deadline, the receiver ends: the machine
+    // could never run.
+    if (lease)
+        params->until_ns = lease->begin_until_ns                   ? lease->begin_until_ns
+                           : lease->deadline_ns == LEASE_UNBOUNDED ? 0
+                                                                   : lease->deadline_ns;
+    int r = channel_address_parse(receiver->listen, true, &params->listen, err);
+    if (!r)
+        r = receiver_load_tls(receiver, err);
+    if (r)
+        return r;
+    if (token && strcmp(token, "auto") == 0)
+        return receiver_make_token(params->token, err);
+    if (token && (!token[0] || strlen(token) >= sizeof(params->token)))
+        return error_set(err, EINVAL, "--token must have 1 to %zu characters",
+                         sizeof(params->token) - 1);
+    snprintf(params->token, sizeof(params->token), "%s", token ? token : "");
+    if (!params->token[0] && !params->tls && !receiver->insecure)
+        return error_set(err, EINVAL,
+                         "anyone could send a machine to '%s': listen at tls://, or add --token "
+                         "auto or --insecure",
+                         receiver->listen);
+    return 0;
+}
+
+int receiver_open(struct receiver *receiver, struct error *err)
+{
+    if (receiver_prepare(receiver, err))
+        return STATUS_USAGE;
+    receiver->listen_fd = channel_listen(&receiver->params.listen, err);
+    return receiver->listen_fd < 0 ? STATUS_FAILED : STATUS_OK;
+}
+
+static int receiver_become(struct receiver *receiver, struct migration_target *target,
+                           struct error *err)
+{
+    struct machine_config *config = migration_target_config(target);
+    const char *command = receiver->has_migrate_options ? "migrate" : "receive";
+    int status = STATUS_FAILED;
+    receiver->request.incoming = target;
+    if (machine_launch_admit(config, &receiver->request, "the source", command, err))
+        migration_target_refuse(target, err);
+    else
+        status = machine_process_run(config, &receiver->request, err);
+    migration_target_free(target);
+    return err->code ? STATUS_FAILED : status;
+}
+
+int receiver_run(struct receiver *receiver, struct error *err)
+{
+    struct migration_target *target;
+    signal(SIGPIPE, SIG_IGN);
+    if (migration_target_accept(&target, receiver->listen_fd, &receiver->params, err) < 0)
+        return STATUS_FAILED;
+    if (receiver->params.stop_fd)
+        close(receiver->params.stop_fd);
+    return receiver_become(receiver, target, err);
+}
+
+int receiver_take(struct receiver *receiver, const struct channel *control,
+                  const struct migrate_hello *hello, struct error *err)
+{
+    struct migration_target_params *params = &receiver->params;
+    struct migration_target *target;
+    setsid();
+    // The parent still uses its signer process, so start a separate signer for this child.
+    if (params->tls)
+        tls_credentials_end_signing(params->tls);
+    if ((params->tls && receiver_start_key(receiver, err) < 0) ||
+        migration_target_take(&target, control, hello, params, err) < 0)
+        return STATUS_FAILED;
+    return receiver_become(receiver, target, err);
+}

@@ -1,0 +1,231 @@
+#include "programs/ferry-machine/ssh_receiver.h"
+
+#include <fcntl.h>
+#include <jansson.h>
+#include <malloc.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
+#include "base/json_fields.h"
+#include "base/net/stream_tunnel.h"
+#include "base/options.h"
+#include "base/process/run_program.h"
+#include "host/machines/incoming_check.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/peer_request.h"
+#include "migrate/channel.h"
+
+enum { REQUEST_LIMIT = 1 << 20, ANSWER_VERSION = 1 };
+
+static void ssh_receiver_wipe(void *memory)
+{
+    if (memory)
+        explicit_bzero(memory, malloc_usable_size(memory));
+    free(memory);
+}
+
+// The request is the first line. It contains a private key, and the JSON parser frees its own copy
+// of that key.
+static json_t *ssh_receiver_read_request(struct error *err)
+{
+    char *line = malloc(REQUEST_LIMIT);
+    json_t *request = NULL;
+    size_t length = 0;
+    json_set_alloc_funcs(malloc, ssh_receiver_wipe);
+    while (line && length < REQUEST_LIMIT) {
+        ssize_t n = read(STDIN_FILENO, line + length, REQUEST_LIMIT - length);
+        if (n <= 0)
+            break;
+        length += (size_t)n;
+        if (line[length - 1] == '\n') {
+            request = json_loadb(line, length, 0, NULL);
+            break;
+        }
+    }
+    if (line)
+        explicit_bzero(line, length);
+    free(line);
+    if (!request)
+        error_set(err, EPROTO, "--stdio is for `ferry migrate`, which gives it certificates");
+    return request;
+}
+
+// Storage for the option values that `receiver` points to, as if the user had given them.
+struct ssh_receiver_options {
+    char endpoint[96], paths[3][32];
+    int fds[3];
+    char new_disks[PATH_MAX];
+    bool direct;                      // other hosts may reach the address
+    struct peer_request descriptions; // also those of a user who has logged in
+};
+
+static void ssh_receiver_free_options(struct ssh_receiver_options *o)
+{
+    peer_request_free(&o->descriptions);
+}
+
+// Stores a string from the request in a file.
+static int ssh_receiver_take_file(struct ssh_receiver_options *o, unsigned index,
+                                  const json_t *request, const char *name, struct error *err)
+{
+    const char *text = json_string_value(json_object_get(request, name));
+    int fd = o->fds[index] = text ? memfd_create(name, MFD_CLOEXEC) : -1;
+    if (!text)
+        return error_set(err, EPROTO, "the source has sent no \"%s\"", name);
+    if (fd < 0 || write(fd, text, strlen(text)) != (ssize_t)strlen(text))
+        return error_set_errno(err, errno, "preparing TLS");
+    snprintf(o->paths[index], sizeof(o->paths[index]), "/proc/self/fd/%d", fd);
+    return 0;
+}
+
+// Finds the address at which the source has reached this host: sshd puts it into SSH_CONNECTION as
+// the third word. Returns false if there is none. In that case the source must connect through ssh.
+static bool ssh_receiver_find_address(char *endpoint, size_t size)
+{
+    struct channel_address address;
+    char host[64];
+    const char *connection = getenv("SSH_CONNECTION");
+    if (connection && sscanf(connection, "%*s %*s %63s", host) == 1) {
+        snprintf(endpoint, size, strchr(host, ':') ? "tls://[%s]:0" : "tls://%s:0", host);
+        if (channel_address_parse_numeric(endpoint, &address, NULL) == 0)
+            return true;
+    }
+    snprintf(endpoint, size, "tls://127.0.0.1:0");
+    return false;
+}
+
+// The user has logged in, so the machine may use all that the request names.
+static int ssh_receiver_trust_request(struct receiver *receiver, struct ssh_receiver_options *o,
+                                      const json_t *request, struct error *err)
+{
+    const json_t *description = json_object_get(request, "description");
+    const json_t *next_start = json_object_get(request, "next_start");
+    const json_t *devices = json_object_get(request, "devices");
+    const char *directory = json_field_text(request, "new_disks");
+    struct machine_config *granted = &receiver->request.grants->devices;
+    if (*directory) // the plan reports a directory that is missing
+        receiver->new_disks = realpath(directory, o->new_disks) ? o->new_disks : directory;
+    if ((description &&
+         machine_config_read(&o->descriptions.requested, description, ORIGIN_SSH, err)) ||
+        (next_start &&
+         machine_config_read(&o->descriptions.next_start, next_start, ORIGIN_SSH, err)))
+        return error_prefix(err, "the description that `ferry migrate` has sent");
+    if (devices && machine_config_from_json(granted, devices, ORIGIN_SSH, err) != 0)
+        return error_prefix(err, "the devices that `ferry migrate` has sent");
+    return machine_options_make_absolute(granted, err);
+}
+
+static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_receiver_options *o,
+                                      const json_t *request, struct error *err)
+{
+    const json_t *description = json_object_get(request, "description");
+    const json_t *next_start = json_object_get(request, "next_start");
+    struct start_request *start = &receiver->request;
+    receiver->login = json_object_get(request, "login");
+    receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
+    receiver->has_migrate_options = json_object_get(request, "devices") != NULL;
+    start->origin = receiver->is_for_peer ? ORIGIN_PEER : ORIGIN_SSH;
+    start->requested = description ? &o->descriptions.requested : NULL;
+    start->next_start = description && next_start ? &o->descriptions.next_start : NULL;
+    return config_origin_is_trusted(start->origin)
+               ? ssh_receiver_trust_request(receiver, o, request, err)
+               : peer_request_admit(&o->descriptions, description, next_start, start->runtime_dir,
+                                    start->name, &start->grants->devices, err);
+}
+
+static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_options *o,
+                               json_t *request, struct error *err)
+{
+    static const char *const names[] = {"certificate", "key", "ca"};
+    o->direct = receiver->listen || ssh_receiver_find_address(o->endpoint, sizeof(o->endpoint));
+    int r = ssh_receiver_apply_request(receiver, o, request, err);
+    for (unsigned i = 0; i < 3 && !r; i++)
+        r = ssh_receiver_take_file(o, i, request, names[i], err);
+    if (!receiver->listen)
+        receiver->listen = o->endpoint;
+    receiver->tls_certificate = o->paths[0];
+    receiver->tls_key = o->paths[1];
+    receiver->tls_ca = o->paths[2];
+    int status = r ? STATUS_FAILED : receiver_open(receiver, err);
+    receiver->listen = receiver->tls_certificate = receiver->tls_key = receiver->tls_ca = NULL;
+    // The machine's process must not have the key.
+    json_object_del(request, "key");
+    for (int i = 0; i < 3; i++)
+        if (o->fds[i] >= 0)
+            close(o->fds[i]);
+    return status;
+}
+
+// The answer begins a new line, because the login may have printed something without a line feed.
+static int ssh_receiver_answer(struct receiver *receiver, const json_t *request,
+                               const struct ssh_receiver_options *o)
+{
+    const json_t *preview = json_object_get(request, "preview");
+    json_t *plan = preview && receiver->request.requested
+                       ? incoming_check_preview(&receiver->request,
+                                                json_object_get(request, "description"), preview)
+                       : NULL;
+    if (*o->descriptions.dropped)
+        json_array_append_new(
+            json_object_get(plan, "notes"),
+            json_sprintf("these settings stay behind, because the source can't choose them: %s",
+                         o->descriptions.dropped));
+    char address[sizeof(receiver->params.listen.text)];
+    channel_address_format(&receiver->params.listen, address, sizeof(address));
+    json_auto_t *answer = json_pack("{s:s, s:b, s:i, s:o*}", "to", address, "direct", o->direct,
+                                    "version", ANSWER_VERSION, "plan", plan);
+    auto_free char *text = json_dumps(answer, 0);
+    json_auto_t *line = text ? json_sprintf("\n%s\n", text) : NULL;
+    return line
+               ? file_stream_write(STDOUT_FILENO, json_string_value(line), json_string_length(line))
+               : -ENOMEM;
+}
+
+static int ssh_receiver_serve_login(struct receiver *receiver, const json_t *request,
+                                    const struct ssh_receiver_options *o, struct error *err)
+{
+    const struct channel_address *own = &receiver->params.listen;
+    signal(SIGPIPE, SIG_IGN);
+    int r = ssh_receiver_answer(receiver, request, o);
+    if (!r)
+        r = stream_tunnel_connect(STDIN_FILENO, STDOUT_FILENO,
+                                  (const struct sockaddr *)&own->address, own->length);
+    return r ? error_set_errno(err, -r, "communicating with `ferry migrate`") : 0;
+}
+
+int receive_by_ssh(struct receiver *receiver, struct error *err)
+{
+    __attribute__((cleanup(ssh_receiver_free_options))) struct ssh_receiver_options options = {
+        .fds = {-1, -1, -1}};
+    int waits[2];
+    json_t *request = ssh_receiver_read_request(err);
+    int status = request ? ssh_receiver_listen(receiver, &options, request, err) : STATUS_FAILED;
+    if (status != STATUS_OK)
+        return status;
+    if (pipe2(waits, O_CLOEXEC) != 0) {
+        error_set_errno(err, errno, "creating a pipe");
+        return STATUS_FAILED;
+    }
+    pid_t child = program_fork_detached();
+    if (child < 0)
+        return STATUS_FAILED;
+    if (child == 0) {
+        close(waits[1]);
+        json_object_del(request, "preview");
+        receiver->params.stop_fd = waits[0];
+        return receiver_run(receiver, err);
+    }
+    close(receiver->listen_fd);
+    int r = ssh_receiver_serve_login(receiver, request, &options, err);
+    close(waits[1]);
+    if (receiver->request.offline)
+        waitpid(child, NULL, 0); // the source waits for this
+    return r ? STATUS_FAILED : STATUS_OK;
+}

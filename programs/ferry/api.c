@@ -1,0 +1,76 @@
+// ferry api: calls any method of a cluster by its name
+#include <stdio.h>
+#include <string.h>
+
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/output.h"
+
+#define API_CLIENT
+#include "cluster/api/method_table.h"
+
+static void list_methods(int format)
+{
+    json_auto_t *list = json_array();
+    for (const struct api_method_entry *method = api_methods; method->name; method++) {
+        if (api_method_is_served(method) && format == OUTPUT_JSON)
+            json_array_append_new(
+                list, json_pack("{s:s, s:s}", "name", method->name, "summary", method->summary));
+        else if (api_method_is_served(method))
+            printf("%-28s %s\n", method->name, method->summary);
+    }
+    if (format == OUTPUT_JSON)
+        output_json(list);
+}
+
+// Adds parameters of the form NAME=VALUE.
+static int api_read_params(const struct api_method_entry *method, char **words, json_t *params,
+                           struct error *err)
+{
+    int r = 0;
+    for (; *words && !r; words++) {
+        char *value = strchr(*words, '=');
+        if (!value)
+            return error_set(err, EINVAL, "'%s': write NAME=VALUE", *words);
+        *value = 0;
+        r = api_add_text(method, *words, value + 1, params, err);
+    }
+    return r ? r : api_check_params(method, params, err);
+}
+
+static int api(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char **words = common->arguments;
+    if (!*words) {
+        if (options_check_form(command, common->given, "without METHOD", "format") != OPTIONS_GO)
+            return STATUS_USAGE;
+        list_methods(common->format);
+        return STATUS_OK;
+    }
+    const struct api_method_entry *method = api_find_method(*words);
+    if (!method || !api_method_is_served(method))
+        return options_usage_error(command, "there is no method '%s': `ferry api` lists them",
+                                   *words);
+    json_t *result = NULL, *params = json_object();
+    if (api_read_params(method, words + 1, params, err)) {
+        json_decref(params);
+        return options_usage_error(command, "%s", err->message);
+    }
+    int r = daemon_call(common, method->name, params, &result, err);
+    if (!r)
+        output_answer(result, common->format, NULL);
+    return r;
+}
+
+const struct subcommand command_api = {
+    .name = "api",
+    .arguments = "[METHOD [PARAMETER=VALUE]...]",
+    .summary = "calls a method of the cluster's API, or lists the methods",
+    .details = "docs/reference/methods.md describes the methods. Objects and lists of objects are "
+               "written as JSON. For a list of\n"
+               "strings, repeat the parameter. Example:\n"
+               "  ferry api vm.log name=web tail=20",
+    .options = options_common,
+    .act = api,
+};

@@ -1,0 +1,259 @@
+// ferry backup
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/json_fields.h"
+#include "base/text/text_list.h"
+#include "base/time_zone.h"
+#include "base/units.h"
+#include "host/backups/backup_schedules.h"
+#include "host/machines/running_machine.h"
+#include "host/machines/saved_machine.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/backups/backups.h"
+#include "programs/ferry/backups/in_cluster.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/command_group.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/other_names.h"
+#include "programs/ferry/text/output.h"
+
+// ---- a machine of this host ----
+
+struct backups_machine {
+    struct control_client *client; // NULL: it is stopped
+    int record;                    // then this lock keeps it stopped
+    struct machine_config config;
+};
+
+int backups_check_machine(const char *runtime_dir, const char *name, struct error *err)
+{
+    struct runtime_dir dir;
+    if (saved_machine_exists(runtime_dir, name))
+        return 0;
+    int r = runtime_dir_open(&dir, runtime_dir, err);
+    if (r)
+        return r;
+    // The processes of a cluster's machines have UUIDs as their names.
+    const bool runs = name_is_free(name) && runtime_dir_is_alive(&dir, name) == 1;
+    runtime_dir_close(&dir);
+    return runs ? 0
+                : error_set(err, ENOENT,
+                            "there is no machine named '%s' (see `ferry ps -a`, and `ferry backup "
+                            "--help`)",
+                            name);
+}
+
+static int backups_hold_stopped(const struct snapshot_home *home, struct backups_machine *machine,
+                                struct error *err)
+{
+    machine->record = saved_migration_open(home->runtime_dir, home->machine, false, err);
+    int r = machine->record < 0 ? machine->record
+                                : saved_migration_check(home->runtime_dir, home->machine, err);
+    if (!r)
+        r = snapshot_restore_finish(home, err);
+    if (!r && machine_config_init(&machine->config) != 0)
+        r = error_set(err, ENOMEM, "out of memory");
+    return r ? r : saved_machine_read(home->runtime_dir, home->machine, &machine->config, err);
+}
+
+static int backups_reach_machine(const struct snapshot_home *home, struct backups_machine *machine,
+                                 struct error *err)
+{
+    struct unknown_devices unknown = {0};
+    struct runtime_dir dir;
+    int r = backups_check_machine(home->runtime_dir, home->machine, err);
+    if (r)
+        return r;
+    r = runtime_dir_open(&dir, home->runtime_dir, err);
+    if (r)
+        return r;
+    r = machine_client_connect(&dir, home->machine, ACCESS_TIMEOUT_MS, &machine->client, err);
+    runtime_dir_close(&dir);
+    if (r == -ESRCH || r == -ENOENT) {
+        *err = (struct error){0};
+        return backups_hold_stopped(home, machine, err);
+    }
+    if (!r)
+        r = running_machine_describe(machine->client, home->runtime_dir, home->machine,
+                                     &machine->config, &unknown, err);
+    return r || !unknown.disk.code ? r
+                                   : error_set(err, unknown.disk.code, "%s", unknown.disk.message);
+}
+
+int backups_make_here(const struct backup_options *o, const struct backup_target *target,
+                      const char *name, json_t **summary, json_t *rules, struct error *err)
+{
+    char zone[TIME_ZONE_SIZE];
+    const struct snapshot_home *home = SNAPSHOTS_OF(o->common.runtime_dir, name);
+    struct backups_machine machine = {.record = -1};
+    auto_display struct backup_display display;
+    backup_display_begin(&display, IMAGE_STEP_BACK_UP);
+    struct machine_freeze freeze = {
+        .runtime_dir = o->common.runtime_dir, .machine = name, .choice = o->freeze};
+    int r = backups_reach_machine(home, &machine, err);
+    const struct backup_request request = {.target = target,
+                                           .name = name,
+                                           .home = home,
+                                           .config = &machine.config,
+                                           .client = machine.client,
+                                           .reads_all = o->full,
+                                           .is_declared_real = o->is_declared_real,
+                                           .slows_guest = o->slow_guest,
+                                           .buffer_size = o->buffer,
+                                           .freeze = &freeze,
+                                           .observer = display.observer};
+    if (!r)
+        r = backup_make(&request, summary, err);
+    struct error why = {0};
+    if (!r && backup_histories_add(o->common.runtime_dir, &machine.config.uuid, target->location,
+                                   *summary, NULL, &why))
+        backup_observer_note(&display.observer,
+                             "`ferry ps` and schedules won't know this backup: %s", why.message);
+    if (!r && o->keep)
+        backup_rules_add(rules, json_field_text(*summary, "uuid"), o->keep, time_zone_local(zone),
+                         &machine.config);
+    control_client_close(machine.client);
+    cleanup_close(&machine.record);
+    machine_config_free(&machine.config);
+    return r;
+}
+
+// ---- the command ----
+
+void backups_print_made(const json_t *summary, int format)
+{
+    const json_t *omitted = json_object_get(summary, "omitted");
+    const unsigned long long cycle = json_field_number(summary, "check_cycle");
+    char read[32], added[32], lacking[300] = "", text[500];
+    for (size_t i = 0; i < json_array_size(omitted); i++)
+        text_list_add(lacking, sizeof(lacking), ", ", "%s",
+                      output_text_of(json_array_get(omitted, i), "what"));
+    snprintf(text, sizeof(text), "is complete%s%s: %s read, %s added",
+             *lacking ? " except for " : "", lacking,
+             units_format_size(json_field_number(summary, "read_bytes"), read, sizeof(read)),
+             units_format_size(json_field_number(summary, "added_bytes"), added, sizeof(added)));
+    if (cycle > 1)
+        text_list_add(text, sizeof(text), "; ", "spot checks cover the disks in %llu backups",
+                      cycle);
+    backups_print(summary, text, format);
+}
+
+static int backups_create_one(const struct backup_options *o, const struct backup_target *target,
+                              const char *name, struct error *err)
+{
+    json_auto_t *summary = NULL, *rules = json_object();
+    if (o->common.in_cluster)
+        return backups_cluster_make(o, target->location, name, err);
+    if (backups_make_here(o, target, name, &summary, rules, err))
+        return o->common.arguments[1] ? error_prefix(err, "%s", name) : -err->code;
+    backups_print_made(summary, o->common.format);
+    if (o->keep && backup_remove_old(target, rules, false, err))
+        return error_prefix(err, "'%s' is backed up, but its old backups aren't removed", name);
+    return 0;
+}
+
+static int backups_find_machines(const struct subcommand *command, struct common_options *common,
+                                 struct error *err)
+{
+    for (char **name = common->arguments; *name; name++) {
+        const bool was_in_cluster = common->in_cluster;
+        if (machine_access_find(command, common, *name, err) ||
+            (common->in_cluster
+                 ? daemon_call(common, "vm.show", json_pack("{s:s}", "name", *name), NULL, err)
+                 : backups_check_machine(common->runtime_dir, *name, err)))
+            return -err->code;
+        if (name > common->arguments && common->in_cluster != was_in_cluster)
+            return error_set(
+                err, EINVAL,
+                "back up this host's machines and the cluster's machines with separate commands");
+    }
+    return 0;
+}
+
+static int backups_create(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct backup_options *o = values;
+    struct backup_target target;
+    int status = STATUS_OK;
+    if (!o->location)
+        return options_usage_error(command, "say where the backup goes: --to DIR");
+    if (backups_find_machines(command, values, err))
+        return -err->code;
+    int r = o->common.in_cluster ? backups_cluster_prepare(o, true, &target, err)
+                                 : backups_prepare_target(o, &target, err);
+    for (char **name = o->common.arguments; *name && !r; name++)
+        if (backups_create_one(o, &target, *name, err))
+            status = command_fail(command, err);
+    return r ? r : status;
+}
+
+static const struct option_spec create_options[] = {
+    TEXT_OPTION("to", "DIR|URL", struct backup_options, location,
+                "the repository: a directory, sftp:[USER@]HOST:PATH, s3:HOST/BUCKET[/PATH], "
+                "rest:https://HOST/PATH or rclone:REMOTE:PATH"),
+    BACKUP_OPTION_PASSWORD,
+    CALL_OPTION("keep", "RULE", backups_option_keep,
+                "then remove old backups: 7d,4w,12m keeps one for each of 7 days, 4 weeks and 12 "
+                "months; also h and y, and a plain number for the newest ones"),
+    CHOICE_OPTION("freeze", "auto|on|off", freeze_choice_names, struct backup_options, freeze,
+                  "briefly freeze the guest's file systems (auto: if the guest has an agent)"),
+    FLAG_OPTION("full", struct backup_options, full,
+                "read the whole disks; only blocks that the repository lacks are stored"),
+    FLAG_OPTION("declare-real", struct backup_options, is_declared_real,
+                "this copy of the machine is the real one, although another has made the newest "
+                "backup; that copy can then make no more"),
+    SIZE_OPTION("buffer", "SIZE", struct backup_options, buffer,
+                "the most local space for a running guest's last changes (4G)", .min = 1 << 20),
+    FLAG_OPTION(
+        "slow-guest", struct backup_options, slow_guest,
+        "limit the guest's writes if its changes don't fit into the buffer, instead of failing"),
+    OPTIONS_COMMON,
+    {0},
+};
+static const struct subcommand backup_create_command = {
+    .name = "backup create",
+    .arguments = "NAME...",
+    .summary = "backs up running or stopped machines, and reads only what has changed",
+    .details = "The repository has restic's format. The first backup creates it, with a random "
+               "password unless you give one.",
+    .options = create_options,
+    OPTION_VALUES(struct backup_options),
+    .act = backups_create,
+};
+
+int backups_run_group(const struct subcommand *command, int argc, char **argv)
+{
+    struct subcommand create = *command->group[0];
+    create.cluster_only = command->cluster_only;
+    create.name = command->name;
+    const struct other_name *other = argc < 2 ? NULL : other_name_find(command->name, argv[1]);
+    bool is_member = argc < 2 || (other && other->kind == OTHER_NAME_SAME);
+    for (const struct subcommand *const *member = command->group; *member && !is_member; member++)
+        is_member = strcmp(strrchr((*member)->name, ' ') + 1, argv[1]) == 0;
+    if (!is_member && strcmp(argv[1], "--help") != 0 && strcmp(argv[1], "-h") != 0)
+        return command_execute(&create, argc, argv);
+    if (!is_member) {
+        options_print_help(&create);
+        putchar('\n');
+    }
+    return command_group_run(command, argc, argv);
+}
+
+static const struct subcommand *const backup_commands[] = {
+    &backup_create_command,   &backup_ls_command,         &backup_inspect_command,
+    &backup_restore_command,  &backup_verify_command,     &backup_prune_command,
+    &backup_schedule_command, &backup_repository_command, NULL,
+};
+const struct subcommand command_backup = {
+    .name = "backup",
+    .arguments = "NAME...",
+    .summary = "saves machines on other storage, and restores them",
+    .examples = "ferry backup web --to /mnt/nas/backups\n"
+                "ferry backup web db --to sftp:anna@nas:backups --keep 7d,4w,12m\n"
+                "ferry backup ls web\n"
+                "ferry backup restore web --at 2026-12-20 --name web2\n",
+    .options = create_options,
+    .group = backup_commands,
+    .run = backups_run_group,
+};

@@ -1,0 +1,247 @@
+// ferry backup restore
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "base/units.h"
+#include "host/backups/backup_hosts.h"
+#include "host/machines/machine_spawn.h"
+#include "programs/ferry/access/machine_access.h"
+#include "programs/ferry/backups/backups.h"
+#include "programs/ferry/backups/in_cluster.h"
+#include "programs/ferry/cluster/cluster_access.h"
+#include "programs/ferry/cluster/vm.h"
+
+static int backups_option_net(void *opaque, const char *text, struct error *err)
+{
+    struct backup_restore *restore = opaque;
+    if (restore->net_count == MACHINE_NETS_LIMIT)
+        return error_set(err, E2BIG, "a machine has at most %d network cards", MACHINE_NETS_LIMIT);
+    restore->nets[restore->net_count++] = text;
+    return 0;
+}
+
+// A disk goes to a machine that only has the same name if the user has named that machine.
+static int backups_restore_disk(const struct backup_options *o, struct backup *backup,
+                                unsigned number, const char *name, struct error *err)
+{
+    char uuid[UUID_TEXT_SIZE];
+    if (!o->restore.name && backups_find_uuid(o->common.runtime_dir, name, uuid) &&
+        strcmp(uuid, json_field_text(backup->summary, "uuid")) != 0)
+        return error_set(err, EINVAL,
+                         "the backup is of another machine than this host's '%s': to give it the "
+                         "disk anyway, add --name %s",
+                         name, name);
+    return backup_restore_disk(backup, number, o->common.runtime_dir, name, err);
+}
+
+// Adds what was restored to the backup's summary: "file" or "name".
+static int backups_restore_from(const struct backup_options *o, struct backup *backup,
+                                unsigned disk, struct error *err)
+{
+    char file[BACKUP_FILE_SIZE];
+    struct backup_restore restore = o->restore;
+    restore.runtime_dir = o->common.runtime_dir;
+    const char *asked = o->common.arguments[0];
+    if (uuid_parse(asked, &(struct uuid){0}) == 0)
+        asked = json_field_text(backup->summary, "machine");
+    if (!restore.name)
+        restore.name = basename(asked); // without a tenant
+    json_object_set_new(backup->summary, o->output ? "file" : "name",
+                        json_string(o->output ? o->output : restore.name));
+    if (o->output && backup->record && !o->disk)
+        return error_set(err, EINVAL, "say which disk goes to the file, such as --disk disk0");
+    if (o->output)
+        return backup_restore_to_file(
+            backup, o->disk ? backup_disk_file(disk, file) : "cluster.backup", o->output, err);
+    if (o->disk)
+        return backups_restore_disk(o, backup, disk, restore.name, err);
+    if (json_object_get(backup->record, "extra"))
+        backup_observer_note(&backup->observer,
+                             "the machine will belong to this host alone: `ferry vm backup "
+                             "restore` restores into a cluster");
+    int r = backup_restore_machine(backup, &restore, err);
+    json_object_set_new(backup->summary, "copy", json_boolean(!restore.keeps_identity));
+    return r;
+}
+
+static int backups_restore_here(const struct backup_options *o, const struct backup_target *target,
+                                unsigned disk, json_t **summary, struct error *err)
+{
+    auto_display struct backup_display display;
+    backup_display_begin(&display, IMAGE_STEP_RESTORE);
+    auto_backup struct backup backup;
+    int r = backups_open(o, true, target, &display, &backup, err);
+    *summary = json_incref(backup.summary);
+    if (!r)
+        r = backups_restore_from(o, &backup, disk, err);
+    if (r)
+        backups_record_damage(o, target, &backup, err);
+    return r;
+}
+
+static int backups_restore_one(const struct backup_options *o, const struct backup_target *target,
+                               unsigned disk, struct error *err)
+{
+    json_auto_t *summary = NULL;
+    char outcome[PATH_MAX];
+    int r = backups_restore_here(o, target, disk, &summary, err);
+    if (r)
+        return r;
+    const char *name = json_field_text(summary, "name");
+    if (o->start &&
+        machine_spawn_saved(name, &(struct start_request){.runtime_dir = o->common.runtime_dir},
+                            err) != STATUS_OK) {
+        error_prefix(err, "'%s' is restored, but doesn't start", name);
+        return -EIO;
+    }
+    if (o->output)
+        snprintf(outcome, sizeof(outcome), "is restored to %s", o->output);
+    else if (o->start)
+        snprintf(outcome, sizeof(outcome), "is restored, and '%s' runs", name);
+    else
+        snprintf(outcome, sizeof(outcome), "is restored. To start it: ferry start %s", name);
+    backups_print(summary, outcome, o->common.format);
+    return 0;
+}
+
+// A machine that is here already is left alone, so the command can be repeated after a failure.
+static int backups_restore_next(const struct backup_options *o, const struct backup_target *target,
+                                const json_t *newest, struct error *err)
+{
+    const char *name = json_field_text(newest, "machine");
+    auto_config struct machine_config present = {0};
+    char text[UUID_TEXT_SIZE];
+    struct backup_options one = *o;
+    struct uuid uuid;
+    uuid_parse(json_field_text(newest, "uuid"), &uuid);
+    int r = backup_host_find_copy(o->common.runtime_dir, &uuid, &present, err);
+    if (r > 0) {
+        fprintf(stderr, "note: '%s' is on this host already\n", present.name);
+        return 0;
+    }
+    one.common.arguments = (char *[]){uuid_format(&uuid, text), NULL};
+    one.restore.name = basename(name);
+    return r || backups_restore_one(&one, target, 0, err) ? error_prefix(err, "%s", name) : 0;
+}
+
+static int backups_restore_all(const struct subcommand *command, const struct backup_options *o,
+                               const struct backup_target *target, struct error *err)
+{
+    json_auto_t *summaries = NULL;
+    struct backup_display display;
+    int status = STATUS_OK;
+    backup_display_begin(&display, IMAGE_STEP_RESTORE);
+    int r = backup_host_find_machines(target, o->host, o->at, &display.observer, &summaries, err);
+    backup_display_end(&display);
+    for (size_t i = 0; i < json_array_size(summaries); i++)
+        if (backups_restore_next(o, target, json_array_get(summaries, i), err))
+            status = command_fail(command, err);
+    return r ? r : status;
+}
+
+// A machine goes to the cluster if the user says so, or if the original is there.
+static int backups_restore_find_place(const struct subcommand *command, struct backup_options *o,
+                                      struct error *err)
+{
+    if (o->all && (command->cluster_only || cluster_access_is_elsewhere(&o->common)))
+        return error_set(err, EINVAL, "--all restores to one host: name each machine of a cluster");
+    if (o->all)
+        return 0;
+    if (o->output)
+        o->common.cluster = NULL; // this computer reads the repository, whatever FERRY_CLUSTER says
+    else if ((o->pool || o->tenant) && cluster_access_is_none(&o->common))
+        return error_set(err, EINVAL, "--pool and --tenant are only for a cluster");
+    else if (o->pool || o->tenant)
+        o->common.in_cluster = true;
+    else
+        return machine_access_find(command, &o->common, o->common.arguments[0], err);
+    return 0;
+}
+
+static int backups_restore(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct backup_options *o = values;
+    struct backup_target target;
+    const int disk = o->disk ? disk_id_parse(o->disk) : 0;
+    if (disk < 0)
+        return options_usage_error(command, "--disk takes the ID of a disk, such as disk0");
+    if (o->output &&
+        options_check_form(command, o->common.given, "with --output",
+                           "output disk from at password-file format runtime-dir") != OPTIONS_GO)
+        return STATUS_USAGE;
+    if (o->all == (o->common.arguments[0] != NULL))
+        return options_usage_error(command, "give either a machine's name or --all");
+    if (o->all &&
+        options_check_form(command, o->common.given, "with --all",
+                           "all host from at password-file declare-dead accept-settings disk-dir "
+                           "start format runtime-dir cluster") != OPTIONS_GO)
+        return STATUS_USAGE;
+    if (backups_restore_find_place(command, values, err))
+        return -err->code;
+    if (o->common.in_cluster && o->restore.disk_dir)
+        return error_set(err, EINVAL, "--disk-dir is for one host: a cluster takes --pool");
+    if (o->common.in_cluster)
+        return backups_cluster_restore(o, err);
+    if (backups_find_source(o, true, &target, err))
+        return -err->code;
+    if (o->all)
+        return backups_restore_all(command, o, &target, err);
+    return backups_restore_one(o, &target, (unsigned)disk, err) ? command_fail(command, err)
+                                                                : STATUS_OK;
+}
+
+static const struct option_spec options[] = {
+    BACKUP_OPTION_FROM,
+    BACKUP_OPTION_AT,
+    BACKUP_OPTION_PASSWORD,
+    TEXT_OPTION("name", "NAME", struct backup_options, restore.name,
+                "the name of the restored machine (that in the backup)"),
+    FLAG_OPTION("declare-dead", struct backup_options, restore.is_original_dead,
+                "the original will never run again, so keep its UUID, MAC addresses and SSH keys",
+                .excludes = "disk"),
+    FLAG_OPTION("accept-settings", struct backup_options, restore.accepts_settings,
+                "also give the machine the networks, ports, folders and policies that the backup "
+                "names (see `ferry backup inspect`)",
+                .excludes = "disk"),
+    TEXT_OPTION("disk-dir", "DIR", struct backup_options, restore.disk_dir,
+                "where the disks go (the machine's data directory)", .excludes = "disk"),
+    FLAG_OPTION("all", struct backup_options, all,
+                "restore all machines of a lost host, as of its last backups"),
+    TEXT_OPTION("host", "NAME", struct backup_options, host,
+                "that host, as in `ferry backup ls --wide` (the only one in the repository)",
+                .needs = "all"),
+    OPTION_USE_ROOM(struct backup_options, use_room),
+    MEMBER_CALL_OPTION("net", "KIND[,...]", backups_option_net, struct backup_options, restore,
+                       "the network of the next card, as for `ferry run`; can be repeated",
+                       .excludes = "disk"),
+    FLAG_OPTION("start", struct backup_options, start,
+                "then start the machine, as a cluster always does"),
+    TEXT_OPTION("disk", "ID", struct backup_options, disk,
+                "restore only this disk, such as disk0, to the stopped machine. Its present disk "
+                "is detached, and keeps its data"),
+    TEXT_OPTION("output", "FILE", struct backup_options, output,
+                "write that disk to a new file instead: raw, or .qcow2, .vmdk, .vdi or .vhdx",
+                .letter = 'o'),
+    TEXT_OPTION("pool", "POOL", struct backup_options, pool,
+                "the pool for the disks (the original's, or the only one)",
+                .scope = OPTION_IN_CLUSTER),
+    TEXT_OPTION("tenant", "NAME", struct backup_options, tenant,
+                "the tenant that owns the machine (the one in TENANT/NAME)",
+                .scope = OPTION_IN_CLUSTER),
+    OPTIONS_COMMON,
+    {0},
+};
+const struct subcommand backup_restore_command = {
+    .name = "backup restore",
+    .arguments = "[NAME]",
+    .summary = "makes a machine, or one disk, from a backup",
+    .details = "The machine keeps its UUID and MAC addresses only if the original was removed or "
+               "is declared dead. Otherwise it is a copy. Limits and other restrictions always "
+               "come back. NAME may also be a UUID.",
+    .examples = "ferry backup restore web --at 2026-12-20 --name web2\n"
+                "ferry backup restore --all --from /mnt/nas/backups --declare-dead --start\n"
+                "ferry backup restore web --disk disk0 --output web.raw\n",
+    .options = options,
+    OPTION_VALUES(struct backup_options),
+    .act = backups_restore,
+};

@@ -1,0 +1,116 @@
+// ferry balloon
+#include <stdio.h>
+
+#include "base/clock.h"
+#include "base/units.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/output.h"
+
+struct balloon_options {
+    struct common_options common;
+    uint64_t wait_ns;
+    bool has_size;
+    uint64_t size;
+};
+
+static void balloon_print_status(const struct balloon_options *o, const char *name,
+                                 const json_t *status)
+{
+    char size[32], target[32], current[32];
+    if (o->common.format == OUTPUT_JSON) {
+        output_json(status);
+        return;
+    }
+    printf("%s: %s of %s (wanted: %s)%s\n", name,
+           units_format_size(output_number_of(status, "current_bytes"), current, sizeof(current)),
+           units_format_size(output_number_of(status, "size_bytes"), size, sizeof(size)),
+           units_format_size(output_number_of(status, "target_bytes"), target, sizeof(target)),
+           json_is_true(json_object_get(status, "driver"))
+               ? ""
+               : "; the guest has no balloon driver yet");
+    const char *key;
+    json_t *value;
+    json_object_foreach (json_object_get(status, "statistics"), key, value)
+        printf("  %s %lld\n", key, (long long)json_integer_value(value));
+}
+
+// Waits until the guest has given the memory that the host asked for. Returns 0, or -ETIMEDOUT with
+// a message.
+static int await_size(struct control_client *client, uint64_t wait_ns, json_t **status,
+                      struct error *err)
+{
+    uint64_t limit = clock_monotonic_ns() + wait_ns;
+    int r = 0;
+    while (r == 0 &&
+           output_number_of(*status, "current_bytes") > output_number_of(*status, "target_bytes")) {
+        uint64_t now = clock_monotonic_ns();
+        if (now >= limit) {
+            char current[32];
+            return error_set(err, ETIMEDOUT, "the guest is still at %s",
+                             units_format_size(output_number_of(*status, "current_bytes"), current,
+                                               sizeof(current)));
+        }
+        json_t *event = NULL;
+        r = control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
+        json_decref(event);
+        if (r == -ETIMEDOUT)
+            r = 0; // check the size one last time
+        if (r == 0) {
+            json_decref(*status);
+            *status = NULL;
+            r = control_client_call(client, "balloon", NULL, NULL, 0, ACCESS_TIMEOUT_MS, status,
+                                    err);
+        }
+    }
+    return r;
+}
+
+static int balloon_one(struct machine_link *link, void *opaque, struct error *err)
+{
+    const struct balloon_options *o = opaque;
+    json_t *params = o->has_size ? json_pack("{s:I}", "size", (json_int_t)o->size) : NULL;
+    json_auto_t *status = NULL;
+    int r = o->wait_ns ? machine_link_call(link, "events.subscribe", NULL, NULL, err) : 0;
+    if (r) {
+        json_decref(params);
+        return r;
+    }
+    r = machine_link_call(link, "balloon", params, &status, err);
+    if (r == 0 && o->wait_ns)
+        r = await_size(link->client, o->wait_ns, &status, err);
+    if (r == 0)
+        balloon_print_status(o, link->name, status);
+    return r;
+}
+
+static int balloon_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct balloon_options *o = values;
+    const char *size = o->common.arguments[1];
+    o->has_size = size != NULL;
+    return size && units_parse_memory(size, &o->size) != 0
+               ? options_usage_error(command, "'%s' is not a size", size)
+               : command_run_on_machines(command, &o->common);
+}
+
+static const struct option_spec options[] = {
+    DURATION_OPTION("wait", "TIME", struct balloon_options, wait_ns,
+                    "wait until the guest has shrunk to SIZE, at most this long", .letter = 'w'),
+    OPTIONS_COMMON,
+    {0},
+};
+const struct subcommand command_balloon = {
+    .name = "balloon",
+    .arguments = "NAME [SIZE]",
+    .summary = "shows or sets how much RAM a guest may use",
+    .details = "The machine must have been started with --balloon, and its guest needs a driver. "
+               "Memory that the\n"
+               "guest gives up returns to the host at once. A larger SIZE gives it back to the "
+               "guest. Without SIZE,\n"
+               "the command prints the present size and the guest's own statistics.",
+    .options = options,
+    OPTION_VALUES(struct balloon_options),
+    .machines = &(const struct machine_command){.on_link = balloon_one},
+    .act = balloon_run,
+};

@@ -1,0 +1,223 @@
+#include "programs/ferry/cluster/cluster_disks.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/output.h"
+
+enum { CALL_MS = 70000 }; // a host waits up to a minute for its storage
+
+void cluster_disks_free(struct cluster_disks *all)
+{
+    json_decref(all->disks);
+    json_decref(all->problems);
+}
+
+static void cluster_disks_add_problem(struct cluster_disks *all, const char *host, const char *text)
+{
+    json_array_append_new(all->problems, json_pack("{s:s, s:s}", "name", host, "problem", text));
+}
+
+// Calls a method of each host, and takes ownership of `params`. Returns the answers by host, or
+// NULL with a message.
+static json_t *cluster_disks_ask_hosts(const struct common_options *common, const char *only,
+                                       const char *method, json_t *params,
+                                       struct cluster_disks *all, struct error *err)
+{
+    json_auto_t *own = params,
+                *hosts = only ? json_pack("{s:[{s:s}]}", "hosts", "name", only) : NULL;
+    const json_t *host, *problem;
+    size_t i, k;
+    *all = (struct cluster_disks){.disks = json_array(), .problems = json_array()};
+    if (!only && daemon_call(common, "cluster.hosts", NULL, &hosts, err) != 0)
+        return NULL;
+    json_t *answers = json_object();
+    json_array_foreach (json_object_get(hosts, "hosts"), i, host) {
+        const char *name = json_field_text(host, "name");
+        json_auto_t *answer = NULL;
+        struct error why = {0};
+        if (strcmp(json_field_text(host, "role"), "witness") == 0)
+            continue;
+        json_object_set_new(own, "host", json_string(name));
+        if (daemon_call_for(common, CALL_MS, method, json_copy(own), &answer, &why) != 0)
+            cluster_disks_add_problem(all, name, why.message);
+        json_array_foreach (json_object_get(answer, "problems"), k, problem)
+            cluster_disks_add_problem(all, name, output_text(problem));
+        json_object_set(answers, name, answer);
+    }
+    return answers;
+}
+
+int cluster_disks_read(const struct common_options *common, const char *only,
+                       struct cluster_disks *all, struct error *err)
+{
+    json_auto_t *answers =
+        cluster_disks_ask_hosts(common, only, "disk.list", json_object(), all, err);
+    json_auto_t *shared = json_object(); // by path
+    json_t *answer, *disk;
+    const char *host;
+    size_t i;
+    json_object_foreach (answers, host, answer) {
+        json_array_foreach (json_object_get(answer, "disks"), i, disk) {
+            const char *path = json_field_text(disk, "path");
+            const json_t *seen = json_object_get(shared, path);
+            bool is_local = json_is_true(json_object_get(disk, "local"));
+            // A host that lacks a mount sees different files at that path.
+            if (!is_local && seen &&
+                strcmp(json_field_text(seen, "problem"), json_field_text(disk, "problem")) == 0)
+                continue;
+            if (!is_local && !seen)
+                json_object_set(shared, path, disk);
+            json_object_set_new(disk, "host", json_string(host));
+            json_array_append(all->disks, disk);
+        }
+    }
+    return answers ? 0 : -err->code;
+}
+
+int cluster_disks_report(const struct subcommand *command, const struct cluster_disks *all)
+{
+    const json_t *problem;
+    size_t i;
+    json_array_foreach (all->problems, i, problem)
+        fprintf(stderr, "ferry: %s: %s: %s\n", command->name, output_text_of(problem, "name"),
+                output_text_of(problem, "problem"));
+    return json_array_size(all->problems) ? STATUS_FAILED : STATUS_OK;
+}
+
+// Returns a new array of the files with this name, UUID or path, or NULL with a message.
+static json_t *cluster_disks_find(const struct cluster_disks *all, const char *reference,
+                                  struct error *err)
+{
+    json_auto_t *found = json_array();
+    json_t *disk;
+    size_t i;
+    json_array_foreach (all->disks, i, disk) {
+        if (reference[0] && (strcmp(json_field_text(disk, "name"), reference) == 0 ||
+                             strcmp(json_field_text(disk, "uuid"), reference) == 0 ||
+                             strcmp(json_field_text(disk, "path"), reference) == 0))
+            json_array_append(found, disk);
+    }
+    if (json_array_size(found))
+        return json_incref(found);
+    error_set(err, ENOENT, "there is no disk '%s' (ferry disk ls --cluster)", reference);
+    return NULL;
+}
+
+int cluster_disks_inspect(const struct subcommand *command, const struct common_options *common,
+                          const char *host, struct error *err)
+{
+    auto_cluster_disks struct cluster_disks all;
+    if (cluster_disks_read(common, host, &all, err) != 0)
+        return -err->code;
+    int status = cluster_disks_report(command, &all);
+    json_t *found = cluster_disks_find(&all, common->arguments[0], err);
+    if (!found)
+        return -err->code;
+    output_answer(found, OUTPUT_JSON, NULL);
+    return status;
+}
+
+// Calls a method for the one file that `reference` means.
+static int cluster_disks_call(const struct common_options *common, const struct cluster_disks *all,
+                              const char *reference, const char *method, json_t **result,
+                              struct error *err)
+{
+    json_auto_t *found = cluster_disks_find(all, reference, err);
+    const json_t *disk = json_array_get(found, 0);
+    if (!disk)
+        return -err->code;
+    if (json_array_size(found) > 1)
+        return error_set(err, EINVAL, "'%s' matches %zu files: specify --host and the path",
+                         reference, json_array_size(found));
+    return daemon_call_for(common, CALL_MS, method,
+                           json_pack("{s:s, s:s}", "host", json_field_text(disk, "host"), "path",
+                                     json_field_text(disk, "path")),
+                           result, err);
+}
+
+int cluster_disks_outdate(const struct subcommand *command, const struct common_options *common,
+                          const char *host, struct error *err)
+{
+    if (!host)
+        return options_usage_error(command, "use --host to specify which copy is old");
+    auto_cluster_disks struct cluster_disks all;
+    int r = cluster_disks_read(common, host, &all, err);
+    cluster_disks_report(command, &all);
+    if (!r)
+        r = cluster_disks_call(common, &all, common->arguments[0], "disk.outdate", NULL, err);
+    if (!r)
+        output_name(common->arguments[0], "old", common->format);
+    return r;
+}
+
+static int cluster_disks_remove_one(const struct common_options *common,
+                                    const struct cluster_disks *all, const char *reference,
+                                    struct error *err)
+{
+    json_auto_t *result = NULL;
+    int r = cluster_disks_call(common, all, reference, "disk.remove", &result, err);
+    if (r)
+        return r;
+    bool is_deleted = json_is_true(json_object_get(result, "deleted"));
+    output_name(reference, is_deleted ? "removed" : "forgotten", common->format);
+    if (!is_deleted && common->format == OUTPUT_TEXT)
+        fprintf(stderr, "note: the file stays, because ferry has not made it\n");
+    return 0;
+}
+
+int cluster_disks_remove(const struct subcommand *command, const struct common_options *common,
+                         const char *host, struct error *err)
+{
+    auto_cluster_disks struct cluster_disks all;
+    int status = STATUS_OK;
+    if (cluster_disks_read(common, host, &all, err) != 0)
+        return -err->code;
+    if (cluster_disks_report(command, &all) != STATUS_OK && !host)
+        return error_set(err, EHOSTUNREACH,
+                         "not all disks are known, so use --host to specify the file");
+    for (char **reference = common->arguments; *reference; reference++)
+        if (cluster_disks_remove_one(common, &all, *reference, err) != 0)
+            status = command_fail(command, err);
+    return status;
+}
+
+int cluster_disks_prune(const struct subcommand *command, const struct common_options *common,
+                        const char *only, bool old, struct error *err)
+{
+    auto_cluster_disks struct cluster_disks all;
+    json_auto_t *answers = cluster_disks_ask_hosts(common, only, "disk.prune",
+                                                   json_pack("{s:b}", "old", old), &all, err);
+    json_t *answer, *path;
+    const char *host;
+    size_t i;
+    json_object_foreach (answers, host, answer) {
+        json_array_foreach (json_object_get(answer, "deleted"), i, path) {
+            json_auto_t *name = json_sprintf("%s on %s", output_text(path), host);
+            output_name(output_text(name), "removed", common->format);
+        }
+    }
+    return answers ? cluster_disks_report(command, &all) : -err->code;
+}
+
+json_t *cluster_disks_check(const struct common_options *common, const char *host,
+                            struct error *err)
+{
+    auto_cluster_disks struct cluster_disks all;
+    const json_t *disk;
+    size_t i;
+    if (cluster_disks_read(common, host, &all, err) != 0)
+        return NULL;
+    json_array_foreach (all.disks, i, disk) {
+        json_auto_t *name =
+            json_sprintf("%s on %s", json_field_text(disk, "name"), json_field_text(disk, "host"));
+        if (json_field_text(disk, "problem")[0])
+            cluster_disks_add_problem(&all, json_string_value(name),
+                                      json_field_text(disk, "problem"));
+    }
+    return json_incref(all.problems);
+}

@@ -1,0 +1,303 @@
+// ferry cluster shutdown, stop and start: what happens to machines before their hosts shut down
+#include <stdio.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/json_fields.h"
+#include "host/machines/machine_client.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/cluster.h"
+#include "programs/ferry/text/output.h"
+
+#define STOP_LIMIT_NS  (120 * NSEC_PER_SEC)
+#define PRESS_AGAIN_NS (5 * NSEC_PER_SEC) // a guest that still boots ignores its power button
+// Long enough for an election. A longer wait would let the machines' deadlines pass.
+enum { STORE_ANSWER_MS = 4000 };
+
+// ---- drained voters ----
+
+struct handover_wait {
+    const char *host;
+    json_t *member; // the host's member in the last status, or NULL
+};
+
+static int cluster_shutdown_check_member(void *opaque, const json_t *status, struct error *err)
+{
+    struct handover_wait *wait = opaque;
+    if (!status)
+        return DAEMON_POLL;
+    json_decref(wait->member);
+    wait->member =
+        json_incref(json_list_find(json_object_get(status, "members"), "name", wait->host));
+    return json_is_true(json_object_get(wait->member, "hands_over")) ? DAEMON_POLL : 0;
+}
+
+void cluster_await_handover(const struct common_options *common, const char *host)
+{
+    struct handover_wait wait = {.host = host};
+    daemon_await(common, 15 * NSEC_PER_SEC, "cluster.status", json_object(),
+                 cluster_shutdown_check_member, &wait, &(struct error){0});
+    if (output_text_of(wait.member, "warning")[0])
+        fprintf(stderr, "warning: %s\n", output_text_of(wait.member, "warning"));
+    json_decref(wait.member);
+}
+
+// ---- with the store ----
+
+// The machines that are still on the host, or on their way to it.
+struct rest {
+    bool migrate;      // ignore machines that can't migrate
+    unsigned failures; // consecutive calls that the store hasn't answered
+};
+
+static int cluster_shutdown_check_rest(void *opaque, const json_t *list, struct error *err)
+{
+    struct rest *rest = opaque;
+    const json_t *machine;
+    unsigned left = 0;
+    size_t i;
+    rest->failures = list ? 0 : rest->failures + 1;
+    if (!list)
+        return rest->failures < 2 ? 1 : -EAGAIN;
+    json_array_foreach (json_object_get(list, "machines"), i, machine) {
+        bool stuck = json_is_true(json_object_get(machine, "stuck"));
+        left += output_text_of(machine, "host")[0] && !(rest->migrate && stuck);
+    }
+    if (left)
+        error_set(err, EAGAIN, "%u machine%s left", left, left == 1 ? " is" : "s are");
+    return left != 0;
+}
+
+// Drains the host until its next boot, and waits until that is done. With `stop`, its agent shuts
+// the machines down, and they start on other hosts.
+static int cluster_shutdown_leave(const struct common_options *common, const char *host, bool stop,
+                                  uint64_t limit, struct error *err)
+{
+    struct rest rest = {.migrate = !stop};
+    int r = daemon_call_for(
+        common, STORE_ANSWER_MS, "cluster.drain",
+        json_pack("{s:s, s:b, s:b}", "host", host, "until_boot", true, "stop", stop), NULL, err);
+    return r ? r
+             : daemon_await(common, limit, "vm.list",
+                            json_pack("{s:s, s:i}", "host", host, "limit", 1000),
+                            cluster_shutdown_check_rest, &rest, err);
+}
+
+static int cluster_shutdown_with_store(const struct common_options *common, bool may_migrate,
+                                       struct error *err)
+{
+    json_auto_t *result = NULL;
+    int r = daemon_call_for(common, STORE_ANSWER_MS, "cluster.status", NULL, &result, err);
+    if (r)
+        return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "the store doesn't answer") : r;
+    const char *host = output_text_of(result, "host");
+    uint64_t drain_ns = output_number_of(result, "drain_at_shutdown_ns");
+    if (may_migrate && drain_ns && cluster_shutdown_leave(common, host, false, drain_ns, err))
+        fprintf(stderr, "ferry: cluster shutdown: not all machines have migrated: %s\n",
+                err->message);
+    r = cluster_shutdown_leave(common, host, true, STOP_LIMIT_NS, err);
+    if (!r)
+        cluster_await_handover(common, host);
+    return r;
+}
+
+// ---- without the store ----
+
+// One round through the cluster's machines on this host.
+struct guest_round {
+    const struct runtime_dir *dir;
+    bool presses;
+    unsigned running, others;
+};
+
+// A guest that is paused at its deadline stays paused: its machine may run on another host by now.
+static int cluster_shutdown_visit_guest(const char *name, bool alive, void *opaque)
+{
+    struct guest_round *round = opaque;
+    struct error err = {0};
+    struct uuid uuid;
+    json_auto_t *query = NULL;
+    // The machines of a cluster have their UUIDs as names.
+    if (!alive || uuid_parse(name, &uuid) ||
+        machine_client_call(round->dir, name, "query", &query, &err) == -ESRCH)
+        return 0;
+    const char *state = json_field_text(query, "state");
+    if (strcmp(state, "running") == 0 && round->presses) {
+        runtime_dir_note_stop_request(round->dir, name);
+        machine_client_call(round->dir, name, "power-button", NULL, &err);
+    }
+    // A process that doesn't answer, or has stopped its guest, is about to end.
+    if (!query || strcmp(state, "running") == 0 || strcmp(state, "stopped") == 0)
+        round->running++;
+    else
+        round->others++;
+    return 0;
+}
+
+// Waits until no guest runs, or it is time to press the power buttons again.
+static int cluster_shutdown_await_guests(struct guest_round *round, struct error *err)
+{
+    const uint64_t end = clock_monotonic_ns() + PRESS_AGAIN_NS;
+    int r = 0;
+    while (!r && round->running && clock_monotonic_ns() < end) {
+        clock_sleep_ns(200 * NSEC_PER_MSEC);
+        *round = (struct guest_round){.dir = round->dir};
+        r = runtime_dir_list(round->dir, cluster_shutdown_visit_guest, round, err);
+    }
+    return r;
+}
+
+// Presses the power buttons until no guest runs any more. `cause` says why the cluster hasn't done
+// that. Returns the cause if there are no guests.
+static int cluster_shutdown_without_store(const struct common_options *common,
+                                          const struct runtime_dir *dir, const struct error *cause,
+                                          struct error *err)
+{
+    const uint64_t end = clock_monotonic_ns() + STOP_LIMIT_NS;
+    struct guest_round round = {.dir = dir, .presses = true};
+    int r = runtime_dir_list(dir, cluster_shutdown_visit_guest, &round, err);
+    if (!r && !round.running && !round.others) {
+        *err = *cause;
+        return -err->code;
+    }
+    fprintf(stderr, "warning: shutting the guests down without the cluster: %s\n", cause->message);
+    while (!r) {
+        r = cluster_shutdown_await_guests(&round, err);
+        // A store that is back must learn of the shutdown, or the machines would start here again.
+        if (!r && cluster_shutdown_with_store(common, false, &(struct error){0}) == 0)
+            return 0;
+        if (r || !round.running || clock_monotonic_ns() >= end)
+            break;
+        round = (struct guest_round){.dir = dir, .presses = true};
+        r = runtime_dir_list(dir, cluster_shutdown_visit_guest, &round, err);
+    }
+    if (r || (!round.running && !round.others))
+        return r;
+    return error_set(
+        err, EBUSY,
+        "not all guests have shut down: %u ignored the power button, and %u stay paused "
+        "(`ferry ps`)",
+        round.running, round.others);
+}
+
+static int cluster_shutdown_shut_down(const struct subcommand *command, void *values,
+                                      struct error *err)
+{
+    const struct common_options *common = values;
+    struct error cause = {0};
+    struct runtime_dir dir;
+    if (cluster_shutdown_with_store(common, true, &cause) == 0)
+        return 0;
+    int r = runtime_dir_open(&dir, common->runtime_dir, err);
+    if (r)
+        return r;
+    r = cluster_shutdown_without_store(common, &dir, &cause, err);
+    runtime_dir_close(&dir);
+    return r;
+}
+
+static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, {0}};
+const struct subcommand cluster_shutdown = {
+    .name = "cluster shutdown",
+    .arguments = "",
+    .summary = "stops this host's machines before a shutdown, so that they start on other hosts",
+    .details =
+        "The systemd unit of ferryd runs this command. With `drain-at-shutdown` in "
+        "ferryd.conf, machines migrate first,\n"
+        "where possible. The host accepts machines again after its next boot, or after\n"
+        "`ferry cluster undrain`. If the store doesn't answer, the command shuts the running "
+        "guests down itself.\n"
+        "Before you switch all hosts off, use `ferry cluster stop`.",
+    .options = options,
+    .act = cluster_shutdown_shut_down,
+};
+
+// ---- the whole cluster ----
+
+static int cluster_shutdown_change_all(const struct common_options *common, const char *method,
+                                       struct error *err)
+{
+    for (;;) {
+        json_auto_t *result = NULL;
+        int r = daemon_call(common, method, NULL, &result, err);
+        if (r || !output_number_of(result, "hosts_left"))
+            return r;
+    }
+}
+
+struct cluster_stop_options {
+    struct common_options common;
+    uint64_t timeout;
+};
+
+// Waits for the hosts whose agents work. Other hosts can't report that their machines have ended.
+static int cluster_shutdown_check_hosts(void *opaque, const json_t *list, struct error *err)
+{
+    const json_t *host, *unmanaged = NULL;
+    size_t i;
+    if (!list)
+        return 1;
+    json_array_foreach (json_object_get(list, "hosts"), i, host) {
+        if (!output_number_of(host, "machines"))
+            continue;
+        if (strcmp(output_text_of(host, "state"), "drained") == 0) {
+            error_set(err, EAGAIN, "host '%s' still has machines", output_text_of(host, "name"));
+            return 1;
+        }
+        unmanaged = host;
+    }
+    return unmanaged
+               ? error_set(err, EBUSY,
+                           "host '%s' is %s, and may still run machines: run `ferry cluster "
+                           "shutdown` there. The other hosts' machines have stopped",
+                           output_text_of(unmanaged, "name"), output_text_of(unmanaged, "state"))
+               : 0;
+}
+
+static int cluster_shutdown_stop_all(const struct subcommand *command, void *values,
+                                     struct error *err)
+{
+    const struct cluster_stop_options *o = values;
+    int r = cluster_shutdown_change_all(&o->common, "cluster.stop", err);
+    if (!r)
+        r = daemon_await(&o->common, o->timeout, "cluster.hosts", json_object(),
+                         cluster_shutdown_check_hosts, NULL, err);
+    if (!r)
+        printf("All machines are shut down. They start again when the hosts have booted, or with "
+               "`ferry cluster start`.\n");
+    return r;
+}
+
+static const struct option_spec stop_options[] = {
+    TIMEOUT_OPTION("timeout", "TIME", struct cluster_stop_options, timeout,
+                   "how long to wait (10m)"),
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+const struct subcommand cluster_stop = {
+    .name = "cluster stop",
+    .arguments = "",
+    .summary = "shuts all machines of the cluster down, so that all hosts can be switched off",
+    .details =
+        "No machine migrates, and none starts on another host. The machines start again when "
+        "the hosts have booted.\n"
+        "Run this command on one host, for example when a UPS reports a power failure.",
+    .options = stop_options,
+    OPTION_VALUES(struct cluster_stop_options, .timeout = 600 * NSEC_PER_SEC),
+    .act = cluster_shutdown_stop_all,
+};
+
+static int cluster_shutdown_start_all(const struct subcommand *command, void *values,
+                                      struct error *err)
+{
+    return cluster_shutdown_change_all(values, "cluster.start", err);
+}
+
+const struct subcommand cluster_start = {
+    .name = "cluster start",
+    .arguments = "",
+    .summary = "starts the machines again after `ferry cluster stop`, without a boot of the hosts",
+    .options = options,
+    .act = cluster_shutdown_start_all,
+};

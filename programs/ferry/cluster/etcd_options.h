@@ -1,0 +1,29 @@
+// The options that say where a new cluster's etcd is.
+#pragma once
+
+#include <jansson.h>
+
+#include "programs/ferry/options.h"
+
+struct etcd_location {
+    const char *url; // etcd://HOST:PORT,HOST:PORT/PREFIX; NULL: the cluster has a store of its own
+    const char *ca, *certificate, *key, *user, *password;
+};
+
+#define ETCD_OPTIONS(type, base)                                                                   \
+    TEXT_OPTION("store", "etcd://HOST:PORT,.../PREFIX", type, base.url,                            \
+                "keep the cluster's data in this etcd, instead of on the hosts"),                  \
+        TEXT_OPTION("store-ca", "FILE", type, base.ca, "CA of etcd's certificates",                \
+                    .needs = "store"),                                                             \
+        TEXT_OPTION("store-cert", "FILE", type, base.certificate, "certificate for etcd",          \
+                    .needs = "store"),                                                             \
+        TEXT_OPTION("store-key", "FILE", type, base.key, "the certificate's private key",          \
+                    .needs = "store"),                                                             \
+        TEXT_OPTION("store-user", "NAME", type, base.user, "user name for etcd",                   \
+                    .needs = "store"),                                                             \
+        TEXT_OPTION("store-password", "FILE", type, base.password,                                 \
+                    "file with the user's password", .needs = "store")
+
+// Builds the parameter `etcd` of `cluster.init`, which is NULL without --store. Reads the files
+// that the options name.
+int etcd_location_read(const struct etcd_location *options, json_t **location, struct error *err);

@@ -1,0 +1,505 @@
+// ferry vm ls, show and explain, and how other commands change machines of a cluster.
+#include <inttypes.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/ids.h"
+#include "cluster/records/records.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/cluster_net.h"
+#include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/migration_progress.h"
+#include "programs/ferry/text/output.h"
+
+// ---- waiting ----
+
+// After this many failed starts, assume that the next start will fail, too.
+enum { FAILED_STARTS = 3 };
+
+struct awaited {
+    const char *state; // NULL: wait for the deletion
+    bool shows, terminal;
+    bool begun, or_paused;
+    uint64_t restarts;  // the count when the wait began
+    struct error shown; // the last status
+};
+
+// Shows what the machine waits for: on a terminal in one line that changes, elsewhere in a line for
+// each step, without the percentages.
+static void vm_show_status(struct awaited *awaited, const struct error *status)
+{
+    const char *text = status->message;
+    size_t step = strcspn(text, ",");
+    if (!awaited->shows || strcmp(awaited->shown.message, text) == 0)
+        return;
+    if (awaited->terminal)
+        fprintf(stderr, "\r%-78.78s", text);
+    else if (strncmp(awaited->shown.message, text, step) != 0)
+        fprintf(stderr, "%.*s\n", (int)step, text);
+    awaited->shown = *status;
+}
+
+// A wait that may only end when a person acts is always shown, with its whole text.
+static void vm_show_obstacle(struct awaited *awaited, const struct error *status)
+{
+    if (strcmp(awaited->shown.message, status->message) == 0)
+        return;
+    fprintf(stderr, "%s%s\n", awaited->terminal && awaited->shown.code ? "\n" : "",
+            status->message);
+    awaited->shown = *status;
+    awaited->shown.code = 0; // the line is complete
+}
+
+// Whether the machine keeps failing, or ferry has stopped retrying.
+static bool is_hopeless(struct awaited *awaited, const json_t *machine)
+{
+    uint64_t restarts = output_number_of(machine, "restarts");
+    if (!awaited->begun)
+        awaited->restarts = restarts;
+    awaited->begun = true;
+    return strcmp(output_text_of(machine, "state"), "failed") == 0 &&
+           restarts >= awaited->restarts + FAILED_STARTS;
+}
+
+static int vm_check_state(void *opaque, const json_t *machine, struct error *err)
+{
+    struct awaited *awaited = opaque;
+    const char *wanted = awaited->state ? awaited->state : "deleted";
+    if (!machine && error_is(err, "not-found"))
+        return awaited->state ? -ENOENT : 0;
+    if (!machine)
+        return 1;
+    const char *state = output_text_of(machine, "state");
+    const char *why = output_text_of(machine, "waits");
+    why = why[0] ? why : output_text_of(machine, "reason");
+    error_set(err, EAGAIN, "%.30s%s%.190s", state, why[0] ? ": " : "", why);
+    if (why[0] && (strcmp(state, "lost") == 0 || json_is_true(json_object_get(machine, "stuck"))))
+        vm_show_obstacle(awaited, err);
+    else
+        vm_show_status(awaited, err);
+    bool is_given_up =
+        strcmp(state, "failed") == 0 && strcmp(output_text_of(machine, "desired"), "stopped") == 0;
+    // A machine whose start has failed is on no host once it is to be stopped.
+    if (strcmp(wanted, "stopped") == 0 && is_given_up)
+        return output_text_of(machine, "host")[0] != 0;
+    if (strcmp(wanted, "running") == 0 && (is_given_up || is_hopeless(awaited, machine)))
+        return -EIO;
+    return strcmp(state, wanted) != 0 && !(awaited->or_paused && strcmp(state, "paused") == 0);
+}
+
+int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,
+                   struct error *err)
+{
+    struct awaited awaited = {.state = gone ? NULL : state,
+                              .shows = o->shows,
+                              .or_paused = o->or_paused,
+                              .terminal = isatty(STDERR_FILENO)};
+    int r = daemon_await(&o->common, o->timeout == VM_TIMEOUT_UNSET ? 0 : o->timeout, "vm.show",
+                         json_pack("{s:s}", "name", name), vm_check_state, &awaited, err);
+    if (awaited.shown.code && awaited.terminal)
+        fputc('\n', stderr);
+    if (r == -EIO)
+        return error_prefix(err, "'%s' doesn't start", name);
+    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still not %s after the timeout", name,
+                                          gone ? "gone" : state)
+                           : r;
+}
+
+static int vm_check_placed(void *opaque, const json_t *machine, struct error *err)
+{
+    if (!machine)
+        return error_is(err, "not-found") ? -ENOENT : 1;
+    error_set(err, EAGAIN, "%s", output_text_of(machine, "reason"));
+    return !output_text_of(machine, "host")[0] &&
+           strcmp(output_text_of(machine, "desired"), "running") == 0;
+}
+
+// A guest may end, or be stopped, before the next answer.
+static int vm_check_first_start(void *opaque, const json_t *machine, struct error *err)
+{
+    if (machine && strcmp(output_text_of(machine, "state"), "stopped") == 0 &&
+        strcmp(output_text_of(machine, "desired"), "stopped") == 0)
+        return json_is_true(json_object_get(machine, "has_run"))
+                   ? 0
+                   : error_set(err, EIO, "it has stopped: %s", output_text_of(machine, "reason"));
+    int r = vm_check_state(opaque, machine, err);
+    return r ? r : !json_is_true(json_object_get(machine, "has_run"));
+}
+
+int vm_await_first_start(const struct common_options *common, const char *name, bool shows,
+                         struct error *err)
+{
+    struct awaited awaited = {
+        .state = "running", .shows = shows, .or_paused = true, .terminal = isatty(STDERR_FILENO)};
+    if (daemon_await(common, 0, "vm.show", json_pack("{s:s}", "name", name), vm_check_placed, NULL,
+                     err))
+        return error_prefix(err, "'%s' gets no host", name);
+    int r = daemon_await(common, 24 * 3600 * NSEC_PER_SEC, "vm.show",
+                         json_pack("{s:s}", "name", name), vm_check_first_start, &awaited, err);
+    if (awaited.shown.code && awaited.terminal)
+        fputc('\n', stderr);
+    return r ? error_prefix(err, "'%s' doesn't start", name) : 0;
+}
+
+// ---- ls, show ----
+
+enum { PAGE = 1000 }; // machines in one answer
+
+static const struct option_spec list_options[] = {
+    FLAG_OPTION("all", struct vm_options, all,
+                "include deleted machines that a lost host hasn't cleaned up yet", .letter = 'a'),
+    OPTIONS_WIDE,
+    OPTIONS_COMMON,
+    {0},
+};
+
+static const struct table_column columns[] = {
+    {.title = "NAME", .least = 12},
+    {.title = "DESIRED"},
+    {.title = "STATE", .is_state = true},
+    {.title = "HOST", .least = 8},
+    {.title = "CPUS", .right = true},
+    {.title = "MEMORY", .right = true},
+    {.title = "WHY", .optional = true, .least = 20},
+    {.title = "UUID", .wide = true},
+    {0},
+};
+
+// The fields of a row of vm.list.
+enum {
+    ROW_UUID,
+    ROW_TENANT,
+    ROW_NAME,
+    ROW_DESIRED,
+    ROW_STATE,
+    ROW_HOST,
+    ROW_CPUS,
+    ROW_MEMORY,
+    ROW_WHY
+};
+
+static void vm_add_row(struct table *table, const char *own_tenant, const char *const *fields)
+{
+    if (strcmp(fields[ROW_TENANT], own_tenant) == 0)
+        table_add(table, "%s", fields[ROW_NAME]);
+    else
+        table_add(table, "%s/%s", fields[ROW_TENANT], fields[ROW_NAME]);
+    for (int i = ROW_DESIRED; i <= ROW_CPUS; i++)
+        table_add(table, "%s", fields[i]);
+    table_add_size(table, strtoull(fields[ROW_MEMORY], NULL, 10));
+    table_add(table, "%s", fields[ROW_WHY]);
+    table_add(table, "%s", fields[ROW_UUID]);
+}
+
+static void vm_add_rows(void *table, json_t *answer)
+{
+    const char *tenant = output_text_of(answer, "tenant");
+    const char *text = json_string_value(json_object_get(answer, "rows"));
+    auto_free char *rows = text ? strdup(text) : NULL;
+    for (char *lines = rows; lines && *lines;) {
+        const char *fields[ROW_WHY + 1];
+        char *rest = strsep(&lines, "\n");
+        for (int i = 0; i < ROW_WHY; i++)
+            fields[i] = rest ? strsep(&rest, " ") : "";
+        fields[ROW_WHY] = rest ? rest : "";
+        vm_add_row(table, tenant, fields);
+    }
+}
+
+// Each page is freed before the next one comes. That is quicker than keeping thousands of objects.
+static int vm_print_table(const struct vm_options *o, json_t *params, struct error *err)
+{
+    struct table *table = table_create(columns, o->common.wide);
+    json_t *for_rows = json_copy(params);
+    json_object_set_new(for_rows, "rows", json_string(o->common.wide ? "wide" : "short"));
+    int r = daemon_visit_pages(&o->common, "vm.list", for_rows, vm_add_rows, table, err);
+    if (r)
+        table_free(table);
+    else
+        table_print(table);
+    return r;
+}
+
+static int vm_list(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct vm_options *o = values;
+    json_auto_t *params = json_pack("{s:b, s:i}", "all", o->all, "limit", PAGE);
+    if (o->common.format != OUTPUT_JSON)
+        return vm_print_table(o, params, err);
+    // The revision is that of the first page, so that the events since then include all later
+    // changes.
+    json_auto_t *result =
+        daemon_read_pages(&o->common, "vm.list", json_incref(params), "machines", err);
+    if (!result)
+        return -err->code;
+    output_json(json_object_get(result, "machines"));
+    return 0;
+}
+
+static const struct subcommand vm_ls = {
+    .name = "vm ls",
+    .arguments = "",
+    .summary = "lists machines with their desired and present state",
+    .options = list_options,
+    OPTION_VALUES(struct vm_options),
+    .act = vm_list,
+};
+
+static const struct subcommand vm_show = {
+    .name = "vm show",
+    .arguments = "NAME",
+    .summary = "shows everything about a machine",
+    .calls = &(const struct method_command){.method = "vm.show"},
+};
+
+// ---- start, stop, delete ----
+
+int vm_change(const struct vm_options *o, const char *name, const char *method, const char *state,
+              struct error *err)
+{
+    json_t *params = json_pack("{s:s}", "name", name);
+    if (o->any_disks)
+        json_object_set_new(params, "force", json_true());
+    if (o->use_room)
+        json_object_set_new(params, "use_room", json_true());
+    if (o->is_restart)
+        json_object_set_new(params, "is_restart", json_true());
+    if (o->all_disks)
+        json_object_set_new(params, "all_disks", json_true());
+    if (o->keep_disks)
+        json_object_set_new(params, "keep_disks", json_true());
+    int r = daemon_call(&o->common, method, params, NULL, err);
+    return r || !o->wait ? r : vm_await_state(o, name, state, strcmp(state, "deleted") == 0, err);
+}
+
+int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
+                        const char *state, struct error *err)
+{
+    int r = vm_change(o, name, method, state, err);
+    if (!r)
+        output_name(name, state, o->common.format);
+    return r;
+}
+
+int vm_check_restart(const struct common_options *common, const char *name, bool for_restore,
+                     struct error *err)
+{
+    enum { CHECK_MS = 90000 }; // a host needs a minute to notice that its storage hangs
+    json_auto_t *result = NULL;
+    const int r = daemon_call_for(common, CHECK_MS, "vm.check_restart",
+                                  json_pack("{s:s, s:b}", "name", name, "restore", for_restore),
+                                  &result, err);
+    if (r)
+        return error_is(err, "unknown-method") ? 0 : r; // 0.2.0 has no such check
+    const char *obstacle = output_text_of(result, "obstacle");
+    if (!obstacle[0])
+        return 0;
+    return error_set(err, EBUSY, "'%s' runs, and couldn't start again: %s", name, obstacle);
+}
+
+// ---- migrate ----
+
+struct migration_watch {
+    const struct vm_options *options;
+    const char *name;
+    struct migration_progress_display display;
+    uint64_t next_ns; // when the machine may be asked again
+    bool is_copying;  // its source has said so since the wait was last extended
+};
+
+static volatile sig_atomic_t interrupted;
+
+static void vm_on_interrupt(int number)
+{
+    (void)number;
+    interrupted = 1;
+}
+
+static void vm_cancel_if_interrupted(const struct migration_watch *watch)
+{
+    struct error why = {0};
+    if (!interrupted)
+        return;
+    interrupted = 0;
+    if (daemon_call(&watch->options->common, "vm.cancel_migration",
+                    json_pack("{s:s}", "name", watch->name), NULL, &why))
+        fprintf(stderr, "warning: the migration can't be cancelled: %s\n", why.message);
+}
+
+// Says which steps the migration has taken, and at the end its result. Neither is worth a long wait
+// for a host that hangs.
+static void vm_report_migration(struct migration_watch *watch, bool is_done)
+{
+    enum { ASK_MS = 1000, SILENT_HOST_MS = 10000 };
+    json_auto_t *status = NULL;
+    if (watch->options->offline || (!is_done && clock_monotonic_ns() < watch->next_ns))
+        return;
+    int r = daemon_call_for(&watch->options->common, ASK_MS, "vm.migration",
+                            json_pack("{s:s}", "name", watch->name), &status, &(struct error){0});
+    const uint64_t pause_ms = r == -ETIMEDOUT ? SILENT_HOST_MS : ASK_MS / 2;
+    watch->next_ns = clock_monotonic_ns() + pause_ms * NSEC_PER_MSEC;
+    const char *phase = output_text_of(status, "phase");
+    watch->is_copying |= strcmp(phase, "preparing") == 0 || strcmp(phase, "rounds") == 0;
+    if (is_done && strcmp(phase, "completed") == 0)
+        migration_progress_print_result(stderr, watch->name, status);
+    else if (strcmp(phase, "rounds") == 0)
+        migration_progress_print_steps(&watch->display, status);
+}
+
+// Returns -EIO if the migration was aborted, and -ECANCELED if it has ended in another way.
+static int vm_check_migration(void *opaque, const json_t *operation, struct error *err)
+{
+    const char *state = output_text_of(operation, "state");
+    if (!operation)
+        return 1;
+    if (strcmp(state, "done") == 0)
+        return 0;
+    const int code = strcmp(state, "running") == 0  ? EAGAIN
+                     : strcmp(state, "failed") == 0 ? EIO
+                                                    : ECANCELED;
+    if (code == EAGAIN) {
+        vm_cancel_if_interrupted(opaque);
+        vm_report_migration(opaque, false);
+    }
+    error_set(err, code, "%s", output_text_of(operation, "message"));
+    return code == EAGAIN ? 1 : -code;
+}
+
+// Adds where the machine is to the error of a migration that was aborted, or is still queued.
+static void vm_explain_migration(const struct vm_options *o, const char *name, const char *to,
+                                 struct error *err)
+{
+    enum { EXPLAIN_MS = 5000 };
+    const struct error cause = *err;
+    json_auto_t *machine = NULL;
+    if (daemon_call_for(&o->common, EXPLAIN_MS, "vm.show", json_pack("{s:s}", "name", name),
+                        &machine, &(struct error){0}))
+        return;
+    const char *host = output_text_of(machine, "host"), *waits = output_text_of(machine, "waits");
+    const char *place = host[0] ? host : output_text_of(machine, "last_host");
+    if (cause.code == EIO && strcmp(place, to) == 0)
+        return; // it has arrived without its memory
+    if (cause.code == EIO)
+        error_set(err, ECANCELED, "%s; '%s' %s on '%s' as before", cause.message, name,
+                  host[0] ? "runs" : "is", place);
+    else if (waits[0])
+        error_set(err, cause.code, "the machine is %s on '%s', and waits %s",
+                  output_text_of(machine, "state"), place, waits);
+}
+
+// `result` is the answer to the request. Its operation keeps the outcome, whereas the machine's
+// record may already show a restart or the next migration. Ctrl-C cancels the migration, and a
+// second one ends the command. Without --timeout, the wait lasts as long as the copy does.
+static int vm_await_migration(const struct vm_options *o, const char *name, const json_t *result,
+                              struct error *err)
+{
+    struct migration_watch watch = {
+        .options = o, .name = name, .next_ns = clock_monotonic_ns() + NSEC_PER_SEC / 2};
+    int r;
+    do {
+        watch.is_copying = false;
+        r = daemon_await(&o->common, o->timeout, "operation.show",
+                         json_pack("{s:s}", "id", output_text_of(result, "operation")),
+                         vm_check_migration, &watch, err);
+    } while (r == -ETIMEDOUT && !o->timeout && watch.is_copying);
+    if (!r && o->common.format != OUTPUT_JSON)
+        vm_report_migration(&watch, true);
+    if (r == -EIO || r == -ETIMEDOUT)
+        vm_explain_migration(o, name, output_text_of(result, "to"), err);
+    if (r == -ETIMEDOUT)
+        error_prefix(err, "'%s' is still migrating to '%s'", name,
+                     o->host ? o->host : output_text_of(result, "to"));
+    return r ? -err->code : 0;
+}
+
+int vm_migrate(const struct vm_options *o, const char *name, json_t *params, struct error *err)
+{
+    json_auto_t *machine = NULL, *result = NULL;
+    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    json_object_set_new(params, "name", json_string(name));
+    if (o->host)
+        json_object_set_new(params, "to", json_string(o->host));
+    if (o->offline)
+        json_object_set_new(params, "offline", json_true());
+    const struct sigaction action = {.sa_handler = vm_on_interrupt, .sa_flags = SA_RESETHAND};
+    if (o->wait)
+        sigaction(SIGINT, &action, NULL);
+    if (!r)
+        r = daemon_call(&o->common, "vm.migrate", params, &result, err);
+    else
+        json_decref(params);
+    if (!r && !o->offline)
+        cluster_net_warn_of_nat(&o->common, machine);
+    if (!r && o->wait)
+        r = vm_await_migration(o, name, result, err);
+    if (!r)
+        output_name(name,
+                    !o->wait     ? "migrating"
+                    : o->offline ? "stopped"
+                                 : "running",
+                    o->common.format);
+    return r;
+}
+
+// ---- explain ----
+
+static void vm_print_explanation(const json_t *result)
+{
+    const char *here = output_text_of(result, "host"), *best = output_text_of(result, "best");
+    const json_t *host;
+    size_t i;
+    printf("%s is %s%s\n", output_text_of(result, "name"), here[0] ? "on " : "nowhere", here);
+    if (best[0])
+        printf("it %s go to %s\n", here[0] ? "could" : "should", best);
+    else if (here[0])
+        printf("no other host fits\n");
+    else
+        printf("%s\n", output_text_of(result, "why_not"));
+    if (output_text_of(result, "waits")[0])
+        printf("it waits: %s\n", output_text_of(result, "waits"));
+    printf("%-16s %8s  %s\n", "HOST", "SCORE", "WHY");
+    json_array_foreach (json_object_get(result, "hosts"), i, host) {
+        bool fits = strcmp(output_text_of(host, "reason"), "fits") == 0;
+        char score[24] = "-";
+        if (fits)
+            snprintf(score, sizeof(score), "%" PRId64, (int64_t)output_number_of(host, "score"));
+        printf("%-16s %8s  %s\n", output_text_of(host, "host"), score,
+               output_text_of(host, "text"));
+    }
+}
+
+static const struct subcommand vm_explain = {
+    .name = "vm explain",
+    .arguments = "NAME",
+    .summary = "explains for each host why a machine fits there or not",
+    .calls = &(const struct method_command){"vm.explain", .print = vm_print_explanation},
+};
+
+// Most commands are shared with local machines. Under `ferry vm`, they only find machines of the
+// cluster.
+static const struct subcommand *const subcommands[] = {
+    &vm_create,          &vm_ls,          &vm_show,         &command_start,      &command_stop,
+    &command_restart,    &command_kill,   &vm_delete,       &vm_migrate_command, &vm_explain,
+    &command_events,     &command_wait,   &command_logs,    &command_console,    &command_screen,
+    &command_screenshot, &command_type,   &command_exec,    &command_ssh,        &vm_restore,
+    &command_cp,         &command_pause,  &command_resume,  &command_reset,      &command_set,
+    &command_cpu,        &command_device, &command_balloon, &command_stats,      &command_why,
+    &command_snapshot,   &command_clone,  &command_backup,  &vm_declare_dead,    NULL,
+};
+
+const struct subcommand command_vm = {
+    .name = "vm",
+    .arguments = "COMMAND ...",
+    .summary = "machines that the cluster places on its hosts",
+    .examples = "ferry vm create web --image debian --wait\n"
+                "ferry vm ls\n",
+    .group = subcommands,
+    .cluster_only = true,
+};

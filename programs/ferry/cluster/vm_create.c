@@ -1,0 +1,319 @@
+// ferry vm create: makes a machine's description and its placement constraints from options and a
+// file
+#include <stdio.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "cluster/worker/cluster_machine.h"
+#include "host/machines/machine_options.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/cluster_access.h"
+#include "programs/ferry/cluster/placement_options.h"
+#include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/text/image_progress.h"
+#include "programs/ferry/text/other_names.h"
+#include "programs/ferry/text/output.h"
+#include "vmm/config/cluster_description.h"
+
+// Machines from an image may have to wait for its download.
+#define IMAGE_TIMEOUT (15 * 60 * NSEC_PER_SEC)
+
+struct create_options {
+    struct vm_options vm;
+    struct cluster_machine machine;
+    const char *file, *restart, *request, *tenant;
+    struct placement_options placement;
+    bool stopped, no_ha, dry_run;
+};
+
+// ---- the file ----
+
+// Applies a file as for `ferry run --config`, which can also have "placement" and "ha".
+static int apply_object(struct create_options *o, json_t *object, struct error *err)
+{
+    json_t *placement = json_object_get(object, "placement"), *ha = json_object_get(object, "ha");
+    if (placement && !json_is_object(placement))
+        return error_set(err, EINVAL, "%s: \"placement\" must be an object", o->file);
+    if (ha && !json_is_boolean(ha))
+        return error_set(err, EINVAL, "%s: \"ha\" must be true or false", o->file);
+    json_object_update(o->placement.constraints, placement);
+    o->no_ha = json_is_false(ha);
+    json_object_del(object, "placement");
+    json_object_del(object, "ha");
+    return cluster_machine_read(&o->machine, object, err) ? error_prefix(err, "%s", o->file) : 0;
+}
+
+// With `disks` or `nets`, the file's disks or networks are ignored, because options replace them.
+static int vm_create_read_file(struct create_options *o, bool disks, bool nets, struct error *err)
+{
+    json_error_t why;
+    json_auto_t *object = json_load_file(o->file, JSON_REJECT_DUPLICATES, &why);
+    if (!object && why.line < 1)
+        return error_set(err, EINVAL, "%s", why.text);
+    if (!object)
+        return error_set(err, EINVAL, "%s, line %d: %s", o->file, why.line, why.text);
+    struct machine_config *config = &o->machine.config;
+    int r = apply_object(o, object, err);
+    // A description with a UUID was printed for another machine, which keeps its addresses.
+    for (unsigned i = 0; config_members_in(object) & CONFIG_UUID && i < config->net_count; i++)
+        machine_config_forget_addresses(&config->nets[i]);
+    return r ? r
+             : machine_config_reset(config, (disks ? CONFIG_DISKS : 0) | (nets ? CONFIG_NETS : 0),
+                                    err);
+}
+
+// ---- everything together ----
+
+static int vm_create_check_name(const char *name, struct error *err)
+{
+    const char *slash = strchr(name, '/');
+    if (slash)
+        return error_set(err, EINVAL, "'%s': to create a tenant's machine, use `%s --tenant %.*s`",
+                         name, slash + 1, (int)(slash - name), name);
+    return name_is_free(name)
+               ? 0
+               : error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, name);
+}
+
+// Adds the keys of the user who runs ferry.
+static void add_own_keys(struct login_options *login)
+{
+    login_keys_add_own(&login->keys);
+    if (!login->keys.count && !login->user_data)
+        fprintf(stderr, "note: you have no SSH key (~/.ssh/*.pub), so only `ferry vm "
+                        "console` lets you in: --ssh-key FILE names a key\n");
+}
+
+static int request_image(struct cluster_machine *machine, json_t *params, struct error *err)
+{
+    struct login_options *login = &machine->options.login;
+    char *data = NULL;
+    size_t length = 0;
+    int r = login_check(login, err);
+    if (!r && login->user_data)
+        r = login_read_user_data(login->user_data, &data, &length, err);
+    if (r)
+        return r;
+    json_t *keys = json_array();
+    for (unsigned i = 0; i < login->keys.count; i++)
+        json_array_append_new(keys, json_string(login->keys.lines[i]));
+    json_object_update_new(params, json_pack("{s:s, s:s, s:o, s:s*}", "image", machine->image,
+                                             "user", login_find_user(login), "ssh_keys", keys,
+                                             "pool", machine->pool));
+    if (machine->options.disk_size)
+        json_object_set_new(params, "disk_size",
+                            json_integer((json_int_t)machine->options.disk_size));
+    if (data && json_object_set_new(params, "user_data", json_stringn(data, length)))
+        r = error_set(err, EINVAL, "user data '%s': it isn't valid UTF-8", login->user_data);
+    free(data);
+    return r;
+}
+
+// Adds to the request what ferryd needs to describe a tenant's machine: the image, and all that
+// differs from other new machines.
+static int request_description(struct create_options *o, json_t *params, struct error *err)
+{
+    struct machine_config *config = &o->machine.config;
+    struct cluster_machine usual;
+    if (!o->machine.image)
+        return error_set(err, EINVAL, "a tenant's machines must start from an image: say --image");
+    int r = new_machine_publish(&o->machine.options, config, err);
+    if (!r)
+        r = request_image(&o->machine, params, err);
+    if (!r && cluster_machine_init(&usual))
+        r = error_set(err, ENOMEM, "out of memory");
+    if (r)
+        return r;
+    new_machine_set_agent(&o->machine.options, config);
+    const config_members members =
+        machine_config_differences(config, &usual.config) | CONFIG_GUEST_AGENT;
+    json_object_set_new(params, "description", machine_config_choices_to_json(config, members));
+    cluster_machine_free(&usual);
+    return 0;
+}
+
+// ---- create ----
+
+static int vm_create_main(const struct subcommand *command, int argc, char **argv);
+static const struct option_spec create_options[] = {
+    TEXT_OPTION(
+        "file", "FILE", struct create_options, file,
+        "the machine's description, as for `ferry run --config`, plus \"placement\" and \"ha\"",
+        .letter = 'f'),
+    TEXT_OPTION("image", "IMAGE", struct create_options, machine.image,
+                "start from this image, such as debian:12: the machine gets a disk of its own, and "
+                "hosts download the image when they need it"),
+    TEXT_OPTION("pool", "POOL|/DIRECTORY", struct create_options, machine.pool,
+                "with an image: the pool for the machine's disk (the only shared or local pool)"),
+    OPTIONS_MACHINE(struct create_options, machine.config),
+    OPTIONS_NEW_MACHINE(struct create_options, machine.config, machine.options),
+    OPTIONS_PLACEMENT(struct create_options, placement),
+    TEXT_OPTION("restart", "always|on-failure|never", struct create_options, restart,
+                "whether the machine restarts after it ends by itself (on-failure)"),
+    FLAG_OPTION("no-ha", struct create_options, no_ha,
+                "the machine keeps running when its host doesn't answer, and never starts "
+                "elsewhere without `ferry vm declare-dead`"),
+    TEXT_OPTION("request", "ID", struct create_options, request,
+                "an ID of your choice: repeating a request with the same ID doesn't create a "
+                "second machine"),
+    TEXT_OPTION("tenant", "TENANT", struct create_options, tenant,
+                "the tenant that owns the machine; outside the tenant, its name is TENANT/NAME"),
+    FLAG_OPTION("stopped", struct create_options, stopped, "don't start the machine"),
+    OPTION_USE_ROOM(struct create_options, vm.use_room),
+    FLAG_OPTION("dry-run", struct create_options, dry_run,
+                "only print the request to the cluster, as JSON", .excludes = "wait"),
+    OPTIONS_MACHINE_SPECIAL(struct create_options, machine.config),
+    VM_OPTIONS_WAIT("wait until the machine runs"),
+    OPTIONS_COMMON,
+    {0},
+};
+// Features of `ferry run` that a cluster doesn't support.
+#define NO_SHARES                                                                                  \
+    "a cluster can't share folders, because they are on one host only: let the guest mount a "     \
+    "network file system, such as NFS"
+static const struct option_hint hints[] = {
+    {"--share", NO_SHARES},
+    {"--volume", NO_SHARES},
+    {"-v", NO_SHARES},
+    {"-d", "leave it out: the machine runs on a host of the cluster anyway"},
+    {"--detach", "leave it out: the machine runs on a host of the cluster anyway"},
+    {"--name", "the name is the argument: `ferry vm create NAME`"},
+    {0},
+};
+
+const struct subcommand vm_create = {
+    .name = "vm create",
+    .arguments = "NAME",
+    .summary = "creates a machine, which the cluster starts on one of its hosts",
+    .details =
+        "Hosts find files by absolute paths, which are the same on all hosts, or as POOL:FILE.\n"
+        "Options override the file's settings, and replace its disks and networks.\n"
+        "With an image, --wait waits up to 15 minutes.",
+    .examples = "ferry vm create web --image debian --memory 2G --wait\n"
+                "ferry vm create db --image debian --pool /srv --host host2\n",
+    .options = create_options,
+    .hints = hints,
+    .more_hints = other_machine_options,
+    .run = vm_create_main,
+};
+
+// Describes the machine. A machine from an image also needs the cluster's pools.
+static json_t *vm_create_describe(struct create_options *o, const char *name, struct error *err)
+{
+    struct cluster_machine *machine = &o->machine;
+    struct image_progress_display display;
+    json_auto_t *hosts = NULL, *copies = NULL;
+    // Without an answer, the creation fails later, unless the pool must be chosen now.
+    if (machine->image && !(machine->pool && *machine->pool == '/') &&
+        daemon_call(&o->vm.common, "cluster.hosts", NULL, &hosts, err) && !machine->pool)
+        return NULL;
+    // Without an answer, only the catalogue and the images of this host are known.
+    if (machine->image && !o->dry_run)
+        daemon_call(&o->vm.common, "image.copies", NULL, &copies, err);
+    *err = (struct error){0};
+    machine->images = json_object_get(copies, "images");
+    machine->hosts = json_object_get(hosts, "hosts");
+    machine->transfer = (struct image_pull_options){
+        .progress = image_progress_show, .note = image_progress_note, .opaque = &display};
+    image_progress_begin(&display);
+    json_t *description = cluster_machine_describe(machine, name, err);
+    image_progress_end(&display);
+    return description;
+}
+
+static int vm_create_machine(struct create_options *o, const char *name, struct error *err)
+{
+    json_t *result = NULL, *params = json_pack("{s:s}", "name", name);
+    int r = vm_create_check_name(name, err);
+    if (!r && o->machine.image)
+        add_own_keys(&o->machine.options.login);
+    if (!r && cluster_access_is_tenant(&o->vm.common))
+        r = request_description(o, params, err);
+    else if (!r && json_object_set_new(params, "description", vm_create_describe(o, name, err)))
+        r = -err->code;
+    if (r) {
+        json_decref(params);
+        return r;
+    }
+    json_object_set_new(params, "start", json_boolean(!o->stopped));
+    if (json_object_size(o->placement.constraints))
+        json_object_set(params, "placement", o->placement.constraints);
+    if (o->placement.host)
+        json_object_set_new(params, "host", json_string(o->placement.host));
+    if (o->vm.use_room)
+        json_object_set_new(params, "use_room", json_true());
+    if (o->no_ha)
+        json_object_set_new(params, "ha", json_false());
+    if (o->restart) // `ferry run` spells it "no"
+        json_object_set_new(params, "restart",
+                            json_string(strcmp(o->restart, "no") == 0 ? "never" : o->restart));
+    if (o->request)
+        json_object_set_new(params, "request", json_string(o->request));
+    if (o->tenant)
+        json_object_set_new(params, "tenant", json_string(o->tenant));
+    if (o->dry_run) {
+        output_json(params);
+        json_decref(params);
+        return 0;
+    }
+    r = daemon_call(&o->vm.common, "vm.create", params, &result, err);
+    char full[DAEMON_NAME_SIZE];
+    snprintf(full, sizeof(full), "%s%s%s", o->tenant ? o->tenant : "", o->tenant ? "/" : "", name);
+    o->vm.shows = o->machine.image;
+    if (o->machine.image && !o->vm.timeout)
+        o->vm.timeout = IMAGE_TIMEOUT;
+    if (!r && o->vm.wait && !o->stopped)
+        r = vm_await_state(&o->vm, full, "running", false, err);
+    if (!r && o->vm.common.format == OUTPUT_JSON)
+        output_json_line(result);
+    else if (!r)
+        printf("%s\n", output_text_of(result, "uuid"));
+    json_decref(result);
+    return r;
+}
+
+static int init_options(struct create_options *o)
+{
+    *o = (struct create_options){.placement.constraints = json_object()};
+    return cluster_machine_init(&o->machine);
+}
+
+static void vm_create_free_options(struct create_options *o)
+{
+    cluster_machine_free(&o->machine);
+    json_decref(o->placement.constraints);
+}
+
+// Reads the file, and parses the options again: they override the file regardless of their
+// position. Returns what options_parse() returns.
+static int parse_over_file(struct create_options *o, int argc, char **argv, char ***arguments)
+{
+    const char *file = o->file;
+    bool disks = o->machine.config.disk_count, nets = o->machine.config.net_count;
+    struct error err = {0};
+    vm_create_free_options(o);
+    int r = init_options(o);
+    o->file = file;
+    r = r ? error_set(&err, ENOMEM, "out of memory") : vm_create_read_file(o, disks, nets, &err);
+    return r ? command_fail(&vm_create, &err) : options_parse(&vm_create, argc, argv, o, arguments);
+}
+
+static int vm_create_main(const struct subcommand *command, int argc, char **argv)
+{
+    struct create_options o;
+    struct error err = {0};
+    char **arguments;
+    if (init_options(&o)) {
+        error_set(&err, ENOMEM, "out of memory");
+        return command_fail(command, &err);
+    }
+    int status = options_parse(command, argc, argv, &o, &arguments);
+    if (status == OPTIONS_GO && o.file)
+        status = parse_over_file(&o, argc, argv, &arguments);
+    // `err` can also have a message after success, from an attempt that was retried.
+    if (status == OPTIONS_GO)
+        status =
+            vm_create_machine(&o, arguments[0], &err) ? command_fail(command, &err) : STATUS_OK;
+    vm_create_free_options(&o);
+    return status;
+}

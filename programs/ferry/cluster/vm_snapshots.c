@@ -1,0 +1,135 @@
+#include "programs/ferry/cluster/vm_snapshots.h"
+
+#include <fcntl.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "cluster/api/streams/snapshot_stream.h"
+#include "host/snapshots/disk_export.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/vm_stream.h"
+#include "programs/ferry/text/output.h"
+
+static json_t *vm_snapshots_read(const struct common_options *common, const char *machine,
+                                 const char *member, struct error *err)
+{
+    json_auto_t *result = NULL;
+    daemon_call(common, "vm.snapshot.list", json_pack("{s:s}", "name", machine), &result, err);
+    json_t *list = json_incref(json_object_get(result, member));
+    if (!list && !err->code)
+        error_set(err, EPROTO, "the cluster's answer has no list of snapshots");
+    return list;
+}
+
+json_t *vm_snapshots_list(const struct common_options *common, const char *machine,
+                          struct error *err)
+{
+    return vm_snapshots_read(common, machine, "snapshots", err);
+}
+
+json_t *vm_snapshots_list_names(const struct common_options *common, const char *machine,
+                                struct error *err)
+{
+    return vm_snapshots_read(common, machine, "names", err);
+}
+
+static int vm_snapshots_is_done(void *opaque, const json_t *result, struct error *err)
+{
+    if (!result)
+        return error_prefix(err, "the machine's host may still be working on the snapshot");
+    if (output_text_of(result, "busy")[0])
+        return DAEMON_POLL; // only the machine's host knows that
+    const char *failure = output_text_of(result, "failure");
+    return failure[0] ? error_set(err, EIO, "%s", failure) : 0;
+}
+
+static int vm_snapshots_await(const struct common_options *common, const char *machine,
+                              const json_t *begun, struct error *err)
+{
+    if (json_is_true(json_object_get(begun, "done")))
+        return 0;
+    return daemon_await(common, DAEMON_WAIT_FOR_EVER, "vm.snapshot.list",
+                        json_pack("{s:s}", "name", machine), vm_snapshots_is_done, NULL, err);
+}
+
+int vm_snapshots_change(const struct common_options *common, const char *method,
+                        const char *machine, const char *name, json_t *more, struct error *err)
+{
+    json_auto_t *result = NULL;
+    json_t *params = json_pack("{s:s, s:s}", "name", machine, "snapshot", name);
+    if (more)
+        json_object_update_new(params, more);
+    int r = daemon_call(common, method, params, &result, err);
+    return r ? r : vm_snapshots_await(common, machine, result, err);
+}
+
+int vm_snapshots_check(const struct common_options *common, const char *machine, const char *name,
+                       struct error *err)
+{
+    json_auto_t *list = vm_snapshots_list(common, machine, err);
+    const json_t *snapshot;
+    size_t i;
+    if (!list)
+        return -err->code;
+    json_array_foreach (list, i, snapshot) {
+        if (strcmp(output_text_of(snapshot, "name"), name) == 0)
+            return 0;
+    }
+    return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine, name,
+                     machine);
+}
+
+int vm_snapshots_verify(const struct common_options *common, const char *machine, const char *name,
+                        enum verify_purpose purpose, struct error *err)
+{
+    const bool for_restore = purpose != VERIFY_ONLY;
+    json_auto_t *result = NULL;
+    json_t *params = json_pack("{s:s, s:s, s:b, s:b}", "name", machine, "snapshot", name, "restore",
+                               for_restore, "partial", purpose == VERIFY_FOR_PARTIAL_RESTORE);
+    int r = daemon_call(common, "vm.snapshot.verify", params, &result, err);
+    if (r && for_restore && error_is(err, "unknown-method")) { // a host of version 0.2.0
+        *err = (struct error){0};
+        return 0;
+    }
+    if (!r)
+        r = vm_snapshots_await(common, machine, result, err);
+    return r ? r : json_is_true(json_object_get(result, "checksums"));
+}
+
+// ---- ferry disk export ----
+
+enum { HELLO_MS = 15000, CHECK_MS = 24 * 3600 * 1000 }; // the host first reads a whole snapshot
+
+static int vm_snapshots_receive_disk(void *client, const char *raw, struct error *err)
+{
+    auto_close int fd = open(raw, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    return fd < 0 ? error_set_errno(err, errno, "making '%s'", raw)
+                  : snapshot_stream_receive(client, fd, err);
+}
+
+int vm_snapshots_export_disk(const struct common_options *common, const char *machine,
+                             const char *snapshot, const char *id, const char *file,
+                             struct error *err)
+{
+    struct control_client *client = NULL;
+    struct vm_stream stream;
+    json_auto_t *shown = NULL;
+    int r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", machine), &shown, err);
+    if (r)
+        return r;
+    json_object_set(shown, "host", json_object_get(shown, "last_host")); // only if it has no host
+    if (!output_text_of(shown, "host")[0])
+        return error_set(err, ENOENT, "'%s' hasn't run yet, so no host has its disks", machine);
+    r = vm_stream_open(&stream, common, shown, json_pack("{s:s}", "what", "disk"), err);
+    if (!r)
+        r = control_client_adopt(&client, stream.fd, HELLO_MS, err);
+    if (!r)
+        r = control_client_call(client, "disk.export",
+                                json_pack("{s:s, s:s*}", "id", id, "snapshot", snapshot), NULL, 0,
+                                CHECK_MS, NULL, err);
+    if (!r)
+        r = disk_export_written(vm_snapshots_receive_disk, client, file, err);
+    control_client_close(client);
+    vm_stream_close(&stream);
+    return r;
+}

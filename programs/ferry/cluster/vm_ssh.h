@@ -1,0 +1,24 @@
+// How ssh and scp reach a machine of a cluster: through `ferry vm ssh --stdio`, and the control
+// proxy on the machine's host.
+#pragma once
+
+#include "base/error.h"
+#include "programs/ferry/options.h"
+
+enum { SSH_WAY_OPTIONS = 8 };
+
+// Options of ssh and scp. They are needed until the process executes ssh or scp, so nothing is
+// freed.
+struct ssh_way {
+    char *options[SSH_WAY_OPTIONS];
+    unsigned count;
+};
+int ssh_way_add(struct ssh_way *way, struct error *err, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
+// `user` logs in; NULL: the user that the machine was made for.
+int vm_ssh_find_way(const struct common_options *common, const char *name, const char *user,
+                    struct ssh_way *way, struct error *err);
+// Connects standard input and output to the machine's SSH server, until one side ends. Waits for a
+// server that hasn't started yet.
+int vm_ssh_join(const struct common_options *common, const char *name, struct error *err);

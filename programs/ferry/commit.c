@@ -1,0 +1,132 @@
+// ferry commit: makes an image from a machine's disk
+#include <fcntl.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "host/clones/template.h"
+#include "host/images/catalogue.h"
+#include "host/images/image_format.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/host/image.h"
+#include "programs/ferry/text/image_progress.h"
+
+struct commit_options {
+    struct common_options common;
+    bool quiet;
+};
+
+// An import goes by a file's contents, and the guest can write any header to its disk.
+static int commit_check_disk(const struct disk_config *disk, struct error *err)
+{
+    auto_close int fd = open(disk->path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return error_set_errno(err, errno, "opening '%s'", disk->path);
+    if (image_format_of(fd) == IMAGE_FORMAT_RAW)
+        return 0;
+    return error_set(err, EINVAL,
+                     "disk%u doesn't begin like a system's disk: `ferry disk export` copies it",
+                     disk->number);
+}
+
+static int commit_import(const struct commit_options *o, const struct image_store *store,
+                         const struct machine_config *config, struct error *err)
+{
+    const struct disk_config *system = NULL;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (!disk->read_only && system)
+            fprintf(stderr, "note: disk%u is not part of the image\n", disk->number);
+        else if (!disk->read_only)
+            system = disk;
+    }
+    if (!system)
+        return error_set(err, ENOENT, "'%s' has no writable disk", o->common.arguments[0]);
+    int r = commit_check_disk(system, err);
+    if (r)
+        return r;
+    struct image_progress_display display;
+    const struct image_pull_options transfer = {.progress = image_progress_show,
+                                                .note = image_progress_note,
+                                                .opaque = &display,
+                                                .size_limit = disk_stamp_read(system->path).size};
+    struct image image;
+    image_progress_begin(&display);
+    display.quiet = o->quiet;
+    r = image_store_import(store, system->path, o->common.arguments[1], &transfer, &image, err);
+    image_progress_end(&display);
+    if (r)
+        return r;
+    image_print(&image, "committed", o->common.format);
+    image_release(&image);
+    return 0;
+}
+
+// Such an image would stand in for the distribution's, and its machines would share one identity.
+static int commit_check_name(const char *name, struct error *err)
+{
+    struct catalogue catalogue;
+    struct published_image published;
+    int r = catalogue_load(&catalogue, err);
+    if (r)
+        return r;
+    if (catalogue_find(&catalogue, name, &published, NULL) == 0)
+        r = error_set(err, EEXIST, "'%s' is a distribution's image: choose another name", name);
+    catalogue_free(&catalogue);
+    return r;
+}
+
+// A template has each disk as one whole file, from one point in time.
+static int commit_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                       struct error *err)
+{
+    const struct commit_options *o = opaque;
+    struct machine_freeze freeze = {.runtime_dir = o->common.runtime_dir, .machine = name};
+    const struct template_request request = {.runtime_dir = o->common.runtime_dir,
+                                             .machine = name,
+                                             .disks_only = true,
+                                             .freeze = &freeze};
+    struct clone_template copy = {0};
+    struct image_store store;
+    auto_config struct machine_config config = {0};
+    int r = commit_check_name(o->common.arguments[1], err) ?: image_store_open(&store, NULL, err);
+    if (r)
+        return r;
+    r = template_open(&copy, &request, err);
+    if (!r)
+        r = template_describe(&copy, &config, err);
+    if (!r)
+        r = commit_import(o, &store, &config, err);
+    template_close(&copy, true);
+    image_store_close(&store);
+    return r;
+}
+
+static int commit_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    return error_set(err, ENOTSUP,
+                     "'%s' is a machine of a cluster: use `ferry disk export %s/disk0 FILE`, and "
+                     "then `ferry image import FILE`",
+                     name, name);
+}
+
+static const struct option_spec commit_options[] = {
+    FLAG_OPTION("quiet", struct commit_options, quiet, "show no progress", .letter = 'q'),
+    OPTIONS_COMMON,
+    {0},
+};
+
+const struct subcommand command_commit = {
+    .name = "commit",
+    .arguments = "NAME IMAGE",
+    .summary = "makes an image from a machine's disk",
+    .details = "The machine may be running: its file systems are frozen for a moment. The image "
+               "has all files of the machine, also its users and secrets. New machines from it get "
+               "their own identity.",
+    .examples = "ferry run --name base debian sh -c 'apt-get update; apt-get install -y gcc'\n"
+                "ferry commit base builder\n",
+    .options = commit_options,
+    OPTION_VALUES(struct commit_options),
+    .machines =
+        &(const struct machine_command){.here = commit_here, .in_cluster = commit_in_cluster},
+};

@@ -1,0 +1,388 @@
+// ferry exec: runs a command in a guest, through ferry-guest or else QEMU's guest agent
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/json_fields.h"
+#include "base/text/base64.h"
+#include "host/machines/saved_machine.h"
+#include "programs/ferry/access/agent_access.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/guest/command_report.h"
+#include "programs/ferry/guest/guest_access.h"
+#include "programs/ferry/guest/run_files.h"
+#include "programs/ferry/guest/stop_signals.h"
+#include "programs/ferry/text/foreign_line.h"
+#include "programs/ferry/text/guest_text.h"
+
+enum {
+    INPUT_LIMIT = 16 << 20,
+    POLL_FIRST_MS = 5,
+    POLL_LAST_MS = 500,
+    KILL_MS = 60000,
+    PROGRAM_START_MS = 10000,
+};
+
+// While a machine of a cluster migrates, its agent doesn't answer.
+#define MIGRATION_NS (10 * NSEC_PER_SEC)
+
+struct exec_options {
+    struct common_options common;
+    struct command_options command;
+    struct run_files files;
+    bool kill;
+    uint64_t started_fd; // is closed when the command starts, for `ferry bench --at`; 0: none
+};
+
+// ---- QEMU's agent: the command's start ----
+
+// Reads standard input to its end. Returns a new JSON string with the input as Base64.
+static int exec_read_input(json_t **input, struct error *err)
+{
+    size_t length = 0;
+    ssize_t n = 1;
+    uint8_t *bytes = malloc(INPUT_LIMIT + 1);
+    char *text = malloc(BASE64_SIZE((size_t)INPUT_LIMIT) + 1);
+    int r = bytes && text ? 0 : error_set(err, ENOMEM, "out of memory");
+    while (r == 0 && n != 0 && length <= INPUT_LIMIT) {
+        n = read(STDIN_FILENO, bytes + length, INPUT_LIMIT + 1 - length);
+        if (n < 0 && errno != EINTR)
+            r = error_set_errno(err, errno, "reading standard input");
+        length += n > 0 ? (size_t)n : 0;
+    }
+    if (r == 0 && length > INPUT_LIMIT)
+        r = error_set(err, EFBIG,
+                      "standard input has more than 16 MiB, which the agent can't take: copy it "
+                      "with `ferry cp`");
+    if (r == 0) {
+        base64_encode(bytes, length, text);
+        *input = json_string(text);
+    }
+    free(bytes);
+    free(text);
+    return r;
+}
+
+static int exec_start_command(const struct common_options *common, char **arguments,
+                              bool interactive, json_int_t *pid, struct error *err)
+{
+    json_t *input = NULL, *result = NULL, *list = json_array();
+    int r = interactive ? exec_read_input(&input, err) : 0;
+    for (char **argument = arguments + 2; *argument && r == 0; argument++)
+        if (json_array_append_new(list, json_string(*argument)) != 0)
+            r = error_set(err, EINVAL, "the argument '%s' is not valid UTF-8", *argument);
+    if (r) {
+        json_decref(input);
+        json_decref(list);
+        return r;
+    }
+    json_t *command = json_pack("{s:s, s:o, s:b, s:o*}", "path", arguments[1], "arg", list,
+                                "capture-output", 1, "input-data", input);
+    // The agent answers when it has all of the input.
+    r = command ? agent_link_call(common, arguments[0], "guest-exec", command, AGENT_OUTPUT_MS,
+                                  &result, err)
+                : error_set(err, EINVAL, "the command is not valid UTF-8");
+    *pid = json_integer_value(json_object_get(result, "pid"));
+    if (r == 0 && *pid <= 0)
+        r = error_set(err, EPROTO, "the guest agent's answer is invalid");
+    json_decref(result);
+    return r;
+}
+
+// ---- QEMU's agent: the command's end ----
+
+// While a machine is paused, also by a snapshot, its commands neither run nor end.
+static bool is_paused(const struct common_options *common, const char *name)
+{
+    json_auto_t *summary = guest_access_query(common, name);
+    const char *state = json_string_value(json_object_get(summary, "state"));
+    return state && strcmp(state, "paused") == 0;
+}
+
+static int exec_await_end(const struct common_options *common, const char *name, json_int_t pid,
+                          json_t **status, struct error *err)
+{
+    unsigned wait = POLL_FIRST_MS;
+    uint64_t answered = clock_monotonic_ns();
+    while (!stop_signals_status()) {
+        int r = agent_link_call(common, name, "guest-exec-status", json_pack("{s:I}", "pid", pid),
+                                AGENT_OUTPUT_MS, status, err);
+        bool patient = common->in_cluster && clock_monotonic_ns() - answered < MIGRATION_NS;
+        if (r && !patient && !is_paused(common, name))
+            return error_prefix(err, "the command has started, but its result is unknown");
+        if (r == 0 && json_is_true(json_object_get(*status, "exited")))
+            return 0;
+        if (r == 0)
+            answered = clock_monotonic_ns();
+        json_decref(*status);
+        *status = NULL;
+        clock_sleep_ns(wait * NSEC_PER_MSEC);
+        wait = wait * 3 / 2 < POLL_LAST_MS ? wait * 3 / 2 : POLL_LAST_MS;
+    }
+    return 0;
+}
+
+// Ends the command in the guest when the user interrupts `ferry exec`.
+static void kill_command(const struct common_options *common, const char *name, json_int_t pid)
+{
+    struct error err = {0};
+    char number[24];
+    snprintf(number, sizeof(number), "%lld", (long long)pid);
+    json_t *command = json_pack("{s:s, s:[s, s]}", "path", "kill", "arg", "-TERM", number);
+    if (agent_link_call(common, name, "guest-exec", command, AGENT_ANSWER_MS, NULL, &err) != 0)
+        fprintf(stderr, "warning: the command keeps running in the guest: %s\n", err.message);
+}
+
+// Prints one output stream of the command.
+static void print_output(const json_t *status, const char *key, const char *truncated, FILE *stream)
+{
+    const json_t *data = json_object_get(status, key);
+    size_t length = json_string_length(data);
+    uint8_t *bytes = length ? (uint8_t *)strdup(json_string_value(data)) : NULL;
+    if (!bytes)
+        return;
+    if (base64_decode(bytes, &length) != 0) {
+        fprintf(stderr, "ferry: exec: the agent's answer has no valid %s\n", key);
+        length = 0;
+    }
+    struct guest_text text = {0};
+    guest_text_print(&text, bytes, length, stream);
+    guest_text_end(&text, stream);
+    fflush(stream);
+    free(bytes);
+    if (json_is_true(json_object_get(status, truncated)))
+        fprintf(stderr, "warning: the agent keeps only the first 16 MiB of the output\n");
+}
+
+static int exec_finish(const json_t *status)
+{
+    const json_t *code = json_object_get(status, "exitcode");
+    const json_t *killed_by = json_object_get(status, "signal");
+    print_output(status, "out-data", "out-truncated", stdout);
+    print_output(status, "err-data", "err-truncated", stderr);
+    return killed_by ? STATUS_SIGNAL + (int)(json_integer_value(killed_by) & 127)
+                     : (int)(json_integer_value(code) & 255);
+}
+
+// Without an agent, `ferry ssh` may help: but only with a machine to which ferry has a key.
+static void hint_at_ssh(const char *runtime_dir, const char *name)
+{
+    char path[PATH_MAX];
+    if (saved_machine_path(runtime_dir, name, "ssh_config", path, NULL) == 0 &&
+        access(path, R_OK) == 0)
+        fprintf(stderr, " (`ferry ssh %s` needs no agent)", name);
+}
+
+// The guest agent has one code for all its errors (GenericError). Only its message, which ends with
+// the guest's strerror(), tells why a command didn't start.
+static int exec_status_of(const struct error *err)
+{
+    if (err->code == EREMOTEIO && strstr(err->message, "No such file"))
+        return STATUS_NOT_FOUND;
+    if (err->code == EREMOTEIO && strstr(err->message, "Permission denied"))
+        return STATUS_NOT_EXECUTABLE;
+    return STATUS_FERRY_FAILED;
+}
+
+static void exec_note_migration(const char *runtime_dir, const char *name)
+{
+    struct runtime_dir dir;
+    struct error note = {0};
+    if (runtime_dir_open(&dir, runtime_dir, &note) != 0)
+        return;
+    if (machine_client_has_migrated(&dir, name, &note))
+        fprintf(stderr, "note: %s\n", note.message);
+    runtime_dir_close(&dir);
+}
+
+static int exec_fail(const struct subcommand *command, const struct common_options *common,
+                     const struct error *err, const char *name)
+{
+    int status = exec_status_of(err);
+    fprintf(stderr, "ferry: %s: %s", command->name, err->message);
+    bool without_agent = err->answer || err->code == ETIMEDOUT || err->code == ENOTSUP;
+    if (status == STATUS_FERRY_FAILED && without_agent && !common->in_cluster)
+        hint_at_ssh(common->runtime_dir, name);
+    fprintf(stderr, "\n");
+    // With ESRCH, the message has said why the machine isn't running.
+    if (status == STATUS_FERRY_FAILED && !common->in_cluster && err->code != ESRCH)
+        exec_note_migration(common->runtime_dir, name);
+    return status;
+}
+
+static int exec_by_agent(const struct subcommand *command, const struct exec_options *o,
+                         char **arguments)
+{
+    const struct common_options *common = &o->common;
+    const struct command_options *wanted = &o->command;
+    struct error err = {0};
+    json_int_t pid = 0;
+    json_auto_t *status = NULL;
+    const bool reads = wanted->interactive && !wanted->is_detached;
+    if (guest_access_confine(common, GUEST_ACCESS_CALLS, &err) != 0 ||
+        exec_start_command(common, arguments, reads, &pid, &err) != 0)
+        return exec_fail(command, common, &err, arguments[0]);
+    if (wanted->is_detached)
+        return STATUS_OK;
+    if (stop_signals_begin(wanted->timeout_ns, &err) != 0 ||
+        exec_await_end(common, arguments[0], pid, &status, &err) != 0)
+        return exec_fail(command, common, &err, arguments[0]);
+    if (!stop_signals_status())
+        return exec_finish(status);
+    kill_command(common, arguments[0], pid);
+    return command_session_fail(command, NULL, &err);
+}
+
+// ---- ferry-guest ----
+
+static int exec_open_files(struct exec_options *o, const char *name, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    const bool has_files = o->files.inputs.count || o->files.outputs.count || o->command.report ||
+                           o->command.variable_file_count;
+    int r = has_files ? guest_access_read_shares(&o->common, name, &config, err) : 0;
+    return r ? r : run_files_open(&o->files, &o->command, &config, err);
+}
+
+static int exec_by_program(const struct subcommand *command, struct exec_options *o,
+                           char **arguments)
+{
+    struct guest_access access = {0};
+    struct guest_exit end = {0};
+    struct command_report report = {0};
+    struct error err = {0};
+    const char *name = arguments[0];
+    int r = exec_open_files(o, name, &err)
+                ?: command_report_open(&report, &o->command, o->common.runtime_dir, name,
+                                       arguments + 1, &err);
+    if (!r)
+        r = stop_signals_begin(o->command.timeout_ns, &err);
+    if (!r)
+        r = guest_access_open(&access, &o->common, name, &err);
+    if (r == -ENOTSUP)
+        error_prefix(&err, "QEMU's agent has only --interactive and --timeout: use `ferry ssh`");
+    if (!r)
+        r = guest_access_confine(&o->common, o->command.report ? CALLS_FILES : 0, &err);
+    if (!r) {
+        r = guest_client_await_program(access.client, PROGRAM_START_MS, &err);
+        if (r == -ETIMEDOUT)
+            error_set(
+                &err, ENOTCONN,
+                "ferry-guest doesn't run in '%s': the guest is still booting (ferry wait --ready "
+                "%s), or has no cloud-init",
+                name, name);
+    }
+    const bool kills = !r && o->kill;
+    if (kills)
+        guest_client_own_machine(access.client);
+    if (o->started_fd)
+        close((int)o->started_fd);
+    if (!r)
+        r = run_files_copy_inputs(&o->files, access.client, &o->command, &err);
+    const bool has_run = r == 0;
+    if (has_run)
+        r = command_report_run(&report, access.client, &o->command, arguments + 1, &end, &err);
+    const bool has_timed_out = has_run && stop_signals_status() == STATUS_TIMEOUT;
+    int status = end.status;
+    if (r || stop_signals_status())
+        status = command_session_fail(command, access.client, &err);
+    else if (!run_files_copy_outputs(&o->files, access.client, &o->command, command) && !status)
+        status = STATUS_FERRY_FAILED;
+    if (has_timed_out && o->files.outputs.count) {
+        command_session_continue(access.client);
+        run_files_copy_outputs(&o->files, access.client, &o->command, command);
+    }
+    if (kills && !guest_client_kill_machine(access.client, KILL_MS))
+        fprintf(stderr, "warning: '%s' may still run: `ferry kill` ends it\n", name);
+    guest_access_close(&access);
+    return command_report_end(&report, command, status);
+}
+
+static int exec_run_command(const struct subcommand *command, struct exec_options *o,
+                            char **arguments, struct error *err)
+{
+    const struct command_options *wanted = &o->command;
+    json_auto_t *summary = guest_access_query(&o->common, arguments[0]);
+    const json_t *program = json_object_get(summary, "guest_program");
+    const bool needs_program = *wanted->environment || wanted->directory || wanted->user ||
+                               wanted->terminal || wanted->report || o->files.inputs.count ||
+                               o->files.outputs.count || o->kill;
+    if (!needs_program && !json_is_true(program) &&
+        (!program || json_is_true(json_object_get(summary, "agent"))))
+        return exec_by_agent(command, o, arguments);
+    if (strcmp(json_field_text(summary, "state"), "paused") != 0)
+        return exec_by_program(command, o, arguments);
+    error_set(err, EBUSY, "'%s' is paused (ferry resume %s)", arguments[0], arguments[0]);
+    return command_session_fail(command, NULL, err);
+}
+
+static int exec(const struct subcommand *command, void *values, struct error *err)
+{
+    struct exec_options *o = values;
+    char **arguments = o->common.arguments;
+    o->command.is_in_background = o->command.is_detached;
+    if (o->command.is_detached &&
+        (o->files.outputs.count || o->command.report || o->kill || o->command.timeout_ns))
+        return options_usage_error(command, "--out, --report, --timeout and --kill wait for the "
+                                            "command's end, so leave out --detach");
+    if (machine_access_find(command, &o->common, arguments[0], err) != 0)
+        return exec_fail(command, &o->common, err, arguments[0]);
+    // `ferry exec NAME -- COMMAND`: the dashes are only for readability.
+    if (strcmp(arguments[1], "--") == 0 && arguments[2]) {
+        arguments[1] = arguments[0];
+        arguments++;
+    } else if (*arguments[1] == '-') {
+        return options_usage_error(command, "'%s' is no command: options come before the name",
+                                   arguments[1]);
+    }
+    const int status = exec_run_command(command, o, arguments, err);
+    run_files_close(&o->files);
+    command_options_free(&o->command);
+    return status;
+}
+
+static const struct option_spec options[] = {
+    FLAG_OPTION("detach", struct exec_options, command.is_detached,
+                "return when the command runs, and drop its output", .letter = 'd'),
+    OPTIONS_COMMAND(struct exec_options, command),
+    TEXT_OPTION(
+        "user", "USER[:GROUP]", struct exec_options, command.user,
+        "run the command as this user, by name or number, in that user's home directory (root)",
+        .letter = 'u'),
+    TIMEOUT_OPTION("timeout", "TIME", struct exec_options, command.timeout_ns,
+                   "end the command after this time, with the exit status 124"),
+    OPTIONS_RUN_FILES(struct exec_options, files),
+    OPTION_REPORT(struct exec_options, command.report, .scope = OPTION_HERE),
+    FLAG_OPTION("kill", struct exec_options, kill,
+                "kill the machine when the command has ended, also on the target of a migration",
+                .scope = OPTION_HERE),
+    NUMBER_OPTION("started-fd", "N", struct exec_options, started_fd, NULL, .min = 3,
+                  .max = INT_MAX),
+    OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
+    {0},
+};
+const struct subcommand command_exec = {
+    .name = "exec",
+    .arguments = "NAME [--] COMMAND [ARGUMENT]...",
+    .summary = "runs a command in a guest",
+    .details = "The command runs without a shell: use `sh -c '...'` for pipes. Ctrl-C ends it.\n"
+               "In a machine from an image, ferry-guest runs the command, which continues through "
+               "migrations.\n"
+               "Other guests need QEMU's agent. It has only -i, -d and --timeout, takes all input "
+               "first, and returns\n"
+               "the output at the end, up to 16 MiB each.\n\n"
+               "Exit status: the command's own, or 128 + N after signal N. 123: the guest crashed "
+               "or was reset.\n"
+               "124: the timeout. 125: ferry failed. 126: the command can't be executed. 127: it "
+               "was not found.",
+    .examples = "ferry exec web -- uname -a\n"
+                "ferry exec -it web bash\n",
+    .options = options,
+    .options_first = true,
+    .advise = foreign_line_print,
+    OPTION_VALUES(struct exec_options),
+    .act = exec,
+};

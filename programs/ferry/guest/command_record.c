@@ -1,0 +1,171 @@
+#include "programs/ferry/guest/command_record.h"
+
+#include <fcntl.h>
+#include <string.h>
+#include <sys/file.h>
+
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+#include "base/files/file_range.h"
+#include "base/files/regular_file.h"
+#include "programs/ferry/text/output.h"
+#include "vmm/control/console_hub.h"
+
+#define REASON_EXITED "exited"
+#define DROPPED_BYTES "dropped_bytes"
+enum { RECORD_LIMIT = 16 << 20, END_SIZE = 64 };
+
+// The machine's process can write to this directory, so only a new file is safe.
+static int command_record_create_file(const struct runtime_dir *dir, const char *name,
+                                      const char *file, int *fd, struct error *err)
+{
+    char path[PATH_MAX];
+    if (runtime_dir_path(dir, name, file, path) != 0)
+        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+    *fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    return *fd < 0 || flock(*fd, LOCK_EX) != 0 ? error_set_errno(err, errno, "creating '%s'", path)
+                                               : 0;
+}
+
+// The document only grows, so one write replaces it. Returns 0 or -errno.
+static int command_record_write(const struct command_record *record)
+{
+    auto_free char *text = json_dumps(record->document, JSON_COMPACT);
+    if (!text)
+        return -ENOMEM;
+    // The status must fit even if the file system is full by then.
+    fallocate(record->fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)strlen(text) + END_SIZE);
+    return file_range_write(record->fd, text, strlen(text), 0);
+}
+
+int command_record_create(struct command_record *record, const struct runtime_dir *dir,
+                          const char *name, char *const *arguments, struct error *err)
+{
+    int r = command_record_create_file(dir, name, RUNTIME_COMMAND_LOG, &record->log, err);
+    if (!r)
+        r = command_record_create_file(dir, name, RUNTIME_COMMAND_RECORD, &record->fd, err);
+    if (r)
+        return r;
+    json_t *words = json_array();
+    for (; *arguments; arguments++)
+        json_array_append_new(words, json_string(*arguments) ?: json_string("?"));
+    record->document = json_pack("{s:o}", "command", words);
+    r = command_record_write(record);
+    return r ? error_set_errno(err, -r, "recording the command in '%s'", dir->path) : 0;
+}
+
+void command_record_start(struct command_record *record)
+{
+    if (json_object_set_new(record->document, "has_started", json_true()) == 0)
+        command_record_write(record);
+}
+
+// Drops the older half, as the console's log does. Readers of both logs rely on that amount.
+static void command_record_trim_log(const struct command_record *record, off_t size)
+{
+    const int log = record->log;
+    const size_t dropped = CONSOLE_LOG_LIMIT / 2, kept = (size_t)size - dropped;
+    auto_free char *bytes = malloc(kept);
+    const bool has_moved = bytes && file_range_read_all(log, bytes, kept, dropped) == 0 &&
+                           file_range_write(log, bytes, kept, 0) == 0;
+    if (ftruncate(log, has_moved ? (off_t)kept : 0) != 0)
+        return;
+    const json_int_t earlier = json_integer_value(json_object_get(record->document, DROPPED_BYTES));
+    const json_int_t total = earlier + size - lseek(log, 0, SEEK_END);
+    if (json_object_set_new(record->document, DROPPED_BYTES, json_integer(total)) == 0)
+        command_record_write(record);
+}
+
+void command_record_add_output(const struct command_record *record, const void *bytes,
+                               size_t length)
+{
+    if (!record || !record->document)
+        return;
+    const off_t size = lseek(record->log, 0, SEEK_CUR);
+    if (size >= CONSOLE_LOG_LIMIT)
+        command_record_trim_log(record, size);
+    file_stream_write(record->log, bytes, length);
+}
+
+void command_record_end(struct command_record *record, int status, bool has_exited)
+{
+    if (json_object_update_new(record->document, json_pack("{s:b, s:i}", "has_exited", has_exited,
+                                                           "exit_status", status)) == 0)
+        command_record_write(record);
+}
+
+void command_record_close(struct command_record *record)
+{
+    if (record->log > 0) {
+        flock(record->log, LOCK_UN); // standard error may be a copy of the descriptor
+        close(record->log);
+    }
+    if (record->fd > 0)
+        close(record->fd);
+    json_decref(record->document);
+    *record = (struct command_record){0};
+}
+
+// ---- for other commands ----
+
+int command_record_open(const struct runtime_dir *dir, const char *name)
+{
+    char path[PATH_MAX];
+    if (!name_is_valid(name) || runtime_dir_path(dir, name, RUNTIME_COMMAND_RECORD, path) != 0)
+        return -ENOENT;
+    return regular_file_open(AT_FDCWD, path);
+}
+
+bool command_record_is_busy(int fd)
+{
+    if (fd < 0)
+        return false;
+    if (flock(fd, LOCK_SH | LOCK_NB) != 0)
+        return errno == EWOULDBLOCK;
+    flock(fd, LOCK_UN);
+    return false;
+}
+
+static json_t *command_record_read(int fd)
+{
+    auto_free char *text = NULL;
+    size_t length = 0;
+    if (fd < 0 || lseek(fd, 0, SEEK_SET) != 0 || bounded_read(fd, RECORD_LIMIT, &text, &length))
+        return NULL;
+    return json_loadb(text, length, 0, NULL);
+}
+
+bool command_record_has_started(int fd)
+{
+    json_auto_t *document = command_record_read(fd);
+    return json_is_true(json_object_get(document, "has_started"));
+}
+
+uint64_t command_record_dropped_bytes(int fd)
+{
+    json_auto_t *document = command_record_read(fd);
+    return (uint64_t)json_integer_value(json_object_get(document, DROPPED_BYTES));
+}
+
+bool command_record_describe(int fd, json_t *machine)
+{
+    json_auto_t *document = command_record_read(fd);
+    json_t *status = json_object_get(document, "exit_status");
+    json_object_set(machine, "command", json_object_get(document, "command"));
+    if (!json_is_integer(status))
+        return false;
+    json_object_set(machine, "exit_status", status);
+    if (json_is_true(json_object_get(document, "has_exited")))
+        json_object_set_new(machine, "reason", json_string(REASON_EXITED));
+    return true;
+}
+
+const char *command_record_explain(const json_t *machine, char text[COMMAND_REASON_SIZE])
+{
+    const char *reason = output_text_of(machine, "reason");
+    if (strcmp(reason, REASON_EXITED) != 0)
+        return reason;
+    snprintf(text, COMMAND_REASON_SIZE, REASON_EXITED " %u",
+             (unsigned)output_number_of(machine, "exit_status"));
+    return text;
+}

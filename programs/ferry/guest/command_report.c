@@ -1,0 +1,90 @@
+#include "programs/ferry/guest/command_report.h"
+
+#include <signal.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "host/machines/machine_client.h"
+
+int command_report_open(struct command_report *report, const struct command_options *options,
+                        const char *runtime_dir, const char *name, char *const *arguments,
+                        struct error *err)
+{
+    if (!options->report)
+        return 0;
+    int r = run_report_open_named(&report->file, options->report, runtime_dir, name, err);
+    if (r)
+        return r;
+    json_t *words = json_array(), *variables = json_array();
+    for (; *arguments; arguments++)
+        json_array_append_new(words, json_string(*arguments) ?: json_null());
+    // Reports are sent to others, and values of variables are often secrets.
+    for (const char *const *variable = options->environment; *variable; variable++)
+        json_array_append_new(variables, json_stringn(*variable, strcspn(*variable, "=")));
+    run_report_set(&report->file, "command", words);
+    run_report_set(&report->file, "environment", variables);
+    run_report_set(&report->file, "workdir", json_string(options->directory));
+    json_object_set_new(json_object_get(report->file.document, "digests"), "image",
+                        json_string(options->image_digest));
+    run_report_begin(&report->file, NULL); // in case the command never starts
+    return 0;
+}
+
+static bool command_report_sample(struct command_report *report)
+{
+    json_auto_t *stats = guest_client_stats(report->client, ACCESS_TIMEOUT_MS);
+    run_report_add_sample(&report->file, stats);
+    return json_is_object(stats);
+}
+
+static void *command_report_sampler_main(void *opaque)
+{
+    struct command_report *report = opaque;
+    sigset_t all;
+    sigfillset(&all);
+    pthread_sigmask(SIG_BLOCK, &all, NULL); // the main thread reads signals from descriptors
+    while (!atomic_load(&report->sampler.stop))
+        if (!sleeper_sleep(&report->sampler.sleeper,
+                           clock_boottime_ns() + report->file.interval_ns))
+            command_report_sample(report);
+    return NULL;
+}
+
+int command_report_run(struct command_report *report, struct guest_client *client,
+                       const struct command_options *options, char *const *arguments,
+                       struct guest_exit *end, struct error *err)
+{
+    if (!report->file.document)
+        return command_session_run(client, options, arguments, end, err);
+    json_auto_t *first = guest_client_stats(client, ACCESS_TIMEOUT_MS);
+    if (!first)
+        return error_set(err, EIO, "--report: the machine doesn't send its counters");
+    run_report_begin(&report->file, first);
+    report->client = client;
+    int r = sleeping_thread_start(&report->sampler, command_report_sampler_main, report,
+                                  "the thread of --report", err);
+    if (r)
+        return r;
+    r = command_session_run(client, options, arguments, end, err);
+    sleeping_thread_stop(&report->sampler);
+    report->is_complete = command_report_sample(report);
+    if (!r)
+        run_report_set(&report->file, "guest",
+                       json_pack("{s:f, s:f, s:f, s:I}", "elapsed_s", (double)end->elapsed_ns / 1e9,
+                                 "user_s", (double)end->user_ns / 1e9, "system_s",
+                                 (double)end->system_ns / 1e9, "max_rss_bytes",
+                                 (json_int_t)end->max_rss_bytes));
+    return r;
+}
+
+int command_report_end(struct command_report *report, const struct subcommand *command, int status)
+{
+    struct error err = {0};
+    run_report_set(&report->file, "exit_status", json_integer(status));
+    if (report->file.document && run_report_write(&report->file, report->is_complete, &err)) {
+        command_fail(command, &err);
+        status = STATUS_FERRY_FAILED;
+    }
+    run_report_free(&report->file);
+    return status;
+}

@@ -1,0 +1,58 @@
+// Runs a command in a guest with this process's standard streams, for `ferry run` and `ferry exec`.
+#pragma once
+
+#include "host/guest/guest_requests.h"
+#include "programs/ferry/guest/command_record.h"
+#include "programs/ferry/options.h"
+
+enum { COMMAND_VARIABLES_LIMIT = 256, COMMAND_FILES_LIMIT = 16 };
+
+struct command_options {
+    const char *environment[COMMAND_VARIABLES_LIMIT + 1]; // NAME=VALUE; ends with NULL
+    char *variable_files[COMMAND_FILES_LIMIT]; // the contents, into which `environment` points
+    const char *variable_paths[COMMAND_FILES_LIMIT];
+    unsigned variable_file_count;
+    unsigned variables_from_files; // they come first in `environment`, so that --env wins
+    const char *user, *directory;
+    const char *report, *image_digest; // for command_report.h; each may be NULL
+    bool interactive, terminal;
+    bool is_in_background;               // the command gets none of this process's streams
+    bool is_detached;                    // and the session ends as soon as the command runs
+    bool is_aside;                       // the command's output goes to standard error, too
+    const struct command_record *record; // also gets the output; may be NULL
+    uint64_t timeout_ns;                 // 0: none
+};
+
+// `type` is the struct with the command's values, and `member` its struct command_options.
+#define OPTIONS_COMMAND(type, member)                                                              \
+    MEMBER_CALL_OPTION("env", "NAME[=VALUE]", command_option_add_variable, type, member,           \
+                       "an environment variable for the command; without a value, that of this "   \
+                       "shell; can be repeated",                                                   \
+                       .letter = 'e'),                                                             \
+        MEMBER_CALL_OPTION("env-file", "FILE", command_option_add_variables, type, member,         \
+                           "the same for each line of this file"),                                 \
+        FLAG_OPTION("interactive", type, member.interactive, "pass standard input to the command", \
+                    .letter = 'i'),                                                                \
+        TEXT_OPTION("workdir", "DIR", type, member.directory,                                      \
+                    "the command's working directory in the guest (/root)", .letter = 'w'),        \
+        FLAG_OPTION("tty", type, member.terminal, "give the command a terminal", .letter = 't')
+int command_option_add_variable(void *options, const char *text, struct error *err);
+int command_option_add_variables(void *options, const char *path, struct error *err);
+void command_options_free(struct command_options *options);
+
+// Returns when the command has ended: 0 with *end, or -errno with a message. A request to stop
+// (stop_signals.h) goes to the command as a signal. The result is -EINTR if the command doesn't end
+// within a few seconds then; it is killed with the session.
+int command_session_run(struct guest_client *client, const struct command_options *options,
+                        char *const *arguments, struct guest_exit *end, struct error *err);
+// Prints why `command` has failed or was stopped, and returns its exit status. `client` may be
+// NULL.
+int command_session_fail(const struct subcommand *command, struct guest_client *client,
+                         const struct error *err);
+
+enum {
+    COMMAND_AFTER_TIMEOUT_S = 30, // for --out and the guest's caches
+    COMMAND_AFTER_SIGNAL_S = 5,   // for the caches
+};
+// After a signal or the timeout, gives the client's next step that much time.
+void command_session_continue(struct guest_client *client);

@@ -1,0 +1,61 @@
+#include "programs/ferry/guest/guest_boot.h"
+
+#include "base/clock.h"
+#include "host/guest/guest_requests.h"
+#include "programs/ferry/text/start_phases.h"
+
+enum { STEP_MS = 200, AFTER_PROMPT_S = 5, AFTER_CLOUD_INIT_S = 120, RESETS_LIMIT = 5 };
+
+struct guest_boot {
+    struct guest_client *client;
+    struct guest_channel *session; // once the program runs
+    uint64_t begin_ns, prompt_ns;
+};
+
+// cloud-init starts the program before the console's login. A slow guest gets more time.
+static int guest_boot_check_console(struct guest_boot *boot, const struct start_phases *phases,
+                                    struct error *err)
+{
+    const uint64_t now = clock_monotonic_ns();
+    const bool has_cloud_init = phases->has_cloud_init;
+    if (phases->panicked)
+        return error_set(err, EOWNERDEAD, "the guest has crashed: its kernel has panicked");
+    if (guest_client_state(boot->client).resets >= RESETS_LIMIT)
+        return error_set(err, EOWNERDEAD, "the guest reboots again and again");
+    if (!phases->prompted || boot->session)
+        boot->prompt_ns = now;
+    if (now < boot->prompt_ns + (boot->prompt_ns - boot->begin_ns) / 4 +
+                  (has_cloud_init ? AFTER_CLOUD_INIT_S : AFTER_PROMPT_S) * NSEC_PER_SEC)
+        return 0;
+    return error_set(err, ENOTSUP, "ferry-guest, which runs commands, hasn't started: %s",
+                     has_cloud_init ? "the user data must not disable cloud-init's vendor data, "
+                                      "and the kernel needs virtio_console and iso9660"
+                                    : "the image has booted without cloud-init. Use a cloud image");
+}
+
+static int guest_boot_step(void *opaque, const struct start_phases *phases, struct error *err)
+{
+    struct guest_boot *boot = opaque;
+    int r = guest_client_await_program(boot->client, STEP_MS, err);
+    if (r && r != -ETIMEDOUT)
+        return r;
+    if (!r && !boot->session)
+        r = guest_watch_boot(boot->client, &boot->session, err);
+    if (!r) {
+        boot->session->silence_ms = STEP_MS;
+        r = guest_message_expect(boot->session, GUEST_MESSAGE_DONE, err);
+    }
+    if (r == -ECONNRESET || r == -ENOTCONN) // user data may reboot the guest
+        boot->session = NULL;
+    else if (r != -ETIMEDOUT)
+        return r ? r : 1;
+    *err = (struct error){0};
+    return guest_boot_check_console(boot, phases, err);
+}
+
+int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir, const char *name,
+                     enum start_phase first, struct error *err)
+{
+    struct guest_boot boot = {.client = client, .begin_ns = clock_monotonic_ns()};
+    return start_phases_await(dir, name, first, guest_boot_step, &boot, err);
+}

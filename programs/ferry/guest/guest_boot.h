@@ -1,0 +1,13 @@
+// Waits until a machine can run commands.
+#pragma once
+
+#include "host/guest/guest_client.h"
+#include "programs/ferry/text/start_phases.h"
+
+// Returns when ferry-guest runs and cloud-init has finished. Shows the boot's phases if standard
+// error is a terminal. `dir` is NULL for a machine of a cluster, whose console isn't watched.
+// `first` is the phase in which the machine begins.
+// Returns 0 or -errno with a message: -ENOTSUP if the guest has booted without the program, and
+// -EOWNERDEAD if its kernel can't boot.
+int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir, const char *name,
+                     enum start_phase first, struct error *err);

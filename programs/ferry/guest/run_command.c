@@ -1,0 +1,234 @@
+#include "programs/ferry/guest/run_command.h"
+
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/saved_machine.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/guest/background.h"
+#include "programs/ferry/guest/command_report.h"
+#include "programs/ferry/guest/guest_access.h"
+#include "programs/ferry/guest/guest_boot.h"
+#include "programs/ferry/guest/stop_signals.h"
+#include "programs/ferry/text/output.h"
+
+enum {
+    FLUSH_MS = 300000,
+    END_MS = 60000,
+};
+
+// ---- options ----
+
+int run_command_add_setup(void *opaque, const char *script, struct error *err)
+{
+    struct run_command *command = opaque;
+    for (unsigned i = 0; i < RUN_SETUP_LIMIT; i++) {
+        if (!command->setup[i]) {
+            command->setup[i] = script;
+            return 0;
+        }
+    }
+    return error_set(err, EINVAL, "more than %d scripts", RUN_SETUP_LIMIT);
+}
+
+int run_command_reboot_at_panic(struct machine_config *config, struct error *err)
+{
+    char *line;
+    if (!config->kernel || !strstr(config->append, "root="))
+        return 0;
+    if (asprintf(&line, "panic=-1 %s", config->append) < 0) // the user's own value wins
+        return error_set(err, ENOMEM, "out of memory");
+    free(config->append);
+    config->append = line;
+    return 0;
+}
+
+// ---- the machine's end ----
+
+static bool run_keeps_data(const struct machine_config *config)
+{
+    bool keeps = !config->temporary || config->share_count;
+    for (unsigned i = 1; i < config->disk_count; i++)
+        keeps |= !config->disks[i].read_only;
+    return keeps;
+}
+
+// Frozen file systems are as clean as unmounted ones, and freezing doesn't wait for services.
+static bool run_flush_disks(struct guest_client *client)
+{
+    struct error err = {0};
+    struct guest_channel *session;
+    if (guest_freeze(client, FLUSH_MS, &session, &err) == 0)
+        return true;
+    error_prefix(&err, "the guest's last writes may be lost");
+    command_fail(&command_run, &err);
+    return false;
+}
+
+// `client` may be NULL. Prints a warning if the machine may still run.
+static void run_end_machine(struct guest_client *client, const struct runtime_dir *dir,
+                            const char *runtime_dir, const struct machine_config *config)
+{
+    struct error err = {0};
+    const char *name = config->name;
+    bool has_ended = client && guest_client_kill_machine(client, END_MS);
+    const bool has_migrated = client && guest_client_state(client).has_migrated;
+    if (!has_ended && !has_migrated) {
+        machine_client_call(dir, name, "kill", NULL, &err);
+        has_ended = machine_client_await_end(dir, name, END_MS);
+    }
+    if (!has_ended)
+        fprintf(stderr, "warning: '%s' may still run%s: `ferry kill` ends it\n", name,
+                has_migrated ? " on the host to which it has migrated" : "");
+    // A machine removes itself only where it ends.
+    auto_config struct machine_config saved = {0};
+    if (has_ended && has_migrated && config->temporary &&
+        saved_machine_read_same(runtime_dir, config, &saved) &&
+        saved_machine_remove_whole(dir, runtime_dir, name, &err) != 0)
+        fprintf(stderr, "warning: %s\n", err.message);
+}
+
+// ---- the whole run ----
+
+// Saves what the command has written, also if it has failed. Returns the final exit status.
+static int run_save_results(struct guest_client *client, struct run_command *command,
+                            const struct machine_config *config, bool has_run, int status)
+{
+    const struct guest_state state = guest_client_state(client);
+    if (status && (!state.program_runs || state.has_crashed || state.is_lost))
+        return status;
+    stop_signals_delay_timeout(COMMAND_AFTER_TIMEOUT_S);
+    command_session_continue(client);
+    bool is_saved =
+        !has_run || stop_signals_status() > STATUS_SIGNAL ||
+        run_files_copy_outputs(&command->files, client, &command->options, &command_run);
+    command_session_continue(client);
+    if (run_keeps_data(config))
+        is_saved &= run_flush_disks(client);
+    return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;
+}
+
+// The scripts get neither variables nor files, so the key of the cache needs only their text.
+static int run_set_up(struct guest_client *client, const struct run_command *command,
+                      struct error *err)
+{
+    const struct command_options options = {.is_aside = true};
+    for (const char *const *script = command->setup; *script; script++) {
+        const char *const arguments[] = {"sh", "-c", *script, NULL};
+        struct guest_exit end = {0};
+        if (command_session_run(client, &options, (char *const *)arguments, &end, err) != 0)
+            return error_prefix(err, "--setup");
+        if (stop_signals_status())
+            return error_set(err, EINTR, "interrupted");
+        if (end.status)
+            return error_set(err, EREMOTEIO, "--setup '%.100s' has failed with the status %d",
+                             *script, end.status);
+    }
+    return 0;
+}
+
+static int run_await_guest(struct guest_client *client, const struct run_command *command,
+                           struct boot_cache *cache, const struct runtime_dir *dir,
+                           const struct machine_config *config, struct error *err)
+{
+    struct error why = {0};
+    if (cache->is_hit)
+        return boot_cache_introduce(cache, client, config, err);
+    if (*command->setup && !cache->key && !command->no_cache)
+        fprintf(stderr, "note: this boot can't be cached, so each run repeats --setup: `ferry "
+                        "commit` keeps a machine's disk as an image\n");
+    int r = guest_boot_await(client, dir, config->name, command->first_phase, err);
+    if (!r)
+        r = run_set_up(client, command, err);
+    if (!r && !guest_client_state(client).has_migrated &&
+        boot_cache_fill(cache, config->name, &why) != 0)
+        fprintf(stderr, "warning: this boot isn't cached: %s\n", why.message);
+    return r;
+}
+
+// As in docker, the working directory is created even if the user couldn't do that.
+static int run_prepare_files(struct guest_client *client, struct run_command *command,
+                             struct error *err)
+{
+    const char *user = command->options.user, *directory = command->options.directory;
+    int r = directory ? guest_make_directory(client, user, directory, err) : 0;
+    if (r == -EREMOTEIO && user && *directory == '/')
+        r = guest_make_directory(client, NULL, directory, err);
+    return r ? r : run_files_copy_inputs(&command->files, client, &command->options, err);
+}
+
+// With --detach, prints the machine's name, and lets the user's process end.
+static void run_leave_user(struct run_command *command, const struct command_record *record,
+                           const char *name)
+{
+    if (!command->options.is_in_background || command->ready < 0)
+        return;
+    output_running(&command->format, name);
+    background_leave(command->ready, record->log);
+    command->ready = -1;
+}
+
+static int run_in_guest(struct guest_client *client, struct run_command *command,
+                        struct command_record *record, struct boot_cache *cache,
+                        const struct runtime_dir *dir, const struct machine_config *config)
+{
+    struct command_options options = command->options;
+    struct guest_exit end = {0};
+    struct command_report report = {0};
+    struct error err = {0};
+    auto_close int console = start_phases_open_console(dir, config->name);
+    options.record = record;
+    guest_client_own_machine(client);
+    guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
+    int r =
+        command_report_open(&report, &options, dir->path, config->name, command->arguments, &err);
+    if (!r && command->no_wait)
+        run_leave_user(command, record, config->name);
+    if (!r)
+        r = run_await_guest(client, command, cache, dir, config, &err);
+    // Until now, the cache may have needed helpers.
+    if (!r)
+        r = guest_access_confine(&(struct common_options){0}, CALLS_FILES | CALLS_SOCKETS, &err);
+    if (!r)
+        r = run_prepare_files(client, command, &err);
+    const bool has_run = r == 0;
+    // Without a start, the log shows only errors that the user hasn't seen.
+    if (has_run || command->no_wait)
+        command_record_start(record);
+    if (has_run) {
+        run_leave_user(command, record, config->name);
+        r = command_report_run(&report, client, &options, command->arguments, &end, &err);
+    }
+    const bool has_exited = !r && !stop_signals_status();
+    int status = has_exited ? end.status : command_session_fail(&command_run, client, &err);
+    if (has_run && r && status == STATUS_GUEST_CRASHED && !guest_client_state(client).has_migrated)
+        start_phases_print_crash(console);
+    status = run_save_results(client, command, config, has_run, status);
+    status = command_report_end(&report, &command_run, status);
+    command_record_end(record, status, has_exited);
+    return status;
+}
+
+int run_command_finish(struct run_command *command, struct boot_cache *cache,
+                       const char *runtime_dir, const struct machine_config *config)
+{
+    struct guest_client *client = NULL;
+    struct command_record record = {0};
+    struct runtime_dir dir;
+    struct error err = {0};
+    if (runtime_dir_open(&dir, runtime_dir, &err) != 0)
+        return command_session_fail(&command_run, NULL, &err);
+    // The machine's directory lasts at least until the first client has connected.
+    const int recorded =
+        command_record_create(&record, &dir, config->name, command->arguments, &err);
+    const int status = guest_client_open(&client, &dir, config->name, &err) == 0 && !recorded
+                           ? run_in_guest(client, command, &record, cache, &dir, config)
+                           : command_session_fail(&command_run, NULL, &err);
+    run_end_machine(client, &dir, runtime_dir, config);
+    command_record_close(&record);
+    guest_client_close(client);
+    runtime_dir_close(&dir);
+    return status;
+}

@@ -1,0 +1,41 @@
+// `ferry run IMAGE COMMAND`: all that happens after the machine's start.
+#pragma once
+
+#include "host/provision/boot_cache.h"
+#include "programs/ferry/guest/run_files.h"
+#include "programs/ferry/text/start_phases.h"
+
+enum { RUN_SETUP_LIMIT = 32 };
+
+struct run_command {
+    char **arguments; // NULL: there is no command
+    struct command_options options;
+    struct run_files files;
+    const char *setup[RUN_SETUP_LIMIT + 1]; // scripts; ends with NULL
+    bool no_cache;
+    enum start_phase first_phase;
+    // With options.is_in_background:
+    int ready;    // from background_begin()
+    int format;   // in which the machine's name is printed
+    bool no_wait; // the user's process ends before the boot
+};
+
+// `type` is the struct with the command's values, and `member` its struct run_command.
+#define OPTIONS_RUN_COMMAND(type, member)                                                          \
+    OPTIONS_COMMAND(type, member.options), OPTIONS_RUN_FILES(type, member.files),                  \
+        MEMBER_CALL_OPTION(                                                                        \
+            "setup", "SCRIPT", run_command_add_setup, type, member,                                \
+            "run this shell script as root before the command, to install packages; "              \
+            "later runs with the same script start from its result; can be repeated"),             \
+        FLAG_OPTION("no-cache", type, member.no_cache,                                             \
+                    "boot the image for the command, and keep no template of that boot")
+int run_command_add_setup(void *command, const char *script, struct error *err);
+
+// A Linux kernel of the user's may lack the pvpanic driver, and would hang after a panic. Makes it
+// reboot instead, which ends the command. Returns 0 or -errno with a message.
+int run_command_reboot_at_panic(struct machine_config *config, struct error *err);
+// Runs the command in a machine that has just started, and ends the machine, wherever it is by
+// then. Call run_files_open() and stop_signals_begin() before the start. Prints errors, and returns
+// the exit status.
+int run_command_finish(struct run_command *command, struct boot_cache *cache,
+                       const char *runtime_dir, const struct machine_config *config);

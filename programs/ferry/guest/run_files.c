@@ -1,0 +1,201 @@
+#include "programs/ferry/guest/run_files.h"
+
+#include <libgen.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "host/machines/host_path.h"
+#include "programs/ferry/report/run_report.h"
+
+int run_files_add(void *opaque, const char *text, struct error *err)
+{
+    struct run_file_list *list = opaque;
+    const size_t length = strlen(text);
+    if (!length || length >= PATH_MAX || *text == ':' || text[length - 1] == ':')
+        return error_set(err, EINVAL, "'%.100s' is not PATH or PATH:GUESTPATH", text);
+    if (list->count == RUN_FILES_LIMIT)
+        return error_set(err, EINVAL, "more than %d paths: name their directory", RUN_FILES_LIMIT);
+    list->texts[list->count++] = text;
+    return 0;
+}
+
+void run_files_add_program(struct run_files *files, const struct command_options *options,
+                           const char *program)
+{
+    struct stat st;
+    // With a working directory of the user's choice, ./NAME may be a file of the image.
+    if (!options->directory && strncmp(program, "./", 2) == 0 && !strchr(program, ':') &&
+        stat(program, &st) == 0 && S_ISREG(st.st_mode))
+        files->inputs.texts[files->inputs.count++] = program;
+}
+
+// ---- one path ----
+
+struct run_file {
+    char host[PATH_MAX + 1], guest[2 * PATH_MAX]; // without slashes at the end
+    bool is_directory;                            // the user has written such a slash
+};
+
+static bool run_file_trim(char *path)
+{
+    const size_t whole = strlen(path);
+    size_t length = whole;
+    while (length > 1 && path[length - 1] == '/')
+        path[--length] = 0;
+    return length != whole;
+}
+
+// A path below the current directory is the same in the guest's working directory, so that the
+// command finds the file by the same words. Other paths keep only their last component.
+static void run_file_parse(struct run_file *file, const struct command_options *options,
+                           const char *text)
+{
+    const char *colon = strrchr(text, ':'), *directory = options->directory;
+    snprintf(file->host, PATH_MAX, "%.*s", colon ? (int)(colon - text) : PATH_MAX - 1, text);
+    file->is_directory = run_file_trim(file->host);
+    const char *name = colon ? colon + 1 : file->host;
+    if (!colon && (*name == '/' || strstr(name, "../")))
+        name = strrchr(name, '/') + 1;
+    if (!colon && (!*name || strcmp(name, "..") == 0))
+        name = ".";
+    if (directory && *name != '/')
+        snprintf(file->guest, sizeof(file->guest), "%.*s/%.*s", PATH_MAX - 1, directory,
+                 PATH_MAX - 1, name);
+    else
+        snprintf(file->guest, sizeof(file->guest), "%s", name);
+    file->is_directory |= run_file_trim(file->guest);
+}
+
+// ---- this host's side ----
+
+// The report is written at the end, when the guest may have replaced a directory on its path.
+static int run_files_open_report(struct run_files *files, struct command_options *options,
+                                 const struct machine_config *config, struct error *err)
+{
+    struct host_path place;
+    char name[NAME_MAX + 1];
+    if (host_path_open(&place, options->report, config, err) != 0)
+        return error_prefix(err, "--report");
+    auto_close int anchor __attribute__((unused)) = place.anchor;
+    int r = place.is_shared ? 0 : run_report_check_path(options->report, err);
+    if (r || (!place.is_shared && !options->is_in_background))
+        return r;
+    const int dir = host_path_open_parent(&place, false, name, err);
+    if (dir < 0)
+        return error_prefix(err, "--report");
+    files->report_directory = dir;
+    snprintf(files->report, sizeof(files->report), "/proc/self/fd/%d/%s", dir, name);
+    options->report = files->report;
+    return run_report_check_path(options->report, err);
+}
+
+// Files of different directories can get the same name in the guest. `file` is input `index`.
+static int run_files_check_distinct(const struct run_files *files, unsigned index,
+                                    const struct run_file *file,
+                                    const struct command_options *options, struct error *err)
+{
+    const struct run_file_list *inputs = &files->inputs;
+    if (inputs->helpers[index].is_directory || strchr(inputs->texts[index], ':'))
+        return 0;
+    for (unsigned i = 0; i < index; i++) {
+        struct run_file other;
+        run_file_parse(&other, options, inputs->texts[i]);
+        if (strcmp(other.guest, file->guest) == 0 && strcmp(other.host, file->host) != 0)
+            return error_set(err, EINVAL,
+                             "'%s' would replace '%s' in the guest: give it another name there, "
+                             "with PATH:GUESTPATH",
+                             file->host, other.host);
+    }
+    return 0;
+}
+
+int run_files_open(struct run_files *files, struct command_options *options,
+                   const struct machine_config *config, struct error *err)
+{
+    struct run_file file;
+    for (unsigned i = 0; i < options->variable_file_count; i++)
+        if (host_path_check(options->variable_paths[i], config, err) != 0)
+            return error_prefix(err, "--env-file");
+    for (unsigned i = 0; i < files->inputs.count; i++) {
+        run_file_parse(&file, options, files->inputs.texts[i]);
+        if (copy_helper_open_source(&files->inputs.helpers[i], file.host, config, err) != 0 ||
+            run_files_check_distinct(files, i, &file, options, err) != 0)
+            return error_prefix(err, "--in");
+    }
+    for (unsigned i = 0; i < files->outputs.count; i++) {
+        run_file_parse(&file, options, files->outputs.texts[i]);
+        // The report may go into this directory, and the guest can't put a file in its place.
+        if (file.is_directory)
+            memcpy(file.host + strlen(file.host), "/", 2);
+        if (copy_helper_open_target(&files->outputs.helpers[i], file.host, NULL, config, err) != 0)
+            return error_prefix(err, "--out");
+    }
+    return options->report ? run_files_open_report(files, options, config, err) : 0;
+}
+
+void run_files_close(struct run_files *files)
+{
+    for (unsigned i = 0; i <= RUN_FILES_LIMIT; i++) {
+        copy_helper_close(&files->inputs.helpers[i]);
+        copy_helper_close(&files->outputs.helpers[i]);
+    }
+    if (files->report_directory > 0)
+        close(files->report_directory);
+    files->report_directory = 0;
+}
+
+// ---- the copies ----
+
+static int run_files_copy_input(struct copy_helper *helper, struct guest_client *client,
+                                const struct command_options *options, const char *text,
+                                struct error *err)
+{
+    struct run_file file;
+    run_file_parse(&file, options, text);
+    // FILE:/srv/ puts the file into that directory.
+    const bool is_into = file.is_directory && strchr(text, ':') && !helper->is_directory;
+    const struct guest_copy copy = {.user = options->user,
+                                    .host_path = file.host,
+                                    .guest_path = file.guest,
+                                    .is_exact = !is_into};
+    int r = is_into ? guest_make_directory(client, options->user, file.guest, err) : 0;
+    if (!r)
+        r = copy_helper_copy(helper, client, &copy, err);
+    return r ? error_prefix(err, "--in %s", text) : 0;
+}
+
+int run_files_copy_inputs(struct run_files *files, struct guest_client *client,
+                          const struct command_options *options, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < files->inputs.count && !r; i++)
+        r = run_files_copy_input(&files->inputs.helpers[i], client, options, files->inputs.texts[i],
+                                 err);
+    for (unsigned i = 0; i < files->outputs.count && !r; i++) {
+        struct run_file file;
+        run_file_parse(&file, options, files->outputs.texts[i]);
+        if (file.is_directory || strchr(file.guest, '/'))
+            r = guest_make_directory(client, options->user,
+                                     file.is_directory ? file.guest : dirname(file.guest), err);
+    }
+    return r;
+}
+
+bool run_files_copy_outputs(struct run_files *files, struct guest_client *client,
+                            const struct command_options *options, const struct subcommand *caller)
+{
+    bool is_complete = true;
+    for (unsigned i = 0; i < files->outputs.count; i++) {
+        struct error err = {0};
+        struct run_file file;
+        run_file_parse(&file, options, files->outputs.texts[i]);
+        const struct guest_copy copy = {.user = options->user, .guest_path = file.guest};
+        if (copy_helper_copy(&files->outputs.helpers[i], client, &copy, &err) == 0)
+            continue;
+        error_prefix(&err, "--out %s", files->outputs.texts[i]);
+        command_fail(caller, &err);
+        is_complete = false;
+    }
+    return is_complete;
+}

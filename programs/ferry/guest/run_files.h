@@ -1,0 +1,48 @@
+// --in, --out and the place of --report, for `ferry run` and `ferry exec`.
+//
+// Functions with `err` return 0 or -errno with a message.
+#pragma once
+
+#include "programs/ferry/guest/command_session.h"
+#include "programs/ferry/guest/copy_helper.h"
+
+enum { RUN_FILES_LIMIT = 64 };
+
+struct run_file_list {
+    const char *texts[RUN_FILES_LIMIT + 1]; // PATH[:GUESTPATH]; the last is for ./PROGRAM
+    struct copy_helper helpers[RUN_FILES_LIMIT + 1];
+    unsigned count;
+};
+
+struct run_files { // initially zero
+    struct run_file_list inputs, outputs;
+    int report_directory;
+    char report[NAME_MAX + 32];
+};
+
+// `type` is the struct with the command's values, and `member` its struct run_files.
+#define OPTIONS_RUN_FILES(type, member)                                                            \
+    MEMBER_CALL_OPTION("in", "PATH[:GUESTPATH]", run_files_add, type, member.inputs,               \
+                       "copy a file or directory into the guest before the command; can be "       \
+                       "repeated"),                                                                \
+        MEMBER_CALL_OPTION("out", "PATH[:GUESTPATH]", run_files_add, type, member.outputs,         \
+                           "copy a file or directory out of the guest after the command; PATH/ "   \
+                           "is created there first; can be repeated")
+int run_files_add(void *list, const char *text, struct error *err);
+// Adds the command's program to the inputs, if it is a file ./NAME of this host.
+void run_files_add_program(struct run_files *files, const struct command_options *options,
+                           const char *program);
+
+// Checks and opens this host's side of all files, and creates the directories of --out. Call it
+// before the guest gets the command. Afterwards the files don't depend on the current directory.
+// It may replace options->report. `config` has the machine's shared folders.
+int run_files_open(struct run_files *files, struct command_options *options,
+                   const struct machine_config *config, struct error *err);
+// Copies the files of --in into the guest, and creates the directories of --out there.
+int run_files_copy_inputs(struct run_files *files, struct guest_client *client,
+                          const struct command_options *options, struct error *err);
+// Copies the files of --out from the guest, as many as possible, and prints the errors as those of
+// `caller`. Returns whether there were none.
+bool run_files_copy_outputs(struct run_files *files, struct guest_client *client,
+                            const struct command_options *options, const struct subcommand *caller);
+void run_files_close(struct run_files *files);

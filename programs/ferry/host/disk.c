@@ -1,0 +1,423 @@
+// ferry disk: ls, inspect, convert, move, rm, prune, outdate and check
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/json_fields.h"
+#include "base/units.h"
+#include "host/disks/inventory_templates.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/disk_convert.h"
+#include "host/snapshots/disk_move.h"
+#include "programs/ferry/cluster/cluster_disks.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/snapshots/disk_export.h"
+#include "programs/ferry/text/output.h"
+
+struct disk_options {
+    struct common_options common;
+    bool old, in_cluster;
+    const char *host;
+};
+
+// As in `ferry image`, --cluster has no value, so only the environment can name a remote cluster.
+#define DISK_OPTIONS                                                                               \
+    FLAG_OPTION("cluster", struct disk_options, in_cluster,                                        \
+                "the disks of the cluster's machines, on all hosts (see FERRY_CLUSTER)",           \
+                .scope = OPTION_CHOOSES_CLUSTER),                                                  \
+        TEXT_OPTION("host", "HOST", struct disk_options, host,                                     \
+                    "like --cluster, but only on this host", .scope = OPTION_CHOOSES_CLUSTER),     \
+        OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
+
+static const struct option_spec disk_plain_options[] = {DISK_OPTIONS, {0}};
+
+static bool disk_chooses_cluster(struct disk_options *o)
+{
+    o->common.cluster = getenv("FERRY_CLUSTER");
+    o->common.certificates = getenv("FERRY_CERTIFICATES");
+    return o->in_cluster || o->host;
+}
+
+static int disk_open_inventory(const struct common_options *common, unsigned flags,
+                               struct inventory *inventory, struct error *err)
+{
+    return saved_machine_inventory(common->runtime_dir, NULL, INVENTORY_EVERYTHING | flags,
+                                   inventory, err);
+}
+
+// Returns a template's disk as a new reference, or NULL.
+static json_t *disk_find_in_templates(const struct inventory *inventory, const char *reference)
+{
+    json_auto_t *disks = inventory_templates_list_disks(inventory);
+    return json_incref(json_list_find(disks, *reference == '/' ? "path" : "name", reference));
+}
+
+static int disk_refuse_template(const struct inventory *inventory, const char *reference,
+                                struct error *err)
+{
+    json_auto_t *disk = disk_find_in_templates(inventory, reference);
+    return disk ? error_set(err, EPERM, "'%s' belongs to a template: use `ferry template rm %s`",
+                            reference, json_field_text(disk, "template"))
+                : 0;
+}
+
+// ---- ls, inspect ----
+
+static const struct table_column disk_columns[] = {
+    {.title = "DISK"},
+    {.title = "HOST", .optional = true},
+    {.title = "STATE"},
+    {.title = "SIZE", .right = true},
+    {.title = "STORED", .right = true},
+    {.title = "MADE BY"},
+    {.title = "USED BY", .optional = true},
+    {.title = "UUID", .wide = true},
+    {.title = "PATH"},
+    {0},
+};
+
+static void disk_add_row(struct table *table, const json_t *disk)
+{
+    char size[32];
+    const json_t *users = json_object_get(disk, "used_by");
+    table_add(table, "%s", output_text_of(disk, "name"));
+    table_add(table, "%s",
+              json_is_false(json_object_get(disk, "local")) ? "(shared)"
+                                                            : output_text_of(disk, "host"));
+    table_add(table, "%s%s", output_text_of(disk, "state"),
+              json_is_true(json_object_get(disk, "missing")) ? ", missing" : "");
+    table_add(table, "%s",
+              units_format_size(output_number_of(disk, "size_bytes"), size, sizeof(size)));
+    table_add(table, "%s",
+              units_format_size(output_number_of(disk, "stored_bytes"), size, sizeof(size)));
+    table_add(table, "%s", output_text_of(disk, "made_by"));
+    output_add_first(table, users);
+    table_add(table, "%s", output_text_of(disk, "uuid"));
+    table_add(table, "%s", output_text_of(disk, "path"));
+}
+
+static int disk_list_cluster(const struct subcommand *command, const struct disk_options *o,
+                             struct error *err)
+{
+    auto_cluster_disks struct cluster_disks all;
+    if (cluster_disks_read(&o->common, o->host, &all, err) != 0)
+        return -err->code;
+    output_list(all.disks, &o->common, disk_columns, disk_add_row);
+    return cluster_disks_report(command, &all);
+}
+
+static int disk_ls_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return disk_list_cluster(command, o, err);
+    auto_inventory struct inventory inventory = {0};
+    int r = disk_open_inventory(values, 0, &inventory, err);
+    json_auto_t *list = r ? NULL : inventory_list(&inventory);
+    json_auto_t *templates = r ? NULL : inventory_templates_list_disks(&inventory);
+    json_array_extend(list, templates);
+    if (!r)
+        output_list(list, values, disk_columns, disk_add_row);
+    return r;
+}
+
+static const struct option_spec ls_options[] = {OPTIONS_WIDE, DISK_OPTIONS, {0}};
+
+static const struct subcommand disk_ls = {
+    .name = "disk ls",
+    .arguments = "",
+    .summary = "lists the disks of this host, including old copies and detached disks",
+    .details = "STATE is one of:\n"
+               "  current     the disk of its machine\n"
+               "  shared      the machine uses this same file on another host\n"
+               "  detached    its machine no longer has the disk\n"
+               "  old         a migration has copied it, and it hasn't changed since\n"
+               "  diverged    a migration has copied it, and it has changed since\n"
+               "  incomplete  a migration hasn't finished making it\n"
+               "  template    clones share it (see `ferry template ls`)\n"
+               "  unknown     ferry can't tell",
+    .options = ls_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_ls_run,
+};
+
+static int disk_inspect_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return cluster_disks_inspect(command, values, o->host, err);
+    const struct common_options *common = values;
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    int r = disk_open_inventory(common, 0, &inventory, err);
+    json_t *shared = r ? NULL : disk_find_in_templates(&inventory, common->arguments[0]);
+    if (shared) {
+        output_answer(shared, OUTPUT_JSON, NULL);
+        return 0;
+    }
+    if (!r)
+        r = inventory_find(&inventory, common->arguments[0], &machine, &disk, err);
+    if (!r)
+        output_answer(inventory_describe(&inventory, machine, disk), OUTPUT_JSON, NULL);
+    return r;
+}
+
+static const struct subcommand disk_inspect = {
+    .name = "disk inspect",
+    .arguments = "DISK",
+    .summary = "prints a disk's files, its base, its history and its users as JSON",
+    .details = "DISK is a name such as web/disk0, a UUID or a path.",
+    .options = disk_plain_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_inspect_run,
+};
+
+// ---- convert ----
+
+static void disk_print_converted(const json_t *converted)
+{
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (converted, i, disk)
+        printf("%s is now '%s'; '%s' is unchanged and detached\n", output_text_of(disk, "id"),
+               output_text_of(disk, "path"), output_text_of(disk, "from"));
+}
+
+static int disk_convert_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    json_auto_t *converted = json_array();
+    if (!name_is_valid(common->arguments[0]))
+        return options_usage_error(command, "name a machine: all its qcow2 disks are converted");
+    int r = disk_convert(common->runtime_dir, common->arguments[0], converted, err);
+    if (!r)
+        output_answer(json_incref(converted), common->format, disk_print_converted);
+    return r;
+}
+
+static const struct option_spec convert_options[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+
+static const struct subcommand disk_convert_command = {
+    .name = "disk convert",
+    .arguments = "NAME",
+    .summary = "gives a stopped machine raw copies of its qcow2 disks",
+    .details = "Raw disks are faster, and clusters need them. The copy of web.qcow2 is "
+               "web.img, in the same directory. The qcow2 file stays as it is.",
+    .examples = "ferry disk convert web\n",
+    .options = convert_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_convert_run,
+};
+
+// ---- move ----
+
+static int disk_move_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char path[PATH_MAX];
+    int r = disk_move(common->runtime_dir, common->arguments[0], common->arguments[1], path, err);
+    if (!r)
+        output_name(path, "moved", common->format);
+    return r;
+}
+
+static const struct subcommand disk_move_command = {
+    .name = "disk move",
+    .arguments = "DISK PATH",
+    .summary = "renames a stopped machine's disk, or moves it to another directory",
+    .details =
+        "DISK is a name such as web/disk0, a UUID or a path. The disk keeps its place in the "
+        "guest, its UUID and its snapshots.\n"
+        "If you have moved the file to PATH already, ferry only takes note of that.",
+    .examples = "ferry disk move web/disk0 /mnt/ssd/\n",
+    .options = convert_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_move_run,
+};
+
+// ---- rm, prune ----
+
+static int disk_delete(const struct common_options *common, const struct inventory *inventory,
+                       struct inventory_machine *machine, struct inventory_disk *disk,
+                       bool is_requested, struct error *err)
+{
+    char name[INVENTORY_NAME_SIZE];
+    bool stays = !disk->made_by_ferry;
+    int r =
+        saved_machine_delete_disk(common->runtime_dir, inventory, machine, disk, is_requested, err);
+    if (r)
+        return r;
+    output_name(inventory_name_disk(machine, disk, name), stays ? "forgotten" : "removed",
+                common->format);
+    if (stays && !disk->is_missing && common->format == OUTPUT_TEXT)
+        fprintf(stderr, "note: the file stays, because ferry has not made it\n");
+    return 0;
+}
+
+static int disk_rm_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return cluster_disks_remove(command, values, o->host, err);
+    const struct common_options *common = values;
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    int status = disk_open_inventory(common, INVENTORY_LOCK, &inventory, err);
+    for (char **reference = common->arguments; *reference && status >= 0; reference++)
+        if (disk_refuse_template(&inventory, *reference, err) != 0 ||
+            inventory_find(&inventory, *reference, &machine, &disk, err) != 0 ||
+            disk_delete(common, &inventory, machine, disk, true, err) != 0)
+            status = command_fail(command, err);
+    inventory_unlock(&inventory);
+    saved_machine_collect_templates(o->common.runtime_dir);
+    return status;
+}
+
+static const struct subcommand disk_rm = {
+    .name = "disk rm",
+    .arguments = "DISK...",
+    .summary = "deletes disks that no machine and no snapshot needs",
+    .details = "DISK is a name such as web/disk0, a UUID or a path. A file that you have named "
+               "with --disk is never deleted:\n"
+               "ferry only forgets which machine it belonged to.",
+    .options = disk_plain_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_rm_run,
+};
+
+static int disk_prune_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return cluster_disks_prune(command, values, o->host, o->old, err);
+    auto_inventory struct inventory inventory = {0};
+    int status = disk_open_inventory(&o->common, INVENTORY_LOCK, &inventory, err);
+    if (!status)
+        status = inventory_check_readable(&inventory, NULL, err);
+    for (size_t m = 0; m < inventory.machine_count && status >= 0; m++) {
+        struct inventory_machine *machine = &inventory.machines[m];
+        for (size_t i = 0; i < machine->disk_count; i++) {
+            struct inventory_disk *disk = &machine->disks[i];
+            bool is_old = disk->state == DISK_STATE_OLD;
+            if (!disk->made_by_ferry || disk->is_missing ||
+                (!is_old && disk->state != DISK_STATE_INCOMPLETE))
+                continue;
+            int r = disk_delete(&o->common, &inventory, machine, disk, is_old && o->old, err);
+            if (r == -EPERM || r == -EBUSY)
+                fprintf(stderr, "note: %s\n", err->message);
+            else if (r)
+                status = command_fail(command, err);
+        }
+    }
+    inventory_unlock(&inventory);
+    saved_machine_collect_templates(o->common.runtime_dir);
+    return status;
+}
+
+static const struct option_spec prune_options[] = {
+    FLAG_OPTION("old", struct disk_options, old,
+                "also delete the old copies of machines that are on other hosts now"),
+    DISK_OPTIONS,
+    {0},
+};
+
+static const struct subcommand disk_prune = {
+    .name = "disk prune",
+    .arguments = "",
+    .summary = "deletes incomplete copies, and old copies whose newer copy is on this host",
+    .details = "Detached and diverged disks stay, and so do the files that you have named.",
+    .options = prune_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_prune_run,
+};
+
+// ---- outdate ----
+
+static int disk_outdate_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct disk_options *o = values;
+    if (disk_chooses_cluster(o))
+        return cluster_disks_outdate(command, values, o->host, err);
+    const struct common_options *common = values;
+    char name[INVENTORY_NAME_SIZE];
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    int r = disk_open_inventory(common, INVENTORY_LOCK, &inventory, err);
+    if (!r)
+        r = inventory_find(&inventory, common->arguments[0], &machine, &disk, err);
+    if (!r)
+        r = inventory_outdate(&inventory, machine, disk, err);
+    if (!r)
+        output_name(inventory_name_disk(machine, disk, name), "old", common->format);
+    return r;
+}
+
+static const struct subcommand disk_outdate = {
+    .name = "disk outdate",
+    .arguments = "DISK",
+    .summary = "declares that a diverged copy is old, so that its machine may overwrite it",
+    .details = "The changes in this copy are lost when the machine comes back to this host.",
+    .options = disk_plain_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_outdate_run,
+};
+
+// ---- check ----
+
+static void disk_print_problems(const json_t *problems)
+{
+    const json_t *problem;
+    size_t i;
+    json_array_foreach (problems, i, problem)
+        printf("%s: %s\n", output_text_of(problem, "name"), output_text_of(problem, "problem"));
+    if (!json_array_size(problems))
+        printf("no problems found\n");
+}
+
+static int disk_check_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct disk_options *o = values;
+    const struct common_options *common = values;
+    auto_inventory struct inventory inventory = {0};
+    json_t *problems = NULL;
+    if (disk_chooses_cluster(o))
+        problems = cluster_disks_check(common, o->host, err);
+    else if (disk_open_inventory(common, 0, &inventory, err) == 0)
+        problems = inventory_list_problems(&inventory);
+    if (!problems && err->code)
+        return -err->code;
+    int status = problems && !json_array_size(problems) ? STATUS_OK : STATUS_FAILED;
+    output_answer(problems, common->format, disk_print_problems);
+    return status;
+}
+
+static const struct subcommand disk_check = {
+    .name = "disk check",
+    .arguments = "",
+    .summary = "finds missing, diverged and incomplete disks, changed bases and damaged records",
+    .details = "Changes nothing. The exit status is 1 if there is a problem.",
+    .options = disk_plain_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_check_run,
+};
+
+// ---- the group ----
+
+static const struct subcommand *const subcommands[] = {
+    &disk_ls, &disk_inspect, &disk_export_command, &disk_convert_command, &disk_move_command,
+    &disk_rm, &disk_prune,   &disk_outdate,        &disk_check,           NULL,
+};
+
+const struct subcommand command_disk = {
+    .name = "disk",
+    .arguments = "COMMAND ...",
+    .summary = "the disks of machines, and their old copies",
+    .examples = "ferry disk ls\n"
+                "ferry disk export web/disk0 web.qcow2\n",
+    .group = subcommands,
+};

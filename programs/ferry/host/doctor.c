@@ -1,0 +1,198 @@
+// ferry doctor
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/text/wrapped_text.h"
+#include "host/diagnose/host_facts.h"
+#include "host/diagnose/self_test.h"
+#include "host/networks/network_check.h"
+#include "programs/ferry/access/machine_access.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/output.h"
+#include "programs/ferry/text/style.h"
+#include "vmm/doctor/doctor.h"
+
+enum { TEXT_COLUMN = 28 };
+
+struct doctor_options {
+    struct common_options common;
+    bool self_test, record_kvm;
+};
+
+static const struct option_spec options[] = {
+    FLAG_OPTION(
+        "self-test", struct doctor_options, self_test,
+        "run test machines for less than a minute, and print a report without personal data"),
+    FLAG_OPTION("record-kvm", struct doctor_options, record_kvm,
+                "print what KVM answers, so that ferry's tests can play this host",
+                .excludes = "self-test"),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+// If the output isn't a terminal, a program may be searching the lines.
+static void print_text(const char *text)
+{
+    if (style_columns(stdout))
+        wrapped_text_print(stdout, text, TEXT_COLUMN);
+    else
+        printf("%s\n", text);
+}
+
+static void print_finding(const struct doctor_finding *finding, void *opaque)
+{
+    enum style style = finding->verdict == DOCTOR_BAD       ? STYLE_BAD
+                       : finding->verdict == DOCTOR_WARNING ? STYLE_WARNING
+                       : finding->verdict == DOCTOR_GOOD    ? STYLE_GOOD
+                                                            : STYLE_PLAIN;
+    printf("%s%-8s%s %-18s ", style_begin(style, stdout), doctor_verdict_name(finding->verdict),
+           style_end(style, stdout), finding->subject);
+    print_text(finding->fact);
+    if (*finding->consequence) {
+        printf("%*s", TEXT_COLUMN, "");
+        print_text(finding->consequence);
+    }
+}
+
+static void collect_finding(const struct doctor_finding *finding, void *opaque)
+{
+    json_array_append_new(opaque, json_pack("{s:s, s:s, s:s, s:s}", "verdict",
+                                            doctor_verdict_name(finding->verdict), "subject",
+                                            finding->subject, "fact", finding->fact, "consequence",
+                                            finding->consequence));
+}
+
+// Reports what is wrong with the named networks. `findings` is a list for JSON, or NULL to print
+// text.
+static void doctor_examine_networks(json_t *findings)
+{
+    json_auto_t *differences = json_array();
+    const json_t *difference;
+    size_t i;
+    network_check_all(NULL, differences);
+    json_array_foreach (differences, i, difference) {
+        const char *action = output_text_of(difference, "action");
+        struct doctor_finding finding = {
+            .verdict =
+                json_is_true(json_object_get(difference, "fault")) ? DOCTOR_WARNING : DOCTOR_NOTE,
+            .subject = "network"};
+        snprintf(finding.fact, sizeof(finding.fact), "'%s': %s",
+                 output_text_of(difference, "network"), output_text_of(difference, "text"));
+        if (strlen(action) < sizeof(finding.consequence))
+            strcpy(finding.consequence, action);
+        else
+            snprintf(finding.consequence, sizeof(finding.consequence),
+                     "`ferry net ls` prints what to do");
+        (findings ? collect_finding : print_finding)(&finding, findings);
+    }
+}
+
+// Takes ownership of `findings`.
+static void doctor_print_json(const struct doctor_summary *summary, json_t *findings)
+{
+    json_t *ring0 = summary->ring0_known ? json_boolean(summary->ring0_native) : json_null();
+    json_t *object = json_pack("{s:b, s:o, s:o}", "kvm_usable", summary->kvm_usable, "ring0_native",
+                               ring0, "findings", findings);
+    output_json(object);
+    json_decref(object);
+}
+
+// ---- the report of --self-test: `findings` is a list for JSON, or NULL to print text ----
+
+// Only paths can hold personal data, such as a user's name. Device paths are kept.
+static void doctor_report(json_t *findings, enum doctor_verdict verdict, const char *subject,
+                          const char *text)
+{
+    struct doctor_finding finding = {.verdict = verdict, .subject = subject};
+    char *out = finding.fact, before = ' ';
+    while (*text && out < finding.fact + sizeof(finding.fact) - sizeof("PATH")) {
+        if (*text == '/' && strchr(" '(=", before) && strncmp(text, "/dev/", 5) != 0) {
+            out = stpcpy(out, "PATH");
+            text += strcspn(text, before == '\'' ? "'" : " ");
+        } else {
+            *out++ = before = *text++;
+        }
+    }
+    (findings ? collect_finding : print_finding)(&finding, findings);
+}
+
+static void doctor_report_fact(void *findings, const char *key, const char *title,
+                               const char *value)
+{
+    doctor_report(findings, DOCTOR_NOTE, title, value);
+}
+
+static void doctor_report_system(json_t *findings)
+{
+    doctor_report(findings, DOCTOR_NOTE, "ferry",
+                  geteuid() ? FERRY_VERSION ", as an ordinary user" : FERRY_VERSION ", as root");
+    host_facts_list(doctor_report_fact, findings);
+}
+
+static void doctor_report_unusual(const struct doctor_finding *finding, void *findings)
+{
+    if (finding->verdict != DOCTOR_GOOD)
+        doctor_report(findings, finding->verdict, finding->subject, finding->fact);
+}
+
+static void doctor_report_step(void *findings, const char *step, bool passed, const char *text)
+{
+    doctor_report(findings, passed ? DOCTOR_GOOD : DOCTOR_BAD, step, text);
+}
+
+// Returns whether all steps have passed.
+static bool doctor_self_test(const struct runtime_dir *dir, json_t *findings,
+                             struct doctor_summary *summary)
+{
+    struct error err = {0};
+    doctor_report_system(findings);
+    doctor_examine(dir, doctor_report_unusual, findings, summary);
+    int r = self_test_run(doctor_report_step, findings, &err);
+    doctor_report_step(findings, "self-test", r == 0,
+                       r < 0 ? err.message
+                       : r   ? "failed"
+                             : "passed");
+    return r == 0;
+}
+
+// ---- the command ----
+
+static int doctor(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct doctor_options *o = values;
+    const struct common_options *common = &o->common;
+    if (o->record_kvm)
+        return doctor_record_kvm(stdout, err);
+    struct runtime_dir dir;
+    bool have_dir = runtime_dir_open(&dir, common->runtime_dir, err) == 0;
+    if (!have_dir)
+        command_fail(command, err);
+    struct doctor_summary summary;
+    json_t *list = common->format == OUTPUT_JSON ? json_array() : NULL;
+    bool passed = true;
+    if (o->self_test)
+        passed = doctor_self_test(have_dir ? &dir : NULL, list, &summary);
+    else
+        doctor_examine(have_dir ? &dir : NULL, list ? collect_finding : print_finding, list,
+                       &summary);
+    if (!o->self_test) // whose report has no names and addresses
+        doctor_examine_networks(list);
+    if (list)
+        doctor_print_json(&summary, list);
+    if (have_dir)
+        runtime_dir_close(&dir);
+    return summary.worst == DOCTOR_BAD || !have_dir || !passed ? STATUS_FAILED : STATUS_OK;
+}
+
+const struct subcommand command_doctor = {
+    .name = "doctor",
+    .arguments = "",
+    .summary = "checks whether this host can run machines, and what is missing",
+    .details = "Exit status: 1 when no machine can run here, or the self-test fails.",
+    .examples = "ferry doctor --self-test\n",
+    .options = options,
+    OPTION_VALUES(struct doctor_options),
+    .act = doctor,
+};

@@ -1,0 +1,68 @@
+// ferry kill
+#include <stdio.h>
+#include <unistd.h>
+
+#include "host/machines/saved_machine.h"
+#include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/kill.h"
+#include "programs/ferry/text/forwarding_text.h"
+#include "programs/ferry/text/output.h"
+
+static int kill_one(const struct runtime_dir *dir, const char *name, void *opaque,
+                    struct error *err)
+{
+    const struct common_options *common = opaque;
+    int r = kill_machine(dir, name, err);
+    // The machine has ended, but would be started again.
+    if (saved_machine_stop_restarts(common->runtime_dir, name) && r == -ESRCH)
+        r = 0;
+    if (r)
+        return r;
+    forwarding_text_dismiss(dir->path, name);
+    output_ended(name, "killed", common->format);
+    return 0;
+}
+
+// The cluster would start the machine again, so set the desired state to stopped first.
+int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err)
+{
+    const struct vm_options o = {.common = *common};
+    struct error ignored = {0};
+    struct machine_link link;
+    int r = vm_change(&o, name, "vm.stop", "stopped", err);
+    // If this fails, the machine's host still shuts it down, and kills it after a timeout.
+    if (!r && machine_link_open(&link, common, name, &ignored) == 0) {
+        machine_link_call(&link, "kill", NULL, NULL, &ignored);
+        machine_link_close(&link);
+    }
+    return r ? r : vm_await_state(&o, name, "stopped", false, err);
+}
+
+static int kill_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    const struct common_options *common = opaque;
+    int r = kill_cluster_machine(common, name, err);
+    if (!r)
+        output_ended(name, "killed", common->format);
+    return r;
+}
+
+// Hints for options that users know from other tools.
+static const struct option_hint hints[] = {
+    {"-a", "use `ferry kill $(ferry ps -q)`"},
+    {"--all", "use `ferry kill $(ferry ps -q)`"},
+    {0},
+};
+
+const struct subcommand command_kill = {
+    .name = "kill",
+    .arguments = "NAME...",
+    .summary = "ends machines at once, without a shutdown",
+    .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.",
+    .examples = "ferry kill web\n",
+    .options = options_common,
+    .hints = hints,
+    .machines = &(const struct machine_command){.here = kill_one, .in_cluster = kill_in_cluster},
+};

@@ -1,0 +1,9 @@
+// Killing a machine, for `ferry kill`, and for `ferry stop` after its timeout.
+#pragma once
+
+#include "base/control/local_socket.h"
+#include "host/machines/machine_kill.h"
+#include "programs/ferry/access/machine_access.h"
+
+// Kills a machine of the cluster, which stays stopped.
+int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err);

@@ -1,0 +1,721 @@
+// ferry migrate
+#include <fcntl.h>
+#include <inttypes.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "base/ids.h"
+#include "base/units.h"
+#include "cluster/records/records.h"
+#include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
+#include "host/outgoing/migration_request.h"
+#include "host/snapshots/snapshot_transfer.h"
+#include "migrate/channel.h"
+#include "migrate/migration_limits.h"
+#include "migrate/source.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/access/machine_access.h"
+#include "programs/ferry/access/ssh_target.h"
+#include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/migration_plan.h"
+#include "programs/ferry/text/migration_progress.h"
+#include "programs/ferry/text/output.h"
+
+enum { PROGRESS_MS = 250, END_MS = 60000, THROTTLE_MOST = 99 };
+
+struct migrate_options {
+    struct vm_options vm;
+    uint64_t downtime_ns, bandwidth, streams, throttle;
+    int on_timeout; // enum on_timeout
+    const char *to; // as the user has written it; NULL: not given
+    int disks;      // enum migrate_disks
+    const char *token, *tls_certificate, *tls_key, *tls_ca, *tls_name;
+    bool detach, status, no_snapshots;
+    // For a target that SSH reaches.
+    struct grants changes;
+    const char *new_disks, *new_name, *ferry_path;
+    bool dry_run;
+};
+
+// The default is the only limit above 99, which is the most that version 0.2.0 accepts.
+static int migrate_option_throttle(void *value, const char *text, struct error *err)
+{
+    uint64_t *percent = value;
+    if (strcmp(text, "99.9") == 0)
+        *percent = MIGRATION_DEFAULT;
+    else if (units_parse_number(text, THROTTLE_MOST, percent) < 0)
+        return error_set(err, EINVAL, "'%s' is not a whole number from 0 to 99, or 99.9", text);
+    return 0;
+}
+
+enum on_timeout { ON_TIMEOUT_CANCEL, ON_TIMEOUT_FORCE };
+static const char *const on_timeout_names[] = {"cancel", "force", NULL};
+
+static const struct option_spec options[] = {
+    DURATION_OPTION("downtime", "TIME", struct migrate_options, downtime_ns,
+                    "longest pause of the guest at the switch (1s); ferry aims at 10ms",
+                    .excludes = "offline"),
+    SIZE_OPTION("bandwidth", "SIZE", struct migrate_options, bandwidth,
+                "maximum bytes per second (no limit)"),
+    NUMBER_OPTION("streams", "N", struct migrate_options, streams, "data connections, 1 to 16 (1)",
+                  .min = 1, .max = MIGRATE_STREAMS_LIMIT, .scope = OPTION_HERE),
+    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
+                   "time limit for the migration (no limit). In a cluster, only limits how long "
+                   "the command waits (60s, or while a running machine is copied)",
+                   .implies = "wait"),
+    CHOICE_OPTION("on-timeout", "cancel|force", on_timeout_names, struct migrate_options,
+                  on_timeout,
+                  "after --timeout: cancel, or switch over with a pause of any length (cancel)",
+                  .needs = "timeout", .scope = OPTION_HERE),
+    CHOICE_OPTION("disks", "auto|shared|copy", migrate_disks_names, struct migrate_options, disks,
+                  "which disks to copy: those that the target can't reach, none, or all (auto)",
+                  .scope = OPTION_HERE),
+    MEMBER_CALL_OPTION("throttle", "PERCENT", migrate_option_throttle, struct migrate_options,
+                       throttle,
+                       "slow the guest down by up to this much if it writes faster than the link "
+                       "carries (99.9)",
+                       .excludes = "offline"),
+    FLAG_OPTION("dry-run", struct migrate_options, dry_run,
+                "by SSH: only check both hosts, and print the plan", .excludes = "detach",
+                .scope = OPTION_HERE),
+    MEMBER_CALL_OPTION("net", "ID=KIND[,...]", grants_add_net, struct migrate_options, changes,
+                       "by SSH: another network or other ports for a card, such as net0=lan or "
+                       "net0=user,tcp=8081:80; can be repeated",
+                       .letter = 'n', .scope = OPTION_HERE),
+    MEMBER_CALL_OPTION("disk", "ID=FILE", grants_add_disk, struct migrate_options, changes,
+                       "by SSH: the target's path of a disk that both hosts reach; can be repeated",
+                       .scope = OPTION_HERE),
+    MEMBER_CALL_OPTION("vsock", "cid=N,socket=PATH", grants_set_vsock, struct migrate_options,
+                       changes, "by SSH: another socket for the vsock device",
+                       .scope = OPTION_HERE),
+    TEXT_OPTION("new-disks", "DIR", struct migrate_options, new_disks,
+                "by SSH: the target's directory for copied disks (the machine's data directory)",
+                .scope = OPTION_HERE),
+    TEXT_OPTION("name", "NAME", struct migrate_options, new_name,
+                "by SSH: another name for the machine on the target", .scope = OPTION_HERE),
+    TEXT_OPTION("ferry-path", "COMMAND", struct migrate_options, ferry_path,
+                "by SSH: how the target's shell starts ferry, such as /opt/bin/ferry (ferry)",
+                .scope = OPTION_HERE),
+    TEXT_OPTION("token", "TEXT", struct migrate_options, token,
+                "the token that `ferry receive` printed", .scope = OPTION_HERE),
+    TEXT_OPTION("tls-cert", "FILE", struct migrate_options, tls_certificate,
+                "for tls://: this host's certificate (PEM)", .scope = OPTION_HERE),
+    TEXT_OPTION("tls-key", "FILE", struct migrate_options, tls_key, "the certificate's private key",
+                .scope = OPTION_HERE),
+    TEXT_OPTION("tls-ca", "FILE", struct migrate_options, tls_ca,
+                "the CA that must have signed the target's certificate", .scope = OPTION_HERE),
+    TEXT_OPTION("tls-name", "NAME", struct migrate_options, tls_name,
+                "the host name that the target's certificate must have (any)",
+                .scope = OPTION_HERE),
+    FLAG_OPTION("offline", struct vm_options, offline,
+                "migrate a stopped machine; it stays stopped on the target"),
+    FLAG_OPTION("no-snapshots", struct migrate_options, no_snapshots,
+                "leave the machine's snapshots on its present host"),
+    FLAG_OPTION("detach", struct migrate_options, detach,
+                "return at once; --status shows the progress", .excludes = "wait",
+                .scope = OPTION_HERE),
+    FLAG_OPTION("cancel", struct vm_options, cancel,
+                "cancel the running migration, unless the machine has switched already"),
+    FLAG_OPTION("force", struct vm_options, force,
+                "take back a machine that waits for the decision of another cluster. The machine "
+                "must not be running there",
+                .needs = "cancel", .scope = OPTION_IN_CLUSTER),
+    FLAG_OPTION("status", struct migrate_options, status,
+                "print the progress, or the result of the last migration"),
+    TEXT_OPTION("to", "HOST", struct vm_options, host,
+                "another way to write HOST, or CLUSTER:", .scope = OPTION_IN_CLUSTER),
+    VM_OPTION_WAIT,
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
+    {0},
+};
+
+static volatile sig_atomic_t interrupted;
+
+static void migrate_on_interrupt(int number)
+{
+    (void)number;
+    interrupted = 1;
+}
+
+static bool has_phase(const json_t *status, const char *phase)
+{
+    return strcmp(output_text_of(status, "phase"), phase) == 0;
+}
+
+static int print_end(const char *name, const json_t *status, int format)
+{
+    bool completed = has_phase(status, "completed");
+    if (format == OUTPUT_JSON) {
+        output_json_line(status);
+    } else if (completed) {
+        migration_progress_print_result(stdout, name, status);
+    }
+    if (!completed)
+        fprintf(stderr, "ferry: migrate: %s: %s\n", name, output_text_of(status, "error"));
+    return completed ? STATUS_OK : STATUS_FAILED;
+}
+
+// Waits for the event "migration" and shows the progress. Ctrl-C cancels the migration.
+static int migrate_watch(struct control_client *client, json_t **end, struct error *err)
+{
+    struct migration_progress_display display = {0};
+    int r;
+    for (;;) {
+        json_t *event = NULL, *status = NULL;
+        r = control_client_next_event(client, PROGRESS_MS, &event, err);
+        if (r == 0 && strcmp(output_text_of(event, "event"), "migration") == 0) {
+            *end = json_incref(json_object_get(event, "data"));
+            json_decref(event);
+            break;
+        }
+        json_decref(event);
+        if (r < 0 && r != -ETIMEDOUT && r != -EINTR)
+            break;
+        if (interrupted) {
+            interrupted = 0;
+            struct error ignored = {0};
+            if (control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
+                                    NULL, &ignored) < 0)
+                fprintf(stderr, "ferry: migrate: %s\n", ignored.message);
+        }
+        if (control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
+                                err) == 0)
+            migration_progress_show(&display, status);
+        json_decref(status);
+    }
+    migration_progress_end(&display, *end);
+    return r;
+}
+
+// Warns about connections of the guest that the migration has broken.
+static void warn_of_networks(const char *name, const json_t *status)
+{
+    size_t i;
+    json_t *id;
+    json_array_foreach (json_object_get(status, "breaks_connections_of"), i, id)
+        fprintf(stderr,
+                "warning: %s: connections through %s have broken: `ferry logs --vmm %s` "
+                "says why\n",
+                name, output_text(id), name);
+}
+
+static void warn_of_snapshots(const struct migrate_options *o, const char *name)
+{
+    struct error ignored = {0};
+    json_auto_t *snapshots = snapshot_list(SNAPSHOTS_OF(o->vm.common.runtime_dir, name), &ignored);
+    if (json_array_size(snapshots))
+        fprintf(stderr,
+                "note: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
+                "them%s\n",
+                name, name,
+                o->no_snapshots
+                    ? ""
+                    : ": the target accepts no new disks, or one side runs an older ferry");
+}
+
+// Where the target is, and how the machine gets there.
+struct migrate_way {
+    char to[sizeof(((struct channel_address *)0)->text)]; // its numeric address
+    const char *through;                                  // a Unix socket that leads there, or `to`
+    const char *host;                                     // for messages; NULL: `to`
+    bool tls;
+    struct tls_files files; // with `tls`
+};
+
+// The parameters that migrate.start and vm.migrate share. `machine` is NULL for vm.migrate.
+static json_t *migrate_limits(const struct migrate_options *o, const struct control_client *machine)
+{
+    const struct migration_limits limits = {
+        .downtime_ns = o->downtime_ns,
+        .throttle = o->throttle == MIGRATION_DEFAULT ? MIGRATION_DEFAULT : o->throttle * 10,
+        .bandwidth = o->bandwidth,
+    };
+    return migration_limits_to_json(&limits, machine);
+}
+
+static int migrate_send_start(struct control_client *client, const char *name,
+                              const struct migrate_way *way, const struct migrate_options *o,
+                              struct error *err)
+{
+    json_t *params = json_pack(
+        "{s:s, s:s, s:s, s:I, s:I, s:b}", "to", way->to, "token", o->token ? o->token : "", "disks",
+        migrate_disks_names[o->disks], "timeout_ns", (json_int_t)o->vm.timeout, "streams",
+        (json_int_t)o->streams, "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
+    json_object_update_new(params, migrate_limits(o, client));
+    if (way->host)
+        json_object_set_new(params, "host", json_string(way->host));
+    const struct migration_start start = {.runtime_dir = o->vm.common.runtime_dir,
+                                          .name = name,
+                                          .through = way->through,
+                                          .tls = way->tls ? &way->files : NULL,
+                                          .tls_name = o->tls_name,
+                                          .no_snapshots = o->no_snapshots};
+    return migration_start_call(client, &start, params, err);
+}
+
+// After a migration: waits until the process on this host has ended, because only then is the name
+// free again.
+static void await_process(int pid_fd)
+{
+    struct pollfd ended = {.fd = pid_fd, .events = POLLIN};
+    poll(&ended, 1, END_MS); // if the process is still there, the next step reports it
+}
+
+// Prepares a migration to an address of `ferry receive`. Names are resolved here, so that the
+// machine never waits for a name server.
+static int migrate_find_address(const struct migrate_options *o, struct migrate_way *way,
+                                struct error *err)
+{
+    struct channel_address address;
+    int r = channel_address_parse(o->to, false, &address, err);
+    if (r < 0)
+        return r;
+    channel_address_format(&address, way->to, sizeof(way->to));
+    way->through = way->to;
+    way->tls = address.tls;
+    way->files = (struct tls_files){tls_source(o->tls_certificate), tls_source(o->tls_key),
+                                    tls_source(o->tls_ca)};
+    bool whole = o->tls_certificate && o->tls_key && o->tls_ca;
+    if (address.tls && !whole)
+        return error_set(
+            err, EINVAL,
+            "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides must present a certificate",
+            o->to);
+    if (!address.tls && (o->tls_certificate || o->tls_key || o->tls_ca || o->tls_name))
+        return error_set(err, EINVAL, "certificates are for tls://, not for '%s'", o->to);
+    return 0;
+}
+
+// This host's settings are only transferred in a migration over SSH.
+static void warn_of_settings(const struct migrate_options *o, const char *name,
+                             struct control_client *client)
+{
+    auto_migration_request struct migration_request request = {
+        .runtime_dir = o->vm.common.runtime_dir, .name = name, .client = client};
+    struct error ignored = {0};
+    char settings[MACHINE_OFFER_DROPPED_SIZE];
+    migration_request_describe(&request, &ignored);
+    if (machine_offer_list_dropped(&request.config, settings))
+        fprintf(stderr,
+                "note: %s: the target chooses these settings itself (ferry receive "
+                "--config, ferry set): %s\n",
+                name, settings);
+    if (*request.pending)
+        fprintf(stderr,
+                "note: %s: without SSH, these changes for the next start stay "
+                "behind: %s\n",
+                name, request.pending);
+}
+
+// Starts a target by SSH, and reports what either host has against the migration.
+static int migrate_log_in(const struct migrate_options *o, const char *name,
+                          struct control_client *client, struct ssh_target *target,
+                          struct error *err)
+{
+    auto_migration_request struct migration_request request = {.runtime_dir =
+                                                                   o->vm.common.runtime_dir,
+                                                               .name = name,
+                                                               .client = client,
+                                                               .changes = &o->changes.devices,
+                                                               .new_disks = o->new_disks,
+                                                               .disks = o->disks,
+                                                               .no_snapshots = o->no_snapshots,
+                                                               .dry_run = o->dry_run};
+    const struct ssh_login login = {.host = o->to,
+                                    .program = o->ferry_path,
+                                    .name = o->new_name,
+                                    .offline = o->vm.offline,
+                                    .timeout_ns = o->vm.timeout,
+                                    .cancelled = &interrupted};
+    int r = migration_request_build(&request, err);
+    if (!r)
+        r = ssh_target_open(target, &login, request.details, err);
+    if (r)
+        return r;
+    const struct migration_answer answer = {.host = o->to,
+                                            .new_name = o->new_name,
+                                            .through_ssh = *target->socket,
+                                            .answer = target->answer};
+    json_auto_t *plan = migration_request_plan(&request, &answer);
+    if (!plan)
+        return error_set(err, ENOMEM, "out of memory");
+    *err = (struct error){0}; // the report has the obstacles
+    return migration_plan_report(plan, o->dry_run, o->vm.common.format) ? 0 : -ECANCELED;
+}
+
+static int migrate_dry_run(const struct migrate_options *o, const char *name,
+                           struct control_client *client, struct error *err)
+{
+    struct ssh_target target = {0};
+    sigaction(SIGINT, &(const struct sigaction){.sa_handler = migrate_on_interrupt}, NULL);
+    int r = migrate_log_in(o, name, client, &target, err);
+    ssh_target_close(&target);
+    return r;
+}
+
+// Prepares a migration to a host on which ssh starts the target.
+static int migrate_find_host(const struct migrate_options *o, const char *name,
+                             struct control_client *client, struct ssh_target *target,
+                             struct migrate_way *way, struct error *err)
+{
+    int r = migrate_log_in(o, name, client, target, err);
+    if (r)
+        return r;
+    snprintf(way->to, sizeof(way->to), "%s", target->address);
+    way->through = target->socket[0] ? target->socket : way->to;
+    way->host = o->to;
+    way->tls = true;
+    way->files = migration_keys_files(&target->keys);
+    if (target->socket[0])
+        fprintf(stderr,
+                "note: this host doesn't reach %s directly, so the data goes "
+                "through SSH\n",
+                way->to);
+    return 0;
+}
+
+// Waits for the end of the migration, and prints the result.
+static int migrate_finish(struct control_client *client, const char *name, int pid_fd,
+                          const struct migrate_options *o, struct error *err)
+{
+    json_t *end = NULL;
+    int r = migrate_watch(client, &end, err);
+    if (r < 0)
+        return error_prefix(err, "the machine ended during its migration");
+    if (has_phase(end, "completed") || (o->vm.offline && !has_phase(end, "in-doubt")))
+        await_process(pid_fd);
+    if (has_phase(end, "completed") && !json_is_true(json_object_get(end, "snapshots_sent")))
+        warn_of_snapshots(o, name);
+    if (has_phase(end, "completed") && !o->vm.offline)
+        warn_of_networks(name, end);
+    int status = print_end(name, end, o->vm.common.format);
+    json_decref(end);
+    *err = (struct error){0}; // the error has been printed already
+    return status == STATUS_OK ? 0 : -ECANCELED;
+}
+
+// Returns when the migration has ended, so that the next one can begin.
+static int migrate_cancel(struct control_client *client, struct error *err)
+{
+    enum { POLL_MS = 10 };
+    const uint64_t end = clock_monotonic_ns() + ACCESS_TIMEOUT_MS * NSEC_PER_MSEC;
+    int r =
+        control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
+    while (!r) {
+        json_auto_t *status = NULL;
+        r = control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
+                                err);
+        if (r == -ECONNRESET ||
+            r == -EPIPE) { // the process of a stopped machine ends with its migration
+            *err = (struct error){0};
+            return 0;
+        }
+        if (r || json_object_get(status, "error"))
+            break;
+        if (clock_monotonic_ns() > end)
+            return error_set(
+                err, ETIMEDOUT,
+                "the migration is cancelled, but hasn't ended yet: --status shows its phase");
+        clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
+    }
+    return r;
+}
+
+// The target ends if ssh does so before the machine has connected to it. Returns 0, or -errno with
+// a message, also if the migration has failed already.
+static int migrate_await_connection(struct control_client *client, struct error *err)
+{
+    for (;;) {
+        json_auto_t *event = NULL, *status = NULL;
+        int r = control_client_next_event(client, PROGRESS_MS, &event, err);
+        if (r < 0 && r != -ETIMEDOUT && r != -EINTR)
+            return r;
+        if (strcmp(output_text_of(event, "event"), "migration") == 0)
+            status = json_incref(json_object_get(event, "data"));
+        r = status ? 0
+                   : control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
+                                         &status, err);
+        if (r == -ECONNRESET || r == -EPIPE)
+            continue; // the process has ended, and its last event has the result
+        if (r < 0)
+            return r;
+        if (json_object_get(status, "error"))
+            return error_set(err, EIO, "%s", output_text_of(status, "error"));
+        if (!has_phase(status, "connecting") &&
+            (!has_phase(status, "preparing") || output_number_of(status, "snapshot_bytes")))
+            return 0;
+    }
+}
+
+// Starts the process of a stopped machine without running the guest. Its process ends with the
+// migration.
+static int migrate_open_stopped(const struct runtime_dir *dir, const char *name,
+                                const struct migrate_options *o, struct control_client **client,
+                                struct error *err)
+{
+    struct start_request request = {.runtime_dir = o->vm.common.runtime_dir, .offline = true};
+    if (machine_spawn_saved(name, &request, err) != STATUS_OK)
+        return err->code ? -err->code : -EIO;
+    return machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
+}
+
+// `*client` is NULL for a stopped machine, and gets a connection to it.
+static int migrate_start(const struct runtime_dir *dir, const char *name,
+                         const struct migrate_options *o, struct control_client **client,
+                         struct error *err)
+{
+    struct migrate_way way = {0};
+    struct ssh_target target = {0};
+    const struct sigaction action = {.sa_handler = migrate_on_interrupt};
+    bool by_ssh = ssh_target_is_meant(o->to);
+    sigaction(SIGINT, &action, NULL);
+    int r = by_ssh ? migrate_find_host(o, name, *client, &target, &way, err)
+                   : migrate_find_address(o, &way, err);
+    if (r == 0 && !by_ssh)
+        warn_of_settings(o, name, *client);
+    if (r == 0 && !*client)
+        r = migrate_open_stopped(dir, name, o, client, err);
+    int pid_fd = *client ? (int)syscall(SYS_pidfd_open, control_client_peer_pid(*client), 0) : -1;
+    if (r == 0)
+        r = control_client_call(*client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
+                                err);
+    if (r == 0)
+        r = migrate_send_start(*client, name, &way, o, err);
+    if (r && o->vm.offline && *client) {
+        struct error ignored = {0};
+        control_client_call(*client, "kill", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, &ignored);
+        await_process(pid_fd);
+    }
+    if (r == 0 && !o->detach)
+        r = migrate_finish(*client, name, pid_fd, o, err);
+    else if (r == 0 && by_ssh)
+        r = migrate_await_connection(*client, err);
+    if (r == 0 && o->vm.offline && !o->detach)
+        ssh_target_await_end(&target);
+    if (pid_fd >= 0)
+        close(pid_fd);
+    ssh_target_close(&target);
+    return r;
+}
+
+// Prints the progress, or the result of the last migration.
+static void migrate_print_status(const char *name, const json_t *status, int format)
+{
+    const char *phase = output_text_of(status, "phase"), *fault = output_text_of(status, "error");
+    char line[256];
+    migration_progress_format(status, 0, line, sizeof(line));
+    if (format == OUTPUT_JSON)
+        output_json(status);
+    else if (has_phase(status, "completed"))
+        migration_progress_print_result(stdout, name, status);
+    else if (fault[0])
+        printf("%s: migration to %s %s: %s\n", name, output_text_of(status, "target"), phase,
+               fault);
+    else
+        printf("%s: %s\n", name, line);
+}
+
+// A machine that runs on another host now has left the result in its exit status.
+static int migrate_show_status(const struct runtime_dir *dir, const char *name, int format,
+                               struct error *err)
+{
+    json_t *status = NULL;
+    struct control_client *client = NULL;
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    if (!r) {
+        r = control_client_call(client, "migrate.status", json_pack("{s:b}", "or_incoming", true),
+                                NULL, 0, ACCESS_TIMEOUT_MS, &status, err);
+        if (r)
+            error_prefix(err, "'%s'", name);
+    }
+    control_client_close(client);
+    // The machine's socket closes a moment before its process ends.
+    bool ends = r == -EAGAIN || r == -ECONNRESET;
+    if (r == -ESRCH || (ends && machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS))) {
+        json_t *end = runtime_dir_read_exit(dir, name);
+        status = json_incref(json_object_get(end, "migration")
+                                 ?: json_object_get(end, "incoming_migration"));
+        json_decref(end);
+        r = status ? 0 : r;
+    }
+    if (!r)
+        migrate_print_status(name, status, format);
+    json_decref(status);
+    return r;
+}
+
+// Connects to a running machine, and with --offline makes sure that it is stopped.
+static int migrate_open(const struct runtime_dir *dir, const char *name,
+                        const struct migrate_options *o, struct control_client **client,
+                        struct error *err)
+{
+    const char *runtime_dir = o->vm.common.runtime_dir;
+    bool runs = name_is_valid(name) && runtime_dir_is_alive(dir, name) == 1;
+    if (o->vm.offline && runs)
+        return error_set(err, EBUSY,
+                         "'%s' is running: migrate it without --offline, or stop it first (ferry "
+                         "stop %s)",
+                         name, name);
+    if (o->vm.offline)
+        return saved_migration_check(runtime_dir, name, err);
+    if (!runs && !o->vm.cancel && saved_machine_exists(runtime_dir, name) &&
+        saved_migration_check(runtime_dir, name, NULL) == 0)
+        return error_set(err, ESRCH,
+                         "'%s' is not running: start it first (ferry start %s), or migrate it as "
+                         "it is (--offline)",
+                         name, name);
+    return machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
+}
+
+static int migrate_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                        struct error *err)
+{
+    const struct migrate_options *o = opaque;
+    struct control_client *client = NULL;
+    if (o->status)
+        return migrate_show_status(dir, name, o->vm.common.format, err);
+    int r = migrate_open(dir, name, o, &client, err);
+    if (r)
+        return r;
+    if (o->vm.cancel)
+        r = migrate_cancel(client, err);
+    else if (host_is_cluster(o->to) && ssh_target_is_meant(o->to))
+        r = error_set(err, EINVAL,
+                      "'%s' means another cluster, but '%s' is a machine of this host: name a host "
+                      "that SSH reaches, without the colon",
+                      o->to, name);
+    else if (o->dry_run)
+        r = migrate_dry_run(o, name, client, err);
+    else
+        r = migrate_start(dir, name, o, &client, err);
+    if (!r && (o->vm.cancel || o->detach) && o->vm.common.format == OUTPUT_JSON)
+        output_name(name, o->detach ? "migrating" : "cancelled", OUTPUT_JSON);
+    control_client_close(client);
+    return r;
+}
+
+static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    struct migrate_options *o = opaque;
+    const char *method = o->status ? "vm.migration" : "vm.cancel_migration";
+    json_t *status = NULL;
+    if (o->to)
+        o->vm.host = o->to;
+    if (!o->status && !o->vm.cancel) {
+        json_t *choices = migrate_limits(o, NULL);
+        if (o->no_snapshots)
+            json_object_set_new(choices, "no_snapshots", json_true());
+        return vm_migrate(&o->vm, name, choices, err);
+    }
+    json_t *params =
+        json_pack("{s:s, s:o*}", "name", name, "force", o->vm.force ? json_true() : NULL);
+    int r = daemon_call(&o->vm.common, method, params, &status, err);
+    if (!r && o->status)
+        migrate_print_status(name, status, o->vm.common.format);
+    else if (!r)
+        output_name(name, "cancelling", o->vm.common.format);
+    json_decref(status);
+    return r;
+}
+
+#define ANY_FORM "format runtime-dir cluster certificates "
+#define ANY_TARGET                                                                                 \
+    ANY_FORM                                                                                       \
+    "downtime bandwidth streams timeout on-timeout disks throttle no-snapshots detach wait "
+
+static int migrate_check_options(const struct subcommand *command, const struct migrate_options *o)
+{
+    const bool *given = o->vm.common.given;
+    if (o->to && (o->vm.cancel || o->status))
+        return options_usage_error(command, "--cancel and --status take only the NAME");
+    if (o->status)
+        return options_check_form(command, given, "with --status", ANY_FORM "status");
+    if (o->vm.cancel)
+        return options_check_form(command, given, "with --cancel", ANY_FORM "cancel force");
+    if (o->to && o->vm.host)
+        return options_usage_error(command, "give HOST or --to, not both");
+    if (o->new_disks && o->disks == MIGRATE_DISKS_SHARED)
+        return options_usage_error(command, "--new-disks has no effect with --disks shared");
+    if (o->new_name && !(name_is_valid(o->new_name) && name_is_free(o->new_name)))
+        return options_usage_error(command, "'%s' is not a name for a machine", o->new_name);
+    if (o->to && !ssh_target_is_meant(o->to))
+        return options_check_form(command, given,
+                                  "with an address: it needs a HOST that SSH reaches",
+                                  ANY_TARGET "token tls-cert tls-key tls-ca tls-name");
+    return options_check_form(command, given, "without a target at tcp:// or tls://",
+                              ANY_TARGET
+                              "to offline dry-run net disk vsock new-disks name ferry-path");
+}
+
+static int migrate_with_options(const struct subcommand *command, struct migrate_options *o,
+                                char **arguments)
+{
+    struct error err = {0};
+    o->to = arguments[1];
+    int status = migrate_check_options(command, o);
+    if (status != OPTIONS_GO)
+        return status;
+    if (!o->to && !o->vm.cancel && !o->status) { // only a cluster chooses a host by itself
+        if (machine_access_find(command, &o->vm.common, arguments[0], &err))
+            return command_fail(command, &err);
+        if (!o->vm.common.in_cluster)
+            return options_usage_error(command, "the target is missing: ferry migrate %s HOST",
+                                       arguments[0]);
+    }
+    return machine_access_each(command, &o->vm.common, (char *[]){arguments[0], NULL}, migrate_here,
+                               migrate_in_cluster, o);
+}
+
+static int migrate(const struct subcommand *command, int argc, char **argv)
+{
+    struct migrate_options o = {.vm.wait = !command->cluster_only,
+                                .downtime_ns = MIGRATION_DEFAULT,
+                                .throttle = MIGRATION_DEFAULT,
+                                .streams = 1};
+    char **arguments;
+    if (grants_init(&o.changes) != 0)
+        return STATUS_FAILED;
+    int status = options_parse_given(command, argc, argv, &o, &arguments, o.vm.common.given);
+    if (status == OPTIONS_GO)
+        status = migrate_with_options(command, &o, arguments);
+    grants_free(&o.changes);
+    return status;
+}
+
+const struct subcommand command_migrate = {
+    .name = "migrate",
+    .arguments = "NAME [[USER@]HOST|tcp://HOST:PORT|tls://HOST:PORT]",
+    .summary = "migrates a machine to another host",
+    .details =
+        "HOST needs only ferry and an SSH login. With tcp:// or tls://, `ferry receive` must wait "
+        "there.\n"
+        "In a cluster, HOST is the name of a host; without HOST the cluster chooses the best host. "
+        "A name with a colon at its end,\n"
+        "such as paris:, is another cluster that accepts machines from this one.\n\n"
+        "This command shows the progress until the migration ends. Ctrl-C cancels it. If anything\n"
+        "fails before the switch, the machine continues to run here.",
+    .examples = "ferry migrate web host2\n"
+                "ferry migrate web anna@host2 --bandwidth 100M\n"
+                "ferry migrate web --status\n",
+    .options = options,
+    .run = migrate,
+};
+
+const struct subcommand vm_migrate_command = {
+    .name = "vm migrate",
+    .arguments = "NAME [HOST|CLUSTER:]",
+    .summary = "migrates a machine to another host, or to another cluster",
+    .details = "Without HOST the cluster chooses the best host. A name with a colon at its end, "
+               "such as paris:, is another cluster that accepts machines from this one. If "
+               "anything fails before the switch, the machine continues where it is.",
+    .options = options,
+    .run = migrate,
+};

@@ -1,0 +1,308 @@
+#include "programs/ferry/options/set_options.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/bytes.h"
+#include "base/units.h"
+#include "programs/ferry/text/output.h"
+#include "vmm/config/card_changes.h"
+#include "vmm/config/machine_limits.h"
+
+#define MEMBER(m) offsetof(struct machine_config, m), sizeof(((struct machine_config *)0)->m)
+
+// The options whose value replaces a setting. A setting is a member of descriptions, or a part of
+// one that has no strings.
+static const struct set_setting {
+    const char *option;
+    config_members member;
+    bool is_removable; // --remove gives it its default
+    size_t offset, size;
+} settings[] = {
+    {.option = "memory", .member = CONFIG_MEMORY},
+    {.option = "cpus", .member = CONFIG_CPUS},
+    {.option = "cpu", .member = CONFIG_CPU_MODEL},
+    {.option = "kernel", .member = CONFIG_KERNEL},
+    {.option = "initrd", .member = CONFIG_INITRD, .is_removable = true},
+    {.option = "append", .member = CONFIG_APPEND, .is_removable = true},
+    {.option = "firmware", .member = CONFIG_FIRMWARE},
+    {.option = "firmware-vars", .member = CONFIG_FIRMWARE_VARS, .is_removable = true},
+    {.option = "boot", .member = CONFIG_BOOT, .is_removable = true},
+    {.option = "screen", .member = CONFIG_SCREEN, .is_removable = true},
+    {.option = "no-screen", .member = CONFIG_SCREEN},
+    {.option = "balloon", .member = CONFIG_BALLOON, .is_removable = true},
+    {.option = "vsock", .member = CONFIG_VSOCK, .is_removable = true},
+    {.option = "on-reboot", .member = CONFIG_ON_REBOOT},
+    {.option = "on-triple-fault", .member = CONFIG_ON_TRIPLE_FAULT},
+    {.option = "on-panic", .member = CONFIG_ON_PANIC},
+    {.option = "debug-exit", .member = CONFIG_DEBUG_EXIT, .is_removable = true},
+    {.option = "force", .member = CONFIG_FORCE, .is_removable = true},
+    {"prealloc", 0, true, MEMBER(tuning.prealloc)},
+    {"hugepages", 0, true, MEMBER(tuning.hugepages)},
+    {"numa-node", 0, true, MEMBER(tuning.has_numa_node)},
+    {"io-affinity", 0, true, MEMBER(tuning.has_io_affinity)},
+    {0},
+};
+
+// ---- options ----
+
+bool set_options_have(const struct set_options *o, const char *name)
+{
+    return options_is_given(o->command, o->common.given, name);
+}
+
+int set_options_add_net(void *added, const char *text, struct error *err)
+{
+    struct set_options *o = (void *)((char *)added - offsetof(struct set_options, added));
+    const size_t digits = strncmp(text, "net", 3) == 0 ? strspn(text + 3, "0123456789") : 0;
+    return digits && text[3 + digits] == '=' ? machine_config_set_net(&o->cards, text, err)
+                                             : machine_config_add_net(added, text, err);
+}
+
+static const struct set_setting *set_options_find_removable(const char *name)
+{
+    for (const struct set_setting *setting = settings; setting->option; setting++)
+        if (setting->is_removable && strcmp(setting->option, name) == 0)
+            return setting;
+    return NULL;
+}
+
+int set_options_add_removal(void *values, const char *text, struct error *err)
+{
+    struct set_options *o = values;
+    if (o->removal_count + o->cleared_count == SET_REMOVALS_LIMIT)
+        return error_set(err, EINVAL, "more than %d devices", SET_REMOVALS_LIMIT);
+    if (disk_id_parse(text) >= 0 || net_id_parse(text) >= 0)
+        o->removals[o->removal_count++] = text;
+    else
+        o->cleared[o->cleared_count++] = text;
+    return 0;
+}
+
+int set_options_close_port(void *values, const char *text, struct error *err)
+{
+    struct set_options *o = values;
+    if (o->closed_count == PORT_FORWARDS_LIMIT)
+        return error_set(err, EINVAL, "more than %d ports", PORT_FORWARDS_LIMIT);
+    o->closed_ports[o->closed_count++] = text;
+    return 0;
+}
+
+bool set_options_are_empty(const struct set_options *o)
+{
+    for (const struct set_setting *setting = settings; setting->option; setting++)
+        if (set_options_have(o, setting->option))
+            return false;
+    return !o->cpu_time && !o->removal_count && !o->cleared_count && !o->closed_count &&
+           !o->options.port_count && !o->cards.net_count && !o->added.disk_count &&
+           !o->added.net_count && !o->added.share_count && !set_options_have(o, "agent");
+}
+
+bool set_options_rule(const struct set_options *o)
+{
+    return o->placement.host || o->placement.constraints || o->any_host || o->no_rules;
+}
+
+// ---- the description ----
+
+static int set_options_edit_settings(const struct set_options *o, struct machine_config *config,
+                                     struct error *err)
+{
+    const struct host_tuning *tuning = &o->added.tuning;
+    config_members members = 0;
+    for (const struct set_setting *setting = settings; setting->option; setting++) {
+        if (!set_options_have(o, setting->option))
+            continue;
+        members |= setting->member;
+        memcpy((char *)config + setting->offset, (const char *)&o->added + setting->offset,
+               setting->size);
+    }
+    config->tuning.prealloc |= tuning->hugepages;
+    if (tuning->has_numa_node)
+        config->tuning.numa_node = tuning->numa_node;
+    if (tuning->has_io_affinity)
+        config->tuning.io_affinity = tuning->io_affinity;
+    // A kernel and firmware replace each other.
+    if (members & CONFIG_KERNEL)
+        members |= CONFIG_FIRMWARE;
+    else if (members & CONFIG_FIRMWARE)
+        members |= CONFIG_KERNEL | CONFIG_INITRD | CONFIG_APPEND;
+    int r = machine_config_take(config, &o->added, members, err);
+    if (!r && set_options_have(o, "agent")) {
+        new_machine_set_agent(&o->options, config);
+        config->guest_program &= o->options.agent != AGENT_OFF;
+    }
+    return r;
+}
+
+// Removes a setting, or a shared folder by its tag, its path or its mount point.
+static int set_options_clear(struct machine_config *config, const char *name, struct error *err)
+{
+    const struct set_setting *setting = set_options_find_removable(name);
+    if (setting) {
+        memset((char *)config + setting->offset, 0, setting->size);
+        config->tuning.hugepages &= config->tuning.prealloc;
+        return machine_config_reset(config, setting->member, err);
+    }
+    for (unsigned i = 0; i < config->share_count; i++) {
+        const struct share_config *share = &config->shares[i];
+        if (strcmp(share->tag, name) == 0 || strcmp(share->path, name) == 0 ||
+            strcmp(share->mount, name) == 0) {
+            machine_config_remove_share(config, i);
+            return 0;
+        }
+    }
+    return machine_config_remove_device(config, name, err); // lists what the machine has
+}
+
+static bool set_options_has_tag(const struct machine_config *config, const char *tag)
+{
+    for (unsigned i = 0; i < config->share_count; i++)
+        if (strcmp(config->shares[i].tag, tag) == 0)
+            return true;
+    return false;
+}
+
+// A folder with the mount point or the path of another one replaces it, and keeps its tag.
+static int set_options_add_share(struct machine_config *config, const struct share_config *given,
+                                 struct error *err)
+{
+    struct share_config share = *given;
+    char tag[DEVICE_ID_SIZE];
+    if (strncmp(given->mount, "/mnt/", 5) == 0 && strcmp(given->mount + 5, given->tag) == 0)
+        share.mount = NULL; // the default depends on the tag
+    for (struct share_config *old = config->shares; old < config->shares + config->share_count;
+         old++) {
+        if (share.mount ? strcmp(old->mount, share.mount) != 0 : strcmp(old->path, share.path) != 0)
+            continue;
+        old->read_only = share.read_only;
+        return machine_config_set_text(&old->path, share.path, err);
+    }
+    unsigned number = 0;
+    while (set_options_has_tag(config, device_id_format("share", number, tag)))
+        number++;
+    share.tag = tag;
+    return machine_config_append_share(config, &share, err);
+}
+
+// The card keeps its slot, and its addresses, limits and rules unless the option has some.
+static int set_options_edit_card(struct machine_config *config, const struct net_config *given,
+                                 struct error *err)
+{
+    struct net_config *card = machine_config_find_net(config, given->number);
+    if (!card)
+        return error_set(err, ENOENT, "it has no card net%u: leave out 'net%u=' to add one",
+                         given->number, given->number);
+    if (given->kind == NET_NONE)
+        return error_set(err, EINVAL, "use --remove net%u to remove the card", given->number);
+    struct net_config wanted = *given;
+    // New ports must not let the guest reach more than before.
+    if (card->kind == NET_USER && given->kind == NET_USER && !given->allow)
+        wanted.allow = card->allow;
+    if (card->kind != NET_NAMED || given->kind != NET_NAMED)
+        card->rules = (struct card_rules){0};
+    else if (strcmp(card->interface, given->interface) != 0)
+        card->rules.address = 0;
+    card_rules_override(&card->rules, &given->rules);
+    if (!machine_limits_are_none(&given->limits))
+        card->limits = given->limits;
+    if (!bytes_are_zero(given->mac, sizeof(given->mac)))
+        memcpy(card->mac, given->mac, sizeof(card->mac));
+    return net_config_reconnect(card, &wanted, err);
+}
+
+// A port of the host that is published already gets its new target.
+static int set_options_edit_ports(const struct set_options *o, struct machine_config *config,
+                                  struct error *err)
+{
+    const bool gets_card = o->options.port_count && !config->net_count;
+    int r = 0;
+    for (unsigned i = 0; i < o->closed_count && !r; i++)
+        r = machine_config_unpublish(config, o->closed_ports[i], err);
+    for (unsigned i = 0; i < o->options.port_count; i++)
+        machine_config_unpublish(config, o->options.ports[i], &(struct error){0});
+    if (!r)
+        r = new_machine_publish(&o->options, config, err);
+    return r || !gets_card ? r : machine_config_add_macs(config, err);
+}
+
+int set_options_edit(const struct set_options *o, struct machine_config *config, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < o->removal_count && !r; i++)
+        r = machine_config_remove_device(config, o->removals[i], err);
+    for (unsigned i = 0; i < o->cleared_count && !r; i++)
+        r = set_options_clear(config, o->cleared[i], err);
+    if (!r)
+        r = set_options_edit_settings(o, config, err);
+    for (unsigned i = 0; i < o->added.share_count && !r; i++)
+        r = set_options_add_share(config, &o->added.shares[i], err);
+    for (unsigned i = 0; i < o->cards.net_count && !r; i++)
+        r = set_options_edit_card(config, &o->cards.nets[i], err);
+    if (!r && o->added.net_count && config->net_count && !machine_config_card_count(config))
+        machine_config_remove_net(config, 0);
+    if (!r)
+        r = machine_options_add_devices(config, &o->added, err);
+    return r ? r : set_options_edit_ports(o, config, err);
+}
+
+// ---- reports ----
+
+void set_options_report(const struct set_options *o, json_t *list, const char *name, bool now,
+                        const char *format, ...)
+{
+    char what[PATH_MAX];
+    va_list values;
+    va_start(values, format);
+    vsnprintf(what, sizeof(what), format, values);
+    va_end(values);
+    if (o->common.format == OUTPUT_JSON)
+        json_array_append_new(
+            list, json_pack("{s:s, s:s}", "change", what, "when", now ? "now" : "next-start"));
+    else
+        printf("%s: %s: %s\n", name, what, now ? "now" : "at the next start");
+}
+
+void set_options_report_memory(const struct set_options *o, json_t *list, const char *name,
+                               bool now)
+{
+    char size[32];
+    set_options_report(o, list, name, now, "memory %s",
+                       units_format_size(o->added.memory, size, sizeof(size)));
+}
+
+static void set_options_report_setting(const struct set_options *o, json_t *list, const char *name,
+                                       const struct set_setting *setting)
+{
+    const unsigned cpus = o->added.cpus;
+    if (setting->member == CONFIG_CPUS)
+        set_options_report(o, list, name, false, "%u CPU%s", cpus, cpus == 1 ? "" : "s");
+    else if (setting->member == CONFIG_CPU_MODEL)
+        set_options_report(o, list, name, false, "the CPU model");
+    else if (setting->member == CONFIG_SCREEN)
+        set_options_report(o, list, name, false, o->added.screen ? "a screen" : "no screen");
+    else if (setting->member != CONFIG_MEMORY)
+        set_options_report(o, list, name, false, "%s", setting->option);
+}
+
+void set_options_report_hardware(const struct set_options *o, json_t *list, const char *name)
+{
+    for (const struct set_setting *setting = settings; setting->option; setting++)
+        if (set_options_have(o, setting->option))
+            set_options_report_setting(o, list, name, setting);
+    if (set_options_have(o, "agent"))
+        set_options_report(o, list, name, false, "agent %s",
+                           new_machine_agent_names[o->options.agent]);
+    for (unsigned i = 0; i < o->cleared_count; i++)
+        set_options_report(o, list, name, false, "%s removed", o->cleared[i]);
+    for (unsigned i = 0; i < o->added.share_count; i++)
+        set_options_report(o, list, name, false, "%s shared", o->added.shares[i].path);
+    for (unsigned i = 0; i < o->cards.net_count; i++)
+        set_options_report(o, list, name, false, "net%u changed", o->cards.nets[i].number);
+    for (unsigned i = 0; i < o->closed_count; i++)
+        set_options_report(o, list, name, false, "port %s unpublished", o->closed_ports[i]);
+    for (unsigned i = 0; i < o->options.port_count; i++)
+        set_options_report(o, list, name, false, "port %s published", o->options.ports[i]);
+}

@@ -1,0 +1,70 @@
+// ferry pause, resume and reset: each calls the machine's method of the same name.
+#include <stdio.h>
+
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/output.h"
+
+struct state_options {
+    struct common_options common;
+    const char *method;
+    bool force;
+};
+
+static int change_state(struct machine_link *link, void *opaque, struct error *err)
+{
+    const struct state_options *o = opaque;
+    json_auto_t *result = NULL;
+    if (o->force && link->is_proxied)
+        return error_set(err, EINVAL,
+                         "the cluster itself decides which host resumes a machine after a "
+                         "migration, without --force");
+    int r = machine_link_call(link, o->method, o->force ? json_pack("{s:b}", "force", true) : NULL,
+                              &result, err);
+    if (!r && o->common.format == OUTPUT_JSON) {
+        json_object_set_new(result, "name", json_string(link->name));
+        output_json_line(result);
+    } else if (!r) {
+        printf("%s: %s\n", link->name, output_text_of(result, "state"));
+    }
+    return r;
+}
+
+const struct subcommand command_pause = {
+    .name = "pause",
+    .arguments = "NAME...",
+    .summary = "pauses machines until `ferry resume`",
+    .details = "A machine of a cluster keeps its host and its memory. It stays paused when it "
+               "migrates. If its host\n"
+               "fails, the machine restarts on another host, and is no longer paused.",
+    .examples = "ferry pause web\n",
+    .options = options_common,
+    OPTION_VALUES(struct state_options, .method = "pause"),
+    .machines = &(const struct machine_command){.on_link = change_state},
+};
+
+const struct subcommand command_reset = {
+    .name = "reset",
+    .arguments = "NAME...",
+    .summary = "resets machines, as a reset button does",
+    .options = options_common,
+    OPTION_VALUES(struct state_options, .method = "reset"),
+    .machines = &(const struct machine_command){.on_link = change_state},
+};
+
+static const struct option_spec resume_options[] = {
+    FLAG_OPTION("force", struct state_options, force,
+                "resume after a migration whose outcome is unknown. Check first that the machine "
+                "doesn't run on the target"),
+    OPTIONS_COMMON,
+    {0},
+};
+const struct subcommand command_resume = {
+    .name = "resume",
+    .arguments = "NAME...",
+    .summary = "resumes paused machines",
+    .examples = "ferry resume web\n",
+    .options = resume_options,
+    OPTION_VALUES(struct state_options, .method = "resume"),
+    .machines = &(const struct machine_command){.on_link = change_state},
+};

@@ -1,0 +1,390 @@
+// ferry ps
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/data_dir.h"
+#include "base/ids.h"
+#include "base/json_fields.h"
+#include "base/text/text_list.h"
+#include "base/units.h"
+#include "host/backups/backup_schedules.h"
+#include "host/machines/forwarding.h"
+#include "host/machines/running_machine.h"
+#include "host/machines/saved_machine.h"
+#include "host/machines/supervisor.h"
+#include "programs/ferry/access/agent_access.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/cluster_access.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/guest/command_record.h"
+#include "programs/ferry/text/forwarding_text.h"
+#include "programs/ferry/text/output.h"
+#include "programs/ferry/text/table.h"
+
+// A busy host may be slow. A machine that takes longer than this is shown as hanging.
+enum { ANSWER_MS = 5000 };
+enum { DAEMON_ANSWER_MS = 500 }; // the list must not depend on ferryd
+
+struct ps_options {
+    struct common_options common;
+    bool all, quiet;
+    const struct runtime_dir *dir;
+    json_t *list;
+};
+
+static const struct option_spec options[] = {
+    FLAG_OPTION("all", struct ps_options, all, "include machines that have ended", .letter = 'a'),
+    FLAG_OPTION("quiet", struct ps_options, quiet,
+                "print only names, for `ferry stop $(ferry ps -q)`; without machines of a cluster",
+                .letter = 'q', .excludes = "wide"),
+    OPTIONS_WIDE,
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    TEXT_OPTION("cluster", "none", struct common_options, cluster,
+                "don't mention that other hosts of the cluster run machines",
+                .environment = "FERRY_CLUSTER", .scope = OPTION_CHOOSES_CLUSTER),
+    {0},
+};
+
+// Asks a running machine for its description. Returns NULL if it has ended meanwhile.
+static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
+{
+    struct error err = {0};
+    struct control_client *client;
+    json_t *summary = NULL;
+    int r = machine_client_connect(dir, name, ANSWER_MS, &client, &err);
+    if (!r) {
+        r = running_machine_query(client, name, ANSWER_MS, &summary, &err);
+        control_client_close(client);
+    }
+    if (!r)
+        return summary;
+    if (runtime_dir_is_alive(dir, name) != 1)
+        return NULL;
+    return json_pack("{s:s, s:s}", "name", name, "state",
+                     r == -EAGAIN ? "starting" : "unresponsive");
+}
+
+static json_t *describe_dead(const struct runtime_dir *dir, const char *name)
+{
+    json_t *summary = json_pack("{s:s, s:s}", "name", name, "state", "ended");
+    json_auto_t *status = runtime_dir_read_exit(dir, name);
+    json_t *reason = json_object_get(status, "reason");
+    if (reason) {
+        json_object_set(summary, "reason", reason);
+    } else {
+        char death[RUNTIME_DEATH_SIZE];
+        runtime_dir_read_death(dir, name, death);
+        json_object_set_new(summary, "reason", json_string("died"));
+        json_object_set_new(summary, "death", json_string(death));
+    }
+    json_t *target = json_object_get(json_object_get(status, "migration"), "target");
+    if (target && strcmp(output_text(reason), "migrated") == 0)
+        json_object_set(summary, "target", target);
+    json_t *code = json_object_get(status, "exit_status");
+    if (code)
+        json_object_set(summary, "exit_status", code);
+    return summary;
+}
+
+static int ps_visit(const char *name, bool alive, void *opaque)
+{
+    struct ps_options *o = opaque;
+    json_t *summary = alive ? describe_alive(o->dir, name) : NULL;
+    if (!summary && supervisor_is_restarting(o->dir, name))
+        summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
+    if (!summary && o->all)
+        summary = describe_dead(o->dir, name);
+    if (!summary)
+        return 0;
+    auto_close int command = command_record_open(o->dir, name);
+    command_record_describe(command, summary);
+    json_array_append_new(o->list, summary);
+    return 0;
+}
+
+// A machine from before the host's last boot has only its saved description. An interrupted `ferry
+// run` leaves not even that.
+static int visit_saved(const char *name, void *opaque)
+{
+    struct ps_options *o = opaque;
+    const char *runtime_dir = o->common.runtime_dir;
+    if (runtime_dir_is_alive(o->dir, name) != -ENOENT)
+        return 0;
+    const char *state = saved_machine_is_being_created(runtime_dir, name) ? "creating"
+                        : saved_machine_exists(runtime_dir, name)         ? "ended"
+                                                                          : "incomplete";
+    json_array_append_new(o->list, json_pack("{s:s, s:s}", "name", name, "state", state));
+    return 0;
+}
+
+// A machine that has migrated away is listed for as long as this host forwards to it.
+static void ps_add_forwarding(const struct runtime_dir *dir, json_t *list)
+{
+    json_auto_t *cards = forwarding_list(dir->path, NULL);
+    const json_t *card;
+    size_t i;
+    json_array_foreach (cards, i, card) {
+        const char *name = json_field_text(card, "name");
+        json_t *machine = json_list_find(list, "name", name);
+        if (!machine) {
+            machine = json_pack("{s:s, s:s, s:s, s:s}", "name", name, "state", "ended", "reason",
+                                "migrated", "target", json_field_text(card, "target"));
+            json_array_append_new(list, machine);
+        }
+        if (*json_field_text(card, "cluster_name"))
+            json_object_set(machine, "cluster_name", json_object_get(card, "cluster_name"));
+        if (!json_object_get(machine, "forwarding"))
+            json_object_set_new(machine, "forwarding", json_array());
+        json_array_append_new(
+            json_object_get(machine, "forwarding"),
+            json_pack("{s:o, s:O, s:O, s:O, s:O}", "id",
+                      json_sprintf("net%" PRIu64, json_field_number(card, "card")), "ports",
+                      json_object_get(card, "ports"), "connections",
+                      json_object_get(card, "connections"), "udp_flows",
+                      json_object_get(card, "udp_flows"), "former_hosts",
+                      json_object_get(card, "former_hosts")));
+    }
+}
+
+// Returns the histories of the backups of one of this host's own machines, or NULL.
+static json_t *ps_read_backups(const char *runtime_dir, const char *name)
+{
+    auto_config struct machine_config config = {0};
+    if (machine_config_init(&config) ||
+        saved_machine_read(runtime_dir, name, &config, &(struct error){0}))
+        return NULL;
+    return backup_histories_read(runtime_dir, &config.uuid);
+}
+
+// Only ferryd knows the backups of a cluster's machines, whose names here are their UUIDs.
+static void ps_add_backups(const char *runtime_dir, json_t *list)
+{
+    const uint64_t now_ms = clock_realtime_ns() / NSEC_PER_MSEC;
+    const bool has_own = backup_histories_exist(runtime_dir);
+    json_auto_t *managed = json_array(), *answer = NULL;
+    json_t *machine;
+    size_t i;
+    json_array_foreach (list, i, machine) {
+        if (uuid_parse(json_field_text(machine, "name"), &(struct uuid){0}) == 0)
+            json_array_append(managed, json_object_get(machine, "name"));
+    }
+    if (json_array_size(managed))
+        daemon_call_for(&(struct common_options){.runtime_dir = runtime_dir}, DAEMON_ANSWER_MS,
+                        "backup.ages", json_pack("{s:O}", "machines", managed), &answer,
+                        &(struct error){0});
+    json_array_foreach (list, i, machine) {
+        const char *name = json_field_text(machine, "name");
+        uint64_t good_ms = json_field_number(json_object_get(answer, "good_ms"), name);
+        json_auto_t *own = !good_ms && has_own ? ps_read_backups(runtime_dir, name) : NULL;
+        if (own)
+            good_ms = backup_history_get(own, backup_history_find_newest(own)).good_ms;
+        json_object_del(machine, "backup_age_ms"); // a machine could claim these
+        json_object_del(machine, "backup_damaged");
+        if (backup_history_has_damage(own) ||
+            json_list_has(json_object_get(answer, "damaged"), name))
+            json_object_set_new(machine, "backup_damaged", json_true());
+        if (good_ms)
+            json_object_set_new(
+                machine, "backup_age_ms",
+                json_integer(now_ms > good_ms ? (json_int_t)(now_ms - good_ms) : 0));
+    }
+}
+
+static const char *format_uptime(json_int_t ms, char *out, size_t size)
+{
+    long long s = ms / 1000;
+    if (s < 3600)
+        snprintf(out, size, "%lldm%02llds", s / 60, s % 60);
+    else if (s < 86400)
+        snprintf(out, size, "%lldh%02lldm", s / 3600, s / 60 % 60);
+    else
+        snprintf(out, size, "%lldd%02lldh", s / 86400, s / 3600 % 24);
+    return out;
+}
+
+// The first address is that of the first network card: what most users want to know.
+static const char *address_of(const json_t *machine)
+{
+    return output_text(json_array_get(json_object_get(machine, "addresses"), 0));
+}
+
+static const struct table_column columns[] = {
+    {.title = "NAME", .least = 12},
+    {.title = "STATE", .is_state = true, .least = 8},
+    {.title = "CPUS", .right = true},
+    {.title = "MEMORY", .right = true},
+    {.title = "UPTIME", .right = true},
+    {.title = "PID", .right = true},
+    {.title = "ADDRESS", .optional = true, .least = 15}, // only guests with an agent have one
+    {.title = "BACKUP", .optional = true, .right = true},
+    {.title = "FORWARDING", .optional = true, .least = 24},
+    {.title = "COMMAND", .optional = true, .least = 12},
+    {.title = "UUID", .wide = true},
+    {0},
+};
+
+// A machine of a cluster has its UUID as its name on its host. People know its name in the cluster.
+static const char *ps_name_of(const json_t *machine)
+{
+    const char *name = output_text_of(json_object_get(machine, "lease"), "name");
+    if (!name[0]) // a machine that has left has no lease here
+        name = output_text_of(machine, "cluster_name");
+    return name[0] ? name : output_text_of(machine, "name");
+}
+
+// Why the machine has ended or waits; or which disk or folder of a running one has lost its server.
+static const char *explain_state(const json_t *machine, char *out, size_t size)
+{
+    const json_t *lost = json_array_get(json_object_get(machine, "lost"), 0);
+    if (strcmp(output_text_of(machine, "state"), "paused") == 0 &&
+        output_text_of(machine, "waits_for")[0])
+        return "no space for a disk";
+    if (json_object_get(machine, "target")) {
+        snprintf(out, size, "migrated to %.90s", output_text_of(machine, "target"));
+        return out;
+    }
+    if (!lost)
+        return command_record_explain(machine, out);
+    snprintf(out, size, "%.24s is lost", output_text(lost));
+    return out;
+}
+
+static void ps_add_command(struct table *table, const json_t *words)
+{
+    char text[200] = "";
+    for (size_t i = 0; i < json_array_size(words); i++)
+        text_list_add(text, sizeof(text), " ", "%s", output_text(json_array_get(words, i)));
+    table_add(table, "%s", text);
+}
+
+static void ps_add_row(struct table *table, const json_t *machine)
+{
+    char memory[32] = "-", uptime[32] = "-", state[112], carried[FORWARDING_TEXT_SIZE];
+    const char *reason = explain_state(machine, state, sizeof(state));
+    bool runs = json_object_get(machine, "pid") != NULL;
+    if (runs) {
+        units_format_size(output_number_of(machine, "memory"), memory, sizeof(memory));
+        format_uptime((json_int_t)output_number_of(machine, "uptime_ms"), uptime, sizeof(uptime));
+    }
+    table_add(table, "%s", ps_name_of(machine));
+    table_add(table, reason[0] ? "%s (%s)" : "%s%s", output_text_of(machine, "state"), reason);
+    table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "cpus"));
+    table_add(table, "%s", memory);
+    table_add(table, "%s", uptime);
+    table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "pid"));
+    table_add(table, "%s", address_of(machine));
+    const json_t *age = json_object_get(machine, "backup_age_ms");
+    if (json_object_get(machine, "backup_damaged"))
+        table_add(table, "damaged");
+    else
+        table_add(table, age ? "%s ago" : "%s",
+                  age ? format_uptime(json_integer_value(age), uptime, sizeof(uptime)) : "");
+    table_add(table, "%s", forwarding_text_format(json_object_get(machine, "forwarding"), carried));
+    ps_add_command(table, json_object_get(machine, "command"));
+    table_add(table, "%s", output_text_of(machine, "uuid"));
+}
+
+// People may look for a machine that is on another host. Scripts list those with `ferry vm ls`.
+static void mention_cluster(struct common_options *common, const json_t *list)
+{
+    if (!isatty(STDOUT_FILENO) || cluster_access_is_none(common))
+        return;
+    common->certificates = getenv("FERRY_CERTIFICATES");
+    json_auto_t *cluster = daemon_call_briefly(common, "vm.list");
+    const json_t *machine;
+    size_t i, others = 0;
+    json_array_foreach (json_object_get(cluster, "machines"), i, machine) {
+        others += output_text_of(machine, "host")[0] &&
+                  !json_list_find(list, "uuid", output_text_of(machine, "uuid"));
+    }
+    if (others)
+        printf("\nOther hosts of the cluster run %zu more: `ferry vm ls` lists them.\n", others);
+}
+
+// A cluster restarts its machines, so leave them out of the names for `ferry stop`.
+static void ps_print_names(const json_t *list)
+{
+    size_t i;
+    json_t *machine;
+    struct uuid uuid;
+    json_array_foreach (list, i, machine) {
+        const char *name = output_text_of(machine, "name");
+        if (uuid_parse(name, &uuid) != 0)
+            printf("%s\n", name);
+    }
+}
+
+// After a new installation of the system, the user's machines would seem to be lost.
+static void ps_mention_other_host(void)
+{
+    char top[PATH_MAX];
+    if (data_dir_is_of_another_host(top))
+        fprintf(stderr,
+                "note: the machines in '%s' belong to another host with this home directory. "
+                "If this host replaces that host, see FERRY_DATA_DIR in `man ferry`\n",
+                top);
+}
+
+static int ps(const struct subcommand *command, void *values, struct error *err)
+{
+    struct ps_options *o = values;
+    struct runtime_dir dir;
+    if (cluster_access_is_chosen(&o->common))
+        return options_usage_error(
+            command,
+            "this command lists only the machines of this host: use `ferry vm ls --cluster %s`",
+            o->common.cluster);
+    if (o->quiet && o->common.format == OUTPUT_JSON)
+        return options_usage_error(command, "--quiet has no effect with --format json");
+    int r = runtime_dir_open(&dir, o->common.runtime_dir, err);
+    if (r)
+        return r;
+    o->dir = &dir;
+    o->list = json_array();
+    r = runtime_dir_list(&dir, ps_visit, o, err);
+    if (!r && o->all)
+        r = saved_machine_list(o->common.runtime_dir, visit_saved, o, err);
+    if (!r)
+        agent_access_add_addresses(&dir, o->list);
+    if (!r && !o->quiet)
+        ps_add_forwarding(&dir, o->list);
+    if (!r && !o->quiet)
+        ps_add_backups(o->common.runtime_dir, o->list);
+    if (!r && o->quiet)
+        ps_print_names(o->list);
+    else if (!r)
+        output_list(o->list, &o->common, columns, ps_add_row);
+    if (!r && o->common.format != OUTPUT_JSON && !o->quiet)
+        mention_cluster(&o->common, o->list);
+    if (!r && o->common.format != OUTPUT_JSON && !o->quiet && o->all && !json_array_size(o->list))
+        ps_mention_other_host();
+    json_decref(o->list);
+    runtime_dir_close(&dir);
+    return r;
+}
+
+// Hints for options that users know from docker, virsh and QEMU.
+static const struct option_hint hints[] = {
+    {"--filter", "use `ferry ps --format json | jq`"},
+    {"--json", "use --format json"},
+    {"--no-trunc", "use --wide"},
+    {0},
+};
+
+const struct subcommand command_ps = {
+    .name = "ps",
+    .arguments = "",
+    .summary = "lists the machines of this host",
+    .examples = "ferry ps --all\n"
+                "ferry ps --format json\n",
+    .options = options,
+    .hints = hints,
+    OPTION_VALUES(struct ps_options),
+    .act = ps,
+};

@@ -1,0 +1,152 @@
+// ferry restart
+#include <stdio.h>
+
+#include "host/disks/inventory.h"
+#include "host/machines/forwarding.h"
+#include "host/machines/restore_check.h"
+#include "host/machines/run_record.h"
+#include "host/machines/saved_machine.h"
+#include "programs/ferry/access/machine_access.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/start.h"
+#include "programs/ferry/stop.h"
+#include "programs/ferry/text/forwarding_text.h"
+#include "programs/ferry/text/output.h"
+#include "programs/libvirt/domains/transient.h"
+
+// The ports are checked only if the run record tells which of them the machine occupies itself.
+static int restart_check_running(const struct runtime_dir *dir, const char *runtime_dir,
+                                 const char *name, const struct machine_config *config,
+                                 struct error *err)
+{
+    auto_config struct machine_config running = {0};
+    const bool is_known = run_record_describe_running(dir, name, &running);
+    if (is_known && saved_migration_check(runtime_dir, name, NULL) == 0 &&
+        restore_check_same_files(&running, err) != 0)
+        return error_prefix(err, "'%s' runs on", name);
+    if (restore_check_restart(config, is_known ? &running : NULL, err) != 0)
+        return error_prefix(err, "'%s' runs on, because it couldn't start again", name);
+    return 0;
+}
+
+// Checks that the machine can start again, before it is stopped.
+static int restart_check(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
+                         struct error *err)
+{
+    struct machine_config config;
+    char root[PATH_MAX];
+    if (!saved_machine_exists(runtime_dir, name))
+        return error_set(err, ENOENT,
+                         "ferry keeps no description of '%s', so it can't start it again: only "
+                         "machines with a --name have one (see `ferry ps -a`)",
+                         name);
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = saved_machine_read(runtime_dir, name, &config, err);
+    if (!r && config.temporary)
+        r = error_set(err, EINVAL, "'%s' is temporary (--rm): stopping it removes it", name);
+    json_auto_t *labels = r ? NULL : domain_read_labels(runtime_dir, name, &config.uuid);
+    if (transient_is_set(labels))
+        r = error_set(err, EINVAL, "'%s' is a transient domain: stopping it removes it", name);
+    if (!r)
+        r = saved_machine_root(runtime_dir, root, err) ?: inventory_check_bases(root, &config, err);
+    if (!r && runtime_dir_is_alive(dir, name) == 1)
+        r = restart_check_running(dir, runtime_dir, name, &config, err);
+    machine_config_free(&config);
+    return r;
+}
+
+static int stop_if_alive(const struct runtime_dir *dir, const char *name, void *opaque,
+                         struct error *err)
+{
+    const struct vm_options *o = opaque;
+    const char *how;
+    int r = restart_check(dir, o->common.runtime_dir, name, err);
+    return r || runtime_dir_is_alive(dir, name) != 1
+               ? r
+               : stop_machine(dir, o->common.runtime_dir, name, stop_timeout(o), &how, err);
+}
+
+// Former hosts can't go on forwarding to a card whose ports or rules have changed.
+static int restart_start(const struct common_options *common, const char *name,
+                         const struct subcommand *command)
+{
+    struct runtime_dir dir;
+    struct error err = {0};
+    if (runtime_dir_open(&dir, common->runtime_dir, &err) != 0)
+        return command_fail(command, &err);
+    const unsigned former_hosts = forwarding_count_former_hosts(dir.path, name);
+    int status = start_machine(common, name, command);
+    forwarding_text_note_loss(dir.path, name, former_hosts);
+    runtime_dir_close(&dir);
+    return status;
+}
+
+static int restart_start_in_cluster(struct vm_options start, const char *name, struct error *err)
+{
+    int r = vm_change(&start, name, "vm.start", "running", err);
+    // Only a cluster that keeps room gets the restart, because older hosts would refuse that.
+    start.is_restart = r && error_is(err, "no-room");
+    return start.is_restart ? vm_change(&start, name, "vm.start", "running", err) : r;
+}
+
+// Otherwise the stop would take effect later, and nothing would start the machine.
+static void restart_withdraw_stop(const struct vm_options *o, const char *name)
+{
+    const struct vm_options start = {.common = o->common};
+    struct error why = {0};
+    if (restart_start_in_cluster(start, name, &why))
+        fprintf(stderr, "warning: '%s' may stay stopped until you run `ferry start %s`: %s\n", name,
+                name, why.message);
+    else
+        fprintf(stderr,
+                "warning: the stop is withdrawn: '%s' runs on, or starts again if it ends\n", name);
+}
+
+static int restart_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    const struct vm_options *o = opaque;
+    struct vm_options stop = *o;
+    stop.wait = true;
+    int r = vm_check_restart(&o->common, name, false, err);
+    if (r)
+        return r;
+    r = vm_change(&stop, name, "vm.stop", "stopped", err);
+    if (r == -ETIMEDOUT)
+        restart_withdraw_stop(o, name);
+    if (!r)
+        r = restart_start_in_cluster(*o, name, err);
+    if (!r)
+        output_name(name, "running", o->common.format);
+    return r;
+}
+
+static int restart_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct vm_options *o = values;
+    int status = STATUS_OK;
+    o->wait |= !command->cluster_only;
+    for (char **name = o->common.arguments; *name; name++) {
+        char *one[] = {*name, NULL};
+        int r = machine_access_each(command, &o->common, one, stop_if_alive, restart_in_cluster, o);
+        if (!r && !o->common.in_cluster)
+            r = restart_start(&o->common, *name, command);
+        status = r ? r : status;
+    }
+    return status;
+}
+
+static const struct option_spec options[] = {
+    VM_OPTION_WAIT, OPTION_STOP_TIMEOUT, OPTIONS_COMMON, {0}};
+const struct subcommand command_restart = {
+    .name = "restart",
+    .arguments = "NAME...",
+    .summary = "restarts machines, which applies the changes from `ferry set`",
+    .details = "If you interrupt the command after the shutdown, the machine stays stopped: use "
+               "`ferry start`.",
+    .examples = "ferry restart web\n",
+    .options = options,
+    OPTION_VALUES(struct vm_options, .timeout = VM_TIMEOUT_UNSET),
+    .act = restart_run,
+};

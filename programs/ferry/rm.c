@@ -1,0 +1,389 @@
+// ferry rm
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/ids.h"
+#include "base/json_fields.h"
+#include "base/process/terminal.h"
+#include "base/units.h"
+#include "cluster/records/tombstones.h"
+#include "host/machines/forwarding.h"
+#include "host/machines/machine_kill.h"
+#include "host/machines/saved_machine.h"
+#include "host/pools/pools.h"
+#include "host/snapshots/snapshots.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/backups/backups.h"
+#include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/forwarding_text.h"
+#include "programs/ferry/text/output.h"
+#include "vmm/config/cluster_description.h"
+
+struct rm_options {
+    struct vm_options vm;
+    bool all, yes, force;
+    bool stops; // `ferry vm delete` also removes machines that run
+};
+
+static const struct option_spec options[] = {
+    FLAG_OPTION("all", struct rm_options, all,
+                "remove every machine that isn't running and has no disk of its own, except those "
+                "of a cluster",
+                .letter = 'a', .scope = OPTION_HERE),
+    FLAG_OPTION("yes", struct rm_options, yes,
+                "don't ask before deleting snapshots, or disks that may be the only copy",
+                .letter = 'y'),
+    FLAG_OPTION("force", struct rm_options, force,
+                "kill a machine that runs, and ignore one that doesn't exist", .letter = 'f'),
+    FLAG_OPTION("keep-disks", struct vm_options, keep_disks,
+                "keep the disks that ferry has made, too", .scope = OPTION_IN_CLUSTER),
+    FLAG_OPTION(
+        "all-disks", struct vm_options, all_disks,
+        "also delete the machine's detached disks and diverged copies, if ferry has made them",
+        .scope = OPTION_IN_CLUSTER, .excludes = "keep-disks"),
+    VM_OPTION_WAIT,
+    VM_OPTION_TIMEOUT,
+    OPTIONS_COMMON,
+    {0},
+};
+
+// Whether the disk may have data that the user doesn't expect to lose with this machine.
+static bool rm_is_surprising(const struct inventory_disk *disk)
+{
+    // The machine has come back without the user's file. Another disk may have its latest data,
+    // even with another UUID: after a restore, or after a stay on a host with ferry 0.2.0.
+    if (!disk->made_by_ferry)
+        return disk->number < 0 && !disk->read_only && disk->state != DISK_STATE_DETACHED &&
+               disk->state != DISK_STATE_CURRENT;
+    if (disk->identity.needs_consent && disk->state == DISK_STATE_CURRENT)
+        return true;
+    if (disk->state == DISK_STATE_UNKNOWN)
+        return disk->number < 0 || disk->is_touched;
+    return disk->state == DISK_STATE_DETACHED || disk->state == DISK_STATE_DIVERGED ||
+           disk->state == DISK_STATE_SHARED;
+}
+
+static int rm_ask(struct error *err)
+{
+    return terminal_confirm() ? 0 : error_set(err, ECANCELED, "nothing was deleted");
+}
+
+static void rm_print_snapshots(const char *machine, const json_t *names)
+{
+    for (size_t i = 0; i < json_array_size(names); i++)
+        fprintf(stderr, "%s: deleting the snapshot %s\n", machine,
+                output_text(json_array_get(names, i)));
+}
+
+static void rm_print_plan(const struct inventory_machine *machine)
+{
+    char size[32];
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        json_auto_t *path = json_string(disk->path);
+        if (disk->is_forgotten || disk->is_missing)
+            continue;
+        // A user's file is only mentioned if it may lack the guest's latest data.
+        if (disk->made_by_ferry ||
+            (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_DETACHED &&
+             disk->state != DISK_STATE_SHARED))
+            fprintf(stderr, "%s: %s %s (%s, %s)\n", machine->name,
+                    disk->made_by_ferry ? "deleting the disk" : "keeping your file",
+                    output_text(path),
+                    units_format_size(disk_stamp_read(disk->path).size, size, sizeof(size)),
+                    disk_state_names[disk->state]);
+    }
+    rm_print_snapshots(machine->name, machine->snapshots);
+}
+
+static int rm_refuse(const char *name, const struct inventory_disk *disk, struct error *err)
+{
+    if (!disk->made_by_ferry)
+        return error_set(
+            err, EPERM,
+            "'%s' no longer uses '%s', and may have its latest data in a file that would "
+            "be deleted (see `ferry disk ls`): say --yes if you are sure",
+            name, disk->path);
+    if (disk->state == DISK_STATE_CURRENT)
+        return error_set(err, EPERM,
+                         "'%s' has the latest data of a disk that you have named or moved: export "
+                         "it (ferry disk export), or say --yes to delete it with '%s'",
+                         disk->path, name);
+    return error_set(err, EPERM,
+                     "'%s' may be the only copy of its data, because its state is '%s' (see `ferry "
+                     "disk ls`): say --yes to delete it with '%s'",
+                     disk->path, disk_state_names[disk->state], name);
+}
+
+// Says what will be deleted, and asks if necessary. The removal checks again, under its locks.
+static int rm_confirm(const struct rm_options *o, const char *name, bool is_running,
+                      struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    const struct inventory_disk *surprise = NULL;
+    bool has_disks = false, has_current = false;
+    int r = saved_machine_inventory(o->vm.common.runtime_dir, name, INVENTORY_EVERYTHING,
+                                    &inventory, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    if (r || !machine)
+        return r;
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        if (disk->is_forgotten || disk->is_missing)
+            continue;
+        has_disks |= disk->made_by_ferry;
+        has_current |= disk->made_by_ferry && disk->state == DISK_STATE_CURRENT;
+        if (rm_is_surprising(disk) && (!surprise || disk->made_by_ferry))
+            surprise = disk;
+    }
+    // Without a description, the directory only contains files left by an interrupted command.
+    if ((surprise && !surprise->made_by_ferry && !has_current) ||
+        !saved_machine_exists(o->vm.common.runtime_dir, name))
+        surprise = NULL;
+    // A running machine still locks its own disks.
+    r = is_running ? inventory_check_independent(&inventory, machine, err)
+                   : inventory_check_removal(&inventory, machine, err);
+    // Two damaged machines must not keep each other from being removed.
+    if (!r && has_disks && !machine->has_unknown_needs)
+        r = inventory_check_readable(&inventory, machine, err);
+    if (r)
+        return r;
+    bool can_ask = !o->yes && isatty(STDIN_FILENO);
+    if (surprise && !o->yes && !can_ask)
+        return rm_refuse(name, surprise, err);
+    if (o->vm.common.format == OUTPUT_TEXT || can_ask)
+        rm_print_plan(machine);
+    if (!can_ask || (!surprise && !json_array_size(machine->snapshots)))
+        return 0;
+    return rm_ask(err);
+}
+
+// The connections and ports of former hosts don't belong to this copy, so they go on.
+static int rm_end_forwarding(const char *directory, const char *name, struct error *err)
+{
+    char text[FORWARDING_TEXT_SIZE];
+    json_auto_t *cards = forwarding_list(directory, name);
+    bool has_own = false, has_others = false;
+    json_t *card;
+    size_t i;
+    json_array_foreach (cards, i, card) {
+        has_own |= json_is_true(json_object_get(card, "has_ports"));
+        has_others |= json_field_number(card, "former_hosts") > 0;
+        json_object_del(card, "former_hosts");
+    }
+    forwarding_text_dismiss(directory, name);
+    int r = forwarding_end(directory, name, true, err);
+    if (!r && has_own)
+        fprintf(stderr, "note: %s: this host no longer forwards %s\n", name,
+                forwarding_text_format(cards, text));
+    if (!r && has_others)
+        fprintf(stderr,
+                "note: %s: the traffic of former hosts still passes through this host: `ferry "
+                "unforward %s` ends that\n",
+                name, name);
+    return r;
+}
+
+static bool rm_is_gone(const struct runtime_dir *dir, const char *runtime_dir, const char *name)
+{
+    return runtime_dir_is_alive(dir, name) == -ENOENT &&
+           !saved_machine_has_directory(runtime_dir, name);
+}
+
+// Whatever refuses the removal must do so while the machine still runs.
+static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o, const char *name,
+                      struct error *err)
+{
+    // A refused migration tells its user to remove the machine, while the receiver is still ending.
+    if (!o->force && runtime_dir_await_receiver(dir, name, err) != 0)
+        return -err->code;
+    const bool is_running = runtime_dir_is_alive(dir, name) == 1;
+    if (is_running && !o->force)
+        return error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+    int r = rm_confirm(o, name, is_running, err);
+    if (r || !o->force)
+        return r;
+    if (is_running)
+        r = kill_machine(dir, name, err);
+    saved_machine_stop_restarts(o->vm.common.runtime_dir, name);
+    return r == -ESRCH || r == -ENOENT ? 0 : r;
+}
+
+static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
+{
+    const struct rm_options *o = opaque;
+    const struct common_options *common = &o->vm.common;
+    if (o->force && name_is_valid(name) && rm_is_gone(dir, common->runtime_dir, name))
+        return 0;
+    int r = rm_prepare(dir, o, name, err);
+    // The user's files stay, so an interrupted restore must not leave them half done.
+    struct error why = {0};
+    if (!r && snapshot_restore_recover(SNAPSHOTS_OF(common->runtime_dir, name), &why) != 0)
+        fprintf(stderr, "warning: a restore of '%s' stays incomplete: %s\n", name, why.message);
+    // A machine with --rm has removed itself.
+    if (!r && !(o->force && rm_is_gone(dir, common->runtime_dir, name)))
+        r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
+    if (!r)
+        r = rm_end_forwarding(dir->path, name, err);
+    if (!r && backups_drop_schedules(common->runtime_dir, name, &why) != 0)
+        fprintf(stderr, "warning: '%s' may still have a schedule: %s\n", name, why.message);
+    if (r == 0 && common->format == OUTPUT_JSON)
+        output_name(name, "removed", common->format);
+    return r;
+}
+
+// `machine` is from vm.show. The hosts decide by their files, so they may keep more.
+static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
+                                   const json_t *machine, const struct machine_config *config)
+{
+    const char *own_name = basename(json_field_text(machine, "name")); // without a tenant
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const char *path = config->disks[i].path;
+        json_auto_t *shown = json_pack("{s:s}", "path", path);
+        const bool is_deleted =
+            !o->vm.keep_disks && pool_volume_key(path) && tombstone_is_named_for(path, own_name);
+        if (is_deleted || !config->disks[i].read_only)
+            fprintf(stderr, "%s: %s the disk %s\n", name, is_deleted ? "deleting" : "keeping",
+                    output_text_of(shown, "path"));
+    }
+    if (o->vm.all_disks)
+        fprintf(stderr, "%s: deleting all detached disks and diverged copies that ferry has made\n",
+                name);
+}
+
+// Says what will be deleted, and asks if necessary. A machine can be deleted while its host is
+// lost, so it is no error if the snapshots can't be listed.
+static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
+                                 const json_t *machine, struct error *err)
+{
+    enum { QUESTION_MS = 30000, NOTICE_MS = 3000 }; // how long the list of snapshots may take
+    const bool can_ask = !o->yes && isatty(STDIN_FILENO);
+    json_auto_t *list = NULL;
+    if (!can_ask && o->vm.common.format != OUTPUT_TEXT)
+        return 0;
+    auto_description struct cluster_description now = {0}, next = {0};
+    cluster_description_read(&now, json_object_get(machine, "description"), NULL);
+    cluster_description_read(&next, json_object_get(machine, "next"), NULL);
+    rm_print_cluster_disks(o, name, machine, next.given ? &next.config : &now.config);
+    if (now.config.disk_count)
+        daemon_call_for(&o->vm.common, can_ask ? QUESTION_MS : NOTICE_MS, "vm.snapshot.list",
+                        json_pack("{s:s}", "name", name), &list, &(struct error){0});
+    const json_t *names = json_object_get(list, "names");
+    rm_print_snapshots(name, names);
+    return can_ask && json_array_size(names) ? rm_ask(err) : 0;
+}
+
+static int rm_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    const struct rm_options *o = opaque;
+    json_auto_t *machine = NULL;
+    int r = daemon_call(&o->vm.common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    if (!r && !o->stops && strcmp(output_text_of(machine, "desired"), "running") == 0)
+        r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+    if (!r)
+        r = rm_confirm_in_cluster(o, name, machine, err);
+    return r ? r : vm_change_and_print(&o->vm, name, "vm.delete", "deleted", err);
+}
+
+struct removal {
+    const struct runtime_dir *dir;
+    const struct common_options *common;
+};
+
+static int remove_if_dead(const char *name, bool alive, void *opaque)
+{
+    const struct removal *removal = opaque;
+    const char *runtime_dir = removal->common->runtime_dir;
+    struct error err = {0};
+    struct uuid uuid;
+    // Machines of a cluster have their UUIDs as names. `ferry vm logs` still needs their logs.
+    if (alive || uuid_parse(name, &uuid) == 0)
+        return 0;
+    if (saved_machine_has_files(runtime_dir, name)) {
+        fprintf(stderr, "note: '%s' stays, because it has a disk: remove it by its name\n", name);
+        return 0;
+    }
+    json_auto_t *forwarded = forwarding_list(removal->dir->path, name);
+    if (json_array_size(forwarded)) {
+        fprintf(stderr,
+                "note: '%s' stays, because this host forwards to it: remove it by its name\n",
+                name);
+        return 0;
+    }
+    // It is not an error if the machine has just been started again, or was removed by another
+    // process.
+    if (saved_machine_remove_whole(removal->dir, runtime_dir, name, &err) == 0)
+        output_name(name, "removed", removal->common->format);
+    else if (err.code != EBUSY && err.code != EEXIST && err.code != ENOENT)
+        fprintf(stderr, "ferry: rm: %s\n", err.message);
+    return 0;
+}
+
+// A machine from before the host's last boot has only its saved data.
+static int remove_saved(const char *name, void *opaque)
+{
+    const struct removal *removal = opaque;
+    return remove_if_dead(name, runtime_dir_is_alive(removal->dir, name) == 1, opaque);
+}
+
+static int rm_all(const struct common_options *common, struct error *err)
+{
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, common->runtime_dir, err);
+    if (r)
+        return r;
+    struct removal removal = {.dir = &dir, .common = common};
+    r = saved_machine_list(common->runtime_dir, remove_saved, &removal, err);
+    if (!r)
+        r = runtime_dir_list(&dir, remove_if_dead, &removal, err);
+    runtime_dir_close(&dir);
+    return r;
+}
+
+static int rm_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct rm_options *o = values;
+    struct common_options *common = &o->vm.common;
+    o->stops = command->cluster_only || o->force;
+    o->vm.wait |= !command->cluster_only;
+    if (o->all == (*common->arguments != NULL))
+        return options_usage_error(command, "give names, or --all");
+    // `ferry rm --all --cluster DIR` must not remove the machines of this host.
+    if (o->all && options_check_form(command, common->given,
+                                     "with --all, which removes machines of this host",
+                                     "all yes wait format runtime-dir") != OPTIONS_GO)
+        return STATUS_USAGE;
+    return o->all ? rm_all(common, err) : command_run_on_machines(command, common);
+}
+
+static const struct machine_command rm_machines = {.here = rm_here, .in_cluster = rm_in_cluster};
+const struct subcommand command_rm = {
+    .name = "rm",
+    .arguments = "NAME... | --all",
+    .summary = "removes ended machines, with their logs and their own disks",
+    .details = "The command lists the disks and snapshots that it deletes. Files that you have "
+               "named with --disk are kept.",
+    .examples = "ferry rm web\n"
+                "ferry rm --all\n",
+    .options = options,
+    OPTION_VALUES(struct rm_options),
+    .machines = &rm_machines,
+    .act = rm_run,
+};
+
+const struct subcommand vm_delete = {
+    .name = "vm delete",
+    .arguments = "NAME...",
+    .summary = "stops and deletes machines, and their own disks",
+    .details = "A machine's own disks are those from --image and --disk POOL:SIZE. Its snapshots "
+               "are deleted, too. The command lists both.\n"
+               "Disks that you have named, detached disks and diverged copies stay (ferry disk ls "
+               "--cluster).",
+    .options = options,
+    OPTION_VALUES(struct rm_options),
+    .machines = &rm_machines,
+    .act = rm_run,
+};

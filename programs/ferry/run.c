@@ -1,0 +1,658 @@
+// ferry run: makes a machine's description from options, and starts the machine
+#include <fcntl.h>
+#include <limits.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/process/terminal.h"
+#include "host/machines/host_path.h"
+#include "host/machines/image_check.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
+#include "host/machines/ssh_server.h"
+#include "host/provision/boot_reader.h"
+#include "host/provision/boot_source.h"
+#include "host/provision/new_machine.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/console.h"
+#include "programs/ferry/guest/background.h"
+#include "programs/ferry/guest/login_check.h"
+#include "programs/ferry/guest/run_command.h"
+#include "programs/ferry/guest/stop_signals.h"
+#include "programs/ferry/options/description_options.h"
+#include "programs/ferry/options/lease_option.h"
+#include "programs/ferry/report/machine_report.h"
+#include "programs/ferry/snapshots/snapshots.h"
+#include "programs/ferry/start.h"
+#include "programs/ferry/text/foreign_line.h"
+#include "programs/ferry/text/image_progress.h"
+#include "programs/ferry/text/other_names.h"
+#include "programs/ferry/text/output.h"
+#include "programs/ferry/text/start_phases.h"
+#include "vmm/helpers/port_forward.h"
+
+struct run_options {
+    struct common_options common;
+    struct machine_config config;
+    struct machine_lease_params lease;
+    struct new_machine new_machine;
+    const char *name;    // NULL: that of the description, or a new one
+    json_t *cpu_time;    // what options change in the description; NULL: nothing
+    unsigned file_cards; // the first network cards come from --config
+    struct run_command command;
+    struct boot_cache cache;
+    char login_user[LOGIN_USER_SIZE]; // the first part of --user NAME:GROUP
+    bool detach, no_wait;
+    int sandbox;
+};
+
+// ---- options ----
+
+// Describes the options so far, with the defaults for the settings that no option has chosen yet.
+static int run_describe_options(const struct machine_config *config, struct machine_config *whole,
+                                struct error *err)
+{
+    if (machine_config_copy(whole, config, err) != 0 ||
+        new_machine_end_options(&(struct new_machine){0}, whole) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    return 0;
+}
+
+// Options before --config have made the description `before`. Fails if the file has undone one.
+static int run_check_overridden(const struct machine_config *before,
+                                const struct machine_config *config, struct error *err)
+{
+    auto_config struct machine_config initial = {0}, after = {0};
+    char key[32];
+    if (machine_config_reset(&initial, CONFIG_ALL, err) ||
+        run_describe_options(config, &after, err))
+        return -ENOMEM;
+    initial.memory = initial.cpus = 0;
+    const config_members undone =
+        machine_config_differences(before, &initial) & machine_config_differences(before, &after);
+    if (!undone)
+        return 0;
+    config_members_format(undone, key, sizeof(key));
+    return error_set(err, EINVAL,
+                     "the file's \"%.*s\" would override an earlier option: put --config first",
+                     (int)strcspn(key, ","), key);
+}
+
+static int read_config(void *values, const char *path, struct error *err)
+{
+    struct run_options *o = values;
+    auto_config struct machine_config before = {0};
+    int r = run_describe_options(&o->config, &before, err);
+    if (!r)
+        r = machine_config_from_file(&o->config, path, ORIGIN_USER, err);
+    if (!r)
+        r = run_check_overridden(&before, &o->config, err);
+    o->file_cards = o->config.net_count;
+    o->new_machine.options.agent = o->config.guest_agent ? AGENT_ON : AGENT_OFF;
+    return r;
+}
+
+static int run_set_restart(void *values, const char *text, struct error *err)
+{
+    struct machine_config *config = &((struct run_options *)values)->config;
+    return machine_config_parse_restart(text, &config->restart, &config->restart_limit, err);
+}
+
+static const struct option_spec run_options[] = {
+    TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (generated)"),
+    OPTIONS_DESCRIPTION(struct run_options, config, new_machine.options, cpu_time,
+                        machine_option_add_net),
+    OPTIONS_FIRST_BOOT(struct run_options, new_machine.options),
+    CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", run_set_restart,
+                "restart the machine when it ends, except after `ferry stop`; with N: at most N "
+                "times in a row (no)",
+                .choices = machine_restart_names),
+    FLAG_OPTION("rm", struct run_options, config.temporary,
+                "remove the machine with its disk, its logs and its description when it has ended"),
+    CALL_OPTION("config", "FILE", read_config,
+                "a description that `ferry inspect` printed; later options override it"),
+    OPTION_REPORT(struct run_options, command.options.report),
+    FLAG_OPTION("detach", struct run_options, detach,
+                "run in the background: return when the machine runs, or, with an image, when "
+                "users can log in or the command starts",
+                .letter = 'd'),
+    FLAG_OPTION("no-wait", struct run_options, no_wait,
+                "with an image: return when the machine runs"),
+    TIMEOUT_OPTION("timeout", "TIME", struct run_options, command.options.timeout_ns,
+                   "kill the machine this long after its start, with the exit status 124",
+                   .max = INT64_MAX),
+    OPTIONS_RUN_COMMAND(struct run_options, command),
+    OPTION_LEASE(struct run_options, lease),
+    OPTION_SANDBOX(struct run_options, sandbox),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+static const struct option_group run_groups[] = {
+    {"Most used", "name detach rm interactive tty memory cpus publish share"},
+    {"A command", "env env-file workdir setup in out timeout no-cache report"},
+    {"A machine from an image", "user ssh-key user-data disk-size no-wait"},
+    {"Devices", "disk net screen no-screen balloon vsock agent"},
+    {"The boot", "kernel initrd append firmware firmware-vars boot"},
+    {"The end", "restart on-reboot on-panic on-triple-fault"},
+    {"CPUs and memory", "cpu cpu-weight cpu-cap cpu-slice cpu-affinity cpu-backend cpu-group "
+                        "io-affinity numa-node prealloc hugepages"},
+    {0},
+};
+
+// ---- from options to a complete description ----
+
+// Adds the published ports, and checks that no other program uses one.
+static int publish_ports(struct run_options *o, struct error *err)
+{
+    struct machine_config *config = &o->config;
+    int r = new_machine_publish(&o->new_machine.options, config, err);
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        r = port_forwards_check_free(config->nets[i].forwards, err);
+    return r;
+}
+
+static int run_set_name(struct run_options *o, struct error *err)
+{
+    static const struct uuid none;
+    struct machine_config *config = &o->config;
+    if (!o->name || strcmp(o->name, config->name) == 0)
+        return 0;
+    // ferryd names its machines by their UUIDs.
+    if (!(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
+        return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, o->name);
+    snprintf(config->name, sizeof(config->name), "%s", o->name);
+    // A description without a UUID was written by hand, so its addresses are the user's choice.
+    for (unsigned i = 0; i < o->file_cards && !uuid_equal(&config->uuid, &none); i++)
+        machine_config_forget_addresses(&config->nets[i]);
+    config->uuid = none; // a machine with another name is another machine
+    return 0;
+}
+
+// The user may also have changed the name in the copied description itself.
+static int run_forget_addresses_of(const char *name, void *opaque)
+{
+    struct run_options *o = opaque;
+    auto_config struct machine_config other = {0};
+    if (strcmp(name, o->config.name) == 0 || machine_config_init(&other) ||
+        saved_machine_read(o->common.runtime_dir, name, &other, &(struct error){0}))
+        return 0;
+    for (unsigned k = 0; k < other.net_count; k++) {
+        uint8_t mac[6];
+        machine_config_net_mac(&other, k, mac);
+        for (unsigned i = 0; i < o->file_cards; i++)
+            if (memcmp(o->config.nets[i].mac, mac, sizeof(mac)) == 0)
+                machine_config_forget_addresses(&o->config.nets[i]);
+    }
+    return 0;
+}
+
+static int check_restart(const struct run_options *o, struct error *err)
+{
+    if (o->config.restart == RESTART_NO)
+        return 0;
+    if (o->command.arguments || o->command.options.timeout_ns)
+        return error_set(err, EINVAL,
+                         "a command or --timeout ends the machine, so leave out --restart");
+    if (o->config.temporary)
+        return error_set(err, EINVAL,
+                         "--rm removes the machine, so --restart can't start it again");
+    return lease_option_params(&o->lease)
+               ? error_set(err, EINVAL,
+                           "the cluster restarts its machines itself: leave out --restart")
+               : 0;
+}
+
+// As in docker, -i or -t without a command asks for a shell.
+static bool run_wants_shell(const struct run_options *o)
+{
+    const struct command_options *options = &o->command.options;
+    return !o->command.arguments && !o->detach && (options->interactive || options->terminal);
+}
+
+// A command can also run as a number, or with another group. Only a name becomes the login user.
+static void run_split_user(struct run_options *o)
+{
+    struct login_options *login = &o->new_machine.options.login;
+    o->command.options.user = login->user;
+    if (!login->user || (!o->command.arguments && !run_wants_shell(o)))
+        return;
+    snprintf(o->login_user, sizeof(o->login_user), "%.*s", (int)strcspn(login->user, ":"),
+             login->user);
+    const bool is_number = *o->login_user && !o->login_user[strspn(o->login_user, "0123456789")];
+    login->user = is_number ? NULL : o->login_user;
+}
+
+// Checks that the options suit a run with a command, or one without. Sets *what to the image.
+// Returns OPTIONS_GO, or the exit status after a message.
+static int run_check_form(const struct subcommand *command, struct run_options *o, char **arguments,
+                          const char **what)
+{
+    static const char *const only_with[] = {"env", "env-file", "workdir",  "setup",
+                                            "in",  "out",      "no-cache", NULL};
+    static const char *const only_without[] = {"restart", "debug-exit", NULL};
+    static const char *const only_detached[] = {"no-wait", "format", NULL};
+    *what = arguments[0];
+    if (*what && arguments[1])
+        o->command.arguments = arguments + 1;
+    run_split_user(o);
+    o->command.options.is_in_background = o->detach;
+    for (const char *const *name = only_with; *name && !o->command.arguments; name++)
+        if (options_is_given(command, o->common.given, *name) && (!*what || !run_wants_shell(o)))
+            return options_usage_error(command, "--%s needs a command: ferry run IMAGE COMMAND",
+                                       *name);
+    for (const char *const *name = only_without; *name && o->command.arguments; name++)
+        if (options_is_given(command, o->common.given, *name))
+            return options_usage_error(command,
+                                       "--%s can't be used with a command: start the machine "
+                                       "first, and use `ferry exec`",
+                                       *name);
+    for (const char *const *name = only_detached; *name && o->command.arguments; name++)
+        if (options_is_given(command, o->common.given, *name) && !o->detach)
+            return options_usage_error(command, "with a command, --%s needs --detach", *name);
+    return OPTIONS_GO;
+}
+
+// Call this when the image is known.
+static int run_check_command(struct run_options *o, struct error *err)
+{
+    static const char *const shell[] = {"sh", "-c",
+                                        "! command -v bash >/dev/null || exec bash; exec sh", NULL};
+    if (run_wants_shell(o) && o->new_machine.from_image)
+        o->command.arguments = (char **)shell;
+    else if (run_wants_shell(o))
+        return error_set(err, EINVAL,
+                         "-i and -t are for a command in an image. The console is this terminal "
+                         "anyway, and an initial RAM disk needs --initrd");
+    if (!o->command.arguments)
+        return 0;
+    if (!o->new_machine.from_image)
+        return error_set(err, EINVAL,
+                         "the command '%s' needs an image with cloud-init, which starts ferry's "
+                         "program in the guest: `ferry image import` makes an image from a disk%s",
+                         o->command.arguments[0],
+                         o->command.options.interactive ? ". -i doesn't mean --initrd" : "");
+    if (!o->config.guest_program)
+        return error_set(err, EINVAL,
+                         "a command needs the port of ferry-guest, which --agent off or the "
+                         "imported machine leaves out");
+    return check_restart(o, err) ?: run_command_reboot_at_panic(&o->config, err);
+}
+
+// Without a command, another process writes the report.
+static int run_open_files(struct run_options *o, struct error *err)
+{
+    const char *report = o->command.options.report;
+    if (o->command.arguments || run_wants_shell(o))
+        return run_files_open(&o->command.files, &o->command.options, &o->config, err);
+    return report ? run_report_check_path(report, err) : 0;
+}
+
+// Adds the image or file that the first argument names. That can mean a long download, so
+// everything that can be checked at once is checked first. Returns the command's exit status, or
+// OPTIONS_GO.
+static int run_prepare(struct run_options *o, const char *what, struct error *err)
+{
+    int failure = start_failure_status(&o->config);
+    if (publish_ports(o, err) != 0)
+        return err->code == EINVAL ? STATUS_USAGE : failure;
+    if (run_set_name(o, err) != 0 || check_restart(o, err) != 0 ||
+        login_check(&o->new_machine.options.login, err) != 0)
+        return STATUS_USAGE;
+    if (o->command.arguments)
+        run_files_add_program(&o->command.files, &o->command.options, o->command.arguments[0]);
+    if (run_open_files(o, err) != 0)
+        return failure;
+    if (o->file_cards)
+        saved_machine_list(o->common.runtime_dir, run_forget_addresses_of, o, &(struct error){0});
+    struct image_progress_display display;
+    image_progress_begin(&display);
+    o->new_machine.transfer = (struct image_pull_options){
+        .progress = image_progress_show, .note = image_progress_note, .opaque = &display};
+    int r = what ? new_machine_prepare(&o->new_machine, &o->config, what, err) : 0;
+    image_progress_end(&display);
+    if (!r)
+        r = new_machine_check_options(&o->new_machine, err);
+    if (!r)
+        r = run_check_command(o, err);
+    if (!r && o->no_wait && !o->detach && !o->new_machine.from_image)
+        r = error_set(err, EINVAL,
+                      "--no-wait is for images: --detach runs other machines in the background");
+    if (r)
+        return r == -EINVAL ? STATUS_USAGE : failure;
+    return OPTIONS_GO;
+}
+
+static int run_complete_config(struct run_options *o, struct error *err)
+{
+    static const struct uuid none;
+    struct machine_config *config = &o->config;
+    if (!config->cpus)
+        config->cpus = 1;
+    if (!config->memory)
+        config->memory = o->new_machine.from_image ? NEW_MACHINE_IMAGE_MEMORY : NEW_MACHINE_MEMORY;
+    new_machine_set_agent(&o->new_machine.options, config);
+    int r = o->cpu_time ? cpu_settings_from_json(&config->cpu_time, o->cpu_time, err) : 0;
+    json_decref(o->cpu_time);
+    if (!r)
+        r = machine_options_make_absolute(config, err);
+    if (!r)
+        r = host_path_check_machine(config, err);
+    if (!r)
+        r = host_path_check(o->new_machine.options.login.user_data, config, err);
+    if (!r)
+        r = image_check_disks(config, err);
+    // ferryd's descriptions are complete.
+    if (!r && !o->lease.epoch)
+        image_check_sizes(config);
+    if (!r && !o->lease.epoch)
+        r = machine_option_complete_append(config, err);
+    if (r)
+        return r;
+    if (o->new_machine.from_image && !*config->name)
+        new_machine_choose_name(&o->new_machine, config);
+    r = start_request_manage(config, lease_option_params(&o->lease), err);
+    if (r)
+        return r;
+    if (uuid_equal(&config->uuid, &none) && uuid_generate_random(&config->uuid) != 0)
+        return error_set(err, EIO, "can't get random bytes for a UUID");
+    if (o->new_machine.imported) { // new_machine_create() adds the disks that --boot names
+        struct machine_config without_disks = *config;
+        without_disks.boot_count = 0;
+        return machine_config_check(&without_disks, err);
+    }
+    if (*config->name)
+        return machine_config_check(config, err);
+    // A missing name is chosen when the machine's directory is created. Everything else is checked
+    // now.
+    snprintf(config->name, sizeof(config->name), "vm");
+    r = machine_config_check(config, err);
+    config->name[0] = 0;
+    return r;
+}
+
+// Checks that the other options allow --restart.
+static int check_end(const struct run_options *o, struct error *err)
+{
+    const struct machine_config *config = &o->config;
+    if (config->restart == RESTART_NO)
+        return 0;
+    if (!*config->name)
+        return error_set(err, EINVAL, "--restart needs a machine with a name: add --name NAME");
+    if (!o->detach && !o->new_machine.from_image)
+        return error_set(err, EINVAL,
+                         "--restart needs --detach: without it, the machine ends with the command");
+    return 0;
+}
+
+// ---- the machine's process ----
+
+// A machine with a name stays until `ferry rm`. The cluster keeps the descriptions of its machines
+// itself.
+static bool is_saved(const struct run_options *o)
+{
+    return *o->config.name && !lease_option_params(&o->lease);
+}
+
+// Becomes the machine, or starts it in the background.
+static int run_start(struct run_options *o, bool detach)
+{
+    struct error err = {0};
+    const char *boot_files = o->new_machine.boot_files;
+    struct start_request request = {.runtime_dir = o->common.runtime_dir,
+                                    .command = detach ? NULL : command_run.name,
+                                    .foreground = !detach,
+                                    .boot_files = detach && *boot_files ? boot_files : NULL,
+                                    .started = detach ? output_running : NULL,
+                                    .opaque = &o->common.format,
+                                    .lease = lease_option_params(&o->lease),
+                                    .save = is_saved(o),
+                                    .record = detach ? o->new_machine.record : 0,
+                                    .sandbox_off = o->sandbox == SANDBOX_OFF};
+    if (o->command.arguments) {
+        request.started = NULL; // standard output is the command's
+        request.awaits_client = true;
+    } else {
+        request.timeout_ns = o->command.options.timeout_ns;
+    }
+    if (o->command.options.report && !o->command.arguments)
+        request.observer = machine_report_start_observer(o->command.options.report,
+                                                         request.runtime_dir, &o->config, &err);
+    int status = request.observer < 0 ? start_failure_status(&o->config)
+                                      : boot_cache_spawn(&o->cache, &o->config, &request, &err);
+    if (request.observer > 0)
+        close(request.observer);
+    if (err.code)
+        command_fail(&command_run, &err);
+    return status;
+}
+
+// Makes this terminal the console of a machine that runs in the background.
+static int run_attach(const struct runtime_dir *dir, const char *name, struct error *err)
+{
+    int fd = console_connect(dir, name, err);
+    if (fd < 0)
+        return fd;
+    // The guest has printed its prompt before anybody saw it. An empty line makes it print a new
+    // prompt.
+    if (write(fd, "\r", 1) < 0)
+        return error_set_errno(err, errno, "the console of '%s'", name);
+    return console_on(fd, err);
+}
+
+// Ctrl-C only ends the wait. Without a message, it would look as if Ctrl-C had ended the machine.
+static void run_on_interrupt(int number)
+{
+    static const char text[] = "\nThe machine runs on in the background: `ferry ps` shows it, and "
+                               "`ferry stop` ends it.\n";
+    signal(number, SIG_DFL);
+    if (write(STDERR_FILENO, text, sizeof(text) - 1) < 0)
+        _exit(STATUS_FAILED);
+    raise(number);
+}
+
+static enum start_phase run_first_phase(const struct run_options *o)
+{
+    return o->config.kernel || *o->new_machine.boot_files ? START_KERNEL : START_FIRMWARE;
+}
+
+// Waits until users can log in to a machine from an image. Then the terminal becomes its console,
+// unless the machine should stay in the background.
+static int run_log_in(const struct run_options *o)
+{
+    struct runtime_dir dir;
+    struct error err = {0};
+    const char *name = o->config.name;
+    uint64_t begin = clock_monotonic_ns();
+    int r = runtime_dir_open(&dir, o->common.runtime_dir, &err);
+    if (!r) {
+        signal(SIGINT, run_on_interrupt);
+        r = start_phases_show(&dir, name, run_first_phase(o),
+                              ssh_server_is_reachable(&o->config) ? ssh_server_find : NULL,
+                              &o->config, &err);
+        if (!r)
+            r = login_check_in_guest(&dir, &o->config, o->new_machine.directory, &err);
+        signal(SIGINT, SIG_DFL);
+        if (!r && o->config.firmware && !*o->new_machine.image.machine)
+            boot_reader_start(&o->new_machine.image, clock_monotonic_ns() - begin);
+        if (!r && !o->detach && terminal_is_ours(STDIN_FILENO) && isatty(STDOUT_FILENO))
+            r = run_attach(&dir, name, &err);
+        runtime_dir_close(&dir);
+    }
+    return r ? command_fail(&command_run, &err) : STATUS_OK;
+}
+
+static int run_with_command(struct run_options *o)
+{
+    struct error err = {0};
+    o->command.options.image_digest = o->new_machine.image.digest;
+    o->command.first_phase = run_first_phase(o);
+    o->command.format = o->common.format;
+    o->command.no_wait = o->no_wait;
+    o->cache.setup = o->command.setup;
+    int status = o->detach ? background_begin(&o->command.ready, &err) : OPTIONS_GO;
+    if (status != OPTIONS_GO) {
+        new_machine_end(&o->new_machine, &o->config, !err.code);
+        return err.code ? command_session_fail(&command_run, NULL, &err) : status;
+    }
+    status = STATUS_OK;
+    if (stop_signals_begin(o->command.options.timeout_ns, &err) != 0 ||
+        (!o->command.no_cache &&
+         boot_cache_look_up(&o->cache, &o->new_machine, &o->config, &err) != 0) ||
+        new_machine_create(&o->new_machine, &o->config, &err) != 0 || stop_signals_status())
+        status = command_session_fail(&command_run, NULL, &err);
+    else if (run_start(o, true) != STATUS_OK)
+        status = stop_signals_status() ?: STATUS_FERRY_FAILED;
+    new_machine_end(&o->new_machine, &o->config, status == STATUS_OK);
+    if (status == STATUS_OK)
+        status = run_command_finish(&o->command, &o->cache, o->common.runtime_dir, &o->config);
+    boot_cache_close(&o->cache);
+    return status;
+}
+
+static int run_machine(struct run_options *o)
+{
+    struct error err = {0};
+    int r = new_machine_create(&o->new_machine, &o->config, &err);
+    if (r) {
+        command_fail(&command_run, &err);
+        new_machine_end(&o->new_machine, &o->config, false);
+        return start_failure_status(&o->config);
+    }
+    // A machine with a disk of its own outlives the command: it may have more to do than one login.
+    bool detach = o->detach || o->new_machine.from_image;
+    if (o->new_machine.from_iso && o->config.screen)
+        fprintf(stderr, "note: the machine has a screen: `ferry screen %s` shows it\n",
+                *o->config.name ? o->config.name : "NAME");
+    const uint64_t begin = clock_monotonic_ns(), timeout = o->command.options.timeout_ns;
+    int status = run_start(o, detach);
+    if (status == STATUS_OK && detach)
+        start_note_boot(o->config.restart);
+    new_machine_end(&o->new_machine, &o->config, !detach || status == STATUS_OK);
+    if (status == STATUS_OK && o->new_machine.from_image && !o->new_machine.from_export &&
+        !o->no_wait) {
+        status = run_log_in(o);
+        if (timeout && clock_monotonic_ns() - begin >= timeout) {
+            fprintf(stderr, "ferry: run: the timeout has expired\n");
+            status = STATUS_TIMEOUT;
+        }
+    }
+    return status;
+}
+
+// `ferry snapshot import` takes only archives, also if an image has the file's name.
+static int run_prepare_archive(struct run_options *o, const char *file, struct error *err)
+{
+    char path[PATH_MAX];
+    enum boot_source source;
+    // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): the command has one argument
+    snprintf(path, sizeof(path), "%s%s", strchr(file, '/') ? "" : "./", file);
+    if (access(path, R_OK) != 0)
+        error_set_errno(err, errno, "'%s'", file);
+    else if (boot_source_recognise(path, &source, err) != 0 || source != BOOT_SOURCE_FORMAT)
+        error_set(err, EINVAL, "'%s' is not an archive of `ferry snapshot export`", file);
+    else
+        return run_prepare(o, path, err);
+    return start_failure_status(&o->config);
+}
+
+static int run_main(const struct subcommand *command, int argc, char **argv)
+{
+    struct run_options o = {0};
+    struct error err = {0};
+    char **arguments;
+    const char *what = NULL;
+    if (machine_config_init(&o.config) != 0) {
+        fprintf(stderr, "ferry: run: out of memory\n");
+        return STATUS_FAILED;
+    }
+    o.config.memory = o.config.cpus = 0; // run_complete_config() sets the defaults
+    new_machine_begin_options(&o.config);
+    int status = options_parse_given(command, argc, argv, &o, &arguments, o.common.given);
+    if (status == OPTIONS_GO)
+        status = run_check_form(command, &o, arguments, &what);
+    if (new_machine_end_options(&o.new_machine, &o.config) != 0) {
+        error_set(&err, ENOMEM, "out of memory");
+        status = command_fail(&command_run, &err);
+    }
+    o.new_machine.runtime_dir = o.common.runtime_dir;
+    if (status == OPTIONS_GO) {
+        status = strcmp(command->name, snapshot_import.name) == 0
+                     ? run_prepare_archive(&o, what, &err)
+                     : run_prepare(&o, what, &err);
+        if (status == OPTIONS_GO &&
+            (run_complete_config(&o, &err) != 0 || check_end(&o, &err) != 0))
+            status = STATUS_USAGE;
+        if (status != OPTIONS_GO) {
+            command_fail(command, &err);
+            new_machine_end(&o.new_machine, &o.config, false);
+            status = o.command.arguments ? STATUS_FERRY_FAILED : status;
+        }
+    }
+    if (status == OPTIONS_GO)
+        status = o.command.arguments ? run_with_command(&o) : run_machine(&o);
+    run_files_close(&o.command.files);
+    command_options_free(&o.command.options);
+    machine_config_free(&o.config);
+    return status;
+}
+
+const struct subcommand command_run = {
+    .name = "run",
+    .arguments = "[IMAGE|DISK|ISO|KERNEL] [COMMAND...]",
+    .summary = "starts a machine, or runs a command in a new one",
+    .details = "Without --detach the terminal is the guest's console, and the machine ends with "
+               "the command.\n"
+               "Ctrl-] opens a menu. SIGINT and SIGTERM press the power button, and kill the "
+               "machine the second\n"
+               "time; SIGTERM also after 30 s. SIGQUIT and SIGHUP kill it at once.\n"
+               "With --detach the command prints the machine's name and returns. Without "
+               "--name, ferry\n"
+               "chooses one.\n"
+               "A machine from an image always runs in the background, until `ferry stop`. When "
+               "users can log in,\n"
+               "the terminal becomes its console.\n"
+               "\n"
+               "Exit status: 0: the guest has powered off. 1: an error, or the machine was killed. "
+               "2: wrong usage.\n"
+               "4: the guest crashed. With --debug-exit, odd values are the guest's, (value << 1) "
+               "| 1, and all errors\n"
+               "of ferry are 2.\n\n"
+               "A COMMAND runs as root or --user when cloud-init has finished, and the machine "
+               "ends with it. Options may follow IMAGE, but all words after the command's first "
+               "are its own. Output and exit status are the command's; with --detach, `ferry logs` "
+               "and `ferry wait` have them. -it without a command starts a shell, and ./PROGRAM is "
+               "copied into the guest. 123: the guest crashed or was reset. 124: the timeout. "
+               "125: ferry failed. 126, 127: the command can't be executed, or was not found. 128 "
+               "+ N: signal N.",
+    .examples = "ferry run debian\n"
+                "ferry run ubuntu:24.04 --name web -p 8080:80 --memory 2G -d\n"
+                "ferry run -it --rm debian bash\n"
+                "ferry run --rm --setup 'apt-get update; apt-get install -y jq' debian jq -V\n"
+                "ferry run debian --rm --timeout 10m --in job.fio --out results/ -- fio job.fio\n"
+                "ferry run installer.iso --name new --disk new.img,size=20G -d\n"
+                "ferry run --kernel bzImage --initrd initrd.gz --append console=ttyS0\n",
+    .options = run_options,
+    .groups = run_groups,
+    .takes_command = true,
+    .hints = other_machine_options,
+    .advise = foreign_line_print,
+    .run = run_main,
+};
+
+const struct subcommand snapshot_import = {
+    .name = "snapshot import",
+    .arguments = "FILE",
+    .summary = "starts the machine that `ferry snapshot export` has written to FILE",
+    .details = "The options are those of `ferry run`, and override the settings in FILE.",
+    .options = run_options,
+    .groups = run_groups,
+    .run = run_main,
+};

@@ -1,0 +1,78 @@
+// ferry screenshot
+#include <dlfcn.h>
+#include <png.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/files/whole_file.h"
+#include "host/machines/screen_client.h"
+#include "programs/ferry/access/screen_link.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+
+// libpng is loaded only here, so that other commands start without it.
+static int screenshot_write(const struct screen_copy *copy, const char *path, struct error *err)
+{
+    const char *ending = strrchr(path, '.');
+    bool is_ppm = ending && strcasecmp(ending, ".ppm") == 0;
+    void *library = is_ppm ? NULL : dlopen("libpng16.so.16", RTLD_NOW | RTLD_LOCAL);
+    __typeof__(png_image_write_to_stdio) *write_png =
+        library ? dlsym(library, "png_image_write_to_stdio") : NULL;
+    if (!is_ppm && !write_png)
+        return error_set(err, ENOSYS,
+                         "this host has no libpng: install libpng16-16, or name a file that ends "
+                         "with .ppm");
+    if (strcmp(path, "-") != 0 &&
+        whole_file_check_kind(path, is_ppm ? "P6" : "\x89PNG", "picture in this format", err))
+        return -err->code;
+    FILE *file = strcmp(path, "-") == 0 ? stdout : fopen(path, "we");
+    if (!file)
+        return error_set_errno(err, errno, "creating '%s'", path);
+    png_image image = {.version = PNG_IMAGE_VERSION,
+                       .width = copy->size.width,
+                       .height = copy->size.height,
+                       .format = PNG_FORMAT_RGB};
+    bool written = is_ppm ? screen_client_write_ppm(copy, file)
+                          : write_png(&image, file, 0, copy->pixels, 0, NULL);
+    if ((file == stdout ? fflush(file) : fclose(file)) != 0 || !written)
+        return error_set_errno(err, errno, "writing '%s'", path);
+    return 0;
+}
+
+static int screenshot_one(struct machine_link *link, void *opaque, struct error *err)
+{
+    const struct common_options *o = opaque;
+    struct screen_copy copy = {0};
+    auto_close int fd = screen_link_picture(link, err);
+    int r = fd < 0 ? fd : screen_client_receive(fd, &copy, err);
+    if (r == 0)
+        r = screenshot_write(&copy, o->arguments[1], err);
+    free(copy.pixels);
+    return r;
+}
+
+// A PNG under the name of another format would confuse the programs that get it.
+static int screenshot_run(const struct subcommand *command, void *values, struct error *err)
+{
+    static const char *const others[] = {".jpg", ".jpeg", ".gif",  ".bmp",
+                                         ".tif", ".tiff", ".webp", ".pdf"};
+    struct common_options *o = values;
+    const char *ending = strrchr(o->arguments[1], '.');
+    for (size_t i = 0; ending && i < sizeof(others) / sizeof(others[0]); i++)
+        if (strcasecmp(ending, others[i]) == 0)
+            return options_usage_error(command, "ferry can't write %s files: use .png or .ppm",
+                                       ending);
+    return command_run_on_machines(command, o);
+}
+
+static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
+const struct subcommand command_screenshot = {
+    .name = "screenshot",
+    .arguments = "NAME FILE",
+    .summary = "saves a picture of a machine's screen",
+    .details =
+        "The picture is a PNG, or a PPM if FILE ends with .ppm. Use - as FILE for standard output.",
+    .options = options,
+    .machines = &(const struct machine_command){.on_link = screenshot_one},
+    .act = screenshot_run,
+};

@@ -1,0 +1,91 @@
+#include "programs/ferry/snapshots/disk_export.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/disk_export.h"
+#include "programs/ferry/access/machine_access.h"
+#include "programs/ferry/cluster/vm_snapshots.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/text/output.h"
+
+struct export_options {
+    struct common_options common;
+    const char *snapshot;
+};
+
+static int disk_export_listed(const char *runtime_dir, const char *reference, const char *file,
+                              struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    int r = saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err);
+    if (r)
+        return r;
+    r = inventory_find(&inventory, reference, &machine, &disk, err);
+    if (r)
+        return r;
+    if (disk->state == DISK_STATE_INCOMPLETE)
+        return error_set(
+            err, EINVAL,
+            "'%s' is an incomplete copy: export the disk on the host that has its machine",
+            reference);
+    if (disk->state != DISK_STATE_CURRENT)
+        fprintf(stderr, "note: the state of '%s' is '%s'\n", reference,
+                disk_state_names[disk->state]);
+    const struct disk_config files = inventory_files_of(disk);
+    if (disk->number < 0)
+        return disk_export_files(&files, file, err);
+    return disk_export(SNAPSHOTS_OF(runtime_dir, machine->name), NULL,
+                       DISK_ID((unsigned)disk->number), file, err);
+}
+
+static int disk_export_act(const struct subcommand *command, void *values, struct error *err)
+{
+    struct export_options *o = values;
+    const char *disk = o->common.arguments[0], *file = o->common.arguments[1];
+    const char *slash = strrchr(disk, '/'); // a tenant's machine has a slash in its name, too
+    char machine[2 * NAME_LIMIT + 3];
+    snprintf(machine, sizeof(machine), "%.*s", slash ? (int)(slash - disk) : 0, disk);
+    bool is_name = slash && disk[0] != '/' && disk[0] != '.'; // not a path or a UUID
+    if (is_name && machine_access_find(command, &o->common, machine, err))
+        return -err->code;
+    bool in_cluster = is_name && o->common.in_cluster;
+    if (o->snapshot && !in_cluster && !(is_name && name_is_valid(machine)))
+        return options_usage_error(command, "with --snapshot, name the disk like web/disk0");
+    int r;
+    if (in_cluster)
+        r = vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err);
+    else if (o->snapshot)
+        r = disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot, slash + 1, file,
+                        err);
+    else
+        r = disk_export_listed(o->common.runtime_dir, disk, file, err);
+    if (r)
+        return r;
+    output_name(file, "written", o->common.format);
+    return STATUS_OK;
+}
+
+static const struct option_spec options[] = {
+    TEXT_OPTION("snapshot", "NAME", struct export_options, snapshot,
+                "export the disk from this snapshot; the machine may keep running"),
+    OPTIONS_COMMON,
+    {0},
+};
+
+const struct subcommand disk_export_command = {
+    .name = "disk export",
+    .arguments = "DISK FILE",
+    .summary = "writes a whole disk to a new file that other programs can read",
+    .details = "DISK is a name such as web/disk0. FILE contains the whole disk as the guest sees "
+               "it, including the base image.\n"
+               "It is a raw image, unless its name ends with .qcow2, .vmdk, .vdi or .vhdx. These "
+               "formats need\n"
+               "qemu-img, and temporary space for a raw copy beside FILE.",
+    .options = options,
+    OPTION_VALUES(struct export_options),
+    .act = disk_export_act,
+};

@@ -1,0 +1,266 @@
+// ferry restore and ferry vm restore
+#include <stdio.h>
+
+#include "base/clock.h"
+#include "base/ids.h"
+#include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshots.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/cluster_access.h"
+#include "programs/ferry/cluster/vm_snapshots.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/kill.h"
+#include "programs/ferry/options/grant_options.h"
+#include "programs/ferry/options/lease_option.h"
+#include "programs/ferry/snapshots/snapshots.h"
+#include "programs/ferry/text/output.h"
+
+struct restore_options {
+    struct grant_options granted; // must be the first member
+    struct machine_lease_params lease;
+    bool detach, preload, force, keep_clock, yes, disks_only;
+    const char *name, *file;
+    int sandbox;
+};
+
+static const struct option_spec options[] = {
+    TEXT_OPTION("file", "FILE", struct restore_options, file,
+                "start a machine from a file that `ferry snapshot --file` has written"),
+    FLAG_OPTION("detach", struct restore_options, detach,
+                "run in the background: return when the machine runs", .letter = 'd'),
+    FLAG_OPTION(
+        "preload", struct restore_options, preload,
+        "read the whole file first. Otherwise, the file must not change while the machine runs"),
+    FLAG_OPTION("keep-clock", struct restore_options, keep_clock,
+                "continue the guest's clock from the time of the snapshot, not from now"),
+    FLAG_OPTION("yes", struct restore_options, yes,
+                "with MACHINE SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
+    FLAG_OPTION("disks-only", struct restore_options, disks_only,
+                "with MACHINE SNAPSHOT: restore only the disks, and leave the machine stopped"),
+    TEXT_OPTION(
+        "name", "NAME", struct restore_options, name,
+        "make a second machine with this name. From SNAPSHOT, it boots from copies of the disks"),
+    FLAG_OPTION(
+        "force", struct restore_options, force,
+        "restore even if a disk has changed since the snapshot, or if the machine or a disk "
+        "belongs to a cluster. In a cluster, also if some disks of SNAPSHOT are gone"),
+    OPTION_LEASE(struct restore_options, lease),
+    OPTIONS_GRANTS,
+    OPTION_SANDBOX(struct restore_options, sandbox),
+    OPTIONS_COMMON,
+    {0},
+};
+
+// ---- machines of a cluster ----
+
+// A file has only memory. A snapshot's disks replace those of the machine, which ends first.
+static int restore_request(const struct vm_options *o, const char *machine, const char *from,
+                           bool is_named, struct error *err)
+{
+    int r = is_named ? vm_snapshots_check(&o->common, machine, from, err) : 0;
+    if (!r && is_named)
+        r = snapshots_make_sure(machine, from, o->yes, err);
+    const enum verify_purpose purpose = o->force ? VERIFY_FOR_PARTIAL_RESTORE : VERIFY_FOR_RESTORE;
+    if (!r && is_named && vm_snapshots_verify(&o->common, machine, from, purpose, err) < 0)
+        return -err->code;
+    if (!r && is_named)
+        r = vm_check_restart(&o->common, machine, true, err);
+    if (!r && is_named)
+        r = kill_cluster_machine(&o->common, machine, err);
+    return r ? r
+             : daemon_call(&o->common, "vm.restore",
+                           json_pack("{s:s, s:s, s:b}", "name", machine,
+                                     is_named ? "snapshot" : "file", from, "force",
+                                     o->force && !is_named),
+                           NULL, err);
+}
+
+static int restore_in_cluster(const struct subcommand *command, const struct vm_options *o,
+                              char **arguments, const char *file)
+{
+    struct error err = {0};
+    struct vm_options waiting = *o;
+    waiting.or_paused = true; // as it was at the snapshot
+    int r = restore_request(o, arguments[0], file ? file : arguments[1], !file, &err);
+    if (!r && o->wait)
+        r = vm_await_state(&waiting, arguments[0], "running", false, &err);
+    if (r)
+        return command_fail(command, &err);
+    output_name(arguments[0], o->wait ? "running" : "restoring", o->common.format);
+    return STATUS_OK;
+}
+
+// ---- ferry restore ----
+
+#define RESTORE_MACHINE_OPTIONS "yes detach format runtime-dir cluster certificates"
+
+static int restore_machine(const struct subcommand *command, struct restore_options *o,
+                           char **arguments)
+{
+    struct common_options *common = &o->granted.common;
+    struct error err = {0};
+    if (machine_access_find(command, common, arguments[0], &err))
+        return command_fail(command, &err);
+    if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0])) {
+        error_set(&err, ENOENT,
+                  "there is no machine named '%s': use `ferry restore MACHINE SNAPSHOT`, or `ferry "
+                  "restore --file FILE`",
+                  arguments[0]);
+        return command_fail(command, &err);
+    }
+    if (snapshots_read_name_or_file(command, arguments[1], &o->file) != OPTIONS_GO)
+        return STATUS_USAGE;
+    if (o->file && !common->in_cluster)
+        return options_usage_error(
+            command, "a file makes a new machine: use `ferry restore --file %s [--name NAME]`",
+            o->file);
+    int status = common->in_cluster
+                     ? options_check_form(command, common->given, "on a machine of a cluster",
+                                          "file force " RESTORE_MACHINE_OPTIONS)
+                     : options_check_form(command, common->given, "without --file",
+                                          "name disks-only " RESTORE_MACHINE_OPTIONS);
+    if (status != OPTIONS_GO)
+        return status;
+    if (common->in_cluster) {
+        const struct vm_options cluster = {.common = *common,
+                                           .wait = true,
+                                           .shows = true,
+                                           .force = o->force,
+                                           .yes = o->yes,
+                                           // Copying disks can take a long time.
+                                           .timeout = 24 * 3600 * NSEC_PER_SEC};
+        return restore_in_cluster(command, &cluster, arguments, o->file);
+    }
+    return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name,
+                                     o->disks_only)
+                   : snapshots_restore(command, common, arguments[0], arguments[1], o->yes,
+                                       o->disks_only);
+}
+
+static int restore_file(const struct subcommand *command, struct restore_options *o)
+{
+    struct common_options *common = &o->granted.common;
+    struct error err = {0};
+    if (o->disks_only)
+        return options_usage_error(command,
+                                   "--disks-only needs a named snapshot: a file has no disks");
+    if (cluster_access_is_chosen(common))
+        return options_usage_error(
+            command, "name the cluster's machine: `ferry restore MACHINE --file FILE`");
+    if (o->name && !(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
+        return options_usage_error(command, "'%s' is not a name for a machine", o->name);
+    struct start_request request = {.runtime_dir = common->runtime_dir,
+                                    .command = o->detach ? NULL : command->name,
+                                    .foreground = !o->detach,
+                                    .started = o->detach ? output_running : NULL,
+                                    .opaque = &common->format,
+                                    .name = o->name,
+                                    .grants = &o->granted.grants,
+                                    .load_whole = o->preload,
+                                    .keep_clock = o->keep_clock,
+                                    .force = o->force,
+                                    .lease = lease_option_params(&o->lease),
+                                    .sandbox_off = o->sandbox == SANDBOX_OFF};
+    int status = machine_spawn_snapshot(o->file, &request, &err);
+    if (err.code)
+        command_fail(command, &err);
+    return status;
+}
+
+static int restore_choose_form(const struct subcommand *command, struct restore_options *o,
+                               char **arguments)
+{
+    if (!arguments[0])
+        return o->file ? restore_file(command, o)
+                       : options_usage_error(command, "give MACHINE SNAPSHOT, or --file FILE");
+    if (!snapshots_is_path(arguments[0]))
+        return restore_machine(command, o, arguments);
+    if (o->file || (o->name && arguments[1]))
+        return options_usage_error(command, "give only one file and one name");
+    o->file = arguments[0];
+    o->name = o->name ? o->name : arguments[1];
+    return restore_file(command, o);
+}
+
+static int cli_restore(const struct subcommand *command, int argc, char **argv)
+{
+    struct restore_options o = {0};
+    char **arguments;
+    if (grants_init(&o.granted.grants) < 0) {
+        fprintf(stderr, "ferry: restore: out of memory\n");
+        return STATUS_FAILED;
+    }
+    int status = options_parse_given(command, argc, argv, &o, &arguments, o.granted.common.given);
+    if (status == OPTIONS_GO)
+        status = restore_choose_form(command, &o, arguments);
+    grants_free(&o.granted.grants);
+    return status;
+}
+
+const struct subcommand command_restore = {
+    .name = "restore",
+    .arguments = "MACHINE SNAPSHOT | --file=FILE",
+    .summary = "restores a machine from a snapshot",
+    .details = "MACHINE gets the disks and the memory of its snapshot, and continues in the "
+               "background.\n"
+               "\n"
+               "A machine from FILE keeps its name, unless you give --name. If it was paused at "
+               "the snapshot, "
+               "it is paused now.\n"
+               "It can use only the files and networks of this host that an option names or "
+               "allows, because a\n"
+               "snapshot can come from anywhere. If some are missing, the error message lists the "
+               "options to add.\n"
+               "Without --detach, the terminal is the machine's console, as with `ferry run`.",
+    .examples = "ferry restore web before-upgrade\n"
+                "ferry restore web before-upgrade --name web-copy\n"
+                "ferry restore --file web.snap --disk disk0=web.img -d\n",
+    .options = options,
+    .run = cli_restore,
+};
+
+// ---- ferry vm restore ----
+
+struct vm_restore_options {
+    struct vm_options vm;
+    const char *file;
+};
+
+static int vm_restore_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct vm_restore_options *o = values;
+    char **arguments = o->vm.common.arguments;
+    int status = snapshots_read_name_or_file(command, arguments[1], &o->file);
+    return status == OPTIONS_GO ? restore_in_cluster(command, &o->vm, arguments, o->file) : status;
+}
+
+static const struct option_spec vm_restore_options[] = {
+    TEXT_OPTION("file", "FILE", struct vm_restore_options, file,
+                "continue from a file that `ferry snapshot --file` has written"),
+    FLAG_OPTION(
+        "force", struct vm_options, force,
+        "restore even if a disk has changed since FILE, or if the machine no longer has some "
+        "disks of SNAPSHOT"),
+    FLAG_OPTION("yes", struct vm_options, yes,
+                "with SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
+    VM_OPTIONS_WAIT("wait until the machine runs"),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
+    {0},
+};
+const struct subcommand vm_restore = {
+    .name = "vm restore",
+    .arguments = "NAME SNAPSHOT | NAME --file=FILE",
+    .summary = "restores a machine from a snapshot",
+    .details = "The machine gets the disks of SNAPSHOT, and continues with its memory, or boots.\n"
+               "FILE has only the memory, and needs a stopped machine. Hosts find FILE by an "
+               "absolute path, which is\n"
+               "the same on all hosts, or as POOL:FILE. If the memory can't be loaded, the machine "
+               "is stopped, and\n"
+               "`ferry vm show` says why.",
+    .options = vm_restore_options,
+    OPTION_VALUES(struct vm_restore_options),
+    .act = vm_restore_run,
+};

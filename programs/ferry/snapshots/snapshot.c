@@ -1,0 +1,139 @@
+// ferry snapshot
+#include <stdio.h>
+#include <string.h>
+
+#include "base/files/whole_file.h"
+#include "base/units.h"
+#include "cluster/api/streams/snapshot_stream.h"
+#include "host/snapshots/snapshots.h"
+#include "programs/ferry/access/freeze_access.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/snapshots/snapshots.h"
+#include "programs/ferry/text/output.h"
+
+struct snapshot_options {
+    struct common_options common;
+    int freeze; // enum freeze_choice
+    bool disks_only;
+    const char *file;
+};
+
+// The machine writes the file itself, or the control proxy on another host sends it.
+static int cli_write_snapshot(struct machine_link *link, int fd, json_t **result, struct error *err)
+{
+    if (!link->is_proxied || link->is_here)
+        return control_client_call(link->client, "snapshot",
+                                   json_pack("{s:{s:i}}", "file", "fd", 0), &fd, 1, -1, result,
+                                   err);
+    int r = control_client_call(link->client, "snapshot", NULL, NULL, 0, -1, result, err);
+    return r ? r : snapshot_stream_receive(link->client, fd, err);
+}
+
+static int snapshot_to(struct machine_link *link, const char *path, json_t **result,
+                       struct error *err)
+{
+    struct whole_file file;
+    int r = whole_file_open(&file, path, err);
+    if (r)
+        return r;
+    r = cli_write_snapshot(link, fileno(file.stream), result, err);
+    return whole_file_end(&file, r, err);
+}
+
+static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
+{
+    const struct subcommand *other = argc > 1 ? snapshots_command(argv[1]) : NULL;
+    if (argc > 3 && argv[2][0] != '-' && argv[3][0] != '-' &&
+        (strcmp(argv[1], "create") == 0 || strcmp(argv[1], "restore") == 0))
+        return options_usage_error(command, "use `ferry %s %s %s`",
+                                   argv[1][0] == 'c' ? "snapshot" : "restore", argv[2], argv[3]);
+    if (other == &snapshot_import && command->cluster_only)
+        return options_usage_error(command, "a cluster can't import a machine: `ferry snapshot "
+                                            "import FILE` starts the machine on this host");
+    if (other) {
+        struct subcommand member = *other;
+        member.cluster_only = command->cluster_only;
+        return command_execute(&member, argc - 1, argv + 1);
+    }
+    struct snapshot_options o = {0};
+    struct error err = {0};
+    struct machine_link link;
+    json_auto_t *result = NULL;
+    char **arguments;
+    int status = options_parse(command, argc, argv, &o, &arguments);
+    if (status == OPTIONS_GO)
+        status = snapshots_read_name_or_file(command, arguments[1], &o.file);
+    if (status != OPTIONS_GO)
+        return status;
+    int r = machine_access_find(command, &o.common, arguments[0], &err);
+    if (r == 0 && !o.file)
+        return snapshots_take(command, &o.common, arguments[0], arguments[1], o.disks_only,
+                              o.freeze);
+    if (r == 0 && o.disks_only)
+        return options_usage_error(command,
+                                   "--disks-only needs a named snapshot: a file has no disks");
+    if (r == 0)
+        r = whole_file_check_kind(o.file, "FERRYSNP", "snapshot", &err);
+    if (r == 0)
+        r = machine_link_open(&link, &o.common, arguments[0], &err);
+    if (r == 0) {
+        struct freeze_access access;
+        freeze_access_init(&access, &o.common, arguments[0], o.freeze);
+        r = machine_freeze_begin(&access.freeze, &err);
+        if (r == 0)
+            r = snapshot_to(&link, o.file, &result, &err);
+        machine_freeze_end(&access.freeze);
+        machine_link_close(&link);
+    }
+    if (r < 0)
+        return command_fail(command, &err);
+    char size[32];
+    uint64_t bytes = (uint64_t)json_integer_value(json_object_get(result, "bytes"));
+    if (o.common.format == OUTPUT_JSON)
+        output_json_line(result);
+    else
+        printf("%s: a file without the disks, %s written\n", o.file,
+               units_format_size(bytes, size, sizeof(size)));
+    return STATUS_OK;
+}
+
+static const struct option_spec options[] = {
+    FLAG_OPTION("disks-only", struct snapshot_options, disks_only,
+                "don't save the memory: after a restore, the machine boots from its disks"),
+    TEXT_OPTION("file", "FILE", struct snapshot_options, file,
+                "write the memory and the devices to this file, without the disks"),
+    CHOICE_OPTION("freeze", "auto|on|off", freeze_choice_names, struct snapshot_options, freeze,
+                  "briefly freeze the guest's file systems through the guest agent, so that the "
+                  "disks are consistent (auto: if the guest has an agent)"),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
+    {0},
+};
+const struct subcommand command_snapshot = {
+    .name = "snapshot",
+    .arguments = "MACHINE SNAPSHOT | MACHINE --file=FILE",
+    .summary = "saves a machine's state for `ferry restore`",
+    .details = "A snapshot contains the memory, the devices and the disks. For disks, it stores "
+               "only the changes\n"
+               "since the previous snapshot.\n"
+               "The machine keeps running, and pauses only for the last changes. A stopped machine "
+               "has no memory to\n"
+               "save. `ferry snapshot ls MACHINE` lists its snapshots, and `ferry snapshot rm "
+               "MACHINE SNAPSHOT`\n"
+               "removes one. `ferry snapshot export` and `import` transfer a snapshot's disks to "
+               "another host.\n"
+               "`ferry snapshot verify MACHINE` compares the snapshots with their checksums.\n\n"
+               "A file gets the memory and the devices of the machine, but not its disks, so\n"
+               "copy them while the machine is paused, or `ferry restore` refuses them once they "
+               "have changed.\n"
+               "If the machine is on another host, a file needs as much free space in /var/tmp "
+               "there (or TMPDIR of\n"
+               "ferryd) as the machine uses memory.",
+    .examples = "ferry snapshot web before-upgrade\n"
+                "ferry snapshot ls web\n"
+                "ferry snapshot web --file web.snap\n",
+    .options = options,
+    .run = cli_snapshot,
+};

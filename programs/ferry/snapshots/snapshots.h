@@ -1,0 +1,33 @@
+// Named snapshots, which include the machine's disks: `ferry snapshot web before-upgrade`.
+#pragma once
+
+#include "host/guest/machine_freeze.h"
+#include "programs/ferry/options.h"
+
+// Finds `ferry snapshot ls`, `rm`, `verify`, `export` and `import`. Returns NULL for other words,
+// which may be names of machines.
+const struct subcommand *snapshots_command(const char *word);
+// Makes a snapshot of a machine, wherever it is. Returns the command's exit status.
+int snapshots_take(const struct subcommand *command, const struct common_options *common,
+                   const char *machine, const char *name, bool disks_only,
+                   enum freeze_choice choice);
+// Makes a second machine `name` from a snapshot. Without `disks_only`, starts the copy, and removes
+// it if that fails.
+int snapshots_clone(const struct subcommand *command, const struct common_options *common,
+                    const char *machine, const char *snapshot, const char *name, bool disks_only);
+// Without `yes`, asks whether all that came after the snapshot may be lost.
+int snapshots_make_sure(const char *machine, const char *name, bool yes, struct error *err);
+// Brings a machine of this host back to a snapshot. Without `yes`, asks before it throws away what
+// came later.
+int snapshots_restore(const struct subcommand *command, const struct common_options *common,
+                      const char *machine, const char *name, bool yes, bool disks_only);
+// Whether an argument begins with "/", "./" or "../". No name does, so such a path needs no --file.
+bool snapshots_is_path(const char *argument);
+// For commands with the arguments MACHINE [SNAPSHOT] and the option --file, whose value is *file.
+// Returns OPTIONS_GO if either *file is set afterwards or `snapshot` is a valid name, and otherwise
+// prints an error and returns STATUS_USAGE.
+int snapshots_read_name_or_file(const struct subcommand *command, const char *snapshot,
+                                const char **file);
+
+// `ferry run` for an archive.
+extern const struct subcommand snapshot_import;

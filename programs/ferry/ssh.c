@@ -1,0 +1,412 @@
+// ferry ssh, cp and ssh-config: the system's ssh and scp with the files that host/machines/login.h
+// describes. vm_ssh.c has what differs for machines of a cluster. cp prefers ferry-guest.
+#include <arpa/inet.h>
+#include <fcntl.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/files/regular_file.h"
+#include "host/machines/host_path.h"
+#include "host/machines/login.h"
+#include "host/machines/saved_machine.h"
+#include "host/machines/ssh_server.h"
+#include "programs/ferry/access/machine_access.h"
+#include "programs/ferry/cluster/vm_ssh.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/guest/copy_helper.h"
+#include "programs/ferry/guest/guest_access.h"
+#include "programs/ferry/guest/stop_signals.h"
+#include "programs/ferry/text/start_phases.h"
+#include "vmm/runtime_dir.h"
+
+struct ssh_options {
+    struct common_options common;
+    const char *user; // for a cluster's machine; NULL: the user that the machine was made for
+    bool terminal, stdio;
+};
+
+// Finds the configuration for ssh. `path` has PATH_MAX bytes.
+static int find_config(const struct common_options *common, const char *name, char *path,
+                       struct error *err)
+{
+    int r = name_is_valid(name)
+                ? saved_machine_path(common->runtime_dir, name, "ssh_config", path, err)
+                : error_set(err, EINVAL, "'%s' is not a machine name", name);
+    if (r || access(path, R_OK) == 0)
+        return r;
+    if (!saved_machine_exists(common->runtime_dir, name))
+        return error_set(err, ENOENT,
+                         "there is no machine named '%s' that ferry can log in to (see `ferry ps "
+                         "-a`)",
+                         name);
+    return error_set(err, ENOENT,
+                     "ferry can't log in to '%s': it has keys only for machines that it has "
+                     "started from an image (ferry run debian --name NAME)",
+                     name);
+}
+
+int ssh_way_add(struct ssh_way *way, struct error *err, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    int n = vasprintf(&way->options[way->count], format, arguments);
+    va_end(arguments);
+    if (n < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    way->count++;
+    return 0;
+}
+
+// Waits until the machine's SSH server answers, and finds its address.
+static int await_server(const struct runtime_dir *dir, const struct machine_config *config,
+                        struct ssh_way *way, struct error *err)
+{
+    struct sockaddr_in server;
+    char address[INET_ADDRSTRLEN];
+    const char *name = config->name;
+    if (runtime_dir_is_alive(dir, name) != 1)
+        return error_set(err, ESRCH, "'%s' isn't running (ferry start %s)", name, name);
+    if (!ssh_server_is_reachable(config))
+        return error_set(
+            err, ENETUNREACH,
+            "'%s' has neither a network of the kind 'user' nor a network with DHCP (ferry net ls)",
+            name);
+    int r = start_phases_show(dir, name, START_FIRMWARE, ssh_server_find, config, err);
+    if (r)
+        return r;
+    if (!ssh_server_find(config, &server))
+        return error_set(err, EADDRNOTAVAIL, "'%s' hasn't requested an address by DHCP", name);
+    if (config->guest_program) // keeps the machine out of the cache of booted images
+        machine_client_call(dir, name, "touch", NULL, &(struct error){0});
+    inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address));
+    r = ssh_way_add(way, err, "-oHostName=%s", address);
+    return r ? r : ssh_way_add(way, err, "-oPort=%u", ntohs(server.sin_port));
+}
+
+static int find_local_way(const struct common_options *common, const char *name, const char *user,
+                          struct ssh_way *way, struct error *err)
+{
+    struct runtime_dir dir;
+    struct machine_config config;
+    char path[PATH_MAX];
+    int r = find_config(common, name, path, err);
+    if (!r)
+        r = ssh_way_add(way, err, "-F%s", path);
+    if (!r && user)
+        r = ssh_way_add(way, err, "-oUser=%s", user);
+    if (r)
+        return r;
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    r = saved_machine_read(common->runtime_dir, name, &config, err);
+    if (!r)
+        r = runtime_dir_open(&dir, common->runtime_dir, err);
+    if (!r) {
+        r = await_server(&dir, &config, way, err);
+        runtime_dir_close(&dir);
+    }
+    machine_config_free(&config);
+    return r;
+}
+
+static int find_way(const struct subcommand *command, struct ssh_options *o, const char *name,
+                    struct ssh_way *way, struct error *err)
+{
+    *way = (struct ssh_way){0};
+    int r = machine_access_find(command, &o->common, name, err);
+    if (r)
+        return r;
+    return o->common.in_cluster ? vm_ssh_find_way(&o->common, name, o->user, way, err)
+                                : find_local_way(&o->common, name, o->user, way, err);
+}
+
+// Splits USER@NAME, as users of ssh write it. Returns the name.
+static char *take_user(struct ssh_options *o, char *text)
+{
+    char *at = strchr(text, '@');
+    if (!at)
+        return text;
+    *at = 0;
+    o->user = text;
+    return at + 1;
+}
+
+// Replaces this process with ssh or scp.
+static int ssh_execute(const char **arguments, struct error *err)
+{
+    execvp(arguments[0], (char *const *)arguments);
+    return errno == ENOENT
+               ? error_set(err, ENOENT,
+                           "%s isn't installed (Debian: apt-get install openssh-client)",
+                           arguments[0])
+               : error_set_errno(err, errno, "starting %s", arguments[0]);
+}
+
+// Adds the machine's options to a command that has `count` words. Returns the new number.
+static unsigned add_way(const struct ssh_way *way, const char **words, unsigned count)
+{
+    for (unsigned i = 0; i < way->count; i++)
+        words[count++] = way->options[i];
+    return count;
+}
+
+// ---- ssh ----
+
+static int ssh(const struct subcommand *command, void *values, struct error *err)
+{
+    struct ssh_options *o = values;
+    struct ssh_way way;
+    char **words = o->common.arguments, host[NAME_LIMIT + 8];
+    const char *name = take_user(o, *words++);
+    o->common.in_cluster = o->stdio;
+    if (o->stdio && (o->user || o->terminal || *words))
+        return options_usage_error(command, "--stdio only forwards a connection: give the user, "
+                                            "--tty and the command to ssh itself");
+    if (o->stdio)
+        return vm_ssh_join(&o->common, name, err);
+    int r = find_way(command, o, name, &way, err);
+    if (r)
+        return r;
+    size_t length = 0;
+    while (words[length])
+        length++;
+    const char **call = calloc(length + SSH_WAY_OPTIONS + 5, sizeof(*call));
+    if (!call)
+        return error_set(err, ENOMEM, "out of memory");
+    snprintf(host, sizeof(host), "%s.ferry", name);
+    call[0] = "ssh";
+    unsigned count = add_way(&way, call, 1);
+    if (o->terminal)
+        call[count++] = "-t";
+    call[count++] = "--";
+    call[count++] = host;
+    if (*words && strcmp(*words, "--") == 0)
+        words++;
+    for (; *words; words++)
+        call[count++] = *words;
+    r = ssh_execute(call, err);
+    free(call);
+    return r;
+}
+
+#define OPTION_USER                                                                                \
+    TEXT_OPTION("user", "NAME", struct ssh_options, user,                                          \
+                "the user to log in as (the user that the machine was created for)",               \
+                .letter = 'u')
+
+static const struct option_spec ssh_options[] = {
+    OPTION_USER,
+    FLAG_OPTION("tty", struct ssh_options, terminal,
+                "give the command a terminal, as full-screen programs need", .letter = 't'),
+    FLAG_OPTION(
+        "stdio", struct ssh_options, stdio,
+        "connect standard input and output to the machine's SSH server, as a ProxyCommand of ssh",
+        .scope = OPTION_IN_CLUSTER),
+    OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
+    {0},
+};
+const struct subcommand command_ssh = {
+    .name = "ssh",
+    .arguments = "[USER@]NAME [[--] COMMAND [ARGUMENT]...]",
+    .summary = "logs in to a machine, or runs a command in it",
+    .details = "As with ssh, the guest's shell reads the command. Exit status: the command's, or "
+               "255 if the\n"
+               "connection failed.\n\n"
+               "The connection to a machine of a cluster goes through the cluster's hosts, so the "
+               "machine needs no\n"
+               "address that can be reached from here. ssh uses your own keys, and remembers the "
+               "machine's key at\n"
+               "the first login.",
+    .examples = "ferry ssh web\n"
+                "ferry ssh web -- sudo apt-get install -y nginx\n"
+                "ferry ssh --tty web top\n",
+    .options = ssh_options,
+    .options_first = true,
+    OPTION_VALUES(struct ssh_options),
+    .act = ssh,
+};
+
+// ---- cp ----
+
+// Splits NAME:PATH. Returns false for a file of this host. A host's file whose name contains a
+// colon is written ./NAME:PATH, as for scp.
+static bool ssh_split(const char *text, char name[NAME_LIMIT + 1], const char **path)
+{
+    size_t length = strcspn(text, ":/");
+    if (text[length] != ':' || length > NAME_LIMIT)
+        return false;
+    memcpy(name, text, length);
+    name[length] = 0;
+    *path = text + length + 1;
+    return name_is_valid(name);
+}
+
+static int cp_by_program(const struct ssh_options *o, const char *name, const char *path,
+                         bool from_machine, struct error *err)
+{
+    struct guest_access access = {0};
+    if (*path == '~' && (!path[1] || path[1] == '/'))
+        path += 1 + strspn(path + 1, "/");
+    const struct guest_copy copy = {.user = o->user ? o->user : "",
+                                    .host_path = o->common.arguments[from_machine],
+                                    .guest_path = *path ? path : "."};
+    struct copy_helper helper = {0};
+    auto_config struct machine_config config = {0};
+    int r = guest_access_read_shares(&o->common, name, &config, err);
+    if (!r)
+        r = from_machine
+                ? copy_helper_open_target(&helper, copy.host_path, copy.guest_path, &config, err)
+                : copy_helper_open_source(&helper, copy.host_path, &config, err);
+    if (!r)
+        r = stop_signals_begin(0, err) ?: guest_access_open(&access, &o->common, name, err);
+    if (!r)
+        r = guest_access_confine(&o->common, 0, err);
+    if (!r)
+        r = copy_helper_copy(&helper, access.client, &copy, err);
+    copy_helper_close(&helper);
+    guest_access_close(&access);
+    return r == -EINTR ? stop_signals_status() : r;
+}
+
+// scp follows each link, also those that the guest makes in a shared folder during the copy.
+static int cp_check_for_scp(const struct ssh_options *o, const char *name, const char *guest_path,
+                            bool from_machine, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    struct error why = {0};
+    const char *entry = basename(guest_path);
+    const bool is_one_entry = from_machine && entry[strspn(entry, ".~")];
+    int r = guest_access_read_shares(&o->common, name, &config, err);
+    if (r || host_path_check_unshared(o->common.arguments[from_machine], is_one_entry ? entry : "*",
+                                      &config, &why) == 0)
+        return r;
+    return error_set(err, why.code,
+                     "%s. This copy needs scp, which would follow the guest's links there: copy "
+                     "inside the guest, or use another directory",
+                     why.message);
+}
+
+static int cp(const struct subcommand *command, void *values, struct error *err)
+{
+    struct ssh_options *o = values;
+    struct ssh_way way;
+    char **arguments = o->common.arguments, name[NAME_LIMIT + 1], *remote;
+    const char *guest_path;
+    for (int i = 0; i < 2; i++)
+        if (arguments[i][strcspn(arguments[i], ":/")] == ':' &&
+            strcspn(arguments[i], "@") < strcspn(arguments[i], ":/"))
+            arguments[i] = take_user(o, arguments[i]);
+    bool from_machine = ssh_split(arguments[0], name, &guest_path);
+    if (ssh_split(arguments[1], name, &guest_path) == from_machine)
+        return options_usage_error(
+            command, "either SOURCE or TARGET must be a machine's file, as in web:/srv");
+    if (strcmp(arguments[from_machine], "-") == 0)
+        return options_usage_error(command,
+                                   "- is no stream of an archive here: use `ferry exec %s`",
+                                   from_machine ? "NAME tar -c PATH" : "-i NAME tar -x -C PATH");
+    int side = from_machine ? 0 : 1;
+    ssh_split(arguments[side], name, &guest_path);
+    int r = machine_access_find(command, &o->common, name, err);
+    // Only scp expands patterns.
+    if (!r && !(from_machine && strpbrk(guest_path, "*?")) &&
+        guest_access_is_possible(&o->common, name))
+        return cp_by_program(o, name, guest_path, from_machine, err);
+    if (!r)
+        r = cp_check_for_scp(o, name, guest_path, from_machine, err);
+    if (!r)
+        r = find_way(command, o, name, &way, err);
+    if (r)
+        return r;
+    if (asprintf(&remote, "%s.ferry:%s", name, guest_path) < 0)
+        return STATUS_FAILED;
+    arguments[side] = remote;
+    const char *call[SSH_WAY_OPTIONS + 6] = {"scp", "-r"};
+    unsigned count = add_way(&way, call, 2);
+    call[count++] = "--";
+    call[count++] = arguments[0];
+    call[count++] = arguments[1];
+    r = ssh_execute(call, err);
+    free(remote);
+    return r;
+}
+
+static const struct option_spec cp_options[] = {
+    OPTION_USER, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
+const struct subcommand command_cp = {
+    .name = "cp",
+    .arguments = "SOURCE TARGET",
+    .summary = "copies files and directories between this computer and a machine",
+    .details =
+        "Files of a machine are written [USER@]NAME:PATH. A relative PATH starts in the home\n"
+        "directory. The copy goes through ferry-guest, and needs no network. It uses scp if that\n"
+        "program doesn't run, or for a pattern such as 'web:*.log'.",
+    .examples = "ferry cp site/ web:\n"
+                "ferry cp web:/etc/hosts .\n",
+    .options = cp_options,
+    OPTION_VALUES(struct ssh_options),
+    .act = cp,
+};
+
+// ---- ssh-config ----
+
+// Adds the address that a machine without a forwarded port has in a network.
+static void print_address(const struct common_options *common, const char *name)
+{
+    struct machine_config config;
+    struct sockaddr_in server;
+    char address[INET_ADDRSTRLEN];
+    if (machine_config_init(&config) != 0)
+        return;
+    if (saved_machine_read(common->runtime_dir, name, &config, NULL) == 0 &&
+        !login_find_port(&config) && ssh_server_find(&config, &server))
+        printf("    HostName %s\n", inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address)));
+    machine_config_free(&config);
+}
+
+static int print_config(const struct common_options *common, const char *name, struct error *err)
+{
+    char path[PATH_MAX], block[4096];
+    size_t n;
+    int r = find_config(common, name, path, err);
+    if (r)
+        return r;
+    int fd = regular_file_open(AT_FDCWD, path);
+    FILE *file = fd < 0 ? NULL : fdopen(fd, "r");
+    if (!file)
+        return error_set_errno(err, fd < 0 ? -fd : ENOMEM, "reading '%s'", path);
+    while ((n = fread(block, 1, sizeof(block), file)) > 0)
+        fwrite(block, 1, n, stdout);
+    fclose(file);
+    print_address(common, name);
+    return 0;
+}
+
+static int print_if_known(const char *name, void *opaque)
+{
+    print_config(opaque, name, NULL);
+    return 0;
+}
+
+static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, {0}};
+static int ssh_config(const struct subcommand *command, void *values, struct error *err)
+{
+    struct common_options *common = values;
+    const char *name = common->arguments[0];
+    return name ? print_config(common, name, err)
+                : saved_machine_list(common->runtime_dir, print_if_known, common, err);
+}
+
+const struct subcommand command_ssh_config = {
+    .name = "ssh-config",
+    .arguments = "[NAME]",
+    .summary = "prints an SSH configuration for ssh, rsync and editors",
+    .details = "In this configuration, the machine 'web' is called web.ferry:\n"
+               "  ferry ssh-config >~/.ssh/ferry      # and in ~/.ssh/config: Include ferry\n"
+               "  rsync -a site/ web.ferry:/srv/",
+    .options = options,
+    .act = ssh_config,
+};

@@ -1,0 +1,196 @@
+// ferry start: starts machines that have ended
+#include <stdio.h>
+#include <unistd.h>
+
+#include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
+#include "programs/ferry/access/machine_access.h"
+#include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/start.h"
+#include "programs/ferry/text/output.h"
+
+struct start_options {
+    struct vm_options vm;
+    bool attach, force, at_boot;
+    int sandbox;
+};
+
+static const struct option_spec options[] = {
+    FLAG_OPTION("attach", struct start_options, attach,
+                "use this terminal as the guest's console, as `ferry run` does", .letter = 'a',
+                .scope = OPTION_HERE),
+    FLAG_OPTION("force", struct start_options, force,
+                "start the machine even if it was migrated to another host; make sure that it is "
+                "gone there. In a cluster: even if its disks are older than, or different from, "
+                "those it last used"),
+    FLAG_OPTION(
+        "at-boot", struct start_options, at_boot,
+        "start all machines whose --restart policy says so: for a service that runs at boot",
+        .scope = OPTION_HERE),
+    OPTION_USE_ROOM(struct start_options, vm.use_room),
+    OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
+    VM_OPTION_WAIT,
+    VM_OPTION_TIMEOUT,
+    OPTIONS_COMMON,
+    {0},
+};
+
+// Continues a guest that `virsh managedsave` has stopped.
+static int start_from_memory(const char *runtime_dir, const char *name, int format,
+                             struct error *err)
+{
+    struct runtime_dir dir;
+    const struct saved_memory request = {.dir = &dir, .runtime_dir = runtime_dir, .machine = name};
+    if (runtime_dir_open(&dir, runtime_dir, err))
+        return STATUS_FAILED;
+    const int r = saved_memory_continue(&request, err);
+    runtime_dir_close(&dir);
+    if (r)
+        return STATUS_FAILED;
+    output_running(&format, name);
+    return STATUS_OK;
+}
+
+static int start_one(const struct start_options *o, const char *name,
+                     const struct subcommand *command)
+{
+    struct error err = {0};
+    int format = o->vm.common.format;
+    struct start_request request = {.runtime_dir = o->vm.common.runtime_dir,
+                                    .command = o->attach ? command->name : NULL,
+                                    .foreground = o->attach,
+                                    .started = o->attach ? NULL : output_running,
+                                    .opaque = &format,
+                                    .force = o->force,
+                                    .sandbox_off = o->sandbox == SANDBOX_OFF};
+    int status = !o->attach && saved_memory_find(request.runtime_dir, name) == SAVED_MEMORY_OWN_FILE
+                     ? start_from_memory(request.runtime_dir, name, format, &err)
+                     : machine_spawn_saved(name, &request, &err);
+    if (err.code)
+        command_fail(command, &err);
+    return status;
+}
+
+int start_machine(const struct common_options *common, const char *name,
+                  const struct subcommand *command)
+{
+    return start_one(&(struct start_options){.vm.common = *common}, name, command);
+}
+
+// ---- at boot ----
+
+struct boot {
+    const struct start_options *options;
+    struct runtime_dir dir;
+    int status;
+};
+
+// Starts the machine if its policy says so. A temporary machine, whose process ended when the host
+// went down, is removed.
+static int act_at_boot(const struct boot *boot, const char *name,
+                       const struct machine_config *config, struct error *err)
+{
+    const char *runtime_dir = boot->options->vm.common.runtime_dir;
+    int migration = saved_migration_read(runtime_dir, name);
+    bool stopped = migration == SAVED_STOPPED;
+    if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING)
+        return 0;
+    if (config->temporary && (stopped || migration == SAVED_AT_HOME))
+        return saved_machine_remove_whole(&boot->dir, runtime_dir, name, err);
+    if (!restart_policy_follows_boot(config->restart) ||
+        (config->restart == RESTART_UNLESS_STOPPED && stopped))
+        return 0;
+    return start_one(boot->options, name, &command_start) == STATUS_OK ? 0 : -EIO;
+}
+
+static int visit_at_boot(const char *name, void *opaque)
+{
+    struct boot *boot = opaque;
+    const char *runtime_dir = boot->options->vm.common.runtime_dir;
+    struct machine_config config;
+    struct error err = {0};
+    if (runtime_dir_is_alive(&boot->dir, name) == 1 || !saved_machine_exists(runtime_dir, name) ||
+        machine_config_init(&config) != 0)
+        return 0;
+    int r = saved_machine_read(runtime_dir, name, &config, &err);
+    if (!r)
+        r = act_at_boot(boot, name, &config, &err);
+    if (err.code)
+        command_fail(&command_start, &err);
+    if (r)
+        boot->status = STATUS_FAILED;
+    machine_config_free(&config);
+    return 0; // still start the other machines
+}
+
+static int start_all_at_boot(const struct start_options *o, struct error *err)
+{
+    struct boot boot = {.options = o, .status = STATUS_OK};
+    int r = runtime_dir_open(&boot.dir, o->vm.common.runtime_dir, err);
+    if (r)
+        return r;
+    r = saved_machine_list(o->vm.common.runtime_dir, visit_at_boot, &boot, err);
+    runtime_dir_close(&boot.dir);
+    return r ? r : boot.status;
+}
+
+void start_note_boot(enum restart_policy policy)
+{
+    static const char unit[] = "/etc/systemd/system/multi-user.target.wants/ferry-machines.service";
+    if (!restart_policy_follows_boot(policy))
+        return;
+    if (geteuid() != 0)
+        fprintf(stderr, "note: after a reboot of this host, `ferry start --at-boot` starts your "
+                        "machines again (crontab -e: @reboot ferry start --at-boot)\n");
+    else if (access(unit, F_OK) != 0)
+        fprintf(stderr, "note: the machine won't start after a reboot of this host: `systemctl "
+                        "enable ferry-machines` enables that\n");
+}
+
+static int cli_start(const struct subcommand *command, void *values, struct error *err)
+{
+    struct start_options *o = values;
+    char **names = o->vm.common.arguments;
+    int status = STATUS_OK;
+    o->vm.wait |= !command->cluster_only;
+    o->vm.any_disks = o->force;
+    if (o->at_boot ? *names || o->attach || o->force : !*names)
+        return options_usage_error(command, "give names, or only --at-boot");
+    if (o->at_boot && options_check_form(command, o->vm.common.given, "with --at-boot",
+                                         "at-boot sandbox wait format runtime-dir") != OPTIONS_GO)
+        return STATUS_USAGE;
+    if (o->at_boot)
+        return start_all_at_boot(o, err);
+    if (o->attach && names[1])
+        return options_usage_error(command, "--attach works with only one machine");
+    for (; *names; names++) {
+        *err = (struct error){0};
+        int r = machine_access_find(command, &o->vm.common, *names, err);
+        if (!r)
+            r = o->vm.common.in_cluster
+                    ? vm_change_and_print(&o->vm, *names, "vm.start", "running", err)
+                    : start_one(o, *names, command);
+        r = r < 0 ? command_fail(command, err) : r;
+        status = r ? r : status;
+    }
+    return status;
+}
+
+static const struct option_hint hints[] = {
+    {"--all", "give the names, which `ferry ps -a` lists"},
+    {0},
+};
+const struct subcommand command_start = {
+    .name = "start",
+    .hints = hints,
+    .arguments = "NAME... | --at-boot",
+    .summary = "starts machines that have ended",
+    .details = "A machine that `ferry run --name` started keeps its description until `ferry rm`.",
+    .examples = "ferry start web db\n"
+                "ferry start web --attach\n",
+    .options = options,
+    OPTION_VALUES(struct start_options),
+    .act = cli_start,
+};

@@ -1,0 +1,188 @@
+// ferry stop
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/array.h"
+#include "base/clock.h"
+#include "base/ids.h"
+#include "host/machines/saved_machine.h"
+#include "programs/ferry/access/agent_access.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/kill.h"
+#include "programs/ferry/stop.h"
+#include "programs/ferry/text/forwarding_text.h"
+#include "programs/ferry/text/output.h"
+
+enum { SHUTDOWN_MS = 1000, ENDING_MS = 5000 };
+
+struct stop_options {
+    struct vm_options vm;
+    bool at_shutdown;
+};
+
+static const struct option_spec options[] = {
+    FLAG_OPTION("at-shutdown", struct stop_options, at_shutdown,
+                "shut all machines down, except those of a cluster, and let them start again at "
+                "boot: for a service that runs at host shutdown",
+                .scope = OPTION_HERE),
+    VM_OPTION_WAIT,
+    OPTION_STOP_TIMEOUT,
+    OPTIONS_COMMON,
+    {0},
+};
+
+// A guest that is still booting ignores its power button. So press it again until the machine ends.
+// Returns false on a timeout.
+static bool press_until_end(const struct runtime_dir *dir, const char *name, uint64_t timeout_ns)
+{
+    const uint64_t again_ns = 5 * NSEC_PER_SEC;
+    struct error err = {0};
+    unsigned presses = 1;
+    while (timeout_ns > again_ns) {
+        if (machine_client_await_end(dir, name, (int)(again_ns / NSEC_PER_MSEC)))
+            return true;
+        timeout_ns -= again_ns;
+        // Ignore errors: the machine may have ended or been paused since the first press.
+        machine_client_call(dir, name, "power-button", NULL, &err);
+        // Some guests have nothing that handles the button. The agent answers only if it refuses.
+        if (++presses == 3)
+            agent_link_call(&(struct common_options){.runtime_dir = dir->path}, name,
+                            "guest-shutdown", NULL, SHUTDOWN_MS, NULL, &err);
+    }
+    return machine_client_await_end(dir, name, (int)(timeout_ns / NSEC_PER_MSEC));
+}
+
+uint64_t stop_timeout(const struct vm_options *o)
+{
+    return o->timeout == VM_TIMEOUT_UNSET ? 30 * NSEC_PER_SEC : o->timeout;
+}
+
+int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
+                 uint64_t timeout_ns, const char **how, struct error *err)
+{
+    int r = machine_client_call(dir, name, "power-button", NULL, err);
+    *how = "stopped";
+    // The machine has ended, but would be started again.
+    if (r == -ESRCH && saved_machine_stop_restarts(runtime_dir, name))
+        return 0;
+    if (r)
+        return r;
+    // The process also ends if a migration moves the machine before its guest has shut down.
+    if (press_until_end(dir, name, timeout_ns))
+        return machine_client_has_migrated(dir, name, err) ? -err->code : 0;
+    *how = "killed"; // the guest didn't react to its power button
+    return kill_machine(dir, name, err);
+}
+
+static int stop_one(const struct runtime_dir *dir, const char *name, void *opaque,
+                    struct error *err)
+{
+    const struct stop_options *o = opaque;
+    const char *how;
+    int r = stop_machine(dir, o->vm.common.runtime_dir, name, stop_timeout(&o->vm), &how, err);
+    if (r)
+        return r;
+    forwarding_text_dismiss(dir->path, name);
+    output_ended(name, how, o->vm.common.format);
+    return 0;
+}
+
+static int stop_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    return vm_change_and_print(opaque, name, "vm.stop", "stopped", err);
+}
+
+// ---- at shutdown ----
+
+struct names {
+    char (*list)[NAME_LIMIT + 1];
+    size_t count, capacity;
+};
+
+// Machines of a cluster have their UUIDs as names. The cluster manages them.
+static int add_running(const char *name, bool alive, void *opaque)
+{
+    struct names *names = opaque;
+    struct uuid uuid;
+    if (!alive || uuid_parse(name, &uuid) == 0)
+        return 0;
+    if (array_reserve(names->list, names->count, names->capacity))
+        return -ENOMEM;
+    snprintf(names->list[names->count++], sizeof(*names->list), "%s", name);
+    return 0;
+}
+
+static int stop_end_all(const struct runtime_dir *dir, const struct names *names,
+                        const struct stop_options *o)
+{
+    uint64_t limit = clock_monotonic_ns() + stop_timeout(&o->vm);
+    int status = STATUS_OK;
+    // First presses all buttons, so that the guests shut down at the same time.
+    for (unsigned i = 0; i < names->count; i++)
+        machine_client_call(dir, names->list[i], "power-button", NULL, NULL);
+    for (unsigned i = 0; i < names->count; i++) {
+        uint64_t now = clock_monotonic_ns();
+        struct error err = {0};
+        const char *name = names->list[i], *how = "stopped";
+        int r = stop_machine(dir, o->vm.common.runtime_dir, name, now < limit ? limit - now : 0,
+                             &how, &err);
+        // A guest that has just powered off refuses the second press.
+        if (r && r != -ESRCH && machine_client_await_end(dir, name, ENDING_MS))
+            r = stop_machine(dir, o->vm.common.runtime_dir, name, 0, &how, &err);
+        if (r && r != -ESRCH) // -ESRCH: it has ended meanwhile
+            status = command_fail(&command_stop, &err);
+        else
+            output_ended(name, how, o->vm.common.format);
+        saved_machine_forget_stop(o->vm.common.runtime_dir, name);
+    }
+    return status;
+}
+
+static int stop_at_shutdown(const struct stop_options *o, struct error *err)
+{
+    struct names names = {0};
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, o->vm.common.runtime_dir, err);
+    if (r)
+        return r;
+    r = runtime_dir_list(&dir, add_running, &names, err);
+    int status = stop_end_all(&dir, &names, o);
+    free(names.list);
+    runtime_dir_close(&dir);
+    return r ? r : status;
+}
+
+static int stop_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct stop_options *o = values;
+    o->vm.wait |= !command->cluster_only || o->vm.timeout != VM_TIMEOUT_UNSET;
+    if (o->at_shutdown == (*o->vm.common.arguments != NULL))
+        return options_usage_error(command, "give names, or only --at-shutdown");
+    if (o->at_shutdown &&
+        options_check_form(command, o->vm.common.given, "with --at-shutdown",
+                           "at-shutdown wait timeout format runtime-dir") != OPTIONS_GO)
+        return STATUS_USAGE;
+    return o->at_shutdown ? stop_at_shutdown(o, err)
+                          : command_run_on_machines(command, &o->vm.common);
+}
+
+// Hints for options that users know from other tools.
+static const struct option_hint hints[] = {
+    {"-a", "use `ferry stop $(ferry ps -q)`"},
+    {"--all", "use `ferry stop $(ferry ps -q)`"},
+    {0},
+};
+
+const struct subcommand command_stop = {
+    .name = "stop",
+    .arguments = "NAME... | --at-shutdown",
+    .summary = "shuts machines down: presses the power button, and kills them after a timeout",
+    .examples = "ferry stop web db\n"
+                "ferry stop web --timeout 2m\n",
+    .options = options,
+    .hints = hints,
+    OPTION_VALUES(struct stop_options, .vm.timeout = VM_TIMEOUT_UNSET),
+    .machines = &(const struct machine_command){.here = stop_one, .in_cluster = stop_in_cluster},
+    .act = stop_run,
+};

@@ -1,0 +1,20 @@
+// Shuts a machine down, for the commands `ferry stop` and `ferry restart`.
+#pragma once
+
+#include "base/clock.h"
+#include "programs/ferry/cluster/vm.h"
+#include "vmm/runtime_dir.h"
+
+// For a struct vm_options, whose timeout begins as VM_TIMEOUT_UNSET.
+#define OPTION_STOP_TIMEOUT                                                                        \
+    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,                                  \
+                   "how long the guest may take to shut down before it is killed (30s). In a "     \
+                   "cluster, how long to wait (60s)",                                              \
+                   .letter = 't')
+
+// Returns how long the guest may take.
+uint64_t stop_timeout(const struct vm_options *o);
+// Presses the power button, and kills the machine after the timeout. `runtime_dir` is the command's
+// option; may be NULL. *how becomes "stopped" or "killed". Returns 0 or -errno with a message.
+int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
+                 uint64_t timeout_ns, const char **how, struct error *err);

@@ -1,0 +1,361 @@
+// ferry store get, put, del, txn, compact
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/units.h"
+#include "programs/ferry/store/store.h"
+#include "programs/ferry/text/output.h"
+
+static json_t *json_result(const struct store_result *result)
+{
+    json_t *list = json_array();
+    for (size_t i = 0; i < result->op_count; i++) {
+        const struct store_op_result *op = &result->ops[i];
+        json_t *one = json_object();
+        if (op->kind == STORE_RANGE) {
+            json_t *keys = json_array();
+            for (size_t k = 0; k < op->key_value_count; k++)
+                json_array_append_new(keys, store_json_key_value(&op->key_values[k]));
+            json_object_set_new(one, "keys", keys);
+            json_object_set_new(one, "count", json_integer((json_int_t)op->count));
+            json_object_set_new(one, "more", json_boolean(op->more));
+        } else if (op->kind == STORE_DELETE) {
+            json_object_set_new(one, "deleted", json_integer((json_int_t)op->count));
+        }
+        json_array_append_new(list, one);
+    }
+    return json_pack("{s:I, s:b, s:o}", "revision", (json_int_t)result->revision, "succeeded",
+                     result->succeeded, "results", list);
+}
+
+static void print_keys(const struct store_options *o, const struct store_op_result *op)
+{
+    for (size_t i = 0; i < op->key_value_count; i++) {
+        const struct store_key_value *kv = &op->key_values[i];
+        if (o->keys_only || o->prefix || o->end) {
+            store_print_bytes(kv->key);
+            if (!o->keys_only)
+                putchar('\t');
+        }
+        if (!o->keys_only)
+            store_print_bytes(kv->value);
+        putchar('\n');
+    }
+    if (o->count_only)
+        printf("%lu\n", op->count);
+    if (op->more && !o->limit)
+        fprintf(stderr, "note: there are more keys: repeat the command with --end, "
+                        "from the last key on\n");
+}
+
+// Returns 0 and a result that the caller frees, or -errno with a message.
+static int store_data_run(struct store_client *client, const struct store_options *o,
+                          const struct store_txn *txn, struct store_result *result,
+                          struct error *err)
+{
+    int r = store_client_txn(client, txn, o->stale, result, err);
+    return r ? r : store_fail_status(result->status, result->oldest, err);
+}
+
+// Runs one operation as a transaction and prints the result.
+static int run_one(struct store_client *client, const struct store_options *o,
+                   const struct store_op *op, struct error *err)
+{
+    struct store_result result;
+    int status =
+        store_data_run(client, o, &(struct store_txn){.then = op, .then_count = 1}, &result, err);
+    if (status != STATUS_OK)
+        return status;
+    if (o->common.format == OUTPUT_JSON)
+        output_answer(json_result(&result), OUTPUT_JSON, NULL);
+    else if (op->kind == STORE_RANGE)
+        print_keys(o, &result.ops[0]);
+    else if (op->kind == STORE_DELETE)
+        printf("%lu\n", result.ops[0].count);
+    else
+        printf("revision %lu\n", result.revision);
+    if (op->kind == STORE_RANGE && op->span == STORE_ONE && result.ops[0].count == 0)
+        status = STATUS_FAILED; // the key doesn't exist, which only the exit status reports
+    store_result_free(&result);
+    return status;
+}
+
+static int get(const struct subcommand *command, struct store_options *o,
+               struct store_client *client, struct error *err)
+{
+    uint8_t end[STORE_KEY_MAX];
+    struct store_op op = store_span_op(STORE_RANGE, o, o->common.arguments[0], end);
+    op.limit = o->limit;
+    op.revision = o->revision;
+    op.flags =
+        (uint8_t)((o->keys_only ? STORE_KEYS_ONLY : 0) | (o->count_only ? STORE_COUNT_ONLY : 0));
+    return run_one(client, o, &op, err);
+}
+
+static const struct option_spec get_options[] = {
+    STORE_OPTION_PREFIX,
+    STORE_OPTION_END,
+    NUMBER_OPTION("limit", "N", struct store_options, limit, "maximum number of keys"),
+    NUMBER_OPTION("revision", "N", struct store_options, revision,
+                  "read the keys as of this revision"),
+    FLAG_OPTION("stale", struct store_options, stale,
+                "read this member's local copy, without asking the other members"),
+    FLAG_OPTION("keys-only", struct store_options, keys_only, "print only the keys"),
+    FLAG_OPTION("count", struct store_options, count_only, "print only the number of keys"),
+    STORE_OPTIONS,
+};
+
+const struct subcommand store_get = {
+    .name = "store get",
+    .arguments = "KEY",
+    .summary = "prints a key's value, or a range",
+    .details = "Fails silently (status 1) if KEY isn't there.",
+    .options = get_options,
+    STORE_COMMAND(get),
+};
+
+static uint8_t *store_data_read_all(FILE *in, size_t *length)
+{
+    struct byte_writer w;
+    byte_writer_init(&w);
+    byte_writer_stream(&w, in);
+    *length = w.length;
+    byte_writer_u8(&w, 0);
+    return w.failed ? NULL : w.data;
+}
+
+static int store_data_put(const struct subcommand *command, struct store_options *o,
+                          struct store_client *client, struct error *err)
+{
+    char **arguments = o->common.arguments;
+    struct store_op op = {.kind = STORE_PUT, .key = store_string(arguments[0]), .lease = o->lease};
+    uint8_t *from_input = NULL;
+    if (arguments[1] && strcmp(arguments[1], "-") != 0)
+        op.value = store_string(arguments[1]);
+    else
+        op.value.data = from_input = store_data_read_all(stdin, &op.value.length);
+    int status = run_one(client, o, &op, err);
+    free(from_input);
+    return status;
+}
+
+static const struct option_spec put_options[] = {
+    NUMBER_OPTION("lease", "ID", struct store_options, lease,
+                  "delete the key when this lease ends (decimal ID)"),
+    STORE_OPTIONS,
+};
+
+const struct subcommand store_put = {
+    .name = "store put",
+    .arguments = "KEY [VALUE]",
+    .summary = "writes a key",
+    .details = "Without VALUE, or with -, the value is read from the standard input.",
+    .options = put_options,
+    STORE_COMMAND(store_data_put),
+};
+
+static int del(const struct subcommand *command, struct store_options *o,
+               struct store_client *client, struct error *err)
+{
+    uint8_t end[STORE_KEY_MAX];
+    struct store_op op = store_span_op(STORE_DELETE, o, o->common.arguments[0], end);
+    return run_one(client, o, &op, err);
+}
+
+static const struct option_spec del_options[] = {
+    STORE_OPTION_PREFIX,
+    STORE_OPTION_END,
+    STORE_OPTIONS,
+};
+
+const struct subcommand store_del = {
+    .name = "store del",
+    .arguments = "KEY",
+    .summary = "deletes a key or a range, and prints the number of deleted keys",
+    .options = del_options,
+    STORE_COMMAND(del),
+};
+
+// ---- Transactions ----
+
+static struct store_bytes json_bytes(const json_t *value)
+{
+    return (struct store_bytes){(const uint8_t *)json_string_value(value),
+                                json_string_length(value)};
+}
+
+static int name_index(const char *name, const char *const *names, int count)
+{
+    for (int i = 0; name && i < count; i++)
+        if (strcmp(names[i], name) == 0)
+            return i;
+    return -1;
+}
+
+// Whether `value` is an object with no other fields than these. A misspelt condition must be an
+// error, not ignored.
+static bool has_only(const json_t *object, const char *const *names, int count)
+{
+    const char *name;
+    json_t *value;
+    if (!json_is_object(object))
+        return false;
+    json_object_foreach ((json_t *)object, name, value) {
+        if (name_index(name, names, count) < 0)
+            return false;
+    }
+    return true;
+}
+
+// Reads a count, a revision or a lease. `value` doesn't change if the field is missing. Returns
+// false if it isn't a valid number.
+static bool store_data_take_number(const json_t *number, uint64_t *value)
+{
+    if (!number)
+        return true;
+    *value = (uint64_t)json_integer_value(number);
+    return json_is_integer(number) && json_integer_value(number) >= 0;
+}
+
+static bool is_list(const json_t *value)
+{
+    return !value || json_is_array(value);
+}
+
+static bool parse_compare(const json_t *object, struct store_compare *compare)
+{
+    static const char *const fields[] = {"key", "target", "is", "to"};
+    static const char *const targets[] = {"version", "create", "mod", "value", "lease"};
+    static const char *const relations[] = {"=", "!=", ">", "<"};
+    const json_t *to = json_object_get(object, "to");
+    int target = name_index(json_string_value(json_object_get(object, "target")), targets, 5);
+    int relation = name_index(json_string_value(json_object_get(object, "is")), relations, 4);
+    *compare = (struct store_compare){.key = json_bytes(json_object_get(object, "key"))};
+    if (target < 0 || relation < 0 || !has_only(object, fields, 4) || !compare->key.data)
+        return false;
+    compare->target = (enum store_target)target;
+    compare->relation = (enum store_relation)relation;
+    if (compare->target == STORE_VALUE)
+        compare->value = json_bytes(to);
+    return compare->target == STORE_VALUE ? json_is_string(to)
+                                          : to && store_data_take_number(to, &compare->number);
+}
+
+static bool parse_op(const json_t *object, struct store_op *op)
+{
+    static const char *const puts[] = {"put", "value", "lease"};
+    static const char *const gets[] = {"get", "end", "limit"};
+    static const char *const dels[] = {"del", "end"};
+    const json_t *put_key = json_object_get(object, "put");
+    const json_t *get_key = json_object_get(object, "get");
+    const json_t *del_key = json_object_get(object, "del");
+    const json_t *end = json_object_get(object, "end");
+    *op = (struct store_op){.kind = STORE_PUT, .key = json_bytes(put_key)};
+    if (put_key ? !has_only(object, puts, 3)
+                : !has_only(object, gets, 3) && !has_only(object, dels, 2))
+        return false;
+    if (end && !json_is_string(end))
+        return false;
+    if (get_key || del_key) {
+        op->kind = get_key ? STORE_RANGE : STORE_DELETE;
+        op->key = json_bytes(get_key ? get_key : del_key);
+        op->span = end ? STORE_UNTIL : STORE_ONE;
+        op->end = json_bytes(end);
+        return op->key.data != NULL &&
+               store_data_take_number(json_object_get(object, "limit"), &op->limit);
+    }
+    op->value = json_bytes(json_object_get(object, "value"));
+    return json_is_string(put_key) &&
+           store_data_take_number(json_object_get(object, "lease"), &op->lease);
+}
+
+static bool parse_ops(const json_t *list, struct store_op *ops, size_t *count)
+{
+    size_t i;
+    json_t *object;
+    *count = json_array_size(list);
+    if (*count > STORE_OPS_MAX || !is_list(list))
+        return false;
+    json_array_foreach (list, i, object) {
+        if (!parse_op(object, &ops[i]))
+            return false;
+    }
+    return true;
+}
+
+static bool parse_txn(const json_t *object, struct store_txn_decoded *into)
+{
+    static const char *const fields[] = {"if", "then", "else"};
+    const json_t *compares = json_object_get(object, "if");
+    struct store_txn *txn = &into->txn;
+    size_t i;
+    json_t *one;
+    txn->compares = into->compares;
+    txn->then = into->ops;
+    txn->otherwise = into->ops + STORE_OPS_MAX;
+    txn->compare_count = json_array_size(compares);
+    if (txn->compare_count > STORE_OPS_MAX || !is_list(compares) || !has_only(object, fields, 3))
+        return false;
+    json_array_foreach (compares, i, one) {
+        if (!parse_compare(one, &into->compares[i]))
+            return false;
+    }
+    return parse_ops(json_object_get(object, "then"), into->ops, &txn->then_count) &&
+           parse_ops(json_object_get(object, "else"), into->ops + STORE_OPS_MAX,
+                     &txn->otherwise_count);
+}
+
+static int txn_main(const struct subcommand *command, struct store_options *o,
+                    struct store_client *client, struct error *err)
+{
+    struct store_result result;
+    struct store_txn_decoded *parsed = calloc(1, sizeof(*parsed));
+    json_auto_t *object = json_loadf(stdin, JSON_ALLOW_NUL, NULL);
+    int status =
+        parsed && object && parse_txn(object, parsed)
+            ? store_data_run(client, o, &parsed->txn, &result, err)
+            : error_set(err, EINVAL, "the standard input is not a transaction (see --help)");
+    if (status == STATUS_OK) {
+        output_answer(json_result(&result), OUTPUT_JSON, NULL);
+        store_result_free(&result);
+    }
+    free(parsed);
+    return status;
+}
+
+const struct subcommand store_txn_command = {
+    .name = "store txn",
+    .arguments = "",
+    .summary = "runs a transaction that it reads as JSON",
+    .details = "{\"if\": [{\"key\": \"a\", \"target\": \"version|create|mod|value|lease\",\n"
+               "         \"is\": \"=|!=|>|<\", \"to\": 1}],\n"
+               " \"then\": [{\"put\": \"a\", \"value\": \"1\", \"lease\": 0},\n"
+               "          {\"get\": \"a\", \"end\": \"b\", \"limit\": 10}, {\"del\": \"c\"}],\n"
+               " \"else\": []}\n"
+               "Prints JSON; \"succeeded\" is true if the first branch was done.",
+    .options = store_plain_options,
+    STORE_COMMAND(txn_main),
+};
+
+static int compact(const struct subcommand *command, struct store_options *o,
+                   struct store_client *client, struct error *err)
+{
+    const char *text = o->common.arguments[0];
+    struct byte_reader answer;
+    uint8_t body[8];
+    uint64_t revision;
+    if (units_parse_number(text, UINT64_MAX, &revision) != 0)
+        return options_usage_error(command, "'%s' is not a revision", text);
+    bytes_put_u64(body, revision);
+    return store_admin_error(
+        store_client_request(client, REQUEST_COMPACT, body, sizeof(body), &answer, err), err);
+}
+
+const struct subcommand store_compact = {
+    .name = "store compact",
+    .arguments = "REVISION",
+    .summary = "discards the history before a revision",
+    .options = store_plain_options,
+    STORE_COMMAND(compact),
+};

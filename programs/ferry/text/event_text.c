@@ -1,0 +1,166 @@
+#include "programs/ferry/text/event_text.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "programs/ferry/text/output.h"
+
+struct phrase {
+    const char *of, *text;
+};
+
+// Returns NULL if there is none.
+static const char *find_phrase(const struct phrase *phrases, const char *of)
+{
+    while (phrases->of && strcmp(phrases->of, of) != 0)
+        phrases++;
+    return phrases->text;
+}
+
+void event_text_init(struct event_text *text)
+{
+    *text = (struct event_text){
+        .names = json_object(), .desired = json_object(), .deleted = json_object()};
+}
+
+void event_text_free(struct event_text *text)
+{
+    json_decref(text->names);
+    json_decref(text->desired);
+    json_decref(text->deleted);
+}
+
+void event_text_set_name(struct event_text *text, const char *uuid, const char *name)
+{
+    json_object_set_new(text->names, uuid, json_string(name));
+}
+
+static bool write_host(const json_t *event, char *out)
+{
+    static const struct phrase phrases[] = {
+        {"host-joined", "has joined the cluster"},
+        {"host-removed", "was removed from the cluster"},
+        {"host-alive", "is alive"},
+        {"host-dead", "is lost: it has stopped renewing its lease"},
+        {"declared-dead", "was declared dead by an operator"},
+        {NULL, NULL}};
+    const char *kind = output_text_of(event, "event");
+    const char *text = find_phrase(phrases, kind);
+    if (strcmp(kind, "host-changed") == 0)
+        text = json_is_true(json_object_get(event, "draining")) ? "is drained: machines leave it"
+                                                                : "accepts machines";
+    if (output_text_of(event, "reason")[0])
+        snprintf(out, EVENT_TEXT_SIZE, "host %s isn't healthy: %s", output_text_of(event, "host"),
+                 output_text_of(event, "reason"));
+    else if (strcmp(kind, "host-copied") == 0)
+        snprintf(out, EVENT_TEXT_SIZE,
+                 "host %s exists twice: %s has a copy of its disk and was refused",
+                 output_text_of(event, "host"), output_text_of(event, "address"));
+    else
+        snprintf(out, EVENT_TEXT_SIZE, "host %s %s", output_text_of(event, "host"),
+                 text ? text : kind);
+    return true;
+}
+
+static bool write_state(const char *name, const json_t *event, const char *desired, char *out)
+{
+    static const struct phrase phrases[] = {
+        {"starting", "is starting"},
+        {"running", "runs"},
+        {"paused", "is paused"},
+        {"stopped", "has stopped"},
+        {"failed", "has failed"},
+        {"pending", "waits for a host"},
+        {"lease-lost", "has stopped, because its host is cut off"},
+        {NULL, NULL}};
+    const char *state = output_text_of(event, "state"), *host = output_text_of(event, "host"),
+               *reason = output_text_of(event, "reason"), *text = find_phrase(phrases, state);
+    // The process of a machine that is stopped has ended, and its host hasn't recorded that yet.
+    if (strcmp(state, "starting") == 0 && strcmp(desired, "stopped") == 0)
+        return false;
+    snprintf(out, EVENT_TEXT_SIZE, "%s %s%s%s%s%s", name, text ? text : state,
+             host[0] ? " on " : "", host, reason[0] ? ": " : "", reason);
+    return true;
+}
+
+static bool write_desired(const char *name, const json_t *event, const char *before, char *out)
+{
+    const char *desired = output_text_of(event, "desired"),
+               *target = output_text_of(event, "migrate_to");
+    const char *reason = output_text_of(event, "reason");
+    if (target[0])
+        snprintf(out, EVENT_TEXT_SIZE, "%s should migrate to %s%s%s", name, target,
+                 reason[0] ? ", because " : "", reason);
+    else
+        snprintf(out, EVENT_TEXT_SIZE, "%s should %s", name,
+                 strcmp(desired, "running") == 0 ? "run" : "stop");
+    return target[0] || strcmp(desired, before) != 0;
+}
+
+// The other steps of a start or a migration say nothing new.
+static bool write_migration(const char *name, const json_t *event, char *out)
+{
+    static const struct phrase phrases[] = {{"reserved", "is migrating to"},
+                                            {"done", "has migrated to"},
+                                            {"aborted", "could not migrate to"},
+                                            {NULL, NULL}};
+    const char *text = find_phrase(phrases, output_text_of(event, "migration"));
+    snprintf(out, EVENT_TEXT_SIZE, "%s %s %s", name, text ? text : "",
+             output_text_of(event, "target"));
+    return text;
+}
+
+static bool write_cleanup(const char *name, const json_t *event, char *out)
+{
+    const char *reason = output_text_of(event, "reason");
+    const json_t *hosts = json_object_get(event, "hosts"), *host;
+    size_t i, used;
+    used = (size_t)snprintf(out, EVENT_TEXT_SIZE, "%s is deleted%s", name,
+                            json_array_size(hosts) ? "; cleanup is pending on " : "");
+    json_array_foreach (hosts, i, host) {
+        if (used < EVENT_TEXT_SIZE)
+            used += (size_t)snprintf(out + used, EVENT_TEXT_SIZE - used, "%s%s", i ? ", " : "",
+                                     output_text(host));
+    }
+    if (reason[0] && used < EVENT_TEXT_SIZE)
+        snprintf(out + used, EVENT_TEXT_SIZE - used, ": %s", reason);
+    return true;
+}
+
+// `gone` and `cleaned-up` come together, unless a lost host has to clean up first.
+static bool write_end(const char *name, const json_t *event, uint64_t deleted, char *out)
+{
+    const char *kind = output_text_of(event, "event");
+    snprintf(out, EVENT_TEXT_SIZE, "%s %s", name,
+             strcmp(kind, "delete") == 0       ? "is being deleted"
+             : strcmp(kind, "gone") == 0       ? "is deleted"
+             : strcmp(kind, "cleaned-up") == 0 ? "is cleaned up on all hosts"
+                                               : kind);
+    return strcmp(kind, "cleaned-up") != 0 || deleted != output_number_of(event, "revision");
+}
+
+bool event_text_write(struct event_text *text, const json_t *event, char out[EVENT_TEXT_SIZE])
+{
+    const char *kind = output_text_of(event, "event"), *uuid = output_text_of(event, "uuid"),
+               *name = output_text_of(text->names, uuid),
+               *before = output_text_of(text->desired, uuid);
+    bool is_new;
+    name = name[0] ? name : uuid;
+    if (!uuid[0])
+        return write_host(event, out);
+    if (strcmp(kind, "state") == 0)
+        return write_state(name, event, before, out);
+    if (strcmp(kind, "owner") == 0)
+        return write_migration(name, event, out);
+    if (strcmp(kind, "cleanup") == 0)
+        return write_cleanup(name, event, out);
+    if (strcmp(kind, "desired") == 0) {
+        is_new = write_desired(name, event, before, out);
+        json_object_set(text->desired, uuid, json_object_get(event, "desired"));
+        return is_new;
+    }
+    is_new = write_end(name, event, output_number_of(text->deleted, uuid), out);
+    if (strcmp(kind, "gone") == 0)
+        json_object_set(text->deleted, uuid, json_object_get(event, "revision"));
+    return is_new;
+}

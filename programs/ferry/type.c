@@ -1,0 +1,97 @@
+// ferry type
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/text/output.h"
+
+// These come last: Linux's key codes have a KEY_OPTION of their own.
+#include "devices/screen/key_text.h"
+#include "host/machines/screen_client.h"
+#include "vmm/control/control_screen.h"
+
+struct type_options {
+    struct common_options common;
+    uint64_t timeout_ns;
+    const char *text, *rest;
+};
+
+// Each call types a part of the text.
+static int type_one(struct machine_link *link, void *opaque, struct error *err)
+{
+    struct type_options *o = opaque;
+    uint64_t progress = clock_monotonic_ns();
+    int r = screen_client_check(link->client, err);
+    while (r == 0) {
+        json_auto_t *result = NULL;
+        r = machine_link_call(link, "type", json_pack("{s:s}", "text", o->rest), &result, err);
+        if (r)
+            break;
+        size_t before = strlen(o->rest), left = strlen(output_text_of(result, "rest"));
+        if (left == 0 && json_is_true(json_object_get(result, "taken")))
+            return 0;
+        if (left < before) {
+            o->rest += before - left;
+            progress = clock_monotonic_ns();
+        } else if (clock_monotonic_ns() - progress >= o->timeout_ns) {
+            return error_set(err, ETIMEDOUT,
+                             "the guest takes no keys, after %zu characters of the text: is it "
+                             "paused, or busy?",
+                             (size_t)(o->rest - o->text));
+        }
+    }
+    // A retry on the machine's new host could type keys twice.
+    return r == -ECONNRESET
+               ? error_set(err, EPIPE,
+                           "the machine has ended or left its host while the text was being typed")
+               : r;
+}
+
+static int type_run(const struct subcommand *command, void *values, struct error *err)
+{
+    struct type_options *o = values;
+    struct error why = {0};
+    auto_free char *input = NULL;
+    o->text = o->common.arguments[1];
+    if (!o->text) {
+        input = calloc(1, SCREEN_TEXT_LIMIT + 2);
+        if (!input || (!fread(input, 1, SCREEN_TEXT_LIMIT + 1, stdin) && ferror(stdin)))
+            return error_set_errno(err, errno, "reading the text");
+        o->text = input;
+    }
+    o->rest = o->text;
+    return key_text_check(o->text, &why) ? options_usage_error(command, "%s", why.message)
+                                         : command_run_on_machines(command, &o->common);
+}
+
+static const struct option_spec options[] = {
+    TIMEOUT_OPTION("timeout", "TIME", struct type_options, timeout_ns,
+                   "how long the guest may need for one key (60s)", .letter = 't'),
+    OPTIONS_RUNTIME_DIR,
+    OPTIONS_CLUSTER,
+    {0},
+};
+const struct subcommand command_type = {
+    .name = "type",
+    .arguments = "NAME [TEXT]",
+    .summary = "types on the keyboard of a machine with a screen",
+    .details =
+        "Each key is sent when the guest has read the previous key. Characters are typed as on a "
+        "US\n"
+        "keyboard. Without TEXT, the text is read from standard input, which suits passwords.\n"
+        "A text that begins with a dash needs two dashes before it: ferry type web -- "
+        "'-l{Enter}'\n\n"
+        "Braces name other keys, as in 'root{Enter}' and '{Ctrl+Alt+F2}': Enter, Tab, Esc, Space,\n"
+        "Backspace, Delete, Insert, Home, End, PageUp, PageDown, Up, Down, Left, Right, F1 to "
+        "F12,\n"
+        "Ctrl, Alt, AltGr, Shift, Super, Menu, CapsLock, SysRq. {{ is a brace.",
+    .options = options,
+    .hints =
+        (const struct option_hint[]){{"*", "if that is the text, write `ferry type NAME -- TEXT`"},
+                                     {0}},
+    OPTION_VALUES(struct type_options, .timeout_ns = 60 * NSEC_PER_SEC),
+    .machines = &(const struct machine_command){.on_link = type_one},
+    .act = type_run,
+};

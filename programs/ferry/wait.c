@@ -1,0 +1,206 @@
+// ferry wait
+#include <stdio.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "host/machines/saved_machine.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/command.h"
+#include "programs/ferry/commands.h"
+#include "programs/ferry/guest/command_record.h"
+#include "programs/ferry/guest/guest_access.h"
+#include "programs/ferry/guest/guest_boot.h"
+#include "programs/ferry/guest/stop_signals.h"
+#include "programs/ferry/report/machine_report.h"
+#include "programs/ferry/text/output.h"
+
+enum { COMMAND_POLL_MS = 20 };
+
+struct wait_options {
+    struct common_options common;
+    int status; // the first exit status other than 0
+    const char *report;
+    bool ready, has_timed_out;
+    uint64_t timeout_ns, deadline_ns; // for all machines together
+};
+
+static const struct option_spec wait_options[] = {
+    FLAG_OPTION("ready", struct wait_options, ready,
+                "wait until cloud-init has finished and `ferry exec` works, instead of the end"),
+    TIMEOUT_OPTION("timeout", "TIME", struct wait_options, timeout_ns,
+                   "give up after this time, with the exit status 124; the machines keep running",
+                   .max = INT64_MAX),
+    OPTION_REPORT(struct wait_options, report, .scope = OPTION_HERE, .excludes = "ready"),
+    OPTIONS_COMMON,
+    {0},
+};
+
+static uint64_t wait_time_left(const struct wait_options *o)
+{
+    const uint64_t now = clock_monotonic_ns();
+    return now < o->deadline_ns ? o->deadline_ns - now : 0;
+}
+
+static int wait_give_up(struct wait_options *o, const char *name, struct error *err)
+{
+    o->has_timed_out = true;
+    return error_set(err, ETIMEDOUT, "the timeout has expired, and '%s' %s", name,
+                     o->ready ? "isn't ready" : "hasn't ended");
+}
+
+static enum start_phase wait_first_phase(const struct wait_options *o, const char *name)
+{
+    auto_config struct machine_config config = {0};
+    const bool has_kernel =
+        !o->common.in_cluster && machine_config_init(&config) == 0 &&
+        saved_machine_read(o->common.runtime_dir, name, &config, &(struct error){0}) == 0 &&
+        config.kernel;
+    return has_kernel ? START_KERNEL : START_FIRMWARE;
+}
+
+static int wait_until_ready(const struct runtime_dir *dir, const char *name, struct wait_options *o,
+                            struct error *err)
+{
+    struct guest_access access;
+    int r = guest_access_open(&access, &o->common, name, err);
+    if (!r)
+        r = guest_boot_await(access.client, dir, name, wait_first_phase(o, name), err);
+    guest_access_close(&access);
+    if (r == -EINTR)
+        return stop_signals_status() == STATUS_TIMEOUT ? wait_give_up(o, name, err)
+                                                       : error_set(err, EINTR, "interrupted");
+    json_auto_t *result = json_pack("{s:s, s:s}", "name", name, "state", "ready");
+    if (!r && o->common.format == OUTPUT_JSON)
+        output_json_line(result);
+    else if (!r)
+        printf("%s: ready\n", name);
+    return r;
+}
+
+// `command` is from command_record_open().
+static int wait_report(const struct runtime_dir *dir, const char *name, int command,
+                       struct wait_options *o, struct error *err)
+{
+    char text[COMMAND_REASON_SIZE];
+    json_auto_t *status = runtime_dir_read_exit(dir, name);
+    const bool has_exit = status != NULL;
+    if (!has_exit) // --rm may have removed the machine
+        status = json_pack("{s:s, s:s}", "name", name, "reason", "killed");
+    const bool has_command_ended = command_record_describe(command, status);
+    if (!has_exit && !has_command_ended) {
+        char death[RUNTIME_DEATH_SIZE];
+        runtime_dir_read_death(dir, name, death);
+        return error_set(err, ESRCH, "the process of '%s' %s", name, death);
+    }
+    const json_t *number = json_object_get(status, "exit_status");
+    json_int_t value = json_integer_value(number);
+    const bool is_status = json_is_integer(number) && value >= 0 && value <= 255;
+    if (o->status == STATUS_OK)
+        o->status = is_status ? (int)value : STATUS_FAILED;
+    const char *reason = command_record_explain(status, text);
+    const bool has_migrated = !has_command_ended && machine_client_has_migrated(dir, name, err);
+    if (o->common.format == OUTPUT_JSON)
+        output_json_line(status);
+    else if (!has_migrated)
+        printf("%s: %s\n", name, reason[0] ? reason : "?");
+    fflush(stdout);
+    return has_migrated ? -err->code : 0;
+}
+
+static int wait_one(const struct runtime_dir *dir, const char *name, void *opaque,
+                    struct error *err)
+{
+    if (!name_is_valid(name) || runtime_dir_is_alive(dir, name) < 0)
+        return error_set(
+            err, ENOENT,
+            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
+            name);
+    struct wait_options *o = opaque;
+    if (o->ready)
+        return wait_until_ready(dir, name, o, err);
+    auto_close int command = command_record_open(dir, name);
+    auto_report struct run_report report = {0};
+    if (o->report && (run_report_open_named(&report, o->report, o->common.runtime_dir, name, err) ||
+                      machine_report_follow(&report, dir, name, o->deadline_ns, err)))
+        return -err->code;
+    while (!machine_client_await_end(dir, name, clock_poll_ms(wait_time_left(o))))
+        if (!wait_time_left(o))
+            return wait_give_up(o, name, err);
+    if (command < 0) // the machine may have been starting
+        command = command_record_open(dir, name);
+    // After a migration, the command continues although the machine has ended here.
+    while (command_record_is_busy(command)) {
+        if (!wait_time_left(o))
+            return wait_give_up(o, name, err);
+        clock_sleep_ns(COMMAND_POLL_MS * NSEC_PER_MSEC);
+    }
+    return wait_report(dir, name, command, opaque, err);
+}
+
+static int wait_check_end(void *opaque, const json_t *machine, struct error *err)
+{
+    json_t **end = opaque;
+    const char *state = output_text_of(machine, "state");
+    if (!machine && error_is(err, "not-found"))
+        *end = json_pack("{s:s}", "state", "deleted");
+    else if (strcmp(state, "stopped") == 0 || strcmp(state, "failed") == 0)
+        *end = json_pack("{s:s, s:s}", "state", state, "reason", output_text_of(machine, "reason"));
+    return *end == NULL;
+}
+
+// A machine that its cluster starts again, perhaps on another host, hasn't ended.
+static int wait_in_cluster(const char *name, void *opaque, struct error *err)
+{
+    struct wait_options *o = opaque;
+    json_auto_t *end = NULL;
+    if (o->ready)
+        return wait_until_ready(NULL, name, o, err);
+    // The wait outlasts outages of the cluster, so a wrong address or name must fail before it.
+    json_auto_t *machine = NULL;
+    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    if (r)
+        return r;
+    if (wait_check_end(&end, machine, err))
+        r = daemon_await(&o->common, o->timeout_ns ? wait_time_left(o) + 1 : DAEMON_WAIT_FOR_EVER,
+                         "vm.show", json_pack("{s:s}", "name", name), wait_check_end, &end, err);
+    if (r)
+        return r == -ETIMEDOUT ? wait_give_up(o, name, err) : r;
+    const char *state = output_text_of(end, "state"), *reason = output_text_of(end, "reason");
+    if (o->status == STATUS_OK && strcmp(state, "failed") == 0)
+        o->status = STATUS_FAILED;
+    if (o->common.format == OUTPUT_JSON)
+        output_json_line(end);
+    else
+        printf("%s: %s%s%s\n", name, state, reason[0] ? ": " : "", reason);
+    return 0;
+}
+
+static int wait_for_machines(const struct subcommand *command, void *values, struct error *err)
+{
+    struct wait_options *o = values;
+    if (o->report && o->common.arguments[1])
+        return options_usage_error(command, "--report is for one machine");
+    o->deadline_ns = o->timeout_ns ? clock_monotonic_ns() + o->timeout_ns : UINT64_MAX;
+    if (o->ready && stop_signals_begin(o->timeout_ns, err) != 0)
+        return -err->code;
+    int status = command_run_on_machines(command, &o->common);
+    if (status == STATUS_OK)
+        return o->status;
+    return o->has_timed_out ? STATUS_TIMEOUT : stop_signals_status() ?: status;
+}
+
+const struct subcommand command_wait = {
+    .name = "wait",
+    .arguments = "NAME...",
+    .summary = "waits until machines end, and prints how they ended",
+    .details = "Exit status: that of the machine or of its command, or 1 when it isn't known, as "
+               "after a migration. Of several machines, the first that has failed counts.\n"
+               "For a machine of a cluster: 1 if its start has failed.",
+    .examples = "ferry wait job\n"
+                "ferry wait --ready --timeout 5m web\n",
+    .options = wait_options,
+    OPTION_VALUES(struct wait_options),
+    .machines = &(const struct machine_command){.here = wait_one, .in_cluster = wait_in_cluster},
+    .act = wait_for_machines,
+};

@@ -1,0 +1,351 @@
+#include "programs/ferryd/command_line.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/ids.h"
+#include "base/log.h"
+#include "base/net/host_port.h"
+#include "base/units.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/path_policy.h"
+
+// ---- options of the member ----
+
+static int add_client_address(void *values, const char *text, struct error *err)
+{
+    struct member_options *o = &((struct command_line *)values)->member;
+    if (o->listen_client_count == 4)
+        return error_set(err, EINVAL, "it can be given at most four times");
+    o->listen_client[o->listen_client_count++] = text;
+    return 0;
+}
+
+static int add_peer(void *values, const char *text, struct error *err)
+{
+    struct member_options *o = &((struct command_line *)values)->member;
+    if (o->try_peer_count == MEMBER_TRY_PEERS_MAX)
+        return error_set(err, EINVAL, "it can be given at most %d times", MEMBER_TRY_PEERS_MAX);
+    o->try_peers[o->try_peer_count++] = text;
+    return 0;
+}
+
+static int set_role(void *values, const char *text, struct error *err)
+{
+    struct command_line *line = values;
+    if (desired_role_parse(text, &line->member.desired_role))
+        return 0;
+    return error_set(err, EINVAL, "'%s' is not auto, member, learner, client or witness", text);
+}
+
+static int set_certificate_lifetime(void *values, const char *text, struct error *err)
+{
+    struct member_options *o = &((struct command_line *)values)->member;
+    uint64_t lifetime;
+    if (units_parse_duration(text, &lifetime) != 0 || lifetime < 10 * NSEC_PER_SEC ||
+        lifetime / NSEC_PER_SEC > MEMBER_CLIENT_SECONDS_MAX)
+        return error_set(err, EINVAL, "'%s' is not a time from 10s to ten years (87600h)", text);
+    o->certificate_seconds = lifetime / NSEC_PER_SEC;
+    return 0;
+}
+
+static int set_election(void *values, const char *text, struct error *err)
+{
+    struct member_options *o = &((struct command_line *)values)->member;
+    char least[40] = "";
+    size_t length = strcspn(text, "-");
+    if (length < sizeof(least) && text[length])
+        memcpy(least, text, length);
+    if (units_parse_duration(least, &o->election_min_ns) != 0 ||
+        units_parse_duration(text + length + 1, &o->election_max_ns) != 0)
+        return error_set(err, EINVAL, "'%s' is not two times such as 1s-2s", text);
+    return 0;
+}
+
+// ---- options of the host ----
+
+static json_t *facts_of(void *values)
+{
+    struct command_line *line = values;
+    if (!line->host.facts)
+        line->host.facts = json_object();
+    return line->host.facts;
+}
+
+static int add_label(void *values, const char *text, struct error *err)
+{
+    return facts_add_label(facts_of(values), text, err);
+}
+
+static int command_line_add_net(void *values, const char *text, struct error *err)
+{
+    return facts_add_net(facts_of(values), text, err);
+}
+
+static int add_pool(void *values, const char *text, struct error *err)
+{
+    return facts_add_pool(facts_of(values), text, err);
+}
+
+static int command_line_add_directory(void *values, const char *text, struct error *err)
+{
+    return path_policy_add_directory(facts_of(values), text, err);
+}
+
+static int set_cpu_ratio(void *values, const char *text, struct error *err)
+{
+    return facts_set_ratio(facts_of(values), "cpu_ratio", text, err);
+}
+
+static int set_memory_ratio(void *values, const char *text, struct error *err)
+{
+    return facts_set_ratio(facts_of(values), "memory_ratio", text, err);
+}
+
+static int command_line_set_cpus(void *values, const char *text, struct error *err)
+{
+    struct command_line *line = values;
+    uint64_t cpus;
+    if (units_parse_number(text, 65536, &cpus) != 0 || cpus == 0)
+        return error_set(err, EINVAL, "'%s' is not a number from 1 to 65536", text);
+    line->host.cpus = (uint32_t)cpus;
+    return 0;
+}
+
+static int set_migration_ports(void *values, const char *text, struct error *err)
+{
+    struct command_line *line = values;
+    char first[PORT_SIZE] = "";
+    size_t length = strcspn(text, "-");
+    uint64_t from = 0, to = 0;
+    memcpy(first, text, length < sizeof(first) ? length : 0);
+    if (strcmp(text, "0") != 0 &&
+        (units_parse_number(first, UINT16_MAX, &from) != 0 || !from || !text[length] ||
+         units_parse_number(text + length + 1, UINT16_MAX, &to) != 0 || to < from))
+        return error_set(err, EINVAL, "'%s' is neither a range such as 7100-7163, nor 0", text);
+    line->host.migration_ports = text;
+    return 0;
+}
+
+static int set_boot_id(void *values, const char *text, struct error *err)
+{
+    struct command_line *line = values;
+    if (!*text || strlen(text) >= UUID_TEXT_SIZE)
+        return error_set(err, EINVAL, "'%s' is not a text of 1 to 36 characters", text);
+    line->host.boot_id = text;
+    return 0;
+}
+
+// ---- the table ----
+
+#define CONFIGURATION_FILE "/etc/ferry/ferryd.conf"
+#define MIGRATION_PORTS    "7100-7163"
+
+#define SEGMENT_LEAST (8 << 20) // a transaction must fit into a segment
+
+static const char *const log_levels[] = {"error", "warning", "info", "debug", NULL};
+
+const struct option_spec command_line_options[] = {
+    TEXT_OPTION("data", "DIR", struct command_line, member.directory,
+                "directory of the store's log and snapshots"),
+    TEXT_OPTION("name", "NAME", struct command_line, member.name, "name of this host"),
+    TEXT_OPTION("listen-peer", "HOST:PORT", struct command_line, member.listen_peer,
+                "address for the other hosts"),
+    CALL_OPTION("listen-client", "HOST:PORT", add_client_address,
+                "address for clients, or unix:PATH; can be repeated", .repeats = true),
+    TEXT_OPTION("advertise-peer", "HOST:PORT", struct command_line, member.advertise_peer,
+                "address at which other hosts reach this one, if it differs from --listen-peer"),
+    TEXT_OPTION("advertise-client", "HOST:PORT", struct command_line, member.advertise_client,
+                "address at which clients reach this host, if it differs from --listen-client"),
+    CALL_OPTION("peer", "HOST:PORT", add_peer,
+                "also look for another host at this address; can be repeated. Needed when all "
+                "hosts have new addresses (docs/reference/cluster.md)",
+                .repeats = true),
+    TEXT_OPTION("runtime-dir", "DIR", struct command_line, host.runtime_dir,
+                "the directory of this host's running machines (or FERRY_RUNTIME_DIR)"),
+    CHOICE_OPTION("log-level", "LEVEL", log_levels, struct command_line, log_level,
+                  "error, warning, info or debug (info)", .live = true),
+    TEXT_OPTION("metrics", "HOST:PORT", struct command_line, host.metrics,
+                "serve metrics for Prometheus at this address, over plain HTTP"),
+    TEXT_OPTION("listen-web", "ADDRESS:PORT", struct command_line, host.web,
+                "serve the API and the web page at this address, over HTTPS"),
+    TEXT_OPTION("web-certificate", "FILE", struct command_line, host.web_certificate,
+                "certificate for --listen-web that browsers trust, with --web-key (this host's)"),
+    TEXT_OPTION("web-key", "FILE", struct command_line, host.web_key, "the certificate's key"),
+    FLAG_OPTION("admins-add-hosts", struct command_line, host.admins_add_hosts,
+                "let admins make tokens for new hosts, on the web page and by the API. With such a "
+                "token they can take over all hosts"),
+    TEXT_OPTION("config", "FILE", struct command_line, config,
+                "read more options from this file, in lines NAME = VALUE (" CONFIGURATION_FILE
+                ", if it exists)",
+                .command_line_only = true),
+    FLAG_OPTION("check", struct command_line, check,
+                "check the options and the configuration file, and exit",
+                .command_line_only = true),
+    FLAG_OPTION("version", struct command_line, version, "print the version",
+                .command_line_only = true),
+
+    FLAG_OPTION("bootstrap", struct command_line, member.bootstrap,
+                "create a new cluster if DIR is empty", .heading = "Joining without a command"),
+    TEXT_OPTION("join", "TOKEN@HOST:PORT", struct command_line, member.join,
+                "join a cluster if DIR is empty (`ferry cluster token` makes tokens)"),
+    CALL_OPTION(
+        "role", "ROLE", set_role,
+        "member: keeps the store, and can vote. learner: keeps the store, and doesn't vote. "
+        "client: keeps no store, and needs no --listen-peer. witness: votes, and runs no machines. "
+        "auto: member while there are fewer than nine, then client (auto)"),
+    FLAG_OPTION("store-only", struct command_line, store_only,
+                "keep the store, and run no machines"),
+
+    CALL_OPTION("host-cpus", "N", command_line_set_cpus, "CPUs (all)",
+                .heading = "What machines can use on this host", .live = true),
+    SIZE_OPTION("host-memory", "SIZE", struct command_line, host.memory, "memory (three quarters)",
+                .live = true),
+    CALL_OPTION("host-cpu-ratio", "N", set_cpu_ratio, "vCPUs per CPU (4)", .live = true),
+    CALL_OPTION("host-memory-ratio", "N", set_memory_ratio, "memory overcommit ratio (1)",
+                .live = true),
+    CALL_OPTION("host-label", "LABEL", add_label,
+                "a label that machines can ask for; can be repeated", .live = true,
+                .repeats = true),
+    CALL_OPTION(
+        "host-net", "NET", command_line_add_net,
+        "a network that machines can ask for, besides those of `ferry net ls`; can be repeated",
+        .live = true, .repeats = true),
+    CALL_OPTION("host-pool", "NAME=/DIR|TYPE:WHERE[,local]", add_pool,
+                "where disks of machines are: a directory, lvm:GROUP, nbd:HOST or rbd:POOL; can be "
+                "repeated",
+                .live = true, .repeats = true),
+    CALL_OPTION("host-dir", "ROLE=/DIR[,ro]", command_line_add_directory,
+                "clients with this role (operator or admin) can use files of this directory for "
+                "their machines, or with ro only read them; can be repeated",
+                .live = true, .repeats = true),
+    CALL_OPTION("migration-ports", "FIRST-LAST", set_migration_ports,
+                "ports for incoming migrations; 0: any (" MIGRATION_PORTS ")"),
+    DURATION_OPTION("stop-timeout", "TIME", struct command_line, host.stop_timeout_ns,
+                    "how long a machine may take to shut down before it is killed (30s)",
+                    .live = true),
+    NUMBER_OPTION("usage-months", "N", struct command_line, host.usage_months,
+                  "how many months to keep usage records (13)", .min = 1, .max = 1200),
+    DURATION_OPTION("drain-at-shutdown", "TIME", struct command_line, host.drain_at_shutdown_ns,
+                    "how long to migrate machines away before this host shuts down; remaining "
+                    "machines are stopped, and start elsewhere (0: all are stopped)"),
+
+    TEXT_OPTION("tls-cert", "FILE", struct command_line, member.tls_certificate,
+                "your own certificate, with --tls-key and --tls-ca. Without them, the cluster "
+                "makes its own certificates",
+                .heading = "Encryption"),
+    TEXT_OPTION("tls-key", "FILE", struct command_line, member.tls_key, "the certificate's key"),
+    TEXT_OPTION("tls-ca", "FILE", struct command_line, member.tls_ca, "the certificate of the CA"),
+    TEXT_OPTION("tls-name", "NAME", struct command_line, member.tls_name,
+                "name that certificates of other hosts must have (any)"),
+    CALL_OPTION("certificate-lifetime", "TIME", set_certificate_lifetime,
+                "lifetime of the certificates that the cluster makes (8760h)"),
+    FLAG_OPTION("insecure", struct command_line, insecure,
+                "no certificates: everyone who can connect can read and write everything"),
+
+    DURATION_OPTION("heartbeat", "TIME", struct command_line, member.heartbeat_ns,
+                    "time between heartbeats of the leader (100ms)",
+                    .heading = "Tuning of the store"),
+    CALL_OPTION("election", "MIN-MAX", set_election,
+                "how long hosts wait for a heartbeat before they elect another leader (1s-2s)"),
+    SIZE_OPTION("memory", "SIZE", struct command_line, member.memory_limit,
+                "size limit of the store; beyond it, only deletes are accepted (1G)", .min = 1,
+                .max = INT64_MAX),
+    NUMBER_OPTION("history", "N", struct command_line, member.history,
+                  "revisions to keep; 0: all, until `ferry store compact` (100000)", .min = 0,
+                  .max = UINT64_MAX / 4),
+    NUMBER_OPTION("snapshot-entries", "N", struct command_line, member.snapshot_entries,
+                  "minimum number of log entries between snapshots (50000)", .min = 1,
+                  .max = UINT32_MAX),
+    SIZE_OPTION("segment", "SIZE", struct command_line, member.segment_bytes,
+                "size of a log file (16M)", .min = SEGMENT_LEAST, .max = UINT32_MAX),
+
+    CALL_OPTION("boot-id", "TEXT", set_boot_id, "use this instead of the kernel's boot id",
+                .heading = "For tests"),
+    TEXT_OPTION("execution-trace", "DIR", struct command_line, host.trace,
+                "directory where machines record when they ran (docs/internals/leases.md)"),
+    {0},
+};
+
+static const struct subcommand ferryd = {
+    .name = "ferryd",
+    .is_program = true,
+    .arguments = "--data DIR --name NAME --listen-peer HOST:PORT --listen-client HOST:PORT",
+    .summary = "Runs one host of a cluster: it keeps the cluster's store, and starts machines on "
+               "this host.\n"
+               "While DIR is empty, it waits for `ferry cluster init` or `ferry cluster join`.",
+    .options = command_line_options,
+};
+
+static int report_missing(const struct command_line *line, const char *name, const char *value)
+{
+    if (line->file.path)
+        return options_usage_error(&ferryd, "--%s %s is missing, and so is `%s = ...` in '%s'",
+                                   name, value, name, line->file.path);
+    return options_usage_error(&ferryd, "--%s %s is missing", name, value);
+}
+
+static int check_required(const struct command_line *line)
+{
+    const struct member_options *o = &line->member;
+    if (!o->directory)
+        return report_missing(line, "data", "DIR");
+    if (!o->name)
+        return report_missing(line, "name", "NAME");
+    if (!o->listen_peer &&
+        (line->store_only || o->bootstrap || o->desired_role == DESIRED_ROLE_WITNESS))
+        return report_missing(line, "listen-peer", "HOST:PORT");
+    if (!o->listen_client_count)
+        return report_missing(line, "listen-client", "HOST:PORT|unix:PATH");
+    return OPTIONS_GO;
+}
+
+static int command_line_read_file(struct command_line *line, FILE *faults)
+{
+    const char *path = line->config ? line->config : CONFIGURATION_FILE;
+    if (!line->config && !line->check && access(path, F_OK) < 0 && errno == ENOENT)
+        return 0;
+    int r = options_file_read(&line->file, &ferryd, path, faults);
+    // Values are checked even if there are wrong lines, so that all errors appear at once.
+    int wrong = options_file_apply(&line->file, line->given, line, faults);
+    return r ? r : wrong;
+}
+
+int command_line_parse(struct command_line *line, int argc, char **argv, FILE *faults)
+{
+    char **arguments;
+    *line = (struct command_line){.host.stop_timeout_ns = 30 * NSEC_PER_SEC,
+                                  .host.usage_months = 13,
+                                  .host.migration_ports = MIGRATION_PORTS,
+                                  .log_level = LOG_LEVEL_INFO};
+    member_options_default(&line->member);
+    line->member.desired_role = DESIRED_ROLE_ANY;
+    int status = options_parse_given(&ferryd, argc, argv, line, &arguments, line->given);
+    if (status != OPTIONS_GO)
+        return status;
+    if (line->version) {
+        puts("ferryd " FERRY_VERSION);
+        return STATUS_OK;
+    }
+    if (command_line_read_file(line, faults))
+        return STATUS_USAGE;
+    // A host's role is left to the cluster by default, because there may be many hosts, but only a
+    // few should vote.
+    if (line->store_only)
+        line->member.desired_role = DESIRED_ROLE_VOTER;
+    else if (line->member.bootstrap)
+        line->member.desired_role = DESIRED_ROLE_AUTO;
+    else if (!line->member.listen_peer && line->member.desired_role != DESIRED_ROLE_WITNESS)
+        line->member.desired_role = DESIRED_ROLE_CLIENT;
+    return check_required(line);
+}
+
+void command_line_free(struct command_line *line)
+{
+    json_decref(line->host.facts);
+    line->host.facts = NULL;
+    options_file_free(&line->file);
+}

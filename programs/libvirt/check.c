@@ -1,0 +1,190 @@
+#include "programs/libvirt/check.h"
+
+#include <fcntl.h>
+#include <net/if.h>
+
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+#include "base/files/directory_names.h"
+#include "programs/libvirt/domains/variables.h"
+#include "programs/libvirt/libvirtd_files.h"
+#include "programs/libvirt/networks/networks.h"
+#include "vmm/cpu/cpu_model.h"
+
+enum { FILE_LIMIT = 1 << 20 };
+
+// Adds the call's error to the obstacles if `result` is one. Returns `result`.
+static int check_note(struct libvirt_call *call, json_t *report, int result)
+{
+    if (result)
+        json_array_append_new(json_object_get(report, "refused"),
+                              json_string(call->err->message) ?: json_string("?"));
+    return result;
+}
+
+// ---- domains ----
+
+// QEMU may be using the files, so nothing is locked.
+static int check_disk(struct libvirt_call *call, const struct disk_config *disk)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    struct disk_config for_reading = *disk;
+    for_reading.read_only = true;
+    if (*disk->path == '/' && access(disk->path, disk->read_only ? R_OK : R_OK | W_OK) != 0)
+        return error_set_errno(call->err, errno, "the disk '%s'", disk->path);
+    return disk->is_qcow2 ? qcow2_chain_open(&chain, &for_reading, false, call->err) : 0;
+}
+
+static void check_disks(struct libvirt_call *call, struct domain_xml *xml, json_t *report)
+{
+    const struct machine_config *config = &xml->described.config;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        auto_config struct machine_config one = {0};
+        int r = machine_config_append_disk(&one, disk, disk->number, call->err)
+                    ?: storage_resolve_disks(call, &one, xml->sources)
+                    ?: storage_complete_disks(call, &one, 0) ?: check_disk(call, &one.disks[0]);
+        check_note(call, report, r);
+    }
+}
+
+static void check_cards(struct domain_xml *xml)
+{
+    const struct machine_config *config = &xml->described.config;
+    for (const struct net_config *card = config->nets; card < config->nets + config->net_count;
+         card++) {
+        char name[NETWORK_NAME_LIMIT + 1];
+        struct network network;
+        if (card->kind != NET_NAMED || virtual_network_is_default(card->interface))
+            continue;
+        if (xml->is_bridge[card->number] && !if_nametoindex(card->interface))
+            domain_xml_add_message(xml, "the domain needs the bridge '%s', which is missing now",
+                                   card->interface);
+        else if (!xml->is_bridge[card->number] &&
+                 network_read(&network, network_xml_derive_name(card->interface, name), NULL))
+            domain_xml_add_message(xml, "the network '%s' must be defined in ferry first",
+                                   card->interface);
+    }
+}
+
+// What libvirtd keeps beside the XML.
+static void check_state(struct libvirt_call *call, struct domain_xml *xml, const char *name,
+                        json_t *report)
+{
+    char path[PATH_MAX];
+    auto_free char **snapshots =
+        directory_names(AT_FDCWD, libvirtd_path(path, LIBVIRTD_STATE, "snapshot/%s", name));
+    if (snapshots && *snapshots)
+        domain_xml_add_message(xml, "libvirt's snapshots stay in the disk files, but ferry neither "
+                                    "lists them nor reverts to them");
+    if (access(libvirtd_path(path, LIBVIRTD_DEFINITIONS, "autostart/%s.xml", name), F_OK) == 0)
+        domain_xml_add_message(xml, "libvirtd starts the domain at boot: disable that first");
+    if (access(libvirtd_path(path, LIBVIRTD_STATE, "save/%s.save", name), F_OK) == 0)
+        check_note(call, report,
+                   error_set(call->err, EBUSY,
+                             "QEMU has saved the guest's memory, which ferry can't read: start the "
+                             "domain with libvirtd, and shut it down"));
+}
+
+static void check_domain(struct libvirt_call *call, const char *text, json_t *report)
+{
+    auto_domain_xml struct domain_xml xml = {0};
+    struct machine_config *config = &xml.described.config;
+    struct cpu_model model;
+    const int r = domain_xml_read(call, text, &xml);
+    struct domain domain = {.uuid = config->uuid};
+    snprintf(domain.name, sizeof(domain.name), "%s", json_field_text(report, "name"));
+    domain_derive_name(domain.name, true, domain.machine);
+    json_array_extend(json_object_get(report, "refused"), xml.refused);
+    if (!json_array_size(xml.refused) && check_note(call, report, r))
+        return;
+    if (!r) {
+        check_note(call, report, cpu_model_parse(config->cpu_model, &model, call->err));
+        check_note(call, report, variables_choose(call, &domain, &xml, config));
+    }
+    check_disks(call, &xml, report);
+    check_cards(&xml);
+    check_state(call, &xml, domain.name, report);
+    json_array_extend(json_object_get(report, "changed"), json_object_get(xml.labels, "messages"));
+    json_array_extend(json_object_get(report, "dropped"), xml.dropped);
+}
+
+// ---- files ----
+
+// Without a range, libvirt only gives out the reserved addresses.
+static void check_dhcp_range(const struct subnet *subnet, json_t *report)
+{
+    json_auto_t *range = network_xml_complete_range(NULL, subnet);
+    json_array_append_new(
+        json_object_get(report, "changed"),
+        json_sprintf(
+            "DHCP gives out %s to %s: reserve the static addresses in that range with <host>",
+            json_field_text(range, "start"), json_field_text(range, "end")));
+}
+
+static void check_network(struct libvirt_call *call, const struct xml_node *root, json_t *report)
+{
+    json_auto_t *reserved = json_array();
+    struct network network;
+    int r = network_xml_read(call, root, &network, reserved, json_object_get(report, "dropped"));
+    check_note(call, report, r);
+    if (!r && network.dhcp && !xml_find(root, "ip/dhcp/range"))
+        check_dhcp_range(&network.subnet, report);
+}
+
+static int check_file(struct libvirt_call *call, const char *path, json_t *reports)
+{
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    auto_object_xml struct xml_node *root = NULL;
+    auto_free char *text = NULL;
+    int r = fd < 0 ? -errno : bounded_read(fd, FILE_LIMIT, &text, NULL);
+    if (r)
+        return error_set_errno(call->err, -r, "reading '%s'", path);
+    const char *document = text + strspn(text, " \t\r\n");
+    if (xml_tree_parse(document, strlen(document), &root, call->err))
+        return error_prefix(call->err, "%s", path);
+    const bool is_network = xml_is_at(root, "network");
+    json_t *report = json_pack("{s:s, s:s, s:s, s:[], s:[], s:[]}", "file", path, "kind",
+                               is_network ? "network" : "domain", "name", xml_text(root, "name"),
+                               "refused", "changed", "dropped");
+    if (json_array_append_new(reports, report) != 0)
+        return error_set(call->err, EINVAL, "the path '%s' isn't UTF-8", path);
+    if (is_network)
+        check_network(call, root, report);
+    else
+        check_domain(call, document, report);
+    return 0;
+}
+
+static int check_path(struct libvirt_call *call, const char *path, json_t *reports)
+{
+    auto_free char **names = directory_names(AT_FDCWD, path);
+    int r = names ? 0 : check_file(call, path, reports);
+    for (char **name = names; name && *name && !r; name++) {
+        char file[2 * PATH_MAX];
+        snprintf(file, sizeof(file), "%s/%s", path, *name);
+        if (strcmp(strrchr(*name, '.') ?: "", ".xml") == 0)
+            r = check_file(call, file, reports);
+    }
+    return r;
+}
+
+json_t *libvirt_check(const char *runtime_dir, char *const *paths, struct error *err)
+{
+    struct libvirt_call call = {.runtime_dir = runtime_dir, .err = err};
+    json_auto_t *reports = json_array();
+    char domains[PATH_MAX], networks[PATH_MAX];
+    int r = 0;
+    libvirtd_path(networks, LIBVIRTD_DEFINITIONS, "networks");
+    snprintf(domains, sizeof(domains), "%.*s", (int)(basename(networks) - networks) - 1, networks);
+    if (!*paths && check_path(&call, domains, reports))
+        r = error_prefix(err, "no files are named, so libvirtd's are checked");
+    if (!*paths && !r && access(networks, F_OK) == 0)
+        r = check_path(&call, networks, reports);
+    for (; *paths && !r; paths++)
+        r = check_path(&call, *paths, reports);
+    if (r)
+        return NULL;
+    *err = (struct error){0};
+    return json_incref(reports);
+}

@@ -1,0 +1,365 @@
+// Changes a running domain, its saved description, or both.
+#include <errno.h>
+#include <sys/param.h>
+
+#include "devices/net/net_mac.h"
+#include "host/machines/device_calls.h"
+#include "programs/libvirt/domains/definition.h"
+#include "programs/libvirt/domains/metadata.h"
+#include "programs/libvirt/procedures.h"
+
+enum { BOTH = DOMAIN_LIVE | DOMAIN_CONFIG, MAXIMUM = 4, FORCE = 4, RESIZE_IN_BYTES = 1 };
+
+// Completes call->flags with those that the procedure implies. Without any, the current state is
+// meant.
+static int change_choose(struct libvirt_call *call, const struct domain *domain)
+{
+    call->flags |= (uint32_t)call->procedure->variant;
+    if (!(call->flags & BOTH))
+        call->flags |= domain->running ? DOMAIN_LIVE : DOMAIN_CONFIG;
+    if (call->flags & DOMAIN_CONFIG && !domain->is_persistent)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the domain is transient: define it first");
+    return call->flags & DOMAIN_LIVE ? domain_check_running(call, domain) : 0;
+}
+
+// ---- devices ----
+
+// Clients know a disk by its target, and a card by its MAC address.
+struct change_device {
+    const struct disk_config *disk; // NULL for a card, and for an empty CD-ROM drive
+    const struct net_config *card;
+    const char *key;
+    char name[DOMAIN_TARGET_SIZE];
+    uint64_t boot_order; // 0: none
+    bool replaces;       // it is a medium for a drive that the domain has
+};
+
+// `described` has the device of `xml`.
+static struct change_device change_get_device(const struct domain *domain,
+                                              const struct domain_xml *xml,
+                                              const struct domain_config *described)
+{
+    struct change_device device = {.key = "target", .boot_order = xml->boot_orders[0]};
+    void *drive = json_object_iter(json_object_get(xml->labels, "drives"));
+    if (described->config.disk_count) {
+        device.disk = &described->config.disks[0];
+        memcpy(device.name, described->targets[device.disk->number], sizeof(device.name));
+    } else if (drive) {
+        snprintf(device.name, sizeof(device.name), "%s", json_object_iter_key(drive));
+    } else {
+        device.key = "mac";
+        device.card = &described->config.nets[0];
+        net_mac_format(device.card->mac, device.name);
+    }
+    device.replaces =
+        drive && json_object_get(json_object_get(domain->labels, "drives"), device.name);
+    return device;
+}
+
+// Finds the ID that the device has in a description, which may be NULL.
+static bool change_find(const struct domain_config *described, const struct change_device *device,
+                        char id[DEVICE_ID_SIZE])
+{
+    const struct disk_config *disk =
+        device->card ? NULL : domain_find_target(described, device->name);
+    const struct net_config *card =
+        device->card ? domain_find_card(described, device->card->mac) : NULL;
+    if (disk)
+        device_id_format("disk", disk->number, id);
+    if (card)
+        device_id_format("net", card->number, id);
+    return disk || card;
+}
+
+// Moves the last disk before the first one with a later target. A former slot that contradicts this
+// order is dropped. ISO images keep the last slots.
+static void change_order_disk(struct domain_config *next)
+{
+    struct machine_config *config = &next->config;
+    const unsigned last = config->disk_count - 1;
+    struct disk_config disk = config->disks[last];
+    unsigned at = 0;
+    while (at < last && !domain_target_comes_before(next->targets[disk.number],
+                                                    next->targets[config->disks[at].number]))
+        at++;
+    if (at == last || (disk.read_only && disk.slot > config->disks[last - 1].slot))
+        return;
+    if (disk.slot >= config->disks[at].slot || (at && disk.slot <= config->disks[at - 1].slot))
+        disk.slot = 0;
+    memmove(&config->disks[at + 1], &config->disks[at], (last - at) * sizeof(disk));
+    config->disks[at] = disk;
+}
+
+// Gives a device that is both plugged in and saved one slot that is free in both descriptions.
+static void change_share_slot(const struct domain *domain, struct machine_config *saved,
+                              struct machine_config *added)
+{
+    device_choose_slots(domain->client, saved, &domain->saved->config);
+    if (added->disk_count)
+        added->disks[0].slot = machine_config_find_disk(saved, added->disks[0].number)->slot;
+    else
+        added->nets[0].slot = machine_config_find_net(saved, added->nets[0].number)->slot;
+}
+
+static void change_add_to_boot(struct machine_config *config, const struct change_device *device)
+{
+    if (!device->boot_order || config->kernel)
+        return;
+    const unsigned at = (unsigned)MIN(device->boot_order - 1, config->boot_count);
+    memmove(&config->boot[at + 1], &config->boot[at],
+            (config->boot_count++ - at) * sizeof(*config->boot));
+    config->boot[at] = device->disk->number;
+}
+
+// Makes `next` a checked copy of the description with the device.
+static int change_add(struct libvirt_call *call, const struct domain_config *described,
+                      const struct change_device *device, struct domain_config *next)
+{
+    char id[DEVICE_ID_SIZE];
+    const bool exists = change_find(described, device, id);
+    if (exists && !(device->replaces && domain_find_target(described, device->name)->read_only))
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "%s %s already exists", device->key,
+                            device->name);
+    int r = domain_config_copy(next, described, call->err);
+    if (!r && exists)
+        r = machine_config_remove_device(&next->config, id, call->err);
+    if (!r && device->disk) {
+        memcpy(next->targets[device->disk->number], device->name, DOMAIN_TARGET_SIZE);
+        r = machine_config_append_disk(&next->config, device->disk, device->disk->number,
+                                       call->err);
+        if (!r) {
+            change_order_disk(next);
+            change_add_to_boot(&next->config, device);
+        }
+    } else if (!r && device->card) {
+        r = machine_config_append_net(&next->config, device->card, device->card->number, call->err);
+    }
+    return r ? r : machine_config_check(&next->config, call->err);
+}
+
+// `config` has only the device. A drive's former medium is unplugged once the new one is checked.
+static int change_plug(struct libvirt_call *call, const struct domain *domain,
+                       const struct change_device *device, struct machine_config *config)
+{
+    json_auto_t *result = NULL;
+    char former[DEVICE_ID_SIZE];
+    if (device_check_paths(domain->client, config, call->err) != 0)
+        return -call->err->code;
+    if (device->card)
+        return definition_provide_networks(call, config)
+                   ?: device_call_add_net(domain->client, config, 0, true, &result, call->err);
+    if (device->disk && device_create_disks(call->runtime_dir, config, call->err) < 0)
+        return -call->err->code;
+    if (change_find(domain->running, device, former) &&
+        device_call_remove(domain->client, former, call->flags & FORCE, DEVICE_REMOVE_NS,
+                           call->err))
+        return error_prefix(call->err, "ejecting the medium");
+    return device->disk
+               ? device_call_add_disk(domain->client, config, 0, true, false, &result, call->err)
+               : 0;
+}
+
+static int change_attach(struct libvirt_call *call, struct domain *domain, bool is_update)
+{
+    auto_domain_xml struct domain_xml xml = {0};
+    auto_domain_config struct domain_config added = {0}, running = {0}, saved = {0};
+    char id[DEVICE_ID_SIZE];
+    if (change_choose(call, domain) || domain_xml_read_device(call, call->arguments[1].text, &xml))
+        return -EINVAL;
+    if (is_update && !change_get_device(domain, &xml, &xml.described).replaces)
+        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
+                            "ferry only updates the medium of a CD-ROM drive that the domain has: "
+                            "detach and attach other devices");
+    if (definition_complete_device(call, domain, &xml, &added))
+        return -EINVAL;
+    const struct change_device device = change_get_device(domain, &xml, &added);
+    const bool is_live = call->flags & DOMAIN_LIVE, is_saved = call->flags & DOMAIN_CONFIG;
+    if ((is_saved && change_add(call, domain->saved, &device, &saved)) ||
+        (is_live && change_add(call, domain->running, &device, &running)))
+        return -EINVAL;
+    if (is_live && is_saved && (device.disk || device.card))
+        change_share_slot(domain, &saved.config, &added.config);
+    int r = is_live ? change_plug(call, domain, &device, &added.config) : 0;
+    if (r || !domain->saved)
+        return r;
+    json_auto_t *labels = json_pack("{s:O, s:O}", "drives", json_object_get(xml.labels, "drives"),
+                                    "filters", json_object_get(xml.labels, "filters"));
+    json_object_update_recursive(domain->labels, labels);
+    if (is_saved)
+        r = definition_save(call, domain, &saved);
+    else
+        r = domain_save_labels(call, domain, &running)
+                ?: device_record_disks(call->runtime_dir, &added.config, call->err);
+    if (r && is_live && change_find(&running, &device, id))
+        device_call_remove(domain->client, id, true, DEVICE_REMOVE_NS, &(struct error){0});
+    return r;
+}
+
+static int change_attach_device(struct libvirt_call *call, struct domain *domain)
+{
+    return change_attach(call, domain, false);
+}
+
+static int change_update_device(struct libvirt_call *call, struct domain *domain)
+{
+    return change_attach(call, domain, true);
+}
+
+static int change_detach(struct libvirt_call *call, struct domain *domain)
+{
+    auto_domain_xml struct domain_xml xml = {0};
+    auto_domain_config struct domain_config next = {0};
+    char plugged[DEVICE_ID_SIZE], saved[DEVICE_ID_SIZE];
+    int r =
+        change_choose(call, domain) ?: domain_xml_read_device(call, call->arguments[1].text, &xml);
+    if (r)
+        return r;
+    const struct change_device device = change_get_device(domain, &xml, &xml.described);
+    const bool is_live = call->flags & DOMAIN_LIVE, is_saved = call->flags & DOMAIN_CONFIG;
+    const bool unplugs = is_live && change_find(domain->running, &device, plugged);
+    const bool removes = is_saved && change_find(domain->saved, &device, saved);
+    if (!device.replaces && (is_live != unplugs || is_saved != removes))
+        return libvirt_fail(call, LIBVIRT_NO_DEVICE, "no device has the %s '%s'", device.key,
+                            device.name);
+    // The other disks keep their targets, also if no client has chosen them.
+    if (unplugs && domain->saved && domain_save_labels(call, domain, domain->running))
+        return -EIO;
+    if (unplugs && device_call_remove(domain->client, plugged, false, DEVICE_REMOVE_NS, call->err))
+        return error_prefix(call->err, "ferry device remove");
+    if (!is_saved)
+        return 0;
+    json_object_del(json_object_get(domain->labels, "drives"), device.name);
+    r = domain_config_copy(&next, domain->saved, call->err);
+    if (!r && removes)
+        r = machine_config_remove_device(&next.config, saved, call->err);
+    if (!r)
+        r = definition_save(call, domain, &next);
+    return r && unplugs
+               ? error_prefix(call->err,
+                              "the device is unplugged, but will be back at the next start")
+               : r;
+}
+
+// ---- sizes ----
+
+// Returns -1, which all readers refuse, for a size that is too large.
+static json_int_t change_to_bytes(uint64_t size, unsigned shift)
+{
+    return size > (uint64_t)INT64_MAX >> shift ? -1 : (json_int_t)(size << shift);
+}
+
+static int change_resize_disk(struct libvirt_call *call, struct domain *domain)
+{
+    const struct disk_config *disk =
+        domain_find_disk(call, domain->running, call->arguments[1].text);
+    const json_int_t size =
+        change_to_bytes(call->arguments[2].number, call->flags & RESIZE_IN_BYTES ? 0 : 10);
+    return disk ? domain_call(call, domain, "device.resize",
+                              json_pack("{s:s, s:I}", "id", DISK_ID(disk->number), "size", size),
+                              NULL)
+                : -EINVAL;
+}
+
+static int change_memory(struct libvirt_call *call, struct domain *domain)
+{
+    const uint64_t kib = call->arguments[1].number;
+    const json_int_t size = change_to_bytes(kib / 1024 + (kib % 1024 != 0), 20);
+    int r = change_choose(call, domain);
+    if (!r && call->flags & DOMAIN_LIVE)
+        r = call->flags & MAXIMUM
+                ? libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                               "the maximum memory only changes at the next start: use --config")
+                : domain_call(call, domain, "balloon", json_pack("{s:I}", "size", size), NULL);
+    return r || !(call->flags & DOMAIN_CONFIG)
+               ? r
+               : definition_change(call, domain, &(struct machine_config){.memory = (uint64_t)size},
+                                   CONFIG_MEMORY);
+}
+
+static int change_cpus(struct libvirt_call *call, struct domain *domain)
+{
+    const uint64_t count = call->arguments[1].number;
+    int r = change_choose(call, domain);
+    if (!r && call->flags & DOMAIN_LIVE && count != domain->running->config.cpus)
+        return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
+                            "ferry has no hot plug of CPUs: use --config, and restart the domain");
+    return r || !(call->flags & DOMAIN_CONFIG)
+               ? r
+               : definition_change(call, domain,
+                                   &(struct machine_config){.cpus = (unsigned)MIN(count, UINT_MAX)},
+                                   CONFIG_CPUS);
+}
+
+// ---- the title, the description and <metadata> ----
+
+enum { LABEL_DESCRIPTION, LABEL_TITLE, LABEL_METADATA };
+
+static const char *change_find_label(struct libvirt_call *call)
+{
+    static const char *const keys[] = {[LABEL_DESCRIPTION] = "description",
+                                       [LABEL_TITLE] = "title",
+                                       [LABEL_METADATA] = "metadata"};
+    if (call->arguments[1].number <= LABEL_METADATA)
+        return keys[call->arguments[1].number];
+    libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "unknown type of metadata");
+    return NULL;
+}
+
+static int change_get_label(struct libvirt_call *call, struct domain *domain)
+{
+    const char *key = change_find_label(call);
+    if (!key)
+        return -EINVAL;
+    const char *text = json_field_text(domain->labels, key);
+    json_auto_t *value = call->arguments[1].number == LABEL_METADATA
+                             ? metadata_get(text, call->arguments[2].text ?: "")
+                             : json_string(text);
+    return json_string_length(value)
+               ? libvirt_reply_text(call, json_string_value(value))
+               : libvirt_fail(call, LIBVIRT_NO_METADATA, "the domain has no such %s", key);
+}
+
+static int change_set_label(struct libvirt_call *call, struct domain *domain)
+{
+    const char *key = change_find_label(call), *text = call->arguments[2].text ?: "";
+    if (!key)
+        return -EINVAL;
+    json_t *value =
+        call->arguments[1].number == LABEL_METADATA
+            ? metadata_set(json_field_text(domain->labels, key), text,
+                           call->arguments[3].text ?: "", call->arguments[4].text ?: "", call->err)
+            : json_string(text);
+    if (json_object_set_new(domain->labels, key, value) != 0)
+        return -EINVAL;
+    return change_choose(call, domain) ?: domain_save_labels(call, domain, NULL);
+}
+
+const struct libvirt_procedure libvirt_change_procedures[] = {
+    {8, "DomainAttachDevice", "Ds", .on_domain = change_attach_device, DOMAIN_EDITS,
+     .variant = DOMAIN_LIVE, .note = "disks and network cards"},
+    {160, "DomainAttachDeviceFlags", "Dsf", .on_domain = change_attach_device, DOMAIN_EDITS,
+     .flags = BOTH},
+    {174, "DomainUpdateDeviceFlags", "Dsf", .on_domain = change_update_device, DOMAIN_EDITS,
+     .flags = BOTH | FORCE, .note = "a CD-ROM's medium: its read-only disk is replaced"},
+    {13, "DomainDetachDevice", "Ds", .on_domain = change_detach, DOMAIN_EDITS,
+     .variant = DOMAIN_LIVE,
+     .note = "fails unless the guest releases the device within 30 seconds"},
+    {161, "DomainDetachDeviceFlags", "Dsf", .on_domain = change_detach, DOMAIN_EDITS,
+     .flags = BOTH},
+    {251, "DomainBlockResize", "Dshf", .on_domain = change_resize_disk, .changes = true,
+     .live = true, .flags = RESIZE_IN_BYTES, .note = "disks only grow"},
+    {31, "DomainSetMemory", "Dh", .on_domain = change_memory, DOMAIN_EDITS, .variant = DOMAIN_LIVE},
+    {30, "DomainSetMaxMemory", "Dh", .on_domain = change_memory, DOMAIN_EDITS, .variant = MAXIMUM},
+    {204, "DomainSetMemoryFlags", "Dhf", .on_domain = change_memory, DOMAIN_EDITS,
+     .flags = BOTH | MAXIMUM,
+     .note = "the saved description has one size, which is also the maximum"},
+    {32, "DomainSetVcpus", "Du", .on_domain = change_cpus, DOMAIN_EDITS, .variant = DOMAIN_LIVE,
+     .note = "no hot plug"},
+    {199, "DomainSetVcpusFlags", "Duf", .on_domain = change_cpus, DOMAIN_EDITS,
+     .flags = BOTH | MAXIMUM,
+     .note = "the saved description has one number, which is also the maximum"},
+    {265, "DomainGetMetadata", "Duof", .on_domain = change_get_label, .flags = BOTH},
+    {264, "DomainSetMetadata", "Duooof", .on_domain = change_set_label, DOMAIN_EDITS, .flags = BOTH,
+     .note = "the running and the saved domain share them"},
+    {0},
+};

@@ -1,0 +1,20 @@
+// The VNC port that a domain's XML asks for, at 127.0.0.1. The label "vnc" has the "port", which is
+// 0 for any, and the "password". A process, ferry-vnc-port, listens until the machine ends.
+#pragma once
+
+#include "programs/libvirt/domains/domain.h"
+#include "vmm/screen/vnc_login.h"
+
+enum { VNC_FIRST_PORT = 5900 };
+
+// Opens the port before a domain starts. *listener becomes -1 if the labels ask for none. Returns
+// 0, or -errno with a message.
+int vnc_port_listen(struct libvirt_call *call, const json_t *labels, int *listener);
+// Starts the process for a machine that runs. The caller closes `listener`, which may be -1.
+void vnc_port_serve(struct libvirt_call *call, const char *machine, const json_t *labels,
+                    int listener);
+// Returns the port of a running domain, or 0. If the domain asks for one that isn't open, as after
+// `ferry start`, the port is opened now, unless the client is read-only.
+unsigned vnc_port_provide(struct libvirt_call *call, const struct domain *domain);
+// The same for a machine that has just got a new process.
+void vnc_port_renew(struct libvirt_call *call, const char *machine);

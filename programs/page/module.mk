@@ -1,0 +1,14 @@
+# The web page. Only these goals and `make deb` need npm: without a built page, ferryd serves the API and a short notice.
+
+page: programs/page/node_modules/.package-lock.json
+	@cd programs/page && node build.mjs ../../$(BUILD_ROOT)/page
+
+# For `make test`, which must also work where npm or its packages are missing. The tests of the page then say so.
+page-if-possible:
+	@if command -v npm >/dev/null; then $(MAKE) --no-print-directory page || echo "no web page: its tests are skipped"; \
+	else echo "no web page, because npm is missing: its tests are skipped"; fi
+
+programs/page/node_modules/.package-lock.json: programs/page/package-lock.json
+	@command -v npm >/dev/null || { echo "make page: npm is missing; on Debian: apt-get install npm" >&2; exit 1; }
+	@cd programs/page && npm ci --silent
+.PHONY: page page-if-possible

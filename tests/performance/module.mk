@@ -1,0 +1,51 @@
+# Load generators of the benchmarks.
+
+NGHTTP2_LIBS := $(shell pkg-config --libs libnghttp2 2>/dev/null)
+
+$(B)/performance/store_load: $(B)/obj/tests/performance/store_load.o $(B)/libferry.a
+	@mkdir -p $(@D)
+	@echo "LINK $@"
+	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS) $(NGHTTP2_LIBS)
+
+-include $(B)/obj/tests/performance/store_load.d
+
+# Hosts whose machines have no processes (idle_cluster.sh, tests/cluster/test_many_hosts.sh).
+cluster-tests: $(B)/performance/simulated_hosts
+$(B)/performance/simulated_hosts: $(B)/obj/tests/performance/simulated_hosts.o $(B)/libferry.a
+	@mkdir -p $(@D)
+	@echo "LINK $@"
+	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)
+
+-include $(B)/obj/tests/performance/simulated_hosts.d
+
+# Arrivals at a simulated cluster, and a day of load (docs/internals/placement.md).
+$(B)/performance/placement_sim $(B)/performance/balance_sim: $(B)/performance/%: $(B)/obj/performance/%.o $(B)/libferry.a
+	@mkdir -p $(@D)
+	@echo "LINK $@"
+	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)
+placement-sim: $(B)/performance/placement_sim $(B)/performance/balance_sim
+
+-include $(B)/obj/tests/performance/placement_sim.d $(B)/obj/tests/performance/balance_sim.d
+.PHONY: placement-sim
+
+# What the kernel alone takes (docs/reference/all-figures.md).
+$(B)/performance/kernel_floor: $(B)/obj/tests/performance/kernel_floor.o
+	@mkdir -p $(@D)
+	@echo "LINK $@"
+	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^
+
+-include $(B)/obj/tests/performance/kernel_floor.d
+
+# What cases need besides ferry, by the beginning of their names. CASE is a name or a pattern, as store-*.
+BENCH_simulator := sim
+BENCH_placement := placement-sim
+BENCH_cluster := cluster-tests $(B)/performance/store_load
+BENCH_store := cluster-tests $(B)/performance/store_load
+BENCH_migrate := $(B)/performance/libvirt/libvirt_machine
+BENCH_image := linux
+BENCH_backup := stand-in
+BENCH_GROUPS := backup image simulator placement cluster store migrate
+bench: setup-bench
+	@$(MAKE) $(PARALLEL) all $(foreach group,$(BENCH_GROUPS),$(if $(or $(if $(CASE),,all),$(filter $(group)%,$(CASE))),$(BENCH_$(group))))
+	@tests/performance/run $(if $(CASE),--only '$(CASE)')
+.PHONY: bench
