@@ -23,6 +23,7 @@
 #include "host/machines/image_check.h"
 #include "host/machines/restore_check.h"
 #include "host/machines/run_record.h"
+#include "host/machines/running_disks.h"
 #include "host/pools/volumes.h"
 
 enum { PATH_SIZE = 32 };
@@ -167,7 +168,7 @@ static int worker_check_same_files(const char *runtime_dir, const char *name, st
         return r;
     const bool is_known = run_record_describe_running(&dir, name, &running);
     runtime_dir_close(&dir);
-    return is_known ? restore_check_same_files(&running, err) : 0;
+    return is_known ? running_disks_check_same_files(&running, err) : 0;
 }
 
 // A start writes an epoch file beside each writable disk.

@@ -206,19 +206,6 @@ static int restore_check_find_lock(const struct disk_config *disk, struct stat *
     return block_image_holder(fd, disk->read_only, holder, sizeof(holder));
 }
 
-int restore_check_same_files(const struct machine_config *running, struct error *err)
-{
-    for (unsigned i = 0; i < running->disk_count; i++) {
-        const struct disk_config *disk = &running->disks[i];
-        if (!disk->read_only && restore_check_find_lock(disk, &(struct stat){0}) == 0)
-            return error_set(err, ESTALE,
-                             "'%s' is no longer the file that the machine writes to: put that file "
-                             "back, or give its data up by stopping the machine",
-                             disk->path);
-    }
-    return 0;
-}
-
 // A disk that the running machine has under another name, or may have, counts as its own.
 static bool restore_check_may_own(const struct machine_config *running, const struct stat *file)
 {

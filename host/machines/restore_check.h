@@ -22,10 +22,6 @@ int restore_check_settings(const struct machine_config *config,
 int restore_check_files(const struct machine_config *config, struct error *err);
 // Checks that a file can be made at `path`. `what` names the file in the message.
 int restore_check_directory(const char *what, const char *path, struct error *err);
-// Returns -ESTALE if another file has taken the path of a disk that a running machine writes to.
-// Such a file lacks the machine's lock. Don't call this while the machine migrates, because it then
-// releases its locks.
-int restore_check_same_files(const struct machine_config *running, struct error *err);
 // Checks only the networks and the sockets.
 int restore_check_networks(const struct machine_config *config,
                            const struct machine_config *running, struct error *err);

@@ -8,6 +8,7 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/restore_check.h"
 #include "host/machines/run_record.h"
+#include "host/machines/running_disks.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
@@ -125,7 +126,7 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     int r = machine_snapshot_check_at_home(&home, err);
     // The restore would overwrite a file that the machine has never used.
     if (!r && is_known)
-        r = restore_check_same_files(&running, err);
+        r = running_disks_check_same_files(&running, err);
     if (r)
         return r;
     auto_close int record = -1;

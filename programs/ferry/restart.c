@@ -5,6 +5,7 @@
 #include "host/machines/forwarding.h"
 #include "host/machines/restore_check.h"
 #include "host/machines/run_record.h"
+#include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/command.h"
@@ -23,7 +24,7 @@ static int restart_check_running(const struct runtime_dir *dir, const char *runt
     auto_config struct machine_config running = {0};
     const bool is_known = run_record_describe_running(dir, name, &running);
     if (is_known && saved_migration_check(runtime_dir, name, NULL) == 0 &&
-        restore_check_same_files(&running, err) != 0)
+        running_disks_check_same_files(&running, err) != 0)
         return error_prefix(err, "'%s' runs on", name);
     if (restore_check_restart(config, is_known ? &running : NULL, err) != 0)
         return error_prefix(err, "'%s' runs on, because it couldn't start again", name);
