@@ -4,6 +4,8 @@
 #include <stdbool.h>
 #include <zstd.h>
 
+#include "base/library.h"
+
 #define ZSTD_LIBRARY_FUNCTIONS(X)                                                                  \
     X(ZSTD_compressCCtx)                                                                           \
     X(ZSTD_createCCtx)                                                                             \
@@ -15,9 +17,7 @@
     X(ZSTD_isError)
 
 struct zstd_library {
-#define ZSTD_LIBRARY_MEMBER(name) __typeof__(name) *name;
-    ZSTD_LIBRARY_FUNCTIONS(ZSTD_LIBRARY_MEMBER)
-#undef ZSTD_LIBRARY_MEMBER
+    ZSTD_LIBRARY_FUNCTIONS(LIBRARY_MEMBER)
 };
 
 // Written once, by the first call of zstd_library_load(). Read-only afterwards.

@@ -8,7 +8,7 @@
 #define CURL_DISABLE_TYPECHECK // its macros would replace the members of the table
 #include <curl/curl.h>
 
-#include "base/error.h"
+#include "base/library.h"
 
 #define CURL_LIBRARY_FUNCTIONS(X)                                                                  \
     X(curl_easy_cleanup)                                                                           \
@@ -29,15 +29,13 @@
     X(curl_slist_free_all)
 
 struct curl_library {
-#define CURL_LIBRARY_MEMBER(name) __typeof__(name) *name;
-    CURL_LIBRARY_FUNCTIONS(CURL_LIBRARY_MEMBER)
-#undef CURL_LIBRARY_MEMBER
+    CURL_LIBRARY_FUNCTIONS(LIBRARY_MEMBER)
 };
 
 // Set by curl_library_load(), and only read afterwards.
 extern struct curl_library curl_library;
 
-// Returns 0, or -ENOSYS with a message if this host has no libcurl. For processes with one thread.
+// Returns 0, or -ENOSYS with a message if this host has no libcurl.
 int curl_library_load(struct error *err);
 // For a helper's prepare(): loads the library, and enters a sandbox that keeps the network, and the
 // files that TLS and the resolver need. The helper should inherit CURL_LIBRARY_VARIABLES.

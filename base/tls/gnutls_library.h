@@ -13,7 +13,7 @@
 #include <gnutls/gnutls.h>
 #include <gnutls/x509.h>
 
-#include "base/error.h"
+#include "base/library.h"
 
 #define GNUTLS_LIBRARY_FUNCTIONS(X)                                                                \
     X(gnutls_alert_get)                                                                            \
@@ -132,9 +132,7 @@
     X(gnutls_x509_privkey_init)
 
 struct gnutls_library {
-#define GNUTLS_LIBRARY_MEMBER(name) __typeof__(name) *name;
-    GNUTLS_LIBRARY_FUNCTIONS(GNUTLS_LIBRARY_MEMBER)
-#undef GNUTLS_LIBRARY_MEMBER
+    GNUTLS_LIBRARY_FUNCTIONS(LIBRARY_MEMBER)
 };
 
 // Written once, by the first call of gnutls_library_load(). Read-only afterwards.

@@ -6,7 +6,7 @@
 
 #include <libnbd.h>
 
-#include "base/error.h"
+#include "base/library.h"
 
 #define NBD_LIBRARY_FUNCTIONS(X)                                                                   \
     X(nbd_add_meta_context)                                                                        \
@@ -35,9 +35,7 @@
     X(nbd_set_export_name)
 
 struct nbd_library {
-#define NBD_LIBRARY_MEMBER(name) __typeof__(name) *name;
-    NBD_LIBRARY_FUNCTIONS(NBD_LIBRARY_MEMBER)
-#undef NBD_LIBRARY_MEMBER
+    NBD_LIBRARY_FUNCTIONS(LIBRARY_MEMBER)
 };
 
 // Set once, by the first call of nbd_library_load(), and only read afterwards.

@@ -8,7 +8,7 @@
 #include <rados/librados.h>
 #include <rbd/librbd.h>
 
-#include "base/error.h"
+#include "base/library.h"
 
 #define RBD_LIBRARY_RADOS_FUNCTIONS(X)                                                             \
     X(rados_blocklist_add)                                                                         \
@@ -50,10 +50,8 @@
     X(rbd_watchers_list_cleanup)
 
 struct rbd_library {
-#define RBD_LIBRARY_MEMBER(name) __typeof__(name) *name;
-    RBD_LIBRARY_RADOS_FUNCTIONS(RBD_LIBRARY_MEMBER)
-    RBD_LIBRARY_RBD_FUNCTIONS(RBD_LIBRARY_MEMBER)
-#undef RBD_LIBRARY_MEMBER
+    RBD_LIBRARY_RADOS_FUNCTIONS(LIBRARY_MEMBER)
+    RBD_LIBRARY_RBD_FUNCTIONS(LIBRARY_MEMBER)
 };
 
 // Set once, by the first call of rbd_library_load(), and only read afterwards.

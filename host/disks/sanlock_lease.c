@@ -1,6 +1,5 @@
 #include "host/disks/sanlock_lease.h"
 
-#include <dlfcn.h>
 #include <limits.h>
 #include <sanlock.h>
 #include <sanlock_admin.h>
@@ -13,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/library.h"
 
 // ---- the library, which few hosts need ----
 
@@ -29,28 +29,12 @@
     X(sanlock_write_resource)
 
 static struct {
-#define MEMBER(name) __typeof__(name) *name; // NOLINT(bugprone-macro-parentheses)
-    SANLOCK_FUNCTIONS(MEMBER)
-#undef MEMBER
-    bool loaded;
+    SANLOCK_FUNCTIONS(LIBRARY_MEMBER)
 } library;
 
-// Only called by processes with one thread.
 static int sanlock_lease_load(struct error *err)
 {
-    void *handle = library.loaded ? NULL : dlopen("libsanlock_client.so.1", RTLD_NOW | RTLD_LOCAL);
-    if (library.loaded)
-        return 0;
-#define FIND(name)                                                                                 \
-    library.name = handle ? (__typeof__(name) *)dlsym(handle, #name) : NULL;                       \
-    if (!library.name)                                                                             \
-        return error_set(err, ENOSYS,                                                              \
-                         "shared disks need sanlock, which isn't installed (Debian: apt-get "      \
-                         "install sanlock)");
-    SANLOCK_FUNCTIONS(FIND)
-#undef FIND
-    library.loaded = true;
-    return 0;
+    return library_load(LIBRARY_SANLOCK, SANLOCK_FUNCTIONS(LIBRARY_NAME), &library, err);
 }
 
 // sanlock returns -errno or codes of its own.

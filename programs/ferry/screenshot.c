@@ -1,10 +1,10 @@
 // ferry screenshot
-#include <dlfcn.h>
 #include <png.h>
 #include <string.h>
 
 #include "base/cleanup.h"
 #include "base/files/whole_file.h"
+#include "base/library.h"
 #include "host/machines/screen_client.h"
 #include "programs/ferry/access/screen_link.h"
 #include "programs/ferry/command.h"
@@ -15,13 +15,11 @@ static int screenshot_write(const struct screen_copy *copy, const char *path, st
 {
     const char *ending = strrchr(path, '.');
     bool is_ppm = ending && strcasecmp(ending, ".ppm") == 0;
-    void *library = is_ppm ? NULL : dlopen("libpng16.so.16", RTLD_NOW | RTLD_LOCAL);
-    __typeof__(png_image_write_to_stdio) *write_png =
-        library ? dlsym(library, "png_image_write_to_stdio") : NULL;
-    if (!is_ppm && !write_png)
-        return error_set(err, ENOSYS,
-                         "this host has no libpng: install libpng16-16, or name a file that ends "
-                         "with .ppm");
+    struct {
+        LIBRARY_MEMBER(png_image_write_to_stdio)
+    } png = {0};
+    if (!is_ppm && library_load(LIBRARY_PNG, LIBRARY_NAME(png_image_write_to_stdio), &png, err))
+        return error_prefix(err, "only a file whose name ends with .ppm can be written");
     if (strcmp(path, "-") != 0 &&
         whole_file_check_kind(path, is_ppm ? "P6" : "\x89PNG", "picture in this format", err))
         return -err->code;
@@ -33,7 +31,7 @@ static int screenshot_write(const struct screen_copy *copy, const char *path, st
                        .height = copy->size.height,
                        .format = PNG_FORMAT_RGB};
     bool written = is_ppm ? screen_client_write_ppm(copy, file)
-                          : write_png(&image, file, 0, copy->pixels, 0, NULL);
+                          : png.png_image_write_to_stdio(&image, file, 0, copy->pixels, 0, NULL);
     if ((file == stdout ? fflush(file) : fclose(file)) != 0 || !written)
         return error_set_errno(err, errno, "writing '%s'", path);
     return 0;

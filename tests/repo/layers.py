@@ -405,11 +405,24 @@ def check_forks():
     return works and not faults
 
 
-def check_holes():
-    """A loop that ends when lseek() fails takes the rest of a disk for a hole."""
-    found = [name for name, text in sources("*.c") if re.search(r"lseek\([^;]*SEEK_(DATA|HOLE)", text)]
-    holds = found == ["base/files/file_range.c"]
-    print(f"{'ok' if holds else 'not ok'} - only file_range.c asks for a file's holes", *([] if holds else found), sep="\n# ")
+# What only one place does: the subject, a pattern and an example of it, the files or folders that may, and what others use.
+ONE_WAY = [
+    # A loop that ends when lseek() fails takes the rest of a disk for a hole.
+    ("asks for a file's holes", r"lseek\([^;]*SEEK_(DATA|HOLE)", "lseek(fd, 0, SEEK_DATA);", ["base/files/file_range.c"],
+     "base/files/file_range.h"),
+    ("loads libraries", r"\bdlm?open\(", 'dlopen("libz.so.1", 0);', ["base/library.c"], "base/library.h"),
+]
+
+
+def check_one_way():
+    code = {name: re.sub(r"//.*", "", text) for name, text in sources("*.[ch]")}
+    holds = True
+    for subject, pattern, example, places, instead in ONE_WAY:
+        found = [name for name, text in code.items() if re.search(pattern, text)]
+        faults = [f"{name}: use {instead}" for name in found if not name.startswith(tuple(places))]
+        works = found and re.search(pattern, example)
+        print(f"{'ok' if works and not faults else 'not ok'} - only the listed code {subject}", *faults, sep="\n# ")
+        holds = holds and works and not faults
     return holds
 
 
@@ -456,7 +469,7 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    others = [check_coverage(), check_descriptions(), check_removals(), check_forks(), check_holes(), check_density(), check_symbols()]
+    others = [check_coverage(), check_descriptions(), check_removals(), check_forks(), check_one_way(), check_density(), check_symbols()]
     return 1 if not all(others) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":

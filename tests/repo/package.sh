@@ -35,9 +35,12 @@ for script in packaging/debian/ferry.postrm packaging/debian/ferry.prerm; do
     check "$script" sh -n "$script"
 done
 # Each library that ferry loads when it needs it must be in the package's recommendations.
-for library in $(grep -ho 'dlopen("lib[a-z-]*' -r base devices host vmm | sed 's/.*"lib//' | sort -u); do
+libraries=$(sed -n 's/.*\] = {"lib\([a-z]*\).*/\1/p' base/library.c)
+check "each library of base/library.h is found in the table" \
+    test "$(echo "$libraries" | wc -w)" = "$(grep -c '^    LIBRARY_[A-Z0-9]*,' base/library.h | awk '{ print $1 - 1 }')"
+for library in $libraries; do
     case $library in
-    curl | gnutls | rados) continue ;; # the other name of curl-gnutls; linked; comes with librbd
+    gnutls) continue ;; # linked
     # Only suggested, with the programs that need them.
     rbd) check "lib$library" grep -q "librbd1" packaging/debian/control ;;
     sanlock) check "lib$library" grep -q "sanlock" packaging/debian/control ;;

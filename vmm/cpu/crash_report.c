@@ -3,13 +3,13 @@
 // Only this file loads capstone, and only when it is needed: its tables would cost each machine
 // more memory than all of ferry.
 #include <capstone/capstone.h>
-#include <dlfcn.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
 
+#include "base/library.h"
 #include "vmm/machine_internal.h"
 
 enum { CODE_BEFORE = 16, CODE_AFTER = 48, STACK_WORDS = 16 };
@@ -86,39 +86,23 @@ static size_t read_virtual(struct machine *m, const struct vcpu *v, uint64_t add
     return done;
 }
 
+#define CAPSTONE_FUNCTIONS(X) X(cs_close) X(cs_disasm) X(cs_free) X(cs_open)
+
 struct disassembler {
-    void *library;
+    CAPSTONE_FUNCTIONS(LIBRARY_MEMBER)
     csh handle;
-    size_t (*disasm)(csh, const uint8_t *, size_t, uint64_t, size_t, cs_insn **);
-    void (*free)(cs_insn *, size_t);
-    cs_err (*close)(csh *);
 };
 
 static bool open_disassembler(struct disassembler *d, const struct kvm_sregs *s)
 {
-    // The layout of cs_insn differs between versions, so only that of the header will do.
-    char name[32];
-    snprintf(name, sizeof(name), "libcapstone.so.%d", CS_API_MAJOR);
-    d->library = dlopen(name, RTLD_NOW | RTLD_LOCAL);
-    if (!d->library)
+    if (library_load(LIBRARY_CAPSTONE, CAPSTONE_FUNCTIONS(LIBRARY_NAME), d, NULL))
         return false;
-    cs_err (*open)(cs_arch, cs_mode, csh *) =
-        (cs_err(*)(cs_arch, cs_mode, csh *))dlsym(d->library, "cs_open");
-    d->disasm = (size_t (*)(csh, const uint8_t *, size_t, uint64_t, size_t, cs_insn **))dlsym(
-        d->library, "cs_disasm");
-    d->free = (void (*)(cs_insn *, size_t))dlsym(d->library, "cs_free");
-    d->close = (cs_err(*)(csh *))dlsym(d->library, "cs_close");
     cs_mode mode = CS_MODE_16;
     if (s->cs.l)
         mode = CS_MODE_64;
     else if (s->cs.db)
         mode = CS_MODE_32;
-    if (!open || !d->disasm || !d->free || !d->close ||
-        open(CS_ARCH_X86, mode, &d->handle) != CS_ERR_OK) {
-        dlclose(d->library);
-        return false;
-    }
-    return true;
+    return d->cs_open(CS_ARCH_X86, mode, &d->handle) == CS_ERR_OK;
 }
 
 static void crash_report_print_code(FILE *out, struct machine *m, const struct vcpu *v,
@@ -140,20 +124,19 @@ static void crash_report_print_code(FILE *out, struct machine *m, const struct v
     for (size_t i = 0; i < n && i < 16; i++)
         fprintf(out, " %02x", code[i]);
     fputc('\n', out);
-    struct disassembler d;
+    struct disassembler d = {0};
     if (!open_disassembler(&d, s)) {
         fprintf(out, "  (not disassembled: libcapstone.so.%d could not be loaded)\n", CS_API_MAJOR);
         return;
     }
     cs_insn *list = NULL;
-    size_t count = d.disasm(d.handle, code, n, ip, 8, &list);
+    size_t count = d.cs_disasm(d.handle, code, n, ip, 8, &list);
     for (size_t i = 0; i < count; i++)
         fprintf(out, "  %016" PRIx64 "  %s %s\n", list[i].address, list[i].mnemonic,
                 list[i].op_str);
     if (list)
-        d.free(list, count);
-    d.close(&d.handle);
-    dlclose(d.library);
+        d.cs_free(list, count);
+    d.cs_close(&d.handle);
 }
 
 static void print_stack(FILE *out, struct machine *m, const struct vcpu *v,

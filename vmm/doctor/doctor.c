@@ -3,7 +3,6 @@
 #include <sys/prctl.h>
 
 #include <cpuid.h>
-#include <dlfcn.h>
 #include <fcntl.h>
 #include <linux/io_uring.h>
 #include <linux/kvm.h>
@@ -16,6 +15,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/library.h"
 #include "base/optional_features.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/sandbox.h"
@@ -404,21 +404,20 @@ static void examine_images(struct examination *e)
 static void examine_screens(struct examination *e)
 {
     static const struct {
-        const char *file, *package, *consequence;
-    } libraries[] = {
-        {"libvncserver.so.1", "libvncserver1", "no viewer can show the screens of machines"},
-        {"libpng16.so.16", "libpng16-16", "screenshots can only be PPM files"}};
+        enum library library;
+        const char *consequence;
+    } libraries[] = {{LIBRARY_VNC, "no viewer can show the screens of machines"},
+                     {LIBRARY_PNG, "screenshots can only be PPM files"}};
     bool missing = optional_feature_is_absent("vnc");
     if (missing)
         doctor_find(e, DOCTOR_NOTE, "screens", libraries[0].consequence,
                     "this ferry was built without vnc");
     for (size_t i = missing ? 1 : 0; i < sizeof(libraries) / sizeof(libraries[0]); i++) {
-        if (dlopen(libraries[i].file, RTLD_LAZY | RTLD_LOCAL))
+        struct error why = {0};
+        if (library_load(libraries[i].library, "", NULL, &why) == 0)
             continue;
         missing = true;
-        doctor_find(e, DOCTOR_NOTE, "screens", libraries[i].consequence,
-                    "%s can't be loaded (Debian: apt-get install %s)", libraries[i].file,
-                    libraries[i].package);
+        doctor_find(e, DOCTOR_NOTE, "screens", libraries[i].consequence, "%s", why.message);
     }
     if (!missing)
         doctor_find(e, DOCTOR_GOOD, "screens", "", "the libraries for VNC and PNG are installed");

@@ -1,6 +1,5 @@
 #include "vmm/screen/vnc_login.h"
 
-#include <dlfcn.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <netinet/in.h>
@@ -11,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
+#include "base/library.h"
 #include "base/net/byte_pump.h"
 #include "base/net/tcp.h"
 #include "base/tls/tls_stream.h"
@@ -66,10 +66,8 @@ typedef void vnc_encrypt(unsigned char challenge[CHALLENGE_SIZE], const char *pa
 
 static vnc_encrypt *vnc_login_find_cipher(struct error *err)
 {
-    void *library = dlopen("libvncserver.so.1", RTLD_NOW | RTLD_LOCAL);
-    vnc_encrypt *function = library ? (vnc_encrypt *)dlsym(library, "rfbEncryptBytes") : NULL;
-    if (!function)
-        error_set(err, ENOSYS, "this host can't check VNC passwords: install libvncserver1");
+    vnc_encrypt *function = NULL;
+    library_load(LIBRARY_VNC, LIBRARY_NAME(rfbEncryptBytes), &function, err);
     return function;
 }
 

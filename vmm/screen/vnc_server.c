@@ -6,6 +6,7 @@
 #include <sys/resource.h>
 
 #include "base/cleanup.h"
+#include "base/library.h"
 #include "base/sandbox/helper_process.h"
 #include "base/utf8.h"
 #include "devices/screen/keys.h"
@@ -39,9 +40,7 @@ enum { MACHINE_FD = HELPER_FIRST_FD, VIEWER_FD }; // of the server and its watch
     F(rfbWriteExact)
 
 struct vnc_server {
-#define MEMBER(name) __typeof__(name) *name; // NOLINT(bugprone-macro-parentheses)
-    VNC_FUNCTIONS(MEMBER)
-#undef MEMBER
+    VNC_FUNCTIONS(LIBRARY_MEMBER)
     rfbScreenInfoPtr screen;
     rfbClientPtr viewer;
     struct vnc_keyboard keyboard;
@@ -202,20 +201,13 @@ static int vnc_receive_picture(struct vnc_server *server, struct error *err)
 
 static int vnc_load_library(struct vnc_server *server, struct error *err)
 {
-    void *library = dlopen("libvncserver.so.1", RTLD_NOW | RTLD_LOCAL);
-#define FIND(name)                                                                                 \
-    server->name = library ? (__typeof__(name) *)dlsym(library, #name) : NULL;                     \
-    if (!server->name)                                                                             \
-        return error_set(err, ENOSYS,                                                              \
-                         "the machine's host has no VNC server: install libvncserver1");
-    VNC_FUNCTIONS(FIND)
-#undef FIND
-    return 0;
+    int r = library_load(LIBRARY_VNC, VNC_FUNCTIONS(LIBRARY_NAME), server, err);
+    return r ? error_prefix(err, "the machine's host has no VNC server") : 0;
 }
 
 static int vnc_confine(void *name, struct error *err)
 {
-    struct vnc_server trial;
+    struct vnc_server trial = {0};
     int r = vnc_load_library(&trial, err);   // it stays in memory
     if (!dlsym(RTLD_DEFAULT, "__asan_init")) // the address sanitizer reserves terabytes
         setrlimit(RLIMIT_DATA, &(struct rlimit){MEMORY_LIMIT, MEMORY_LIMIT});

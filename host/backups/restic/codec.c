@@ -1,9 +1,9 @@
 #include "host/backups/restic/codec.h"
 
-#include <dlfcn.h>
 #include <gcrypt.h>
 
 #include "base/ids.h"
+#include "base/library.h"
 #include "base/text/hex.h"
 #include "base/zstd_library.h"
 
@@ -28,23 +28,18 @@ enum { MAC_SIZE = RESTIC_OVERHEAD - RESTIC_NONCE_SIZE, COMPRESSION_LEVEL = 1 };
 
 // Set by restic_codec_load(), and only read afterwards.
 static struct {
-// NOLINTNEXTLINE(bugprone-macro-parentheses): it declares a name
-#define MEMBER(name) __typeof__(name) *name;
-    GCRYPT_FUNCTIONS(MEMBER)
-#undef MEMBER
+    GCRYPT_FUNCTIONS(LIBRARY_MEMBER)
 } library;
 
 int restic_codec_load(struct error *err)
 {
-    bool found = true;
-#define FIND(name) found = found && handle && (library.name = dlsym(handle, #name));
-    void *handle = dlopen("libgcrypt.so.20", RTLD_NOW | RTLD_LOCAL);
-    GCRYPT_FUNCTIONS(FIND)
-#undef FIND
-    if (!found || !zstd_library_load() || !library.gcry_check_version("1.7.0"))
-        return error_set(
-            err, ENOSYS,
-            "backups need libgcrypt and libzstd (Debian: apt-get install libgcrypt20 libzstd1)");
+    int r = library_load(LIBRARY_GCRYPT, GCRYPT_FUNCTIONS(LIBRARY_NAME), &library, err);
+    if (r)
+        return r;
+    if (!library.gcry_check_version("1.7.0"))
+        return error_set(err, ENOSYS, "backups need libgcrypt 1.7 or newer");
+    if (!zstd_library_load())
+        return error_set(err, ENOSYS, "backups need libzstd (Debian: apt-get install libzstd1)");
     return 0;
 }
 

@@ -4,7 +4,6 @@
 
 #include <archive.h>
 #include <archive_entry.h>
-#include <dlfcn.h>
 #include <fcntl.h>
 #include <locale.h>
 #include <string.h>
@@ -13,6 +12,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
+#include "base/library.h"
 #include "base/sandbox/helper_process.h"
 #include "host/images/convert.h"
 #include "host/images/sparse.h"
@@ -51,16 +51,10 @@ struct archive_library {
 
 static int archive_prepare(void *arguments, struct error *err)
 {
-    struct archive_library *lib = arguments;
-    void *library = dlopen("libarchive.so.13", RTLD_NOW | RTLD_LOCAL);
-    if (!library)
-        return error_set(err, ENOSYS, "reading archives needs libarchive: install libarchive13");
-#define FIND(name)                                                                                 \
-    lib->name = (__typeof__(lib->name))dlsym(library, "archive_" #name);                           \
-    if (!lib->name)                                                                                \
-        return error_set(err, ENOSYS, "this host's libarchive has no function archive_" #name);
-    ARCHIVE_FUNCTIONS(FIND)
-#undef FIND
+#define ARCHIVE_NAME(name) LIBRARY_NAME(archive_##name)
+    int r = library_load(LIBRARY_ARCHIVE, ARCHIVE_FUNCTIONS(ARCHIVE_NAME), arguments, err);
+    if (r)
+        return r;
     setlocale(LC_CTYPE, "C.UTF-8"); // libarchive converts names to this character set
     setrlimit(RLIMIT_CPU, &(struct rlimit){CPU_SECONDS, CPU_SECONDS});
     return helper_enter_sandbox(NULL, err);

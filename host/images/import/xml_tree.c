@@ -1,12 +1,13 @@
 #include "host/images/import/xml_tree.h"
 
 #include <ctype.h>
-#include <dlfcn.h>
 #include <expat.h>
 #include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+#include "base/library.h"
 
 // Entities let a small document expand to many nodes and much text.
 enum { DEPTH_LIMIT = 64, NODES_LIMIT = 500000, BYTES_LIMIT = 64 << 20 };
@@ -28,29 +29,18 @@ enum { DEPTH_LIMIT = 64, NODES_LIMIT = 500000, BYTES_LIMIT = 64 << 20 };
     X(XML_SetUserData)
 
 struct expat {
-#define EXPAT_MEMBER(name) __typeof__(name) *name; // NOLINT(bugprone-macro-parentheses)
-    EXPAT_FUNCTIONS(EXPAT_MEMBER)
-#undef EXPAT_MEMBER
+    EXPAT_FUNCTIONS(LIBRARY_MEMBER)
 };
 
 static int xml_load_expat(struct expat *expat, struct error *err)
 {
-    void *library = dlopen("libexpat.so.1", RTLD_NOW | RTLD_LOCAL);
-    if (!library)
-        return error_set(err, ENOSYS, "reading XML needs libexpat: install libexpat1");
-#define FIND(name)                                                                                 \
-    expat->name = (__typeof__(name) *)dlsym(library, #name);                                       \
-    if (!expat->name)                                                                              \
-        return error_set(err, ENOSYS, "this host's libexpat has no function " #name);
-    EXPAT_FUNCTIONS(FIND)
-#undef FIND
-    return 0;
+    return library_load(LIBRARY_EXPAT, EXPAT_FUNCTIONS(LIBRARY_NAME), expat, err);
 }
 #pragma GCC diagnostic pop
 
 int xml_tree_load_library(struct error *err)
 {
-    struct expat expat;
+    struct expat expat = {0};
     return xml_load_expat(&expat, err);
 }
 
