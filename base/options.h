@@ -109,7 +109,7 @@ struct option_spec {
     OPTION_ROW(option, value, OPTION_CALL, .call = (function), .help = __VA_ARGS__)
 #define MEMBER_CALL_OPTION(option, value, function, type, member, ...)                             \
     CALL_OPTION(option, value, function, __VA_ARGS__, .offset = offsetof(type, member))
-#define KEY_OPTION(option, value, function, which, type, member, ...)                              \
+#define KEYED_OPTION(option, value, function, which, type, member, ...)                            \
     OPTION_ROW(option, value, OPTION_CALL, .call_with_key = (function), .key = (which),            \
                .offset = offsetof(type, member), .help = __VA_ARGS__)
 // NOLINTEND(bugprone-macro-parentheses)

@@ -54,7 +54,7 @@ static int bench_refuse_form(void *values, const char *text, struct error *err)
 }
 
 #define BENCH_OPTION(option, value, ...)                                                           \
-    KEY_OPTION(option, value, bench_add_text, option, struct bench_options, request, __VA_ARGS__)
+    KEYED_OPTION(option, value, bench_add_text, option, struct bench_options, request, __VA_ARGS__)
 
 static const struct option_spec bench_options[] = {
     NUMBER_OPTION("runs", "N", struct bench_options, runs,

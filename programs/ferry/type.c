@@ -3,13 +3,11 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "devices/screen/key_text.h"
+#include "host/machines/screen_client.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/text/output.h"
-
-// These come last: Linux's key codes have a KEY_OPTION of their own.
-#include "devices/screen/key_text.h"
-#include "host/machines/screen_client.h"
 #include "vmm/control/control_screen.h"
 
 struct type_options {

@@ -135,31 +135,31 @@ static int tenant_set_rule(void *params, const char *key, const char *text, stru
 }
 
 static const struct option_spec set_options[] = {
-    KEY_OPTION("machines", "NUMBER", tenant_set_amount, "machines", struct common_options, params,
-               "maximum number of machines"),
-    KEY_OPTION("cpus", "NUMBER", tenant_set_amount, "cpus", struct common_options, params,
-               "maximum total vCPUs of the tenant's running machines"),
-    KEY_OPTION("memory", "SIZE", tenant_set_amount, "memory", struct common_options, params,
-               "maximum total memory of the tenant's running machines"),
-    KEY_OPTION("disk", "SIZE", tenant_set_amount, "disk", struct common_options, params,
-               "maximum total disk size of all the tenant's machines"),
+    KEYED_OPTION("machines", "NUMBER", tenant_set_amount, "machines", struct common_options, params,
+                 "maximum number of machines"),
+    KEYED_OPTION("cpus", "NUMBER", tenant_set_amount, "cpus", struct common_options, params,
+                 "maximum total vCPUs of the tenant's running machines"),
+    KEYED_OPTION("memory", "SIZE", tenant_set_amount, "memory", struct common_options, params,
+                 "maximum total memory of the tenant's running machines"),
+    KEYED_OPTION("disk", "SIZE", tenant_set_amount, "disk", struct common_options, params,
+                 "maximum total disk size of all the tenant's machines"),
     MEMBER_CALL_OPTION(
         "label", "LABEL=NUMBER", set_label, struct common_options, params,
         "how many machines with this label may run, such as license:sql=4; can be repeated"),
-    KEY_OPTION("networks", "NET[,NET]...", tenant_set_rule, "networks", struct common_options,
-               params,
-               "the networks that the tenant's machines may reach from their next start, as in "
-               "`--net user,allow=...`; default removes the rule (internet,private)"),
-    KEY_OPTION("accept-from", "CLIENT", tenant_set_rule, "accept_from", struct common_options,
-               params,
-               "let another cluster migrate machines to this tenant, using the certificate of this "
-               "client of the tenant; none turns this off"),
-    KEY_OPTION("accept-pool", "POOL", tenant_set_rule, "accept_pool", struct common_options, params,
-               "the directory pool for the disks of machines from another cluster"),
-    KEY_OPTION("accept-kernels", "DIR", tenant_set_rule, "accept_kernels", struct common_options,
-               params,
-               "where hosts look up, by file name, the kernels of such machines that boot without "
-               "firmware (none)"),
+    KEYED_OPTION("networks", "NET[,NET]...", tenant_set_rule, "networks", struct common_options,
+                 params,
+                 "the networks that the tenant's machines may reach from their next start, as in "
+                 "`--net user,allow=...`; default removes the rule (internet,private)"),
+    KEYED_OPTION(
+        "accept-from", "CLIENT", tenant_set_rule, "accept_from", struct common_options, params,
+        "let another cluster migrate machines to this tenant, using the certificate of this "
+        "client of the tenant; none turns this off"),
+    KEYED_OPTION("accept-pool", "POOL", tenant_set_rule, "accept_pool", struct common_options,
+                 params, "the directory pool for the disks of machines from another cluster"),
+    KEYED_OPTION(
+        "accept-kernels", "DIR", tenant_set_rule, "accept_kernels", struct common_options, params,
+        "where hosts look up, by file name, the kernels of such machines that boot without "
+        "firmware (none)"),
     OPTIONS_COMMON,
     {0},
 };
