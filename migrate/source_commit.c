@@ -5,6 +5,7 @@
 #include <time.h>
 
 #include "base/log.h"
+#include "base/retry.h"
 #include "migrate/source_internal.h"
 #include "vmm/machine_lease.h"
 
@@ -32,9 +33,9 @@ static int read_outcome(struct channel *channel, char *reason, size_t size)
 static int ask_outcome(struct migration_source *s, char *reason, size_t size)
 {
     uint64_t limit = s->arbiter.present ? ASK_LIMIT_WITH_ARBITER : ASK_LIMIT;
-    uint64_t give_up = clock_monotonic_ns() + limit;
-    int rc = -ETIMEDOUT;
-    while (clock_monotonic_ns() < give_up) {
+    struct retry retry = retry_begin(limit / NSEC_PER_MSEC, 200);
+    int rc;
+    do {
         struct channel query = {.fd = -1};
         struct error err = {0};
         rc = source_open(s, &query, &s->params.target, MIGRATE_ROLE_QUERY, 0, &err);
@@ -43,11 +44,7 @@ static int ask_outcome(struct migration_source *s, char *reason, size_t size)
             rc = read_outcome(&query, reason, size);
         }
         channel_close(&query);
-        if (rc >= 0)
-            return rc;
-        struct timespec pause = {.tv_nsec = 200 * (long)NSEC_PER_MSEC};
-        nanosleep(&pause, NULL);
-    }
+    } while (rc < 0 && retry_pause(&retry));
     return rc;
 }
 

@@ -14,6 +14,7 @@
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
 #include "base/loop_call.h"
+#include "base/retry.h"
 #include "base/wait_ready.h"
 #include "base/zstd_library.h"
 #include "migrate/acceptor.h"
@@ -510,18 +511,17 @@ static void start_on_main(void *opaque)
 static int target_start_machine(struct migration_target *t, bool running, struct error *err)
 {
     struct main_call call = {.target = t, .running = running, .err = err};
-    uint64_t give_up = clock_monotonic_ns() + DISK_LIMIT;
+    struct retry retry =
+        retry_begin(t->arbiter.present ? RETRY_FOREVER : DISK_LIMIT / NSEC_PER_MSEC, 20);
     for (;;) {
         // The source unlocked its disks before COMMIT, but another process may hold a lock.
         loop_call(t->main, acquire_on_main, &call);
         if (call.result == 0)
             break;
         // With a lease, this waits for the last I/O of the previous owner, however long it takes.
-        bool late = t->arbiter.present ? call.result != -EAGAIN : clock_monotonic_ns() > give_up;
-        if (late || atomic_load(&t->ending))
+        bool is_hopeless = t->arbiter.present && call.result != -EAGAIN;
+        if (is_hopeless || atomic_load(&t->ending) || !retry_pause(&retry))
             return call.result;
-        struct timespec pause = {.tv_nsec = 20 * (long)NSEC_PER_MSEC};
-        nanosleep(&pause, NULL);
     }
     loop_call(t->main, start_on_main, &call);
     return call.result;

@@ -9,9 +9,9 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/clock.h"
+#include "base/retry.h"
 
-#define BUSY_LIMIT (2 * NSEC_PER_SEC)
+enum { BUSY_MS = 2000 };
 enum { QUEUE = 100 };
 
 struct name {
@@ -68,19 +68,16 @@ static int report_holder(const struct name *name, struct error *err)
 
 int machine_lock_take(const char *host, const struct uuid *uuid, struct error *err)
 {
-    const struct timespec pause = {.tv_nsec = 20 * (long)NSEC_PER_MSEC};
     const struct name name = name_of(host, uuid);
-    uint64_t give_up = clock_monotonic_ns() + BUSY_LIMIT;
+    struct retry retry = retry_begin(BUSY_MS, 20);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0), r = 0;
     if (fd < 0)
         return error_set_errno(err, errno, "locking the machine");
     while (!r && bind(fd, (const struct sockaddr *)&name.address, name.length) != 0) {
         if (errno != EADDRINUSE)
             r = error_set_errno(err, errno, "locking the machine");
-        else if (clock_monotonic_ns() >= give_up)
+        else if (!retry_pause(&retry))
             r = report_holder(&name, err);
-        else
-            nanosleep(&pause, NULL);
     }
     // Only a listening socket tells others whose it is.
     if (!r && listen(fd, QUEUE) != 0)

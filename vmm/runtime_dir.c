@@ -11,13 +11,13 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/bounded_read.h"
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "base/process/fatal_signal.h"
+#include "base/retry.h"
 #include "vmm/recorded_process.h"
 
 // A machine under an attacker's control can write what it likes to exit.json.
@@ -190,10 +190,10 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
                     RUNTIME_SHARED_FILE_MODE);
     if (fd < 0)
         return error_set_errno(err, errno, "opening '%s/.lock'", dir->path);
-    uint64_t limit = clock_monotonic_ns() + LIST_LOCK_WAIT_SECONDS * NSEC_PER_SEC;
+    struct retry retry = retry_begin(LIST_LOCK_WAIT_SECONDS * 1000ull, 2);
     int r;
-    while ((r = lock_try(fd)) == -EAGAIN && clock_monotonic_ns() < limit)
-        nanosleep(&(struct timespec){.tv_nsec = 2 * NSEC_PER_MSEC}, NULL);
+    while ((r = lock_try(fd)) == -EAGAIN && retry_pause(&retry))
+        continue;
     if (!r)
         return fd;
     close(fd);
@@ -502,16 +502,15 @@ static int open_lock(const struct runtime_dir *dir, const char *name)
 
 int runtime_dir_await_receiver(const struct runtime_dir *dir, const char *name, struct error *err)
 {
-    enum { LIMIT_SECONDS = 10, POLL_MS = 10 };
-    const uint64_t end = clock_monotonic_ns() + LIMIT_SECONDS * NSEC_PER_SEC;
+    enum { LIMIT_MS = 10000, POLL_MS = 10 };
+    struct retry retry = retry_begin(LIMIT_MS, POLL_MS);
     auto_close int lock_fd = open_lock(dir, name);
     while (lock_fd >= 0 && lock_is_of_receiver(lock_fd)) {
-        if (clock_monotonic_ns() > end)
+        if (!retry_pause(&retry))
             return error_set(err, EBUSY,
                              "another migration is still bringing a machine named '%s' to this "
                              "host: wait for its end, or cancel it on its source",
                              name);
-        clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
     }
     return 0;
 }

@@ -11,10 +11,10 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/log.h"
+#include "base/retry.h"
 
-#define BUSY_LIMIT (2 * NSEC_PER_SEC) // how long to wait until another listener at this path ends
+enum { BUSY_MS = 2000 }; // how long to wait until another listener at this path ends
 
 static int fill_address(struct sockaddr_un *address, const char *path, struct error *err)
 {
@@ -81,8 +81,7 @@ static int report_busy(const char *path, struct error *err)
 // end, such as the helper of a machine that was just killed.
 static int bind_path(int fd, const struct sockaddr_un *address, const char *path, struct error *err)
 {
-    const struct timespec pause = {.tv_nsec = 20 * (long)NSEC_PER_MSEC};
-    uint64_t give_up = clock_monotonic_ns() + BUSY_LIMIT;
+    struct retry retry = retry_begin(BUSY_MS, 20);
     while (bind(fd, (const struct sockaddr *)address, sizeof(*address)) != 0) {
         if (errno != EADDRINUSE)
             return error_set_errno(err, errno, "creating the socket '%s'", path);
@@ -91,9 +90,8 @@ static int bind_path(int fd, const struct sockaddr_un *address, const char *path
             continue;
         if (r != -EBUSY)
             return r;
-        if (clock_monotonic_ns() >= give_up)
+        if (!retry_pause(&retry))
             return report_busy(path, err);
-        nanosleep(&pause, NULL);
     }
     return 0;
 }

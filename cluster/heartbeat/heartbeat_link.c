@@ -16,6 +16,7 @@
 #include "base/control/descriptor_message.h"
 #include "base/process/own_program.h"
 #include "base/process/run_program.h"
+#include "base/retry.h"
 #include "cluster/heartbeat/heartbeat.h"
 
 enum { GREETING_MS = 2000, START_MS = 20000, END_MS = 3000, END_POLL_MS = 5 };
@@ -97,8 +98,9 @@ bool heartbeat_link_end(struct heartbeat_link *link)
         program_wait_within(link->child, END_MS, &(int){0});
         link->child = 0;
     }
-    for (int ms = 0; runs && (runs = heartbeat_kill(link->data)) && ms < END_MS; ms += END_POLL_MS)
-        poll(NULL, 0, END_POLL_MS);
+    struct retry retry = retry_begin(END_MS, END_POLL_MS);
+    while (runs && (runs = heartbeat_kill(link->data)) && retry_pause(&retry))
+        continue;
     if (runs || link->page || link->promised_all == UINT64_MAX)
         heartbeat_link_replace_page(link, NULL, runs ? UINT64_MAX : clock_boottime_ns());
     link->is_outdated = false;

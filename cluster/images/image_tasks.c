@@ -8,6 +8,7 @@
 
 #include "base/background.h"
 #include "base/clock.h"
+#include "base/retry.h"
 #include "cluster/images/image_fetch.h"
 #include "cluster/images/image_wire.h"
 #include "cluster/worker/cluster_machine.h"
@@ -17,8 +18,8 @@
 enum {
     WAIT_SECONDS = 3600, // longest wait for another host that claims to be downloading
     IMPORT_SECONDS = 3,  // wait for the record of an image that was only just imported
-    REMOVAL_TRIES = 15,  // one each second
-    SPARE_PART = 20,     // 1/20 of the file system is kept free by evicting images
+    REMOVAL_MS = 14000,
+    SPARE_PART = 20, // 1/20 of the file system is kept free by evicting images
 };
 
 // The worker dies with ferryd, because a restarted ferryd starts its own workers.
@@ -38,17 +39,17 @@ static int image_task_remove(struct image_context *context, const char *digest, 
     int r = saved_machine_protect_images(NULL, &inventory, &store, err);
     if (r)
         return r;
-    for (unsigned tries = 1;; tries++) {
+    struct retry retry = retry_begin(REMOVAL_MS, 1000);
+    do {
         struct image image;
         r = image_store_remove(&store, digest, err);
-        if (r != -EBUSY || tries == REMOVAL_TRIES ||
-            image_store_find(context->store, digest, &image, NULL))
+        if (r != -EBUSY || image_store_find(context->store, digest, &image, NULL))
             return r;
         image_release(&image);
         if (image.users || inventory_check_image(&inventory, image.path, NULL) != 0)
             return r;
-        sleep(1);
-    }
+    } while (retry_pause(&retry));
+    return r;
 }
 
 // ---- space ----

@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "cluster/worker/snapshot_op.h"
 #include "host/backups/backup.h"
 
@@ -46,15 +47,14 @@ int cluster_backups_ask_target(const char *runtime_dir, const char *location,
                                struct backup_target *target, struct error *err)
 {
     json_auto_t *secrets = NULL;
-    for (unsigned waited_ms = 0;; waited_ms += PAUSE_MS) {
+    struct retry retry = retry_begin(DAEMON_MS, PAUSE_MS);
+    do {
         *err = (struct error){0};
         if (!cluster_backups_call_daemon(runtime_dir, "backup.secrets",
                                          json_pack("{s:s}", "location", location), &secrets, err))
             return cluster_backups_take_target(secrets, target, err);
-        if (!error_is(err, "busy") || waited_ms >= DAEMON_MS)
-            return -err->code;
-        clock_sleep_ns(PAUSE_MS * NSEC_PER_MSEC); // a member lends them to a client host
-    }
+    } while (error_is(err, "busy") && retry_pause(&retry)); // a member lends them to a client host
+    return -err->code;
 }
 
 // ---- jobs ----

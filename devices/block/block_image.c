@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/files/confined_path.h"
+#include "base/retry.h"
 
 void block_files_close(struct block_files *files)
 {
@@ -189,13 +190,12 @@ int block_image_lock(int fd, const char *path, bool read_only, struct error *err
 
 int block_image_claim(int fd, const char *path, bool read_only, struct error *err)
 {
-    enum { PAUSE_MS = 10, TRIES = 200 };
+    enum { LIMIT_MS = 2000, PAUSE_MS = 10 };
     char holder[80];
-    for (int i = 0; i < TRIES && block_image_holder(fd, read_only, holder, sizeof(holder)); i++) {
-        if (holder[0])
-            break;
-        nanosleep(&(struct timespec){.tv_nsec = PAUSE_MS * 1000000L}, NULL);
-    }
+    struct retry retry = retry_begin(LIMIT_MS, PAUSE_MS);
+    while (block_image_holder(fd, read_only, holder, sizeof(holder)) && !holder[0] &&
+           retry_pause(&retry))
+        continue;
     return block_image_lock(fd, path, read_only, err);
 }
 

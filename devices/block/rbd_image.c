@@ -7,7 +7,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "base/clock.h"
+#include "base/retry.h"
 #include "devices/block/rbd_library.h"
 
 // Ceph reports this to a client on the blocklist.
@@ -207,14 +207,11 @@ static bool rbd_image_is_alive(struct rbd_image *i, const struct holder *holder)
 static int await_lock_transfer(struct rbd_image *i, const struct owner *previous,
                                struct holder *holder, struct error *err)
 {
-    const struct timespec pause = {.tv_nsec = PAUSE_MS * (long)NSEC_PER_MSEC};
-    uint64_t end = clock_monotonic_ns() + LOCK_TRANSFER_MS * NSEC_PER_MSEC;
+    struct retry retry = retry_begin(LOCK_TRANSFER_MS, PAUSE_MS);
     int r = rbd_image_find_holder(i, holder, err);
     while (r > 0 && previous && strcmp(holder->client, previous->client) == 0 &&
-           clock_monotonic_ns() < end) {
-        nanosleep(&pause, NULL);
+           retry_pause(&retry))
         r = rbd_image_find_holder(i, holder, err);
-    }
     return r;
 }
 

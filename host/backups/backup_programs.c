@@ -8,13 +8,13 @@
 #include <sys/wait.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/files/file_range.h"
 #include "base/files/temporary_directory.h"
 #include "base/ids.h"
 #include "base/process/program_log.h"
 #include "base/process/run_program.h"
+#include "base/retry.h"
 #include "base/sandbox/confined_spawn.h"
 #include "base/text/hex.h"
 #include "base/text/text_list.h"
@@ -347,9 +347,9 @@ static const char *rclone_advise(const char *reason)
 // rclone reports its port only in its log.
 static int rclone_await_port(struct backup_route *route, struct error *err)
 {
-    const uint64_t end = clock_monotonic_ns() + RCLONE_START_SECONDS * NSEC_PER_SEC;
+    struct retry retry = retry_begin(RCLONE_START_SECONDS * 1000ull, RCLONE_POLL_MS);
     char log[LOG_SIZE], reason[300];
-    for (; clock_monotonic_ns() < end; clock_sleep_ns(RCLONE_POLL_MS * NSEC_PER_MSEC)) {
+    do {
         const char *line = programs_cut_line(programs_read_log(route->rclone_log, "", log),
                                              "Serving restic REST API on");
         unsigned port;
@@ -364,7 +364,7 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
         (void)!ftruncate(route->rclone_log, lseek(route->rclone_log, 0, SEEK_CUR));
         program_read_reason(route->rclone_log, reason, sizeof(reason));
         return error_set(err, EIO, "rclone failed: %s%s", reason, rclone_advise(reason));
-    }
+    } while (retry_pause(&retry));
     return error_set(err, ETIMEDOUT, "rclone hasn't reached the storage within %d s",
                      RCLONE_START_SECONDS);
 }

@@ -13,6 +13,7 @@
 #include "base/control/descriptor_message.h"
 #include "base/files/bounded_read.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "base/units.h"
 #include "base/wait_ready.h"
 #include "devices/block/block_image.h"
@@ -57,14 +58,12 @@ static int source_running_call(const struct backup_reading *b, const char *metho
                                const int *fds, unsigned count, json_t **result, struct error *err)
 {
     int r;
-    for (unsigned waited = 0;; waited += BUSY_POLL_MS) {
+    struct retry retry = retry_begin(BUSY_MS, BUSY_POLL_MS);
+    do {
         *err = (struct error){0};
         r = control_client_call(b->client, method, json_incref(params), fds, count, CALL_MS, result,
                                 err);
-        if (!r || !error_is(err, "busy") || waited >= BUSY_MS)
-            break;
-        clock_sleep_ns(BUSY_POLL_MS * NSEC_PER_MSEC);
-    }
+    } while (r && error_is(err, "busy") && retry_pause(&retry));
     json_decref(params);
     return source_running_explain(r, err);
 }

@@ -9,8 +9,8 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/files/data_dir.h"
+#include "base/retry.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/disk_right.h"
@@ -54,8 +54,9 @@ void lock_helper_await_last_io(const char *path)
 {
     const struct block_file_config writable = {0};
     auto_close int fd = block_nbd_is_address(path) ? -1 : block_image_open(path, &writable, NULL);
+    struct retry retry = retry_begin(RETRY_FOREVER, IO_CHECK_MS);
     while (fd >= 0 && block_image_lock(fd, path, false, NULL) == -EAGAIN)
-        clock_sleep_ns(IO_CHECK_MS * NSEC_PER_MSEC);
+        retry_pause(&retry);
 }
 
 int lock_helper_run(void *arguments, struct error *err)

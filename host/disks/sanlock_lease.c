@@ -1,5 +1,7 @@
 #include "host/disks/sanlock_lease.h"
 
+#include <stddef.h> // sanlock.h needs it
+
 #include <limits.h>
 #include <sanlock.h>
 #include <sanlock_admin.h>
@@ -13,6 +15,7 @@
 
 #include "base/clock.h"
 #include "base/library.h"
+#include "base/retry.h"
 
 // ---- the library, which few hosts need ----
 
@@ -80,8 +83,8 @@ static enum membership find_membership(const char name[SANLK_NAME_LEN])
 
 int sanlock_join(const char *directory, const char *host, struct error *err)
 {
-    uint64_t give_up = clock_monotonic_ns() + JOIN_MS * NSEC_PER_MSEC,
-             number = sanlock_lease_number_of(host);
+    struct retry retry = retry_begin(JOIN_MS, JOIN_CHECK_MS);
+    uint64_t number = sanlock_lease_number_of(host);
     struct sanlk_lockspace space = {0};
     uint32_t timeout;
     int r = sanlock_lease_load(err);
@@ -97,7 +100,7 @@ int sanlock_join(const char *directory, const char *host, struct error *err)
         enum membership now = find_membership(space.name);
         if (now == MEMBER_OF)
             return 0;
-        if (clock_monotonic_ns() > give_up)
+        if (clock_monotonic_ns() > retry.deadline_ns)
             return error_set(err, EINPROGRESS, "this host is still joining the lockspace in '%s'",
                              directory);
         if (now == ABSENT) {
@@ -107,7 +110,7 @@ int sanlock_join(const char *directory, const char *host, struct error *err)
             if (r < 0 && r != -EEXIST && r != -EINPROGRESS && r != -EAGAIN)
                 return sanlock_lease_fail(r, "joining the lockspace", space.host_id_disk.path, err);
         }
-        clock_sleep_ns(JOIN_CHECK_MS * NSEC_PER_MSEC);
+        retry_pause(&retry);
     }
 }
 

@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/guest_link/guest_stream.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "base/wait_ready.h"
 #include "host/machines/machine_client.h"
 #include "vmm/control/guest_hub.h"
@@ -132,13 +133,14 @@ static void client_attach(struct guest_client *c, int fd)
 
 static void client_reconnect(struct guest_client *c)
 {
-    const uint64_t end = clock_monotonic_ns() + GUEST_RECONNECT_MS * NSEC_PER_MSEC;
+    struct retry retry = retry_begin(GUEST_RECONNECT_MS, REDIAL_MS);
     int fd = c->dial && !c->state.has_ended ? -EAGAIN : -ESRCH;
     user_stream_close(&c->socket);
-    while (fd < 0 && fd != -ESRCH && !c->is_closing && clock_monotonic_ns() < end) {
+    for (bool has_time = true; fd < 0 && fd != -ESRCH && !c->is_closing && has_time;) {
         pthread_mutex_unlock(&c->lock);
-        clock_sleep_ns(REDIAL_MS * NSEC_PER_MSEC);
-        fd = c->dial(c->opaque, &(struct error){0});
+        has_time = retry_pause(&retry);
+        if (has_time)
+            fd = c->dial(c->opaque, &(struct error){0});
         pthread_mutex_lock(&c->lock);
     }
     if (fd >= 0)

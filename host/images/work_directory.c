@@ -9,9 +9,9 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/files/directory_names.h"
 #include "base/ids.h"
+#include "base/retry.h"
 #include "host/images/store_internal.h"
 
 // NFS and FUSE give such a name to a deleted file that is open, and remove it a moment after it was
@@ -23,16 +23,16 @@ static bool image_is_hidden_file(const char *name)
 
 static int image_remove_directory(int dir, const char *path)
 {
-    enum { TRIES = 200, PAUSE_MS = 10 };
-    for (unsigned tries = 0; unlinkat(dir, path, AT_REMOVEDIR) != 0; tries++) {
+    enum { LIMIT_MS = 2000, PAUSE_MS = 10 };
+    struct retry retry = retry_begin(LIMIT_MS, PAUSE_MS);
+    while (unlinkat(dir, path, AT_REMOVEDIR) != 0) {
         const int code = errno;
         auto_free char **names = code == ENOTEMPTY ? directory_names(dir, path) : NULL;
-        bool will_go = names && tries < TRIES;
+        bool will_go = names != NULL;
         for (char **name = names; name && *name; name++)
             will_go &= image_is_hidden_file(*name);
-        if (!will_go)
+        if (!will_go || !retry_pause(&retry))
             return -code;
-        clock_sleep_ns(PAUSE_MS * NSEC_PER_MSEC);
     }
     return 0;
 }

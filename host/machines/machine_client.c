@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "base/wait_ready.h"
 #include "host/machines/run_record.h"
 
@@ -102,19 +103,16 @@ int machine_client_open_process(const struct runtime_dir *dir, const char *name,
 
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms)
 {
-    uint64_t limit =
-        timeout_ms < 0 ? UINT64_MAX : clock_monotonic_ns() + (uint64_t)timeout_ms * NSEC_PER_MSEC;
-    uint64_t pause_ns = NSEC_PER_MSEC;
+    struct retry retry = retry_begin(timeout_ms < 0 ? RETRY_FOREVER : (uint64_t)timeout_ms, 1);
+    retry.longest_pause_ns = 50 * NSEC_PER_MSEC;
     while (runtime_dir_is_alive(dir, name) == 1) {
-        if (clock_monotonic_ns() >= limit)
+        if (clock_monotonic_ns() >= retry.deadline_ns)
             return false;
         auto_close int process = machine_client_open_process(dir, name, NULL);
         if (process >= 0)
-            wait_ready(process, POLLIN, limit);
+            wait_ready(process, POLLIN, retry.deadline_ns);
         // While a machine starts or ends, only its lock shows that it is alive.
-        clock_sleep_ns(pause_ns);
-        if (pause_ns < 50 * NSEC_PER_MSEC)
-            pause_ns += pause_ns / 4;
+        retry_pause(&retry);
     }
     return true;
 }

@@ -4,13 +4,13 @@
 #include <string.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/crc32c.h"
 #include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "host/disks/relocation.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_kill.h"
@@ -138,11 +138,12 @@ static int saved_memory_copy(struct control_client *client, const char *path, st
 // The server of a qcow2 disk writes to the file once more after the machine's end.
 static void saved_memory_await_server(const struct disk_config *disk)
 {
-    for (unsigned waited = 0; disk->is_qcow2 && waited < SERVER_END_MS; waited += POLL_MS) {
+    struct retry retry = retry_begin(SERVER_END_MS, POLL_MS);
+    while (disk->is_qcow2) {
         auto_chain struct qcow2_chain chain = {0};
-        if (qcow2_chain_open(&chain, disk, true, &(struct error){0}) != -EAGAIN)
+        if (qcow2_chain_open(&chain, disk, true, &(struct error){0}) != -EAGAIN ||
+            !retry_pause(&retry))
             return;
-        clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
     }
 }
 

@@ -11,11 +11,12 @@
 #include <sys/sysmacros.h>
 
 #include "base/cleanup.h"
+#include "base/retry.h"
 #include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
 
 #define MACVTAP_NAME "macvtap0"
-enum { BUSY_TRIES = 250, BUSY_PAUSE_US = 20000 };
+enum { BUSY_MS = 5000, BUSY_PAUSE_MS = 20 };
 
 int macvtap_check(const char *card, struct error *err)
 {
@@ -132,13 +133,13 @@ int macvtap_set_address(const char *card, int fd, const uint8_t mac[6], struct e
     char text[NET_MAC_TEXT_SIZE];
     memcpy(request.ifr_hwaddr.sa_data, mac, 6);
     // The kernel removes the macvtap of the machine's last process a moment after its end.
-    for (int tries = 0; tries < BUSY_TRIES; tries++) {
+    struct retry retry = retry_begin(BUSY_MS, BUSY_PAUSE_MS);
+    do {
         if (ioctl(fd, SIOCSIFHWADDR, &request) == 0)
             return 0;
         if (errno != EADDRINUSE && errno != EBUSY)
             return error_set_errno(err, errno, "macvtap on '%s': setting its MAC address", card);
-        usleep(BUSY_PAUSE_US);
-    }
+    } while (retry_pause(&retry));
     return error_set(err, EADDRINUSE,
                      "macvtap on '%s': another machine has the address %s there already: stop it "
                      "first, or use another address",

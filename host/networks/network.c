@@ -18,6 +18,7 @@
 #include "base/files/sync_directory.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "devices/net/net_mac.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_dns.h"
@@ -30,7 +31,7 @@
 #include "host/networks/network_rules.h"
 #include "host/networks/network_state.h"
 
-enum { LOCK_TRIES = 50, LOCK_PAUSE_US = 5000 };
+enum { LOCK_MS = 250, LOCK_PAUSE_MS = 5 };
 
 #define FIREWALL_OFF "networks/.firewall-off"
 
@@ -71,11 +72,10 @@ int network_lock(bool waits, struct error *err)
         return r;
     r = data_dir_create(path);
     int fd = r ? r : open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    for (int tries = 1; fd >= 0 && flock(fd, waits ? LOCK_EX : LOCK_EX | LOCK_NB) != 0; tries++) {
-        if (errno == EINTR || (errno == EAGAIN && tries < LOCK_TRIES)) {
-            usleep(LOCK_PAUSE_US);
+    struct retry retry = retry_begin(LOCK_MS, LOCK_PAUSE_MS);
+    while (fd >= 0 && flock(fd, waits ? LOCK_EX : LOCK_EX | LOCK_NB) != 0) {
+        if (errno == EINTR || (errno == EAGAIN && retry_pause(&retry)))
             continue;
-        }
         close(fd);
         fd = -1;
     }

@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/net/host_port.h"
+#include "base/retry.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_check.h"
 #include "host/networks/network_dns.h"
@@ -208,16 +209,16 @@ int network_cluster_await_card(const char *name, const char *mac, struct error *
 {
     char directory[PATH_MAX];
     int r = network_find_directory(name, directory, err);
-    for (int waited = 0; !r && waited < CARD_WAIT_MS; waited += CARD_POLL_MS) {
+    if (r)
+        return r;
+    struct retry retry = retry_begin(CARD_WAIT_MS, CARD_POLL_MS);
+    do {
         json_auto_t *plan = network_read_plan(directory);
         if (json_list_find(json_object_get(plan, "cards"), "mac", mac))
             return 0;
-        usleep(CARD_POLL_MS * 1000);
-    }
-    return r ? r
-             : error_set(err, ETIMEDOUT,
-                         "the machine's host hasn't set up the network (`ferry net inspect %s`)",
-                         name);
+    } while (retry_pause(&retry));
+    return error_set(err, ETIMEDOUT,
+                     "the machine's host hasn't set up the network (`ferry net inspect %s`)", name);
 }
 
 // ---- probes ----

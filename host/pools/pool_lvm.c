@@ -13,8 +13,8 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
-#include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "host/disks/sanlock_lease.h"
 #include "host/pools/pools.h"
 
@@ -112,15 +112,14 @@ enum { LOCK_MS = 240000, LOCK_RETRY_MS = 200 };
 static int pool_lvm_take_lease(const char *file, struct error *err)
 {
     static int socket = -1;
-    uint64_t give_up = clock_monotonic_ns() + LOCK_MS * NSEC_PER_MSEC;
+    struct retry retry = retry_begin(LOCK_MS, LOCK_RETRY_MS);
     if (socket < 0)
         socket = sanlock_lease_register(err);
-    int r = socket < 0 ? socket : -EAGAIN;
-    while (r == -EAGAIN && clock_monotonic_ns() < give_up) {
-        r = sanlock_lease_take(socket, file, err);
-        if (r == -EAGAIN)
-            clock_sleep_ns(LOCK_RETRY_MS * NSEC_PER_MSEC);
-    }
+    if (socket < 0)
+        return socket;
+    int r;
+    while ((r = sanlock_lease_take(socket, file, err)) == -EAGAIN && retry_pause(&retry))
+        continue;
     return r ? r : socket;
 }
 

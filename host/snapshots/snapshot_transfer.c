@@ -1,14 +1,14 @@
-#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "host/snapshots/transfer_internal.h"
 
-enum { LOCK_TRIES = 200, LOCK_PAUSE_MS = 50, REMOVED_LIMIT = 4096 };
+enum { LOCK_MS = 10000, LOCK_PAUSE_MS = 50, REMOVED_LIMIT = 4096 };
 
 int transfer_send(struct transfer_link *link, enum snapshot_message kind, const void *contents,
                   size_t length)
@@ -49,12 +49,12 @@ void transfer_report(struct transfer_link *link)
 
 int transfer_lock(struct transfer_link *link, const struct snapshot_home *home)
 {
-    for (unsigned tries = 1;; tries++) {
+    struct retry retry = retry_begin(LOCK_MS, LOCK_PAUSE_MS);
+    for (;;) {
         link->err = (struct error){0};
         int fd = snapshots_lock(home, &link->err);
-        if (fd != -EBUSY || tries == LOCK_TRIES)
+        if (fd != -EBUSY || !retry_pause(&retry))
             return fd;
-        poll(NULL, 0, LOCK_PAUSE_MS);
     }
 }
 

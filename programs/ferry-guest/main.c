@@ -12,9 +12,10 @@
 #include "base/clock.h"
 #include "base/files/directory_names.h"
 #include "base/guest_link/guest_stream.h"
+#include "base/retry.h"
 #include "programs/ferry-guest/requests.h"
 
-enum { SESSIONS_LIMIT = 128, PORT_TRIES = 600, PORT_PAUSE_MS = 100 };
+enum { SESSIONS_LIMIT = 128, PORT_MS = 60000, PORT_PAUSE_MS = 100 };
 
 struct session {
     uint64_t patience_ms; // from GUEST_FRAME_OPEN
@@ -199,8 +200,9 @@ static int port_open(void)
 static int port_await(void)
 {
     int port;
-    for (int i = 0; (port = port_open()) < 0 && i < PORT_TRIES; i++)
-        clock_sleep_ns(PORT_PAUSE_MS * NSEC_PER_MSEC);
+    struct retry retry = retry_begin(PORT_MS, PORT_PAUSE_MS);
+    while ((port = port_open()) < 0 && retry_pause(&retry))
+        continue;
     return port;
 }
 

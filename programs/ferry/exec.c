@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "base/text/base64.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/agent_access.h"
@@ -104,7 +105,8 @@ static bool is_paused(const struct common_options *common, const char *name)
 static int exec_await_end(const struct common_options *common, const char *name, json_int_t pid,
                           json_t **status, struct error *err)
 {
-    unsigned wait = POLL_FIRST_MS;
+    struct retry retry = retry_begin(RETRY_FOREVER, POLL_FIRST_MS);
+    retry.longest_pause_ns = POLL_LAST_MS * NSEC_PER_MSEC;
     uint64_t answered = clock_monotonic_ns();
     while (!stop_signals_status()) {
         int r = agent_link_call(common, name, "guest-exec-status", json_pack("{s:I}", "pid", pid),
@@ -118,8 +120,7 @@ static int exec_await_end(const struct common_options *common, const char *name,
             answered = clock_monotonic_ns();
         json_decref(*status);
         *status = NULL;
-        clock_sleep_ns(wait * NSEC_PER_MSEC);
-        wait = wait * 3 / 2 < POLL_LAST_MS ? wait * 3 / 2 : POLL_LAST_MS;
+        retry_pause(&retry);
     }
     return 0;
 }

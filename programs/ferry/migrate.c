@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/ids.h"
+#include "base/retry.h"
 #include "base/units.h"
 #include "cluster/records/records.h"
 #include "host/machines/machine_spawn.h"
@@ -406,7 +407,7 @@ static int migrate_finish(struct control_client *client, const char *name, int p
 static int migrate_cancel(struct control_client *client, struct error *err)
 {
     enum { POLL_MS = 10 };
-    const uint64_t end = clock_monotonic_ns() + ACCESS_TIMEOUT_MS * NSEC_PER_MSEC;
+    struct retry retry = retry_begin(ACCESS_TIMEOUT_MS, POLL_MS);
     int r =
         control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
     while (!r) {
@@ -420,11 +421,10 @@ static int migrate_cancel(struct control_client *client, struct error *err)
         }
         if (r || json_object_get(status, "error"))
             break;
-        if (clock_monotonic_ns() > end)
+        if (!retry_pause(&retry))
             return error_set(
                 err, ETIMEDOUT,
                 "the migration is cancelled, but hasn't ended yet: --status shows its phase");
-        clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
     }
     return r;
 }

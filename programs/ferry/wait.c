@@ -4,6 +4,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/retry.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/command.h"
@@ -130,11 +131,11 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
     if (command < 0) // the machine may have been starting
         command = command_record_open(dir, name);
     // After a migration, the command continues although the machine has ended here.
-    while (command_record_is_busy(command)) {
-        if (!wait_time_left(o))
+    struct retry retry = {.deadline_ns = o->deadline_ns,
+                          .pause_ns = COMMAND_POLL_MS * NSEC_PER_MSEC};
+    while (command_record_is_busy(command))
+        if (!retry_pause(&retry))
             return wait_give_up(o, name, err);
-        clock_sleep_ns(COMMAND_POLL_MS * NSEC_PER_MSEC);
-    }
     return wait_report(dir, name, command, opaque, err);
 }
 

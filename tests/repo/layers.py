@@ -405,12 +405,32 @@ def check_forks():
     return works and not faults
 
 
+# The files that sleep by themselves. None of them tries something again until a time limit: base/retry.h does that.
+SLEEPS = [
+    # The helpers.
+    "base/clock.h", "base/retry.h", "base/sleeper.c",
+    # They set a pace, or wait for a given time.
+    "cluster/api/methods/api_network_check.c", "cluster/api/tokens.c", "cluster/images/image_tasks.c", "host/diagnose/measure.c",
+    "host/machines/screen_client.c", "host/machines/supervisor.c", "migrate/source_networks.c", "migrate/source_rounds.c",
+    "programs/ferry/access/daemon_access.c", "programs/ferry/backups/in_cluster.c", "programs/ferry/host/serve_disks.c",
+    "programs/ferry/stats.c", "programs/ferry/text/start_phases.c", "programs/ferry/top.c", "programs/libvirt/domains/transient.c",
+    "programs/libvirt/server.c", "vmm/disks/change_file.c", "vmm/helpers/helper_rbd.c", "vmm/screen/vnc_login.c",
+    # They limit the number of attempts, because one attempt can take long.
+    "host/backups/repository.c", "host/backups/restic/storage_rest.c", "host/images/download.c",
+    "programs/ferry/access/machine_link.c", "programs/libvirt/domains/domain.c",
+    # Its pauses are random, so that a cluster's clients don't return at the same moment.
+    "cluster/store/client/client_requests.c",
+    # They wait for other programs.
+    "host/machines/logout.c", "programs/ferry-machine/machine_creation.c",
+]
 # What only one place does: the subject, a pattern and an example of it, the files or folders that may, and what others use.
 ONE_WAY = [
     # A loop that ends when lseek() fails takes the rest of a disk for a hole.
     ("asks for a file's holes", r"lseek\([^;]*SEEK_(DATA|HOLE)", "lseek(fd, 0, SEEK_DATA);", ["base/files/file_range.c"],
      "base/files/file_range.h"),
     ("loads libraries", r"\bdlm?open\(", 'dlopen("libz.so.1", 0);', ["base/library.c"], "base/library.h"),
+    ("sleeps", r"\b(clock_sleep_ns|(clock_)?nanosleep|u?sleep)\(|\bpoll\(NULL", "usleep(1000);", SLEEPS,
+     "base/retry.h, or list the file in SLEEPS"),
 ]
 
 

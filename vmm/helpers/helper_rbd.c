@@ -18,6 +18,7 @@
 
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
+#include "base/retry.h"
 #include "base/sandbox/helper_process.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/rbd_library.h"
@@ -59,7 +60,6 @@ static void on_refused(void *opaque)
 static void *serve_connections(void *opaque)
 {
     struct rbd_helper *h = opaque;
-    const struct timespec pause = {.tv_nsec = PAUSE_MS * (long)NSEC_PER_MSEC};
     int ends[2];
     while (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0) {
         int r = helper_send(h->control, "c", 1, ends[1]);
@@ -69,7 +69,7 @@ static void *serve_connections(void *opaque)
             break;
         }
         rbd_server_run(&h->server, ends[0]);
-        nanosleep(&pause, NULL);
+        clock_sleep_ns(PAUSE_MS * NSEC_PER_MSEC);
     }
     return NULL;
 }
@@ -79,12 +79,11 @@ static void *serve_connections(void *opaque)
 static void lock_for_write(void *opaque)
 {
     struct rbd_helper *h = opaque;
-    const struct timespec pause = {.tv_nsec = PAUSE_MS * (long)NSEC_PER_MSEC};
-    uint64_t end = clock_monotonic_ns() + FIRST_LOCK_S * NSEC_PER_SEC;
+    struct retry retry = retry_begin(FIRST_LOCK_S * 1000ull, PAUSE_MS);
     struct error err = {0};
     int r;
-    while ((r = rbd_image_lock(&h->image, &err)) == -EAGAIN && clock_monotonic_ns() < end)
-        nanosleep(&pause, NULL);
+    while ((r = rbd_image_lock(&h->image, &err)) == -EAGAIN && retry_pause(&retry))
+        continue;
     if (r < 0)
         helper_rbd_tell(h, err.message);
     else

@@ -1,12 +1,12 @@
 #include "vmm/qcow2/qcow2_chain.h"
 
 #include <fcntl.h>
-#include <poll.h>
 #include <string.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/retry.h"
 #include "devices/block/block_image.h"
 
 // ---- locks ----
@@ -57,15 +57,15 @@ int qcow2_chain_lock_for_writing(int fd, const char *path, struct error *err)
 // The server of a machine that was killed needs a moment to close the file.
 static int qcow2_chain_lock(const struct qcow2_layer *layer, struct error *err)
 {
-    enum { FIRST_PAUSE_MS = 16, LAST_PAUSE_MS = 1024 };
-    for (int pause = FIRST_PAUSE_MS;; pause *= 2) {
+    enum { LIMIT_MS = 2000, PAUSE_MS = 16 };
+    struct retry retry = retry_begin(LIMIT_MS, PAUSE_MS);
+    for (;;) {
         int r = layer->read_only ? qcow2_chain_lock_for_reading(layer->fd, layer->path, err)
                                  : qcow2_chain_lock_for_writing(layer->fd, layer->path, err);
         if (!r && err)
             err->code = 0;
-        if (r != -EAGAIN || pause > LAST_PAUSE_MS)
+        if (r != -EAGAIN || !retry_pause(&retry))
             return r;
-        poll(NULL, 0, pause);
     }
 }
 

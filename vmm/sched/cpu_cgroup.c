@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/retry.h"
 #include "vmm/sched/sched_attributes.h"
 
 enum { NAME_SIZE = 32, TEXT_SIZE = 1100, CAP_PERIOD_US = CPU_CAP_PERIOD_NS / 1000 };
@@ -222,14 +223,14 @@ int cpu_cgroup_usable(int version, struct error *err)
 
 // A thread leaves its group a moment after pthread_join() has returned. The group is busy until
 // then.
-static void remove_dir(int parent_fd, const char *name, unsigned tries)
+static void remove_dir(int parent_fd, const char *name, unsigned limit_ms)
 {
-    struct timespec moment = {.tv_nsec = 1000000};
-    while (unlinkat(parent_fd, name, AT_REMOVEDIR) != 0 && errno == EBUSY && --tries)
-        nanosleep(&moment, NULL);
+    struct retry retry = retry_begin(limit_ms, 1);
+    while (unlinkat(parent_fd, name, AT_REMOVEDIR) != 0 && errno == EBUSY && retry_pause(&retry))
+        continue;
 }
 
-static void remove_group(int parent_fd, const char *name, unsigned tries)
+static void remove_group(int parent_fd, const char *name, unsigned limit_ms)
 {
     int fd = openat(parent_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0)
@@ -237,10 +238,10 @@ static void remove_group(int parent_fd, const char *name, unsigned tries)
     for (unsigned i = 0; i < CPU_SETTINGS_VCPUS; i++) {
         char vcpu[NAME_SIZE];
         snprintf(vcpu, sizeof(vcpu), "vcpu%u", i);
-        remove_dir(fd, vcpu, tries);
+        remove_dir(fd, vcpu, limit_ms);
     }
     close(fd);
-    remove_dir(parent_fd, name, tries);
+    remove_dir(parent_fd, name, limit_ms);
 }
 
 // Whether the process has ended. It may still be a zombie, for example in a container whose init
@@ -266,7 +267,7 @@ static void remove_stale_groups(int parent_fd)
         int pid = 0, end = 0;
         if (sscanf(entry->d_name, "ferry-%d%n", &pid, &end) == 1 && !entry->d_name[end] &&
             pid > 0 && has_ended(pid))
-            remove_group(parent_fd, entry->d_name, 1);
+            remove_group(parent_fd, entry->d_name, 0);
     }
     if (dir)
         closedir(dir);

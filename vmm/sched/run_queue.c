@@ -15,13 +15,14 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/retry.h"
 
 enum { RUN_QUEUE_VERSION = 4, AREAS = 4, CACHE_LINE = 64, PENDING_WAKES_LIMIT = 16 };
 enum {
     MAPPED_LIMIT = 8,      // run queues with a file, in one process
     CORRUPTIONS_LIMIT = 3, // corrupt run queues that a machine abandons before it goes private
 };
-enum { JOINING = RUN_QUEUE_MEMBERS, JOIN_TRIES = 3000 };
+enum { JOINING = RUN_QUEUE_MEMBERS, JOIN_MS = 3000 };
 #define RUN_QUEUE_MAGIC   UINT64_C(0x6472616f42797265) // "eryBoard", a former name
 #define MEMBER_LOCKS      (INT64_C(1) << 40)           // far behind the file's contents
 #define GRANT_GRACE_NS    (5 * NSEC_PER_MSEC)
@@ -608,14 +609,13 @@ void run_queue_wake(struct run_queue *q, uint64_t generation, uint32_t id)
 // Only one member at a time may check the file and set it up.
 static int lock_for_joining(const struct run_queue *q, struct error *err)
 {
-    struct timespec moment = {.tv_nsec = 1000000};
-    for (unsigned tries = 0; tries < JOIN_TRIES; tries++) {
+    struct retry retry = retry_begin(JOIN_MS, 1);
+    do {
         short type = F_WRLCK;
         int r = member_lock(q->fd, F_OFD_SETLK, JOINING, &type);
         if (r != -EAGAIN && r != -EACCES)
             return r < 0 ? error_set_errno(err, -r, "locking the shared run queue") : 0;
-        nanosleep(&moment, NULL);
-    }
+    } while (retry_pause(&retry));
     return error_set(
         err, EBUSY,
         "another machine has been joining the shared run queue for several seconds: it "

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/retry.h"
 #include "cluster/member/etcd/etcd_create.h"
 
 static struct store_bytes loss_key(void)
@@ -31,12 +32,13 @@ int etcd_loss_note(const struct etcd_file *file, const char *host, struct error 
 void etcd_loss_report(const struct etcd_file *file, const char *host)
 {
     struct error err = {0};
+    struct retry retry = retry_begin(RETRY_FOREVER, 1000);
     for (bool logged = false; etcd_loss_note(file, host, &err); logged = true) {
         if (!logged)
             log_error("etcd has lost changes, and the other hosts don't know it yet. This host "
                       "keeps trying to record the loss in etcd: %s",
                       err.message);
-        sleep(1);
+        retry_pause(&retry);
     }
 }
 

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/net/curl_library.h"
+#include "base/retry.h"
 #include "host/backups/restic/scan.h"
 #include "host/backups/restic/storage.h"
 
@@ -151,7 +152,7 @@ static int rest_try(struct rest_call *call, struct error *err)
 // Waits until the server lists the keys, which each repository has. Returns false if it stays away.
 static bool rest_await_server(struct restic_storage *storage)
 {
-    const uint64_t end = clock_monotonic_ns() + ABSENCE_SECONDS * NSEC_PER_SEC;
+    struct retry retry = retry_begin(ABSENCE_SECONDS * 1000ull, PROBE_SECONDS * 1000ull);
     struct byte_writer answer = {0};
     struct rest_call probe = {storage, "GET", .answer = &answer, .path = "keys/",
                               .range = {.length = KEYS_LIMIT, .is_whole = true}};
@@ -159,9 +160,7 @@ static bool rest_await_server(struct restic_storage *storage)
         const int r = rest_try(&probe, &(struct error){0});
         if (r != -EAGAIN && r != -ENOENT)
             break;
-        if (clock_monotonic_ns() < end)
-            clock_sleep_ns(PROBE_SECONDS * NSEC_PER_SEC);
-        else
+        if (!retry_pause(&retry))
             *storage->is_lost = true;
     }
     byte_writer_free(&answer);

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/retry.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/streams/daemon_client.h"
 #include "programs/ferry/cluster/cluster_access.h"
@@ -112,7 +113,9 @@ int daemon_call_patiently(const struct common_options *common, const char *metho
 {
     enum { CALL_MS = 600000, LIMIT_MS = 3600000, LONGEST_PAUSE_MS = 20000 };
     json_auto_t *owned = params;
-    for (uint64_t waited_ms = 0;;) {
+    struct retry retry = retry_begin(LIMIT_MS, POLL_MS);
+    retry.longest_pause_ns = LONGEST_PAUSE_MS * NSEC_PER_MSEC;
+    for (bool is_first = true;; is_first = false) {
         *err = (struct error){0};
         int r = daemon_call_for(common, CALL_MS, method, json_incref(owned), result, err);
         if (error_is(err, "unknown-method"))
@@ -120,14 +123,12 @@ int daemon_call_patiently(const struct common_options *common, const char *metho
                              "the host that answers runs an older version, which has no %s: "
                              "upgrade all hosts first",
                              method);
-        if (!r || !error_is(err, "busy") || waited_ms > LIMIT_MS)
+        if (!r || !error_is(err, "busy"))
             return r;
-        if (!waited_ms)
+        if (is_first)
             fprintf(stderr, "waiting: %s\n", err->message);
-        const uint64_t pause_ms =
-            waited_ms / 4 < LONGEST_PAUSE_MS ? waited_ms / 4 + POLL_MS : LONGEST_PAUSE_MS;
-        clock_sleep_ns(pause_ms * NSEC_PER_MSEC);
-        waited_ms += pause_ms;
+        if (!retry_pause(&retry))
+            return r;
     }
 }
 

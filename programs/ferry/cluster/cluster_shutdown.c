@@ -4,13 +4,14 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "host/machines/machine_client.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster.h"
 #include "programs/ferry/text/output.h"
 
-#define STOP_LIMIT_NS  (120 * NSEC_PER_SEC)
-#define PRESS_AGAIN_NS (5 * NSEC_PER_SEC) // a guest that still boots ignores its power button
+#define STOP_LIMIT_NS (120 * NSEC_PER_SEC)
+enum { PRESS_AGAIN_MS = 5000 }; // a guest that still boots ignores its power button
 // Long enough for an election. A longer wait would let the machines' deadlines pass.
 enum { STORE_ANSWER_MS = 4000 };
 
@@ -137,10 +138,9 @@ static int cluster_shutdown_visit_guest(const char *name, bool alive, void *opaq
 // Waits until no guest runs, or it is time to press the power buttons again.
 static int cluster_shutdown_await_guests(struct guest_round *round, struct error *err)
 {
-    const uint64_t end = clock_monotonic_ns() + PRESS_AGAIN_NS;
+    struct retry retry = retry_begin(PRESS_AGAIN_MS, 200);
     int r = 0;
-    while (!r && round->running && clock_monotonic_ns() < end) {
-        clock_sleep_ns(200 * NSEC_PER_MSEC);
+    while (!r && round->running && retry_pause(&retry)) {
         *round = (struct guest_round){.dir = round->dir};
         r = runtime_dir_list(round->dir, cluster_shutdown_visit_guest, round, err);
     }

@@ -4,8 +4,8 @@
 #include <stdio.h>
 #include <unistd.h>
 
-#include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/vm.h"
@@ -14,6 +14,7 @@
 static int vm_clone_create(const struct common_options *common, json_t *params, json_t **result,
                            struct error *err)
 {
+    struct retry retry = retry_begin(RETRY_FOREVER, 5000); // each call has an entry in the audit
     for (;;) {
         int r = daemon_call_patiently(common, "vm.clone", json_incref(params), result, err);
         if (r || json_object_get(*result, "clones"))
@@ -23,7 +24,7 @@ static int vm_clone_create(const struct common_options *common, json_t *params, 
         json_object_set(params, "template", json_object_get(*result, "template"));
         json_decref(*result);
         *result = NULL;
-        clock_sleep_ns(5 * NSEC_PER_SEC); // each call has an entry in the audit
+        retry_pause(&retry);
     }
 }
 

@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/net/byte_pump.h"
+#include "base/retry.h"
 #include "host/images/seed.h"
 #include "host/machines/ssh_server.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -92,7 +92,7 @@ int vm_ssh_find_way(const struct common_options *common, const char *name, const
 
 // ---- the connection ----
 
-enum { WAIT_US = 500000 };
+enum { PAUSE_MS = 500 };
 
 // Returns a socket, or -EAGAIN if the server doesn't answer yet.
 static int vm_ssh_connect_server(struct machine_link *link, struct error *err)
@@ -112,6 +112,7 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
 {
     struct machine_link link;
     int fd = -EAGAIN;
+    struct retry retry = retry_begin(RETRY_FOREVER, PAUSE_MS);
     for (bool waits = false; fd == -EAGAIN; waits = true) {
         int r = machine_link_open(&link, common, name, err);
         if (r)
@@ -125,7 +126,7 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
         }
         machine_link_close(&link);
         if (fd == -EAGAIN)
-            clock_sleep_ns(WAIT_US * NSEC_PER_USEC);
+            retry_pause(&retry);
     }
     return fd < 0 ? fd : 0;
 }

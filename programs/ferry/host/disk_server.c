@@ -15,6 +15,7 @@
 #include "base/clock.h"
 #include "base/filter/thread_filter.h"
 #include "base/process/process_spawn.h"
+#include "base/retry.h"
 #include "base/sandbox/refused_calls.h"
 #include "devices/block/block_image.h"
 #include "devices/block/disk_right.h"
@@ -162,11 +163,10 @@ static void serve_nbd(struct client *c)
 // The machine has ended, but its last connection may still be closing.
 static int may_remove(const struct pool_removal *removal, const char *path, struct error *err)
 {
-    uint64_t end = in_seconds(REQUEST_LIMIT_S);
+    struct retry retry = retry_begin(REQUEST_LIMIT_S * 1000ull, LOCK_CHECK_MS);
     int r;
-    while ((r = volumes_may_remove(path, &removal->machine, err)) == -EAGAIN &&
-           clock_monotonic_ns() < end)
-        clock_sleep_ns(LOCK_CHECK_MS * NSEC_PER_MSEC);
+    while ((r = volumes_may_remove(path, &removal->machine, err)) == -EAGAIN && retry_pause(&retry))
+        continue;
     return r;
 }
 

@@ -8,18 +8,18 @@
 #include <sys/wait.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/log.h"
 #include "base/net/byte_pump.h"
 #include "base/process/process_spawn.h"
+#include "base/retry.h"
 #include "base/wait_ready.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/screen_client.h"
 #include "migrate/channel.h"
 #include "programs/libvirt/session.h"
 
-enum { LAST_FREE_PORT = 6899, VIEWERS_LIMIT = 32, LISTEN_TRIES = 200, LISTEN_PAUSE_MS = 10 };
+enum { LAST_FREE_PORT = 6899, VIEWERS_LIMIT = 32, LISTEN_MS = 2000, LISTEN_PAUSE_MS = 10 };
 enum { SOCKET_FD = 3, LOCK_FD, MACHINE_FD }; // in the new processes
 
 struct vnc_port {
@@ -127,7 +127,7 @@ static void vnc_port_start(const struct libvirt_call *call, const struct domain 
 }
 
 // The process of the domain's last run may need a moment to close a fixed port.
-static int vnc_port_open(const json_t *vnc, unsigned tries, struct error *err)
+static int vnc_port_open(const json_t *vnc, unsigned limit_ms, struct error *err)
 {
     const uint64_t fixed = json_field_number(vnc, "port");
     struct channel_address address;
@@ -140,10 +140,9 @@ static int vnc_port_open(const json_t *vnc, unsigned tries, struct error *err)
     if (fixed)
         *strrchr(text, '-') = 0;
     int fd = channel_address_parse(text, true, &address, err) ?: channel_listen(&address, err);
-    while (fd == -EADDRINUSE && fixed && --tries) {
-        clock_sleep_ns(LISTEN_PAUSE_MS * NSEC_PER_MSEC);
+    struct retry retry = retry_begin(limit_ms, LISTEN_PAUSE_MS);
+    while (fd == -EADDRINUSE && fixed && retry_pause(&retry))
         fd = channel_listen(&address, err);
-    }
     if (fd < 0)
         return error_prefix(err, "the VNC port of <graphics>");
     *err = (struct error){0};
@@ -159,7 +158,7 @@ int vnc_port_listen(struct libvirt_call *call, const json_t *labels, int *listen
     *listener = -1;
     if (!json_is_object(vnc))
         return 0;
-    const int fd = vnc_port_open(vnc, LISTEN_TRIES, call->err);
+    const int fd = vnc_port_open(vnc, LISTEN_MS, call->err);
     if (fd < 0)
         return fd;
     *listener = fd;
@@ -183,7 +182,7 @@ unsigned vnc_port_provide(struct libvirt_call *call, const struct domain *domain
     if (port || !domain->client || !domain->running || !domain->running->config.screen ||
         !json_is_object(vnc) || call->session->is_read_only)
         return port;
-    auto_close int listener = vnc_port_open(vnc, 1, &why);
+    auto_close int listener = vnc_port_open(vnc, 0, &why);
     if (listener < 0)
         log_warning("%s: %s", domain->machine, why.message);
     else
