@@ -8,11 +8,11 @@
 #include <poll.h>
 #include <sys/param.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/file_range.h"
+#include "base/files/free_space.h"
 #include "base/guest_link/file_tree.h"
 
 enum { ENTRY_COST = 4096 }; // bytes that an entry takes besides its contents
@@ -271,11 +271,14 @@ static int tree_choose_path(const struct file_tree_target *target, bool is_direc
 
 static void tree_limit_space(struct tree_receiver *t, const char *path)
 {
-    struct statvfs fs;
-    if (!t->is_untrusted || statvfs(path, &fs) != 0)
+    struct free_space space;
+    if (!t->is_untrusted)
         return;
-    t->bytes_left = fs.f_blocks ? fs.f_bavail * fs.f_frsize / 10 * 9 : UINT64_MAX;
-    t->entries_left = fs.f_files ? fs.f_favail / 10 * 9 : UINT64_MAX;
+    const int r = free_space_measure(-1, path, &space);
+    if (r && r != -ENODATA)
+        return;
+    t->bytes_left = r ? UINT64_MAX : space.available / 10 * 9;
+    t->entries_left = space.files_available / 10 * 9;
 }
 
 // Like open(), but the wait for a FIFO's reader obeys signals and the deadline.

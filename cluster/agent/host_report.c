@@ -4,9 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <sys/statvfs.h>
 
 #include "base/clock.h"
+#include "base/files/free_space.h"
 #include "base/text/hex.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/other_cluster.h"
@@ -76,12 +76,9 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
 static bool host_report_disk_is_full(const char *path)
 {
     enum { ENOUGH_BYTES = 64 << 20 };
-    struct statvfs disk;
-    if (statvfs(path, &disk) != 0)
-        return false;
-    const uint64_t size = disk.f_blocks * disk.f_frsize;
-    return disk.f_bavail * disk.f_frsize < MIN(size / 100, ENOUGH_BYTES) ||
-           (disk.f_files && !disk.f_favail);
+    struct free_space space;
+    free_space_measure(-1, path, &space); // without a size, the disk doesn't count as full
+    return space.available < MIN(space.size / 100, ENOUGH_BYTES) || !space.files_available;
 }
 
 void host_report_prepare(struct agent_driver *driver)

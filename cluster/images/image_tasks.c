@@ -4,10 +4,10 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/prctl.h>
-#include <sys/statvfs.h>
 
 #include "base/background.h"
 #include "base/clock.h"
+#include "base/files/free_space.h"
 #include "base/retry.h"
 #include "cluster/images/image_fetch.h"
 #include "cluster/images/image_wire.h"
@@ -90,9 +90,9 @@ static int eviction_consider(const struct image *image, void *opaque)
 // Removes unused images, the oldest first, until `bytes` fit.
 static void image_task_make_space(struct image_context *context, uint64_t bytes)
 {
-    struct statvfs fs;
-    while (fstatvfs(context->store->fd, &fs) == 0 &&
-           fs.f_bavail < bytes / fs.f_frsize + fs.f_blocks / SPARE_PART) {
+    struct free_space space;
+    while (free_space_measure(context->store->fd, NULL, &space) == 0 &&
+           space.available < bytes + space.size / SPARE_PART) {
         struct eviction eviction = {.context = context, .added = UINT64_MAX};
         image_store_list(context->store, eviction_consider, &eviction, NULL);
         if (!eviction.digest[0] || image_task_remove(context, eviction.digest, NULL))

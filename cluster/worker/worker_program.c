@@ -5,11 +5,11 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
-#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/free_space.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/options.h"
@@ -175,9 +175,9 @@ static int worker_check_same_files(const char *runtime_dir, const char *name, st
 static int worker_check_space(const char *path, struct error *err)
 {
     const char *name;
-    struct statvfs space;
+    struct free_space space;
     auto_close int dir = path_open_parent(path, &name);
-    if (dir < 0 || fstatvfs(dir, &space) != 0 || !space.f_blocks || space.f_bavail)
+    if (dir < 0 || free_space_measure(dir, NULL, &space) != 0 || space.available)
         return 0;
     return error_set(err, ENOSPC, "the file system of '%s' is full: free some space", path);
 }

@@ -5,13 +5,13 @@
 #include <sys/mman.h>
 #include <sys/param.h>
 #include <sys/socket.h>
-#include <sys/statvfs.h>
 #include <sys/syscall.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/files/bounded_read.h"
+#include "base/files/free_space.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "base/units.h"
@@ -281,9 +281,9 @@ static const char *source_buffer_directory(void)
 static uint64_t source_buffer_size(const struct backup_source_options *options)
 {
     uint64_t size = options->buffer_size ? options->buffer_size : BACKUP_BUFFER_DEFAULT;
-    struct statvfs space;
-    if (statvfs(source_buffer_directory(), &space) == 0 && space.f_blocks)
-        size = MIN(size, space.f_bavail * space.f_frsize / 2);
+    struct free_space space;
+    if (free_space_measure(-1, source_buffer_directory(), &space) == 0)
+        size = MIN(size, space.available / 2);
     return MAX(size, 1);
 }
 

@@ -2,10 +2,10 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
 #include "host/disks/disk_files.h"
 #include "host/images/sparse.h"
@@ -18,10 +18,12 @@ void disk_files_delete_staged(const char *staged)
 int disk_files_check_restore(const char *staged, const char *path, struct error *err)
 {
     struct stat now, next;
-    struct statvfs space;
-    if (stat(path, &now) != 0 || now.st_nlink == 1 || stat(staged, &next) != 0 ||
-        statvfs(path, &space) != 0 ||
-        next.st_blocks - now.st_blocks <= (int64_t)(space.f_bavail * space.f_frsize / 512))
+    struct free_space space;
+    if (stat(path, &now) != 0 || now.st_nlink == 1)
+        return 0; // a rename needs no space
+    if (stat(staged, &next) != 0 || free_space_measure(-1, path, &space) != 0)
+        return 0; // the need is unknown, so only the attempt can tell
+    if (next.st_blocks - now.st_blocks <= (int64_t)(space.available / 512))
         return 0;
     return error_set_errno(err, ENOSPC, "overwriting '%s', which has several hard links", path);
 }

@@ -5,11 +5,11 @@
 #include <sys/mman.h>
 #include <sys/param.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
+#include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "devices/block/block_nbd.h"
@@ -133,10 +133,10 @@ int qcow2_contents_open(struct block_reader *reader, const struct disk_config *d
 int qcow2_contents_check(const struct disk_config *disk, struct error *err)
 {
     auto_chain struct qcow2_chain chain = {0};
-    struct statvfs space;
+    struct free_space space;
     int r = qcow2_chain_open(&chain, disk, false, err);
-    if (r || fstatvfs(chain.layers[0].fd, &space) != 0 || !space.f_blocks ||
-        disk_files_measure_copy(disk->path) <= (uint64_t)space.f_bavail * space.f_frsize)
+    if (r || free_space_measure(chain.layers[0].fd, NULL, &space) != 0 ||
+        disk_files_measure_copy(disk->path) <= space.available)
         return r;
     return error_set_errno(err, ENOSPC, "copying '%s' in its directory", disk->path);
 }

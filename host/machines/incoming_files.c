@@ -6,11 +6,11 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/free_space.h"
 #include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 #include "base/log.h"
@@ -328,7 +328,7 @@ static int incoming_files_check_space(const struct incoming_files *incoming,
     for (unsigned i = 0; i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
         char directory[PATH_MAX], sizes[2][32];
-        struct statvfs space;
+        struct free_space space;
         struct stat image = {0};
         if (!(incoming->new_disks & 1u << i))
             continue;
@@ -343,9 +343,9 @@ static int incoming_files_check_space(const struct incoming_files *incoming,
         }
         uint64_t shared = (uint64_t)image.st_blocks * 512;
         incoming_files_find_directory(disk->path, directory);
-        if (statvfs(directory, &space) != 0)
-            continue; // creating the disk will fail with the reason
-        uint64_t free_bytes = (uint64_t)space.f_bavail * space.f_frsize + reclaimable;
+        if (free_space_measure(-1, directory, &space) != 0)
+            continue; // there is no limit, or creating the disk will fail with the reason
+        uint64_t free_bytes = space.available + reclaimable;
         needed += data > shared ? data - shared : 0;
         if (needed > free_bytes)
             return error_set(

@@ -7,12 +7,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
+#include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
 #include "devices/block/block_incomplete.h"
 #include "host/disks/disk_files_managed.h"
@@ -239,14 +239,14 @@ static int pool_dir_list(const struct pool *pool, const struct pool_visitor *vis
 
 static int pool_dir_space(const struct pool *pool, struct pool_space *out, struct error *err)
 {
-    struct statvfs st;
+    struct free_space space;
     int r = pool_check_mounted(pool->path, err);
     if (r)
         return r;
-    if (statvfs(pool->path, &st) != 0)
-        return error_set_errno(err, errno, "the pool's directory '%s'", pool->path);
-    *out =
-        (struct pool_space){.size = st.f_blocks * st.f_frsize, .free = st.f_bavail * st.f_frsize};
+    r = free_space_measure(-1, pool->path, &space);
+    if (r && r != -ENODATA)
+        return error_set_errno(err, -r, "the pool's directory '%s'", pool->path);
+    *out = (struct pool_space){.size = space.size, .free = space.available};
     return 0;
 }
 

@@ -2,10 +2,10 @@
 #include <fcntl.h>
 #include <string.h>
 #include <sys/param.h>
-#include <sys/statvfs.h>
 
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
+#include "base/files/free_space.h"
 #include "base/json_fields.h"
 #include "devices/pci.h"
 #include "host/machines/machine_options.h"
@@ -140,14 +140,13 @@ struct arriving_file {
 static int receive_write(void *opaque, const uint8_t *data, size_t length, uint64_t offset)
 {
     const struct arriving_file *file = opaque;
-    struct statvfs space;
+    struct free_space space;
     uint64_t stored = roundup(length, BLOCK_READER_BLOCK);
     if (stored > *file->files->allowance)
         return -EDQUOT;
     *file->files->allowance -= stored;
-    if (fstatvfs(file->fd, &space) == 0 &&
-        space.f_bavail * space.f_frsize <
-            MIN(space.f_blocks * space.f_frsize / RESERVE_DIVISOR, RESERVE_BYTES))
+    if (free_space_measure(file->fd, NULL, &space) == 0 &&
+        space.available < MIN(space.size / RESERVE_DIVISOR, RESERVE_BYTES))
         return -ENOSPC;
     return file_range_write(file->fd, data, length, offset);
 }

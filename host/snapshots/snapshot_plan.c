@@ -3,10 +3,10 @@
 #include <fcntl.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/free_space.h"
 #include "base/json_fields.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
@@ -127,7 +127,7 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
                   struct error *err)
 {
     uint64_t bytes = 0;
-    struct statvfs space;
+    struct free_space space;
     struct stat st;
     for (unsigned i = 0; i < json_array_size(copy->files); i++) {
         const json_t *file = json_array_get(copy->files, i);
@@ -150,11 +150,11 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
         if (!r && qcow2 && plan_measure_qcow2(qcow2, client, &bytes, err) != 0)
             return -err->code;
     }
-    if (!bytes || fstatvfs(copy->fd, &space) != 0 || space.f_bavail * space.f_frsize > bytes)
+    if (!bytes || free_space_measure(copy->fd, NULL, &space) != 0 || space.available > bytes)
         return 0;
     return error_set(err, ENOSPC,
                      "the snapshot needs up to %llu MiB, and there are %llu MiB free in '%s': "
                      "remove older ones (ferry snapshot rm), or free some space",
-                     (unsigned long long)(bytes >> 20),
-                     (unsigned long long)(space.f_bavail * space.f_frsize >> 20), copy->directory);
+                     (unsigned long long)(bytes >> 20), (unsigned long long)(space.available >> 20),
+                     copy->directory);
 }

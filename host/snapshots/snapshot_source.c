@@ -5,11 +5,11 @@
 #include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
+#include "base/files/free_space.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
@@ -281,17 +281,17 @@ int snapshot_source_check_space(const struct snapshot_source *source,
     dev_t devices[MACHINE_DISKS_LIMIT] = {0};
     for (unsigned i = 0; i < config->disk_count; i++) {
         const char *path = config->disks[i].path, *name;
-        struct statvfs space;
+        struct free_space space;
         struct stat st;
         auto_close int dir = from[i] ? path_open_parent(path, &name) : -1;
-        if (dir < 0 || fstat(dir, &st) != 0 || fstatvfs(dir, &space) != 0 || !space.f_blocks)
+        if (dir < 0 || fstat(dir, &st) != 0 || free_space_measure(dir, NULL, &space) != 0)
             continue;
         devices[i] = st.st_dev;
         bytes[i] = source_measure_disk(source, from[i], dir);
         uint64_t needed = 0;
         for (unsigned k = 0; k <= i; k++)
             needed += devices[k] == devices[i] ? bytes[k] : 0;
-        const uint64_t available = (uint64_t)space.f_bavail * space.f_frsize;
+        const uint64_t available = space.available;
         if (needed > available)
             return error_set(err, ENOSPC,
                              "the restore needs %llu MiB, and there are %llu MiB free beside '%s': "

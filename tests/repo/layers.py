@@ -429,6 +429,8 @@ ONE_WAY = [
     ("asks for a file's holes", r"lseek\([^;]*SEEK_(DATA|HOLE)", "lseek(fd, 0, SEEK_DATA);", ["base/files/file_range.c"],
      "base/files/file_range.h"),
     ("loads libraries", r"\bdlm?open\(", 'dlopen("libz.so.1", 0);', ["base/library.c"], "base/library.h"),
+    ("computes free space", r"\bf_(bavail|bfree|favail)\b", "fs.f_bavail * fs.f_frsize", ["base/files/free_space.c"],
+     "base/files/free_space.h"),
     ("sleeps", r"\b(clock_sleep_ns|(clock_)?nanosleep|u?sleep)\(|\bpoll\(NULL", "usleep(1000);", SLEEPS,
      "base/retry.h, or list the file in SLEEPS"),
 ]

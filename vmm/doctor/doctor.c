@@ -11,10 +11,10 @@
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/stat.h>
-#include <sys/statfs.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/files/free_space.h"
 #include "base/library.h"
 #include "base/optional_features.h"
 #include "base/process/run_program.h"
@@ -446,14 +446,13 @@ static void examine_shared_disks(struct examination *e)
 
 static void examine_runtime_dir(struct examination *e)
 {
-    struct statfs fs;
+    struct free_space space;
     char available[32];
     if (!e->dir)
         doctor_find(e, DOCTOR_BAD, "runtime directory", "no machine can run", "it can't be used");
-    else if (fstatfs(e->dir->fd, &fs) == 0)
+    else if (free_space_measure(e->dir->fd, NULL, &space) == 0)
         doctor_find(e, DOCTOR_GOOD, "runtime directory", "", "%s, %s free", e->dir->path,
-                    units_format_size((uint64_t)fs.f_bavail * (uint64_t)fs.f_bsize, available,
-                                      sizeof(available)));
+                    units_format_size(space.available, available, sizeof(available)));
 }
 
 // The report's last line, for those who read only that.

@@ -3,9 +3,9 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <string.h>
-#include <sys/statvfs.h>
 
 #include "base/cleanup.h"
+#include "base/files/free_space.h"
 #include "base/files/json_file.h"
 #include "base/files/replace_file.h"
 #include "host/machines/saved_machine.h"
@@ -137,11 +137,11 @@ struct pool_space {
 
 static struct pool_space pool_measure(const json_t *pool)
 {
-    struct statvfs fs;
-    if (!object_is(pool, "active") || statvfs(json_field_text(pool, "path"), &fs) != 0)
+    struct free_space space;
+    if (!object_is(pool, "active") ||
+        free_space_measure(-1, json_field_text(pool, "path"), &space) != 0)
         return (struct pool_space){0};
-    return (struct pool_space){fs.f_blocks * fs.f_frsize, (fs.f_blocks - fs.f_bfree) * fs.f_frsize,
-                               fs.f_bfree * fs.f_frsize};
+    return (struct pool_space){space.size, space.size - space.unused, space.unused};
 }
 
 static int pool_get_info(struct libvirt_call *call, json_t *pool)

@@ -1,0 +1,20 @@
+#include "base/files/free_space.h"
+
+#include <errno.h>
+#include <sys/statvfs.h>
+
+int free_space_measure(int fd, const char *path, struct free_space *space)
+{
+    struct statvfs fs;
+    *space = (struct free_space){.files_available = UINT64_MAX};
+    if ((path ? statvfs(path, &fs) : fstatvfs(fd, &fs)) != 0)
+        return -errno;
+    if (fs.f_files)
+        space->files_available = fs.f_favail;
+    if (!fs.f_blocks)
+        return -ENODATA;
+    space->size = fs.f_blocks * fs.f_frsize;
+    space->available = fs.f_bavail * fs.f_frsize;
+    space->unused = fs.f_bfree * fs.f_frsize;
+    return 0;
+}

@@ -1,0 +1,16 @@
+// The size and the free space of a file system. Each caller keeps its own margin.
+#pragma once
+
+#include <stdint.h>
+
+struct free_space {
+    uint64_t size;            // bytes
+    uint64_t available;       // bytes that a user without root's reserve can still write
+    uint64_t unused;          // bytes, with root's reserve
+    uint64_t files_available; // UINT64_MAX if the file system has no such limit
+};
+
+// Measures the file system of `path`, or that of `fd` if `path` is NULL. Returns 0 or -errno.
+// -ENODATA means that the file system reports no size, like ramfs and some FUSE file systems: such
+// a file system isn't full. `space` is always set, and has no bytes after an error.
+int free_space_measure(int fd, const char *path, struct free_space *space);
