@@ -14,6 +14,7 @@
 #include "base/clock.h"
 #include "base/net/connector.h"
 #include "base/net/host_port.h"
+#include "base/net/resolve.h"
 #include "base/units.h"
 #include "migrate/channel_tls.h"
 
@@ -54,7 +55,7 @@ static bool take_last_port(char *endpoint, uint16_t *last)
     return true;
 }
 
-static int channel_parse(const char *text, bool for_listening, int flags,
+static int channel_parse(const char *text, bool for_listening, enum resolve_flags flags,
                          struct channel_address *address, struct error *err)
 {
     bool tls = strncmp(text, "tls://", SCHEME_LENGTH) == 0;
@@ -76,21 +77,14 @@ static int channel_parse(const char *text, bool for_listening, int flags,
             "address in brackets",
             text, text);
     uint32_t scope = 0;
-    if ((flags & AI_NUMERICHOST) && !take_scope(endpoint.host, &scope))
+    if ((flags & RESOLVE_NUMERIC) && !take_scope(endpoint.host, &scope))
         return error_set(err, EINVAL, "address '%s': name the interface by its number", text);
-    bool any = for_listening && strcmp(endpoint.host, "*") == 0;
-    struct addrinfo hints = {
-        .ai_socktype = SOCK_STREAM,
-        .ai_flags = AI_NUMERICSERV | flags,
-    };
-    struct addrinfo *found;
-    int rc = getaddrinfo(any ? NULL : endpoint.host, endpoint.port, &hints, &found);
-    if (rc != 0)
-        return error_set(err, EINVAL, "address '%s': %s", text, gai_strerror(rc));
-    *address = (struct channel_address){.length = found->ai_addrlen, .tls = tls};
-    memcpy(&address->address, found->ai_addr, found->ai_addrlen);
+    struct resolved found;
+    if (!resolve_host(endpoint.host, endpoint.port, flags, &found))
+        return error_set(err, EINVAL, "address '%s': %s", text, found.failure);
+    *address = (struct channel_address){.length = found.addresses[0].length, .tls = tls};
+    memcpy(&address->address, &found.addresses[0], address->length);
     snprintf(address->text, sizeof(address->text), "%s", text);
-    freeaddrinfo(found);
     if (scope && address->address.ss_family == AF_INET6)
         ((struct sockaddr_in6 *)&address->address)->sin6_scope_id = scope;
     if (!last)
@@ -106,13 +100,13 @@ static int channel_parse(const char *text, bool for_listening, int flags,
 int channel_address_parse(const char *text, bool for_listening, struct channel_address *address,
                           struct error *err)
 {
-    return channel_parse(text, for_listening, for_listening ? AI_PASSIVE : 0, address, err);
+    return channel_parse(text, for_listening, for_listening ? RESOLVE_LISTEN : 0, address, err);
 }
 
 int channel_address_parse_numeric(const char *text, struct channel_address *address,
                                   struct error *err)
 {
-    return channel_parse(text, false, AI_NUMERICHOST, address, err);
+    return channel_parse(text, false, RESOLVE_NUMERIC, address, err);
 }
 
 void channel_address_format(const struct channel_address *address, char *out, size_t size)

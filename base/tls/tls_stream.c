@@ -1,6 +1,5 @@
 #include "base/tls/tls_stream.h"
 
-#include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
@@ -10,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/net/byte_pump.h"
+#include "base/net/resolve.h"
 #include "base/net/tcp.h"
 #include "base/wait_ready.h"
 
@@ -26,14 +26,12 @@ static void tls_stream_take_socket(struct tls_stream *stream, int fd)
 int tls_stream_connect(struct tls_stream *stream, const char *host, const char *port,
                        uint64_t deadline, struct error *err)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
-    struct addrinfo *found = NULL;
-    int code = getaddrinfo(host, port, &hints, &found), fd = -EHOSTUNREACH;
-    if (code)
-        return error_set(err, EHOSTUNREACH, "%s:%s: %s", host, port, gai_strerror(code));
-    for (const struct addrinfo *one = found; one && fd < 0; one = one->ai_next)
-        fd = tcp_connect(one->ai_addr, one->ai_addrlen, deadline);
-    freeaddrinfo(found);
+    struct resolved found;
+    if (!resolve_host(host, port, 0, &found))
+        return error_set(err, EHOSTUNREACH, "%s:%s: %s", host, port, found.failure);
+    int fd = -EHOSTUNREACH;
+    for (unsigned i = 0; i < found.count && fd < 0; i++)
+        fd = tcp_connect(&found.addresses[i].any, found.addresses[i].length, deadline);
     if (fd < 0)
         return error_set_errno(err, -fd, "%s:%s: no connection", host, port);
     tls_stream_take_socket(stream, fd);

@@ -2,7 +2,6 @@
 
 #include <gnutls/crypto.h>
 #include <gnutls/gnutls.h>
-#include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -10,6 +9,7 @@
 #include "base/bytes.h"
 #include "base/clock.h"
 #include "base/net/host_port.h"
+#include "base/net/resolve.h"
 
 enum { DATAGRAM_VERSION = 3, DATAGRAMS_AT_ONCE = 64, PROBES_UNTIL_REPORT = 5 };
 enum { DATAGRAM_IS_ANSWER = 1, DATAGRAM_IS_PROBE = 2 };
@@ -27,15 +27,13 @@ struct datagram {
 
 void confirmations_resolve(const char *text, union heartbeat_address *address)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_DGRAM};
-    struct addrinfo *found;
+    struct resolved found;
     struct host_port parts;
     memset(address, 0, sizeof(*address));
-    if (!host_port_parse(text, &parts) || getaddrinfo(parts.host, parts.port, &hints, &found))
+    if (!host_port_parse(text, &parts) || !resolve_host(parts.host, parts.port, 0, &found))
         return;
-    if (found->ai_addrlen <= sizeof(*address))
-        memcpy(address, found->ai_addr, found->ai_addrlen);
-    freeaddrinfo(found);
+    if (found.addresses[0].length <= sizeof(*address))
+        memcpy(address, &found.addresses[0], found.addresses[0].length);
 }
 
 static size_t confirmations_count_peers(const struct heartbeat_view *view)

@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/net/host_port.h"
+#include "base/net/resolve.h"
 #include "base/retry.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_check.h"
@@ -43,22 +44,19 @@ static bool underlay_format(const struct sockaddr *address, char out[INET6_ADDRS
 int network_find_underlay(const char *address, struct network_underlay *underlay, struct error *err)
 {
     struct host_port parsed;
-    struct addrinfo *found;
+    struct resolved found;
     struct ifaddrs *all;
     char other[INET6_ADDRSTRLEN];
     *underlay = (struct network_underlay){.mtu = ETHERMTU};
     // Only a cluster of one host has no address.
     const char *host = host_port_parse(address, &parsed) ? parsed.host : "127.0.0.1";
-    int r = getaddrinfo(host, NULL, &(struct addrinfo){.ai_socktype = SOCK_DGRAM}, &found);
-    if (r)
+    if (!resolve_host(host, NULL, 0, &found))
         return error_set(err, EHOSTUNREACH, "resolving this host's name '%s': %s", host,
-                         gai_strerror(r));
-    const struct addrinfo *chosen = found;
-    while (chosen && chosen->ai_family != AF_INET)
-        chosen = chosen->ai_next;
-    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): getaddrinfo() has found one
-    underlay_format((chosen ? chosen : found)->ai_addr, underlay->address);
-    freeaddrinfo(found);
+                         found.failure);
+    unsigned ipv4 = 0;
+    while (ipv4 < found.count && found.addresses[ipv4].any.sa_family != AF_INET)
+        ipv4++;
+    underlay_format(&found.addresses[ipv4 < found.count ? ipv4 : 0].any, underlay->address);
     // Debian's /etc/hosts gives the host's own name such an address.
     if (subnet_parse_address(underlay->address) >> 24 == IN_LOOPBACKNET &&
         !subnet_parse_address(host) && strcmp(host, "localhost") != 0)

@@ -3,7 +3,6 @@
 #include <arpa/inet.h>
 #include <fcntl.h>
 #include <ifaddrs.h>
-#include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,6 +14,7 @@
 #include "base/cleanup.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
+#include "base/net/resolve.h"
 #include "base/process/run_program.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_cluster.h"
@@ -185,15 +185,11 @@ static int network_links_add_address(const struct network *network, struct error
 
 static int resolve(const char *peer, char address[SUBNET_ADDRESS_SIZE], struct error *err)
 {
-    const struct addrinfo hints = {.ai_family = AF_INET, .ai_socktype = SOCK_DGRAM};
-    struct addrinfo *found;
-    int r = getaddrinfo(peer, NULL, &hints, &found);
-    if (r)
+    struct resolved found;
+    if (!resolve_host(peer, NULL, RESOLVE_IPV4, &found))
         return error_set(err, EHOSTUNREACH, "the peer '%s' has no IPv4 address: %s", peer,
-                         gai_strerror(r));
-    const struct sockaddr_in *in = (const struct sockaddr_in *)found->ai_addr;
-    subnet_format_address(ntohl(in->sin_addr.s_addr), address);
-    freeaddrinfo(found);
+                         found.failure);
+    subnet_format_address(ntohl(found.addresses[0].ipv4.sin_addr.s_addr), address);
     return 0;
 }
 

@@ -431,6 +431,8 @@ ONE_WAY = [
     ("loads libraries", r"\bdlm?open\(", 'dlopen("libz.so.1", 0);', ["base/library.c"], "base/library.h"),
     ("computes free space", r"\bf_(bavail|bfree|favail)\b", "fs.f_bavail * fs.f_frsize", ["base/files/free_space.c"],
      "base/files/free_space.h"),
+    ("resolves names", r"\b(getaddrinfo|gethostbyname\w*)\(", "getaddrinfo(host, port, &hints, &found);", ["base/net/resolve.c"],
+     "base/net/resolve.h"),
     ("sleeps", r"\b(clock_sleep_ns|(clock_)?nanosleep|u?sleep)\(|\bpoll\(NULL", "usleep(1000);", SLEEPS,
      "base/retry.h, or list the file in SLEEPS"),
 ]

@@ -1,7 +1,6 @@
 #include "vmm/control/migration_sockets.h"
 
 #include <fcntl.h>
-#include <netdb.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -9,16 +8,15 @@
 #include <unistd.h>
 
 #include "base/net/host_port.h"
+#include "base/net/resolve.h"
 #include "base/sandbox/helper_process.h"
 
 // Parses "tcp://10.0.0.1:77", "tls://[fd00::1]:77", the path of a Unix socket, or "@NAME" for an
 // abstract one.
 static int parse_target(const char *to, struct sockaddr_storage *target, struct error *err)
 {
-    const struct addrinfo hints = {.ai_flags = AI_NUMERICHOST | AI_NUMERICSERV,
-                                   .ai_socktype = SOCK_STREAM};
     const char *scheme = strstr(to, "://");
-    struct addrinfo *found;
+    struct resolved found;
     struct host_port endpoint;
     memset(target, 0, sizeof(*target));
     if (to[0] == '/' || to[0] == '@') {
@@ -32,10 +30,9 @@ static int parse_target(const char *to, struct sockaddr_storage *target, struct 
         return 0;
     }
     if (!host_port_parse(scheme ? scheme + 3 : to, &endpoint) ||
-        getaddrinfo(endpoint.host, endpoint.port, &hints, &found) != 0)
+        !resolve_host(endpoint.host, endpoint.port, RESOLVE_NUMERIC, &found))
         return error_set(err, EINVAL, "'%s' is not a numeric address with a port", to);
-    memcpy(target, found->ai_addr, found->ai_addrlen);
-    freeaddrinfo(found);
+    memcpy(target, &found.addresses[0], found.addresses[0].length);
     return 0;
 }
 

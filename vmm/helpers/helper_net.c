@@ -1,7 +1,6 @@
 // Helpers that provide connections: for network cards, to another machine; for disks, to
 // an NBD server.
 #include <errno.h>
-#include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -14,6 +13,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
+#include "base/net/resolve.h"
 #include "base/net/tcp.h"
 #include "base/sandbox/helper_process.h"
 #include "devices/block/block_nbd.h"
@@ -65,12 +65,12 @@ static int connect_peer(const char *path, int control)
 // ---- NBD ----
 
 // Connects, but stops waiting when the machine ends. Returns the descriptor or -errno.
-static int connect_address(int control, const struct addrinfo *at)
+static int connect_address(int control, const struct resolved_address *at)
 {
-    int fd = socket(at->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    int fd = socket(at->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0)
         return -errno;
-    int code = connect(fd, at->ai_addr, at->ai_addrlen) == 0 ? 0 : errno;
+    int code = connect(fd, &at->any, at->length) == 0 ? 0 : errno;
     if (code == EINPROGRESS) {
         struct pollfd ends[2] = {{.fd = control, .events = POLLRDHUP},
                                  {.fd = fd, .events = POLLOUT}};
@@ -95,16 +95,12 @@ static int connect_address(int control, const struct addrinfo *at)
 // Resolves the host and connects. *why returns the reason if the lookup failed.
 static int connect_host(int control, const struct block_nbd_endpoint *place, const char **why)
 {
-    struct addrinfo *found, hints = {.ai_socktype = SOCK_STREAM};
-    int r = getaddrinfo(place->server.host, place->server.port, &hints, &found);
-    if (r != 0) {
-        *why = gai_strerror(r);
-        return -EHOSTUNREACH;
-    }
-    r = -EHOSTUNREACH;
-    for (struct addrinfo *at = found; at && r < 0; at = at->ai_next)
-        r = connect_address(control, at);
-    freeaddrinfo(found);
+    struct resolved found;
+    if (!resolve_host(place->server.host, place->server.port, 0, &found))
+        *why = found.failure;
+    int r = -EHOSTUNREACH;
+    for (unsigned i = 0; i < found.count && r < 0; i++)
+        r = connect_address(control, &found.addresses[i]);
     return r;
 }
 

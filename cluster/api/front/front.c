@@ -1,6 +1,5 @@
 #include "cluster/api/front/front.h"
 
-#include <netdb.h>
 #include <stdlib.h>
 
 #include "base/background.h"
@@ -8,6 +7,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/net/host_port.h"
+#include "base/net/resolve.h"
 #include "cluster/api/front/front_internal.h"
 #include "cluster/api/web/web.h"
 
@@ -23,35 +23,34 @@ enum {
 
 // ---- the port ----
 
-// The caller frees *found with freeaddrinfo().
-static int front_resolve(const char *text, struct addrinfo **found, struct error *err)
+static int front_resolve(const char *text, struct resolved *found, struct error *err)
 {
     struct host_port parsed;
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE};
     if (!host_port_parse(text, &parsed))
         return error_set(err, EINVAL, "'%s': not an address of the form ADDRESS:PORT", text);
-    int code = getaddrinfo(parsed.host, parsed.port, &hints, found);
-    return code ? error_set(err, EINVAL, "'%s': %s", text, gai_strerror(code)) : 0;
+    if (!resolve_host(parsed.host, parsed.port, RESOLVE_LISTEN, found))
+        return error_set(err, EINVAL, "'%s': %s", text, found->failure);
+    return 0;
 }
 
 // Each process gets a new socket, because an attacker may have changed the options of the previous
 // socket.
 static int front_listen(struct front *front, struct error *err)
 {
-    struct addrinfo *found = NULL;
+    struct resolved found;
     int r = front_resolve(front->options.address, &found, err);
     if (r)
         return r;
-    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    const struct resolved_address *address = &found.addresses[0];
+    int fd = socket(address->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) ||
-        (found->ai_family == AF_INET6 &&
+        (address->any.sa_family == AF_INET6 &&
          setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &(int){0}, sizeof(int))) ||
-        bind(fd, found->ai_addr, found->ai_addrlen) || listen(fd, BACKLOG)) {
+        bind(fd, &address->any, address->length) || listen(fd, BACKLOG)) {
         r = error_set_errno(err, errno, "the web server can't listen at '%s'",
                             front->options.address);
         cleanup_close(&fd);
     }
-    freeaddrinfo(found);
     front->listener = r ? -1 : fd;
     return r;
 }
@@ -212,12 +211,11 @@ static void *front_supervise(void *opaque)
 
 int front_check(const struct front_options *options, struct error *err)
 {
-    struct addrinfo *found = NULL;
+    struct resolved found;
     struct front_key *key = NULL;
     int r = front_resolve(options->address, &found, err);
     if (r)
         return r;
-    freeaddrinfo(found);
     if (!options->certificate != !options->key)
         return error_set(err, EINVAL, "--web-certificate and --web-key must be given together");
     r = options->certificate ? front_key_load(options, &key, err) : 0;

@@ -9,6 +9,7 @@
 #include "base/control/local_socket.h"
 #include "base/crc32c.h"
 #include "base/net/host_port.h"
+#include "base/net/resolve.h"
 #include "base/net/tcp.h"
 #include "cluster/store/net/connection_internal.h"
 
@@ -787,16 +788,13 @@ void connection_unlisten(uv_stream_t *listener)
 static int listen_tcp(uv_tcp_t *tcp, const char *address, struct error *err)
 {
     struct host_port endpoint;
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE};
-    struct addrinfo *found = NULL;
+    struct resolved found;
     if (!host_port_parse(address, &endpoint))
         return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT or unix:PATH",
                          address);
-    int code = getaddrinfo(endpoint.host, endpoint.port, &hints, &found);
-    if (code)
-        return error_set(err, EINVAL, "'%s': %s", address, gai_strerror(code));
-    code = uv_tcp_bind(tcp, found->ai_addr, 0);
-    freeaddrinfo(found);
+    if (!resolve_host(endpoint.host, endpoint.port, RESOLVE_LISTEN, &found))
+        return error_set(err, EINVAL, "'%s': %s", address, found.failure);
+    int code = uv_tcp_bind(tcp, &found.addresses[0].any, 0);
     if (code)
         return error_set(err, -code, "'%s': can't be bound: %s", address, uv_strerror(code));
     return 0;

@@ -2,7 +2,6 @@
 
 #include <arpa/inet.h>
 #include <ctype.h>
-#include <netdb.h>
 #include <netinet/in.h>
 #include <stdio.h>
 #include <string.h>
@@ -10,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/net/resolve.h"
 
 enum {
     DNS_PORT = 53,
@@ -53,20 +53,18 @@ unsigned user_dns_read_servers(const char *configuration,
 // Connects to the server whose turn it is. Returns the socket, or -1.
 static int user_dns_connect_server(const struct user_dns *dns)
 {
-    const struct addrinfo hints = {.ai_flags = AI_NUMERICHOST | AI_NUMERICSERV,
-                                   .ai_socktype = SOCK_DGRAM};
     // Without a server in its configuration, the C library asks the host itself.
     char servers[USER_DNS_SERVERS][NET_REACH_TEXT] = {"127.0.0.1"};
     unsigned count = user_dns_read_servers(dns->configuration, servers);
-    struct addrinfo *found;
-    if (getaddrinfo(servers[count ? dns->server % count : 0], "53", &hints, &found) != 0)
+    struct resolved found;
+    if (!resolve_host(servers[count ? dns->server % count : 0], "53", RESOLVE_NUMERIC, &found))
         return -1;
-    int fd = socket(found->ai_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd >= 0 && connect(fd, found->ai_addr, found->ai_addrlen) < 0) {
+    const struct resolved_address *server = &found.addresses[0];
+    int fd = socket(server->any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (fd >= 0 && connect(fd, &server->any, server->length) < 0) {
         close(fd);
         fd = -1;
     }
-    freeaddrinfo(found);
     return fd;
 }
 
