@@ -11,6 +11,7 @@
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/text/output.h"
+#include "programs/ferry/text/status_line.h"
 #include "programs/ferry/text/style.h"
 
 struct why_options {
@@ -56,12 +57,10 @@ static int why_here(const struct runtime_dir *dir, const char *name, void *opaqu
                     struct error *err)
 {
     const struct why_options *o = opaque;
-    bool terminal = isatty(STDERR_FILENO);
-    if (terminal)
-        fprintf(stderr, "measuring for %.1f s", (double)o->interval_ns / 1e9);
+    struct status_line line = {0};
+    status_line_show(&line, "measuring for %.1f s", (double)o->interval_ns / 1e9);
     json_t *answer = why_examine(dir, name, o->interval_ns, err);
-    if (terminal)
-        fprintf(stderr, "\r\033[K");
+    status_line_erase(&line);
     return why_finish(o, answer, err);
 }
 

@@ -433,6 +433,8 @@ ONE_WAY = [
      "base/files/free_space.h"),
     ("resolves names", r"\b(getaddrinfo|gethostbyname\w*)\(", "getaddrinfo(host, port, &hints, &found);", ["base/net/resolve.c"],
      "base/net/resolve.h"),
+    ("redraws a line on the terminal", r'"\\r(?!\\n|")|\\(033|e|x1b)\[[02]?K', r'printf("\r%s", text);',
+     ["programs/ferry/text/status_line.c"], "programs/ferry/text/status_line.h"),
     ("sleeps", r"\b(clock_sleep_ns|(clock_)?nanosleep|u?sleep)\(|\bpoll\(NULL", "usleep(1000);", SLEEPS,
      "base/retry.h, or list the file in SLEEPS"),
 ]

@@ -39,7 +39,7 @@ static void backup_display_progress(void *opaque, const char *what, uint64_t don
         display->progress.begin = now;
         display->next_ns = now + FIRST_PROGRESS_MS * NSEC_PER_MSEC;
     }
-    if (now < display->next_ns && (done < total || !display->progress.width))
+    if (now < display->next_ns && (done < total || !display->progress.line.is_shown))
         return;
     display->next_ns = now + PROGRESS_MS * NSEC_PER_MSEC;
     image_progress_show(&(struct image_progress){display->step, what, .done = done, .total = total},

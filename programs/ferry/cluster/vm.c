@@ -17,6 +17,7 @@
 #include "programs/ferry/commands.h"
 #include "programs/ferry/text/migration_progress.h"
 #include "programs/ferry/text/output.h"
+#include "programs/ferry/text/status_line.h"
 
 // ---- waiting ----
 
@@ -25,10 +26,11 @@ enum { FAILED_STARTS = 3 };
 
 struct awaited {
     const char *state; // NULL: wait for the deletion
-    bool shows, terminal;
+    bool shows;
     bool begun, or_paused;
     uint64_t restarts;  // the count when the wait began
     struct error shown; // the last status
+    struct status_line line;
 };
 
 // Shows what the machine waits for: on a terminal in one line that changes, elsewhere in a line for
@@ -39,9 +41,8 @@ static void vm_show_status(struct awaited *awaited, const struct error *status)
     size_t step = strcspn(text, ",");
     if (!awaited->shows || strcmp(awaited->shown.message, text) == 0)
         return;
-    if (awaited->terminal)
-        fprintf(stderr, "\r%-78.78s", text);
-    else if (strncmp(awaited->shown.message, text, step) != 0)
+    if (!status_line_show(&awaited->line, "%s", text) &&
+        strncmp(awaited->shown.message, text, step) != 0)
         fprintf(stderr, "%.*s\n", (int)step, text);
     awaited->shown = *status;
 }
@@ -51,10 +52,9 @@ static void vm_show_obstacle(struct awaited *awaited, const struct error *status
 {
     if (strcmp(awaited->shown.message, status->message) == 0)
         return;
-    fprintf(stderr, "%s%s\n", awaited->terminal && awaited->shown.code ? "\n" : "",
-            status->message);
+    status_line_keep(&awaited->line);
+    fprintf(stderr, "%s\n", status->message);
     awaited->shown = *status;
-    awaited->shown.code = 0; // the line is complete
 }
 
 // Whether the machine keeps failing, or ferry has stopped retrying.
@@ -97,14 +97,11 @@ static int vm_check_state(void *opaque, const json_t *machine, struct error *err
 int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,
                    struct error *err)
 {
-    struct awaited awaited = {.state = gone ? NULL : state,
-                              .shows = o->shows,
-                              .or_paused = o->or_paused,
-                              .terminal = isatty(STDERR_FILENO)};
+    struct awaited awaited = {
+        .state = gone ? NULL : state, .shows = o->shows, .or_paused = o->or_paused};
     int r = daemon_await(&o->common, o->timeout == VM_TIMEOUT_UNSET ? 0 : o->timeout, "vm.show",
                          json_pack("{s:s}", "name", name), vm_check_state, &awaited, err);
-    if (awaited.shown.code && awaited.terminal)
-        fputc('\n', stderr);
+    status_line_keep(&awaited.line);
     if (r == -EIO)
         return error_prefix(err, "'%s' doesn't start", name);
     return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still not %s after the timeout", name,
@@ -136,15 +133,13 @@ static int vm_check_first_start(void *opaque, const json_t *machine, struct erro
 int vm_await_first_start(const struct common_options *common, const char *name, bool shows,
                          struct error *err)
 {
-    struct awaited awaited = {
-        .state = "running", .shows = shows, .or_paused = true, .terminal = isatty(STDERR_FILENO)};
+    struct awaited awaited = {.state = "running", .shows = shows, .or_paused = true};
     if (daemon_await(common, 0, "vm.show", json_pack("{s:s}", "name", name), vm_check_placed, NULL,
                      err))
         return error_prefix(err, "'%s' gets no host", name);
     int r = daemon_await(common, 24 * 3600 * NSEC_PER_SEC, "vm.show",
                          json_pack("{s:s}", "name", name), vm_check_first_start, &awaited, err);
-    if (awaited.shown.code && awaited.terminal)
-        fputc('\n', stderr);
+    status_line_keep(&awaited.line);
     return r ? error_prefix(err, "'%s' doesn't start", name) : 0;
 }
 

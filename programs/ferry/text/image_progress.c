@@ -2,10 +2,12 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "base/units.h"
+#include "programs/ferry/text/style.h"
 
 static const char *const step_names[] = {
     [IMAGE_STEP_LOOK_UP] = "looking up",   [IMAGE_STEP_WAIT] = "waiting for another process with",
@@ -62,14 +64,15 @@ static void image_progress_describe(const struct image_progress *p, uint64_t beg
 
 static void show_on_terminal(struct image_progress_display *d, const struct image_progress *p)
 {
-    char text[200], line[300];
+    enum { NAME_LEAST = 16, NAME_MOST = 60 };
+    char text[200];
     const char *slash = strrchr(p->what, '/');
     image_progress_describe(p, d->begin, text, sizeof(text));
-    int width = snprintf(line, sizeof(line), "%s %.60s%s", step_names[p->step],
-                         slash ? slash + 1 : p->what, text);
-    // Spaces cover what is left of a longer line.
-    fprintf(stderr, "\r%s%*s", line, d->width > width ? d->width - width : 0, "");
-    d->width = width;
+    // On a narrow terminal, the figures matter more than the end of the name.
+    const int left =
+        (int)style_columns(stderr) - (int)(strlen(step_names[p->step]) + strlen(text)) - 2;
+    status_line_show(&d->line, "%s %.*s%s", step_names[p->step],
+                     MIN(MAX(left, NAME_LEAST), NAME_MOST), slash ? slash + 1 : p->what, text);
 }
 
 // A line when a step begins, and one for each tenth of a download.
@@ -95,12 +98,10 @@ void image_progress_show(const struct image_progress *p, void *opaque)
     if (d->quiet || !p->what)
         return;
     if (p->step != d->step || !d->begin) {
-        if (d->terminal && d->width)
-            fputc('\n', stderr);
+        status_line_keep(&d->line);
         d->step = p->step;
         d->begin = clock_monotonic_ns();
         d->begun = false;
-        d->width = 0;
     }
     if (d->terminal)
         show_on_terminal(d, p);
@@ -110,9 +111,7 @@ void image_progress_show(const struct image_progress *p, void *opaque)
 
 void image_progress_end(struct image_progress_display *d)
 {
-    if (d->terminal && d->width)
-        fputc('\n', stderr);
-    d->width = 0;
+    status_line_keep(&d->line);
 }
 
 void image_progress_note(const char *text, void *display)

@@ -5,6 +5,7 @@
 #include <stdint.h>
 
 #include "host/images/image_store.h"
+#include "programs/ferry/text/status_line.h"
 
 struct image_progress_display {
     bool terminal;
@@ -13,7 +14,7 @@ struct image_progress_display {
     bool begun;          // the step has printed a line
     uint64_t begin;      // when it began (ns, monotonic)
     unsigned next_tenth; // of the step, for plain lines
-    int width;           // characters of the line on the terminal
+    struct status_line line;
 };
 
 // Prepares the display on standard error. Then pass image_progress_show() and the display to

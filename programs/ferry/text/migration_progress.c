@@ -194,17 +194,11 @@ void migration_progress_print_steps(struct migration_progress_display *display,
                 (double)display->throttle / 10);
 }
 
-static void progress_clear_line(void)
-{
-    if (isatty(STDERR_FILENO))
-        fprintf(stderr, "\r\033[K");
-}
-
 void migration_progress_show(struct migration_progress_display *display, const json_t *status)
 {
     bool terminal = isatty(STDERR_FILENO);
     char step[sizeof(display->step)], line[256];
-    progress_clear_line();
+    status_line_erase(&display->line);
     progress_print_disks(display, status);
     progress_print_estimate(display, status);
     migration_progress_print_steps(display, status);
@@ -219,13 +213,13 @@ void migration_progress_show(struct migration_progress_display *display, const j
         return;
     memcpy(display->step, step, sizeof(step));
     migration_progress_format(status, style_columns(stderr), line, sizeof(line));
-    fprintf(stderr, terminal ? "%s" : "%s\n", line);
-    fflush(stderr);
+    if (!status_line_show(&display->line, "%s", line))
+        fprintf(stderr, "%s\n", line);
 }
 
 void migration_progress_end(struct migration_progress_display *display, const json_t *status)
 {
-    progress_clear_line();
+    status_line_erase(&display->line);
     progress_print_disks(display, status);
     migration_progress_print_steps(display, status);
 }

@@ -7,11 +7,14 @@
 #include <stdint.h>
 #include <stdio.h>
 
+#include "programs/ferry/text/status_line.h"
+
 // Initialise with {0}.
 struct migration_progress_display {
     bool has_disks, has_estimate;                       // these were printed
     char step[64];                                      // of the last line
     uint64_t allowed_downtime_us, throttle, disk_limit; // the steps that were printed
+    struct status_line line;
 };
 
 // Describes the progress in at most `columns` characters (0: no limit).

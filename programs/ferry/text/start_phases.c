@@ -14,6 +14,7 @@
 #include "base/files/regular_file.h"
 #include "base/wait_ready.h"
 #include "host/machines/ssh_server.h"
+#include "programs/ferry/text/status_line.h"
 
 const char *const start_phase_names[] = {
     [START_FIRMWARE] = "firmware", [START_BOOT_LOADER] = "boot loader",
@@ -123,6 +124,7 @@ struct view {
     uint64_t heard;        // when the console printed something last
     bool terminal, shown;  // standard error is a terminal; something was shown
     enum start_phase last; // shown last
+    struct status_line line;
 };
 
 enum { STEP_MS = 200, GREETING_LIMIT_S = 60, SILENCE_LIMIT_S = 600, SSH_LIMIT_S = 120 };
@@ -255,7 +257,7 @@ static void text_start_phases_show(struct view *v)
     const char *phase = start_phase_names[v->phases.phase];
     unsigned seconds = (unsigned)((clock_monotonic_ns() - v->begin) / NSEC_PER_SEC);
     if (v->terminal)
-        fprintf(stderr, "\r%s: %s (%u s)\033[K", v->name, phase, seconds);
+        status_line_show(&v->line, "%s: %s (%u s)", v->name, phase, seconds);
     else if (!v->shown || v->phases.phase != v->last)
         fprintf(stderr, "%s: %s\n", v->name, phase);
     v->shown = true;
@@ -264,8 +266,7 @@ static void text_start_phases_show(struct view *v)
 
 static int start_phases_fail(struct view *v, int code, const char *what, struct error *err)
 {
-    if (v->terminal && v->shown)
-        fputc('\n', stderr);
+    status_line_keep(&v->line);
     print_last_lines(&v->phases, FEW_LINES);
     return error_set(err, code, "'%s' %s (phase: %s)", v->name, what,
                      start_phase_names[v->phases.phase]);
@@ -328,8 +329,8 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
     v.machine_begin = age < v.begin ? v.begin - age : v.begin;
     v.console = start_phases_open_console(dir, name);
     int r = start_phases_follow(&v, err);
-    if (!r && v.terminal && v.shown)
-        fprintf(stderr, "\r\033[K");
+    if (!r)
+        status_line_erase(&v.line);
     if (v.ssh >= 0)
         close(v.ssh);
     if (v.console >= 0)
@@ -357,8 +358,7 @@ int start_phases_await(const struct runtime_dir *dir, const char *name, enum sta
         if (!r && v.terminal)
             text_start_phases_show(&v);
     } while (!r);
-    if (v.shown)
-        fprintf(stderr, "\r\033[K");
+    status_line_erase(&v.line);
     if (r < 0 && r != -EINTR)
         print_last_lines(&v.phases, r == -EOWNERDEAD || r == -ECONNRESET ? START_LINES : FEW_LINES);
     return r < 0 ? r : 0;
