@@ -21,11 +21,15 @@ static void machine_agent_on_changed(void *opaque)
     uv_async_send(m->wake_up);
 }
 
-int machine_agent_create(struct machine *m, const struct virtio_environment *env, struct error *err)
+int machine_agent_create(struct device **device, const struct virtio_environment *env,
+                         struct error *err)
 {
+    struct machine *m = env->machine->machine;
     const struct virtio_serial_options options = {
         .port = "org.qemu.guest_agent.0", .changed = machine_agent_on_changed, .opaque = m};
-    return virtio_serial_create(&m->agent, env, &options, err);
+    int r = virtio_serial_create(&m->agent, env, &options, err);
+    *device = m->agent;
+    return r;
 }
 
 bool machine_has_agent_port(const struct machine *m)

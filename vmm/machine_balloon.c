@@ -13,12 +13,15 @@ static void machine_balloon_on_changed(void *opaque)
     uv_async_send(m->wake_up);
 }
 
-int machine_balloon_create(struct machine *m, const struct virtio_environment *env,
+int machine_balloon_create(struct device **device, const struct virtio_environment *env,
                            struct error *err)
 {
+    struct machine *m = env->machine->machine;
     const struct virtio_balloon_options config = {.changed = machine_balloon_on_changed,
                                                   .opaque = m};
-    return virtio_balloon_create(&m->balloon, env, &config, err);
+    int r = virtio_balloon_create(&m->balloon, env, &config, err);
+    *device = m->balloon;
+    return r;
 }
 
 bool machine_has_balloon(const struct machine *m)

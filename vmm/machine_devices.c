@@ -21,7 +21,6 @@
 #include "devices/virtio/virtio_console.h"
 #include "devices/virtio/virtio_fs.h"
 #include "devices/virtio/virtio_net.h"
-#include "devices/virtio/virtio_rng.h"
 #include "devices/virtio/virtio_vsock.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/disks/machine_space.h"
@@ -207,15 +206,6 @@ static struct virtio_environment environment(struct machine *m, struct io_thread
         .machine = &m->bus, .pci = &m->pci, .io_thread = thread, .id = id};
 }
 
-// Returns the ID, the slot and the shared I/O thread for a built-in device.
-static struct virtio_environment machine_devices_builtin(struct machine *m,
-                                                         enum builtin_device device)
-{
-    struct virtio_environment env = environment(m, m->io_threads[0], machine_builtin_ids[device]);
-    env.slot = (uint8_t)m->config.builtin_slots[device];
-    return env;
-}
-
 // Ends the thread of one device, together with the device.
 static void end_io_thread(struct machine *m, struct io_thread *thread)
 {
@@ -397,74 +387,53 @@ void machine_devices_remove(struct machine *m, struct device *device)
         end_io_thread(m, thread);
 }
 
-static int create_small_devices(struct machine *m, struct error *err)
+int machine_console_create(struct device **device, const struct virtio_environment *env,
+                           struct error *err)
 {
-    struct device *device;
-    int rc = 0;
-    if (m->config.virtio_console) {
-        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_CONSOLE);
-        struct virtio_console_options config = {
-            .output = virtio_output, .input_ready = console_input_ready, .opaque = m};
-        rc = virtio_console_create(&m->virtio_console, &env, &config, err);
-        if (rc == 0)
-            machine_devices_append(m, m->virtio_console);
-    }
-    if (rc == 0 && m->config.rng) {
-        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_RNG);
-        rc = virtio_rng_create(&device, &env, err);
-        if (rc == 0)
-            machine_devices_append(m, device);
-    }
-    if (rc == 0 && m->config.balloon) {
-        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_BALLOON);
-        rc = machine_balloon_create(m, &env, err);
-        if (rc == 0)
-            machine_devices_append(m, m->balloon);
-    }
-    if (rc == 0 && m->config.guest_agent) {
-        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_AGENT);
-        rc = machine_agent_create(m, &env, err);
-        if (rc == 0)
-            machine_devices_append(m, m->agent);
-    }
-    if (rc == 0 && m->config.guest_program) {
-        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_GUEST);
-        rc = machine_guest_create(m, &env, err);
-        if (rc == 0)
-            machine_devices_append(m, m->guest_port);
-    }
-    return rc;
+    struct machine *m = env->machine->machine;
+    struct virtio_console_options config = {
+        .output = virtio_output, .input_ready = console_input_ready, .opaque = m};
+    int r = virtio_console_create(&m->virtio_console, env, &config, err);
+    *device = m->virtio_console;
+    return r;
 }
 
-static int create_screen(struct machine *m, struct error *err)
+static int machine_vsock_create(struct device **device, const struct virtio_environment *env,
+                                struct error *err)
 {
-    struct virtio_environment env = machine_devices_builtin(m, BUILTIN_GPU);
-    int rc = machine_screen_create(m, &env, err);
-    // Also after a failure, so that they are destroyed.
-    struct device *devices[] = {m->screen.ps2,    m->screen.gpu,       m->screen.keyboard,
-                                m->screen.tablet, m->screen.clipboard, m->screen.text};
-    for (size_t i = 0; i < sizeof(devices) / sizeof(devices[0]) && devices[i]; i++)
-        machine_devices_append(m, devices[i]);
-    return rc;
-}
-
-static int create_vsock(struct machine *m, struct error *err)
-{
-    struct io_thread *thread;
-    struct device *device;
-    int rc = new_io_thread(m, "vsock0", &thread, err);
-    if (rc < 0)
-        return rc;
-    struct virtio_environment env = machine_devices_builtin(m, BUILTIN_VSOCK);
-    env.io_thread = thread;
+    struct machine *m = env->machine->machine;
+    struct virtio_environment with_thread = *env;
+    int r = new_io_thread(m, env->id, &with_thread.io_thread, err);
+    if (r)
+        return r;
     const struct virtio_vsock_options config = {.cid = m->config.vsock.cid,
                                                 .listen_fd = m->files.vsock_fd,
                                                 .connector_fd = m->files.vsock_helper_fd};
-    rc = virtio_vsock_create(&device, &env, &config, err);
-    if (rc < 0)
-        return rc;
+    r = virtio_vsock_create(device, &with_thread, &config, err);
+    if (r)
+        return r;
     m->files.vsock_fd = m->files.vsock_helper_fd = -1; // the device owns them now
-    machine_devices_append(m, device);
+    return 0;
+}
+
+#define BUILTIN_CREATE(name, position, id, create, ...) [position] = (create),
+
+static int machine_devices_create_builtin(struct machine *m, struct error *err)
+{
+    static builtin_create *const create[BUILTIN_DEVICES] = {
+        BUILTIN_DEVICE_TABLE(BUILTIN_CREATE, BUILTIN_CREATE)};
+    for (unsigned i = 0; i < BUILTIN_DEVICES; i++) {
+        if (!create[i] || !machine_config_has_builtin(&m->config, i))
+            continue;
+        struct virtio_environment env = environment(m, m->io_threads[0], machine_builtin_ids[i]);
+        env.slot = (uint8_t)m->config.builtin_slots[i];
+        struct device *device = NULL;
+        int r = create[i](&device, &env, err);
+        if (r)
+            return r;
+        if (device)
+            machine_devices_append(m, device);
+    }
     return 0;
 }
 
@@ -501,11 +470,7 @@ static int create_all(struct machine *m, struct error *err)
     if (rc == 0 && m->config.firmware)
         rc = machine_firmware_create(m, err);
     if (rc == 0)
-        rc = create_small_devices(m, err);
-    if (rc == 0 && m->config.screen)
-        rc = create_screen(m, err);
-    if (rc == 0 && m->config.vsock.socket)
-        rc = create_vsock(m, err);
+        rc = machine_devices_create_builtin(m, err);
     for (unsigned i = 0; i < m->config.disk_count && rc == 0; i++)
         rc = machine_devices_add_disk(m, i, NULL, err);
     for (unsigned i = 0; i < m->config.net_count && rc == 0; i++)

@@ -72,8 +72,10 @@ static void machine_guest_on_sockets(uv_poll_t *poll, int status, int events)
     guest_hub_serve(((struct machine_guest *)poll)->hub);
 }
 
-int machine_guest_create(struct machine *m, const struct virtio_environment *env, struct error *err)
+int machine_guest_create(struct device **device, const struct virtio_environment *env,
+                         struct error *err)
 {
+    struct machine *m = env->machine->machine;
     const struct virtio_serial_options options = {.port = GUEST_PORT_NAME,
                                                   .changed = machine_guest_on_changed,
                                                   .keeps_output = true,
@@ -89,7 +91,9 @@ int machine_guest_create(struct machine *m, const struct virtio_environment *env
     guest->hub = hub;
     m->guest = guest;
     uv_poll_start(&guest->poll, UV_READABLE, machine_guest_on_sockets);
-    return virtio_serial_create(&m->guest_port, env, &options, err);
+    r = virtio_serial_create(&m->guest_port, env, &options, err);
+    *device = m->guest_port;
+    return r;
 }
 
 struct guest_hub *machine_guest_hub(const struct machine *m)

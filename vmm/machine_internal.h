@@ -214,25 +214,20 @@ void machine_connection_changed(void *machine);
 // Emits the events for connections that have changed since the last call.
 void machine_report_connections(struct machine *machine);
 
-// machine_balloon.c: creates m->balloon.
-int machine_balloon_create(struct machine *machine, const struct virtio_environment *env,
+// The functions that create built-in devices (vmm/config/builtin_devices.h). Each sets `*device` to
+// what the caller then appends to the machine. Those that need the machine find it in `env`.
+typedef int builtin_create(struct device **device, const struct virtio_environment *env,
                            struct error *err);
+#define BUILTIN_DECLARE(name, position, id, create, ...) builtin_create create;
+BUILTIN_DEVICE_TABLE(BUILTIN_DECLARE, BUILTIN_SKIP)
 
-// machine_screen.c: creates the devices of m->screen.
-int machine_screen_create(struct machine *machine, struct virtio_environment *env,
-                          struct error *err);
-
-// machine_agent.c: creates m->agent.
-int machine_agent_create(struct machine *machine, const struct virtio_environment *env,
-                         struct error *err);
+// machine_agent.c
 // Sends the requests of the machine itself that are due, if no client uses the port.
 void machine_agent_serve(struct machine *machine);
 // The same when the machine continues. If it stood still for long, its guest gets the time.
 void machine_agent_resumed(struct machine *machine);
 
-// machine_guest.c: creates m->guest_port and its hub.
-int machine_guest_create(struct machine *machine, const struct virtio_environment *env,
-                         struct error *err);
+// machine_guest.c
 // Serves the port if it has changed.
 void machine_guest_serve(struct machine *machine);
 void machine_guest_resumed(struct machine *machine, bool set_clock);

@@ -9,7 +9,6 @@
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "devices/virtio/kinds.h"
 #include "devices/virtio/pci_registers.h"
 
 enum {
@@ -585,14 +584,6 @@ static const struct pci_function_ops function_ops = {
     .config_written = virtio_registers_config_written,
 };
 
-static bool transport_is_listed(const struct virtio_device_ops *ops)
-{
-    for (unsigned i = 0; virtio_device_kinds[i]; i++)
-        if (virtio_device_kinds[i] == ops)
-            return true;
-    return false;
-}
-
 static int make_queues(struct virtio_device *d, unsigned queue_count, uint16_t queue_size)
 {
     d->queues = calloc(queue_count, sizeof(*d->queues));
@@ -641,7 +632,6 @@ int virtio_device_init(struct virtio_device *d, const struct virtio_device_ops *
                        const struct virtio_environment *env, uint64_t features,
                        unsigned queue_count, uint16_t queue_size, struct error *err)
 {
-    assert(transport_is_listed(ops));
     assert(queue_count > 0 && queue_count <= VIRTIO_QUEUES_LIMIT &&
            queue_size <= VIRTQUEUE_SIZE_LIMIT && d->config_size <= VIRTIO_CONFIG_LIMIT);
     d->ops = ops;

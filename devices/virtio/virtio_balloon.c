@@ -9,7 +9,7 @@
 #include <string.h>
 
 #include "base/bytes.h"
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 
 enum {
     QUEUE_INFLATE = 0,
@@ -266,7 +266,7 @@ static void balloon_destroy(struct virtio_device *d)
     free(b);
 }
 
-const struct virtio_device_ops virtio_balloon_ops = {
+static const struct virtio_device_ops virtio_balloon_ops = {
     .kind = "virtio-balloon",
     .virtio_id = 5,
     .class_code = 0x00ff00,

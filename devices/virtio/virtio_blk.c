@@ -11,7 +11,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "devices/block/change_map.h"
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 
 enum {
     SECTOR_SHIFT = 9,
@@ -515,7 +515,7 @@ static void blk_destroy(struct virtio_device *d)
     free(blk);
 }
 
-const struct virtio_device_ops virtio_blk_ops = {
+static const struct virtio_device_ops virtio_blk_ops = {
     .kind = "virtio-blk",
     .virtio_id = 2,
     .class_code = 0x010000, // mass storage

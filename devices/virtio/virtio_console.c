@@ -9,7 +9,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 
 enum {
     QUEUE_RECEIVE = 0,
@@ -293,7 +293,7 @@ static void console_destroy(struct virtio_device *d)
     free(c);
 }
 
-const struct virtio_device_ops virtio_console_ops = {
+static const struct virtio_device_ops virtio_console_ops = {
     .kind = "virtio-console",
     .virtio_id = 3,
     .class_code = 0x078000, // simple communication

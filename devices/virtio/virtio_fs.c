@@ -10,7 +10,7 @@
 #include "base/bytes.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 
 enum {
     QUEUES = 2,       // one for urgent requests, one for the others; virtiofsd gets both in one
@@ -363,7 +363,7 @@ struct connection_state *virtio_fs_connection(struct device *device)
     return &((struct virtio_fs *)device)->connection; // the device is its first member
 }
 
-const struct virtio_device_ops virtio_fs_ops = {
+static const struct virtio_device_ops virtio_fs_ops = {
     .kind = "virtio-fs",
     .virtio_id = 26,
     .class_code = 0x018000,

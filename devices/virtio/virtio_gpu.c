@@ -6,7 +6,7 @@
 
 #include "devices/rate_limiter.h"
 #include "devices/virtio/gpu_resources.h"
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 
 enum {
     QUEUE_CONTROL,
@@ -428,7 +428,7 @@ static void gpu_destroy(struct virtio_device *d)
     free(gpu);
 }
 
-const struct virtio_device_ops virtio_gpu_ops = {
+static const struct virtio_device_ops virtio_gpu_ops = {
     .kind = "virtio-gpu",
     .virtio_id = 16,
     // VGA, although it has no VGA registers. Then UEFI leaves the card alone and uses only the

@@ -5,7 +5,7 @@
 #include <linux/virtio_input.h>
 #include <stdlib.h>
 
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 
 enum {
     QUEUE_EVENTS,
@@ -261,7 +261,7 @@ static void input_destroy(struct virtio_device *d)
     free(d);
 }
 
-const struct virtio_device_ops virtio_input_ops = {
+static const struct virtio_device_ops virtio_input_ops = {
     .kind = "virtio-input",
     .virtio_id = 18,
     .class_code = 0x098000,

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_net_parts.h"
 
 enum {
@@ -376,7 +376,7 @@ static void net_destroy(struct virtio_device *d)
     free(net);
 }
 
-const struct virtio_device_ops virtio_net_ops = {
+static const struct virtio_device_ops virtio_net_ops = {
     .kind = "virtio-net",
     .virtio_id = 1,
     .class_code = 0x020000, // Ethernet

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "base/ids.h"
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 
 enum {
     QUEUE_SIZE = 64,
@@ -56,7 +56,7 @@ static void rng_destroy(struct virtio_device *d)
     free(d);
 }
 
-const struct virtio_device_ops virtio_rng_ops = {
+static const struct virtio_device_ops virtio_rng_ops = {
     .kind = "virtio-rng",
     .virtio_id = 4,
     .class_code = 0x00ff00,

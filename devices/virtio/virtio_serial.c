@@ -8,7 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 
 enum {
     PORT = 1, // port 0 is reserved for a console
@@ -524,7 +524,7 @@ static void virtio_serial_destroy(struct virtio_device *d)
     free(s);
 }
 
-const struct virtio_device_ops virtio_serial_ops = {
+static const struct virtio_device_ops virtio_serial_ops = {
     .kind = "virtio-serial",
     .virtio_id = 3,
     .class_code = 0x078000, // simple communication

@@ -8,7 +8,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-#include "devices/virtio/kinds.h"
+#include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_vsock_parts.h"
 
 enum {
@@ -503,7 +503,7 @@ static void vsock_destroy(struct virtio_device *d)
     free(v);
 }
 
-const struct virtio_device_ops virtio_vsock_ops = {
+static const struct virtio_device_ops virtio_vsock_ops = {
     .kind = "virtio-vsock",
     .virtio_id = 19,
     .class_code = 0x078000,

@@ -59,7 +59,7 @@ static int imported_apply_settings(struct new_machine *machine, struct machine_c
 {
     const struct new_machine_choices *chosen = &machine->chosen;
     const struct {
-        enum config_member member;
+        config_members member;
         bool is_decided;
     } members[] = {{CONFIG_CPUS, true},
                    {CONFIG_FIRMWARE, true},

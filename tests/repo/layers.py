@@ -435,6 +435,10 @@ ONE_WAY = [
      "base/net/resolve.h"),
     ("redraws a line on the terminal", r'"\\r(?!\\n|")|\\(033|e|x1b)\[[02]?K', r'printf("\r%s", text);',
      ["programs/ferry/text/status_line.c"], "programs/ferry/text/status_line.h"),
+    # The smallest device shows what a new one has to touch.
+    ("names the device rng", r"(?i)(\b|_)rng(\d|\b|_)", "if (config->rng)",
+     ["devices/virtio/virtio_rng.", "vmm/config/builtin_devices.h", "programs/libvirt/", "host/images/import/libvirt_domain.c"],
+     "the table in vmm/config/builtin_devices.h"),
     ("sleeps", r"\b(clock_sleep_ns|(clock_)?nanosleep|u?sleep)\(|\bpoll\(NULL", "usleep(1000);", SLEEPS,
      "base/retry.h, or list the file in SLEEPS"),
 ]

@@ -3,7 +3,9 @@
 
 #include <stdint.h>
 
-enum config_member {
+#include "vmm/config/builtin_devices.h"
+
+enum {
     CONFIG_NAME = 1 << 0,
     CONFIG_UUID = 1 << 1,
     CONFIG_KERNEL = 1 << 2,
@@ -20,12 +22,6 @@ enum config_member {
     CONFIG_TUNING = 1 << 13,
     CONFIG_DISKS = 1 << 14,
     CONFIG_NETS = 1 << 15,
-    CONFIG_VIRTIO_CONSOLE = 1 << 16,
-    CONFIG_GUEST_AGENT = 1 << 17,
-    CONFIG_GUEST_PROGRAM = 1 << 18,
-    CONFIG_RNG = 1 << 19,
-    CONFIG_BALLOON = 1 << 20,
-    CONFIG_SCREEN = 1 << 21,
     CONFIG_VSOCK = 1 << 22,
     CONFIG_SHARES = 1 << 23,
     CONFIG_ON_REBOOT = 1 << 24,
@@ -39,17 +35,22 @@ enum config_member {
 
 typedef uint64_t config_members;
 
-#define CONFIG_SLOTS   (UINT64_C(1) << 31) // of built-in devices; too large for an enum
+// The settings of built-in devices, such as CONFIG_BALLOON, have the bits from 40 on.
+#define BUILTIN_BIT(name, position, ...) CONFIG_##name = UINT64_C(1) << (40 + (position)),
+enum { BUILTIN_DEVICE_TABLE(BUILTIN_BIT, BUILTIN_SKIP) };
+#define CONFIG_BUILTIN_DEVICES (UINT64_MAX << 40)
+
+#define CONFIG_SLOTS   (UINT64_C(1) << 31) // of built-in devices
 #define CONFIG_LINEAGE (UINT64_C(1) << 32)
 #define CONFIG_ALL     UINT64_MAX
 #define CONFIG_FILES   (CONFIG_KERNEL | CONFIG_INITRD | CONFIG_FIRMWARE_VARS | CONFIG_DISKS)
 #define CONFIG_DEVICES (CONFIG_DISKS | CONFIG_NETS)
 
 // The allow list of the gate. A new member belongs to the host until it is listed here.
+// Whoever describes a guest may switch on built-in devices, also a tenant.
 #define CONFIG_GUEST_SETTINGS                                                                      \
     (CONFIG_CPUS | CONFIG_MEMORY | CONFIG_CPU_MODEL | CONFIG_FIRMWARE | CONFIG_BOOT |              \
-     CONFIG_APPEND | CONFIG_OEM_STRINGS | CONFIG_VIRTIO_CONSOLE | CONFIG_GUEST_AGENT |             \
-     CONFIG_GUEST_PROGRAM | CONFIG_RNG | CONFIG_BALLOON | CONFIG_SCREEN | CONFIG_DEBUG_EXIT |      \
+     CONFIG_APPEND | CONFIG_OEM_STRINGS | CONFIG_BUILTIN_DEVICES | CONFIG_DEBUG_EXIT |             \
      CONFIG_ON_REBOOT | CONFIG_ON_TRIPLE_FAULT | CONFIG_ON_PANIC | CONFIG_SLOTS)
 // A tenant has no kernel of its own, and no test devices.
 #define CONFIG_TENANT_SETTINGS (CONFIG_GUEST_SETTINGS & ~(CONFIG_APPEND | CONFIG_DEBUG_EXIT))

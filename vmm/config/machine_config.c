@@ -35,18 +35,19 @@ int config_find_name(const char *const *names, const char *text, size_t length)
     return -1;
 }
 
+#define BUILTIN_DEFAULT(name, position, id, create, key, is_on, ...) config->key = (is_on);
+
 int machine_config_init(struct machine_config *config)
 {
     *config = (struct machine_config){
         .cpus = 1,
         .memory = UINT64_C(512) << 20,
-        .virtio_console = true,
-        .rng = true,
         .on_reboot = ON_REBOOT_RESTART,
         .on_triple_fault = ON_TRIPLE_FAULT_CRASH,
         .append = strdup(""),
         .cpu_model = strdup("host"),
     };
+    BUILTIN_DEVICE_TABLE(BUILTIN_DEFAULT, BUILTIN_SKIP)
     if (!config->append || !config->cpu_model) {
         machine_config_free(config);
         return -ENOMEM;

@@ -17,6 +17,7 @@
 #include "base/ids.h"
 #include "devices/block/block_backend.h"
 #include "devices/rate_limiter.h"
+#include "vmm/config/builtin_devices.h"
 #include "vmm/config/card_rules.h"
 #include "vmm/config/config_members.h"
 #include "vmm/config/config_origin.h"
@@ -103,21 +104,6 @@ struct share_config {
     unsigned slot;
 };
 
-// The PCI devices of which a machine has at most one, in the order in which they get slots.
-enum builtin_device {
-    BUILTIN_CONSOLE,
-    BUILTIN_RNG,
-    BUILTIN_BALLOON,
-    BUILTIN_AGENT,
-    BUILTIN_GUEST,
-    BUILTIN_GPU,
-    BUILTIN_KEYBOARD,
-    BUILTIN_TABLET,
-    BUILTIN_CLIPBOARD,
-    BUILTIN_VSOCK,
-    BUILTIN_DEVICES
-};
-
 enum on_reboot { ON_REBOOT_RESTART, ON_REBOOT_EXIT };
 // What happens after the guest's kernel has reported a panic.
 enum on_panic { ON_PANIC_CRASH, ON_PANIC_RESET, ON_PANIC_PAUSE, ON_PANIC_IGNORE };
@@ -181,12 +167,9 @@ struct machine_config {
     unsigned disk_count;
     struct net_config nets[MACHINE_NETS_LIMIT];
     unsigned net_count;
-    bool virtio_console; // a virtio console beside the serial port
-    bool guest_agent;    // a port for the QEMU guest agent (vmm/machine_agent.h)
-    bool guest_program;  // a port for ferry-guest (vmm/machine_guest.h)
-    bool rng;
-    bool balloon;
-    bool screen; // with a keyboard and a pointer (vmm/screen/machine_screen.h)
+    // One boolean for each setting of builtin_devices.h, such as `balloon` and `guest_agent`.
+#define BUILTIN_MEMBER(name, position, id, create, key, ...) bool key;
+    BUILTIN_DEVICE_TABLE(BUILTIN_MEMBER, BUILTIN_SKIP)
     struct vsock_config vsock;
     struct share_config shares[MACHINE_SHARES_LIMIT];
     unsigned share_count;
@@ -201,7 +184,7 @@ struct machine_config {
     bool force; // run a stock image even if this KVM emulates ring 0
 };
 
-// Sets the defaults: 1 CPU, 512 MiB, CPU model "host", with console and rng, restart on reboot,
+// Sets the defaults: 1 CPU, 512 MiB, CPU model "host", the default devices, restart on reboot,
 // stop as crashed on triple fault and panic. Returns 0 or -ENOMEM.
 int machine_config_init(struct machine_config *config);
 void machine_config_free(struct machine_config *config);

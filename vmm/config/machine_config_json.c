@@ -317,6 +317,8 @@ static json_t *write_restart(const struct machine_config *config)
 // `first` and `last` are neighbours in the struct.
 #define TWO(first, last)    AT(first), AT(last) + SIZE(last) - AT(first)
 #define OWN(reader, writer) .kind = FIELD_OWN, .read = (reader), .write = (writer)
+#define BUILTIN_FIELD(name, position, id, create, key, is_on, when)                                \
+    {#key, CONFIG_##name, ONE(key), FIELD_BOOL, .newer = (when) == BUILTIN_KEY_IF_ON},
 
 static const struct config_field config_fields[] = {
     {"name", CONFIG_NAME, ONE(name), OWN(read_name, write_name)},
@@ -337,12 +339,7 @@ static const struct config_field config_fields[] = {
     {"tuning", CONFIG_TUNING, ONE(tuning), OWN(host_tuning_read, host_tuning_write), .newer = true},
     {"disks", CONFIG_DISKS, TWO(disks, disk_count), OWN(config_read_disks, config_write_disks)},
     {"nets", CONFIG_NETS, TWO(nets, net_count), OWN(config_read_nets, config_write_nets)},
-    {"virtio_console", CONFIG_VIRTIO_CONSOLE, ONE(virtio_console), .kind = FIELD_BOOL},
-    {"guest_agent", CONFIG_GUEST_AGENT, ONE(guest_agent), FIELD_BOOL, .newer = true},
-    {"guest_program", CONFIG_GUEST_PROGRAM, ONE(guest_program), FIELD_BOOL, .newer = true},
-    {"rng", CONFIG_RNG, ONE(rng), .kind = FIELD_BOOL},
-    {"balloon", CONFIG_BALLOON, ONE(balloon), .kind = FIELD_BOOL},
-    {"screen", CONFIG_SCREEN, ONE(screen), FIELD_BOOL, .newer = true},
+    BUILTIN_DEVICE_TABLE(BUILTIN_FIELD, BUILTIN_SKIP) // such as "balloon"
     {"vsock", CONFIG_VSOCK, ONE(vsock), OWN(read_vsock, write_vsock)},
     {"shares", CONFIG_SHARES, TWO(shares, share_count),
      OWN(config_read_shares, config_write_shares), .newer = true},

@@ -4,26 +4,15 @@
 
 #include "vmm/config/machine_config_internal.h"
 
-const char *const machine_builtin_ids[] = {[BUILTIN_CONSOLE] = "console0",
-                                           [BUILTIN_RNG] = "rng0",
-                                           [BUILTIN_BALLOON] = "balloon0",
-                                           [BUILTIN_AGENT] = "agent0",
-                                           [BUILTIN_GUEST] = "guest0",
-                                           [BUILTIN_GPU] = "gpu0",
-                                           [BUILTIN_KEYBOARD] = "keyboard0",
-                                           [BUILTIN_TABLET] = "tablet0",
-                                           [BUILTIN_CLIPBOARD] = "clipboard0",
-                                           [BUILTIN_VSOCK] = "vsock0",
-                                           NULL};
+#define BUILTIN_ID(name, position, id, ...)                     [position] = (id),
+#define BUILTIN_IS_SET(name, position, id, create, member, ...) [position] = config->member,
 
-static bool slots_has_builtin(const struct machine_config *config, enum builtin_device device)
+const char *const machine_builtin_ids[BUILTIN_DEVICES + 1] = {
+    BUILTIN_DEVICE_TABLE(BUILTIN_ID, BUILTIN_ID)};
+
+bool machine_config_has_builtin(const struct machine_config *config, enum builtin_device device)
 {
-    const bool present[BUILTIN_DEVICES] = {
-        [BUILTIN_CONSOLE] = config->virtio_console, [BUILTIN_RNG] = config->rng,
-        [BUILTIN_BALLOON] = config->balloon,        [BUILTIN_AGENT] = config->guest_agent,
-        [BUILTIN_GUEST] = config->guest_program,    [BUILTIN_GPU] = config->screen,
-        [BUILTIN_KEYBOARD] = config->screen,        [BUILTIN_TABLET] = config->screen,
-        [BUILTIN_CLIPBOARD] = config->screen,       [BUILTIN_VSOCK] = config->vsock.socket != NULL};
+    const bool present[BUILTIN_DEVICES] = {BUILTIN_DEVICE_TABLE(BUILTIN_IS_SET, BUILTIN_IS_SET)};
     return present[device];
 }
 
@@ -49,7 +38,7 @@ static uint32_t slots_keep_all(struct machine_config *config)
     for (unsigned i = 0; i < config->net_count; i++)
         slots_keep(&used, &config->nets[i].slot);
     for (unsigned i = 0; i < BUILTIN_DEVICES; i++) {
-        if (!slots_has_builtin(config, i))
+        if (!machine_config_has_builtin(config, i))
             config->builtin_slots[i] = 0;
         slots_keep(&used, &config->builtin_slots[i]);
     }
@@ -110,7 +99,7 @@ static void slots_assign_all(struct machine_config *config, uint32_t reserved)
 {
     uint32_t used = slots_keep_all(config) | reserved;
     for (unsigned i = 0; i < BUILTIN_DEVICES; i++)
-        if (slots_has_builtin(config, i))
+        if (machine_config_has_builtin(config, i))
             slots_take(&used, &config->builtin_slots[i], 0);
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].slot)
@@ -223,7 +212,7 @@ json_t *config_write_builtin_slots(const struct machine_config *config)
     bool is_usual = true;
     for (unsigned i = 0, usual = 1; i < BUILTIN_DEVICES; i++) {
         const unsigned slot = config->builtin_slots[i];
-        if (!slots_has_builtin(config, i))
+        if (!machine_config_has_builtin(config, i))
             continue;
         is_usual &= !slot || slot == usual;
         usual++;

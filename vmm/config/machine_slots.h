@@ -26,5 +26,6 @@ void machine_slots_forget(struct machine_config *config);
 // Returns the set of slots that the description uses.
 uint32_t machine_slots_used(const struct machine_config *config);
 
+bool machine_config_has_builtin(const struct machine_config *config, enum builtin_device device);
 // The IDs by enum builtin_device, such as "rng0". The list ends with NULL.
 extern const char *const machine_builtin_ids[];
