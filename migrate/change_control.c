@@ -21,8 +21,7 @@ int change_control_check(struct machine *machine, struct error *err)
         return error_set(err, EBUSY, "the machine is %s", machine_state_name(state));
     if (machine_is_in_doubt(machine))
         return error_set(err, EBUSY, "the machine may be running on the target of a migration");
-    // Chunks of an image that is still arriving aren't tracked.
-    return machine_disks_check_complete(machine, err);
+    return 0;
 }
 
 struct change_request {

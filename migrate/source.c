@@ -318,12 +318,11 @@ int migration_source_start(struct migration_source **source, struct machine *mac
                            uv_loop_t *loop, const struct migration_params *params,
                            const struct migration_listener *listener, struct error *err)
 {
-    const int refusal = machine_disks_check_complete(machine, err);
-    struct migration_source *s = refusal ? NULL : calloc(1, sizeof(*s));
+    struct migration_source *s = calloc(1, sizeof(*s));
     if (!s) {
         struct migration_params unused = *params;
         migration_params_free(&unused);
-        return refusal ? refusal : error_set_errno(err, ENOMEM, "starting the migration");
+        return error_set_errno(err, ENOMEM, "starting the migration");
     }
     s->machine = machine;
     s->loop = loop;

@@ -6,7 +6,6 @@
 #include <unistd.h>
 
 #include "devices/block/block_image.h"
-#include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/block_rings.h"
@@ -235,8 +234,6 @@ static int create_backend(struct machine *m, unsigned index, struct block_backen
                               NULL, err);
     else if (disk->base)
         rc = block_overlay_create(backend, files, disk->path, &file, err);
-    else if (files->fds[BLOCK_IN_BASE] >= 0)
-        rc = block_incomplete_create(backend, files, disk->path, &file, err);
     else
         rc = block_file_create(backend, fd, disk->path, &file, err);
     if (rc == 0 && disk->is_qcow2)

@@ -41,8 +41,6 @@ int machine_remove_device(struct machine *machine, const char *id, bool force, b
 int machine_resize_disk(struct machine *machine, const char *id, uint64_t *size, struct error *err);
 // The sum of the sizes of all disks that the machine can write to.
 uint64_t machine_disk_bytes(const struct machine *machine);
-// Returns 0, or -EBUSY while a disk lacks parts of its image (devices/block/block_incomplete.h).
-int machine_disks_check_complete(const struct machine *machine, struct error *err);
 // Returns a list with the size of each disk, in the order of the configuration. Read-only disks
 // have 0. The caller releases it.
 json_t *machine_disk_sizes(const struct machine *machine);

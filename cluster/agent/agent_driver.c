@@ -91,7 +91,7 @@ static void agent_prepare(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry)
 {
     struct error err = {0};
-    if (slot->workers[WORKER_PREPARES].pid && !slot->workers[WORKER_PREPARES].fills)
+    if (slot->workers[WORKER_PREPARES].pid)
         return;
     log_info("machine %s (%s): preparing its disk", entry->machine.name, slot->uuid);
     if (preparation_start(&slot->workers[WORKER_PREPARES], &driver->local, entry, &err))
@@ -288,21 +288,12 @@ static void agent_destroy(struct agent_driver *driver, struct agent_slot *slot)
         log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
 }
 
-// Only the machine's owner fills its disk. Any other host would hold the lock that the owner needs.
-static bool agent_driver_may_fill(const struct agent_driver *driver, const struct agent_slot *slot,
-                                  const struct machine_entry *entry)
-{
-    return entry && !entry->tombstone.mod && entry->owner.stage != OWNER_NONE &&
-           strcmp(entry->owner.host, driver->host) == 0 && slot->report.view.process != LOCAL_LOST;
-}
-
 static void act(struct agent_driver *driver, struct agent_slot *slot,
                 const struct machine_entry *entry, const struct agent_self *self,
                 enum agent_action action)
 {
     // Stop a preparation that isn't needed any more, for example because the machine was stopped.
-    if (action != AGENT_PREPARE &&
-        !(slot->workers[WORKER_PREPARES].fills && agent_driver_may_fill(driver, slot, entry)))
+    if (action != AGENT_PREPARE)
         preparation_stop(&slot->workers[WORKER_PREPARES]);
     if ((action == AGENT_SPAWN || action == AGENT_SPAWN_INCOMING) && driver->networks.is_pending &&
         entry && entry->machine.addresses)
@@ -439,9 +430,6 @@ static void check_preparation(struct agent_driver *driver, struct agent_slot *sl
 {
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
     struct preparation *preparation = &slot->workers[WORKER_PREPARES];
-    if ((slot->report.view.process != LOCAL_NONE || preparation->fills) &&
-        agent_driver_may_fill(driver, slot, entry))
-        preparation_follow(preparation, &driver->local, entry, &slot->report);
     if (slot->report.view.process != LOCAL_NONE ||
         !preparation_is_needed(preparation, &driver->local, entry))
         return;

@@ -266,7 +266,10 @@ static void take_query(const json_t *query, struct local_report *report)
         return; // the process is exiting, or doesn't belong to the cluster
     snprintf(report->state, sizeof(report->state), "%s", state);
     snprintf(report->reason, sizeof(report->reason), "%s", json_field_text(query, "waits_for"));
-    report->disk_incomplete = json_is_true(json_object_get(query, "disk_incomplete"));
+    if (json_is_true(json_object_get(query, "disk_incomplete"))) // only from a process of 0.3.0
+        snprintf(
+            report->reason, sizeof(report->reason),
+            "its disk is incomplete: run ferryd 0.3.0 on this host until the image has arrived");
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(lease, "stopped_ns"));
@@ -367,7 +370,7 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     if (spawn && spawn->migration_id[0] && report->view.process == LOCAL_LIVE &&
         !report->view.ran && report->view.epoch == spawn->epoch)
         set_incoming(spawn, report);
-    if (report->view.process == LOCAL_LIVE && report->view.ran && !report->disk_incomplete)
+    if (report->view.process == LOCAL_LIVE && report->view.ran)
         report->settled = local_link_remember(machines, uuid, report);
     json_decref(query);
 }

@@ -8,17 +8,13 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_snapshots.h"
-#include "cluster/worker/early_start.h"
 #include "host/pools/pools.h"
-
-#define FILL_AGAIN_NS (2 * NSEC_PER_SEC)
 
 // What the worker makes before the machine's next start.
 struct preparation_task {
@@ -64,11 +60,6 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
     return task.restore || task.description.image || json_array_size(task.volumes);
 }
 
-static bool preparation_is_early(const char *line)
-{
-    return strncmp(line, EARLY_START_LINE, strlen(EARLY_START_LINE)) == 0;
-}
-
 static int preparation_start_worker(struct preparation *preparation,
                                     struct local_machines *machines,
                                     const struct machine_entry *entry,
@@ -99,46 +90,16 @@ static int preparation_start_worker(struct preparation *preparation,
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
                       const struct machine_entry *entry, struct error *err)
 {
-    // A worker that fills the disk doesn't make the volumes that a new description may need.
-    if (preparation->fills)
-        preparation_stop(preparation);
     if (preparation->pid)
         return 0;
     auto_task struct preparation_task task = {0};
     preparation_plan(&task, machines, entry);
     int r = preparation_start_worker(preparation, machines, entry, &task, err);
     preparation->mod = entry->machine.mod;
-    preparation->done = preparation->fills = false;
+    preparation->done = false;
     snprintf(preparation->text, sizeof(preparation->text), "%.*s", RECORD_TEXT_SIZE - 1,
              r ? err->message : "prepares the machine's disk");
     return r;
-}
-
-void preparation_follow(struct preparation *preparation, struct local_machines *machines,
-                        const struct machine_entry *entry, struct local_report *report)
-{
-    const uint64_t now = clock_boottime_ns();
-    struct error err = {0};
-    if (preparation->pid && preparation_poll(preparation) != -EAGAIN)
-        preparation->again_ns = now + FILL_AGAIN_NS;
-    if (!report->disk_incomplete)
-        return;
-    if (!preparation->pid && now >= preparation->again_ns && entry->machine.description) {
-        auto_task struct preparation_task task = {0};
-        cluster_description_parse(&task.description, entry->machine.description, &task.fault);
-        json_object_set_new(task.description.image, "only_fills", json_true());
-        preparation->fills = true;
-        preparation->again_ns = now + FILL_AGAIN_NS;
-        if (preparation_start_worker(preparation, machines, entry, &task, &err))
-            snprintf(preparation->text, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
-                     err.message);
-    }
-    const char *text = preparation->text;
-    if (!report->reason[0])
-        snprintf(report->reason, sizeof(report->reason), "%s%s%.*s",
-                 preparation_is_early(text) ? "" : EARLY_START_LINE,
-                 preparation_is_early(text) || !text[0] ? "" : ": ",
-                 (int)(RECORD_TEXT_SIZE - sizeof(EARLY_START_LINE) - 2), text);
 }
 
 // Describes what is to be removed: the "directory" of a machine from an image, and "pools" that
@@ -205,7 +166,7 @@ static int preparation_finish(struct preparation *preparation, int status)
 {
     preparation->pid = 0;
     const bool succeeded = WIFEXITED(status) && WEXITSTATUS(status) == 0;
-    preparation->done = preparation->fills ? preparation->done : succeeded;
+    preparation->done = succeeded;
     if (!succeeded) {
         local_read_last_line(preparation->errors, preparation->text);
         if (!preparation->text[0])
@@ -228,8 +189,6 @@ int preparation_poll(struct preparation *preparation)
     local_read_last_line(preparation->output, text);
     if (text[0])
         memcpy(preparation->text, text, sizeof(text));
-    if (!preparation->fills && preparation_is_early(text))
-        preparation->done = preparation->fills = true;
     return -EAGAIN;
 }
 

@@ -2,9 +2,6 @@
 // be created. A worker process does this, because downloads can be long and storage can hang. The
 // machine gets no process and no new epoch until the worker has finished.
 //
-// If a large image comes from other hosts, the machine can start early. Then the worker keeps
-// running, and fills the disk (cluster/worker/early_start.h).
-//
 // The worker only creates files that don't exist yet. So nothing goes wrong if it also runs on
 // another host, or if it is killed at any time. It ends with the agent's thread.
 #pragma once
@@ -14,7 +11,6 @@
 struct preparation {
     pid_t pid;          // 0: no worker is running
     bool done;          // the machine can start
-    bool fills;         // the worker only fills the disk of a machine that can already run
     bool had_proof;     // for stale_copies.h: the holder was using the disks when the last worker
                         // started
     unsigned failures;  // for stale_copies.h
@@ -31,10 +27,6 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
 // Does nothing if the worker is already running.
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
                       const struct machine_entry *entry, struct error *err);
-// For a machine that can start. Restarts the worker while the disk is incomplete, for example after
-// a restart of ferryd, and adds the progress to the report.
-void preparation_follow(struct preparation *preparation, struct local_machines *machines,
-                        const struct machine_entry *entry, struct local_report *report);
 // Begins a removal as cluster_disk_remove() does it. Takes ownership of `removal`.
 int preparation_remove(struct preparation *preparation, struct local_machines *machines,
                        const char *uuid, json_t *removal, struct error *err);

@@ -197,7 +197,7 @@ const struct api_method_entry api_methods[] = {
     {"image.remove", METHOD(api_image_remove), API_OPERATOR, API_MEMBERS_ONLY,
      .several_steps = true, .verb = "POST", .path = "/v1/images/{name}/remove",
      .summary = "Tells hosts to remove an image. Machines of the cluster keep their disks, which "
-                "are copies of the image. Only a disk that is still incomplete needs the image.",
+                "are copies of the image.",
      PARAMS(IMAGE, {"hosts", API_STRINGS, "only these hosts (all)", OPTIONAL}),
      RESULT({"digest", API_STRING, ""},
             {"hosts", API_STRINGS, "the hosts that were given the job"})},

@@ -11,7 +11,6 @@
 #include "base/clock.h"
 #include "base/wait_ready.h"
 #include "cluster/images/image_wire.h"
-#include "cluster/images/piece_order.h"
 #include "host/images/pieces.h"
 #include "host/images/verify/checksum_file.h"
 
@@ -33,7 +32,6 @@ struct fetch_peer {
     bool complete;
     enum peer_state state;
     unsigned links;
-    bool boot_asked;
     uint64_t bytes;    // of verified pieces
     uint64_t retry_ns; // no new link before this time
 };
@@ -45,7 +43,6 @@ struct fetch_link {
     struct fetch_peer *peer;
     struct tls_stream *stream; // set and cleared under the lock
     uint8_t *buffer, *wanted;
-    size_t wanted_length; // including the urgent indices
 };
 
 struct fetch {
@@ -61,7 +58,6 @@ struct fetch {
     struct fetch_peer peers[PEERS_LIMIT];
     unsigned peer_count;
     uint8_t *wanted; // a bit for each piece that isn't here, and that no link is receiving
-    struct piece_order order;
     uint32_t have, resumed, wanted_count;
     uint64_t progress_ns;
     bool ends;
@@ -190,28 +186,6 @@ static int fetch_link_get_list(struct fetch_link *link, struct error *err)
     return r;
 }
 
-// Asks each peer once for the list of pieces needed to boot, until a peer has that list.
-static int fetch_link_get_boot(struct fetch_link *link, struct error *err)
-{
-    struct fetch *fetch = link->fetch;
-    size_t length = 0;
-    pthread_mutex_lock(&fetch->lock);
-    bool asks = !fetch->order.boot_count && link->peer->complete && !link->peer->boot_asked;
-    link->peer->boot_asked = link->peer->boot_asked || asks;
-    pthread_mutex_unlock(&fetch->lock);
-    if (!asks)
-        return 0;
-    int r = image_wire_send(link->stream, IMAGE_BOOT, NULL, 0);
-    if (!r)
-        r = image_wire_receive(link->stream, link->buffer, PIECE_SIZE, &length);
-    if (r != IMAGE_BOOT)
-        return fetch_link_fail(r, err);
-    pthread_mutex_lock(&fetch->lock);
-    piece_order_set_boot(&fetch->order, link->buffer, length);
-    pthread_mutex_unlock(&fetch->lock);
-    return 0;
-}
-
 // Reserves the first piece of an offer that is still wanted. Returns UINT32_MAX if there is none.
 static uint32_t fetch_reserve(struct fetch *fetch, const uint8_t *offer, size_t length)
 {
@@ -252,7 +226,6 @@ static int fetch_link_take(struct fetch_link *link, uint32_t index, struct error
         fetch->wanted[index / 8] |= (uint8_t)(1 << index % 8);
         fetch->wanted_count++;
     } else {
-        fetch->order.have[index] = 1;
         fetch->have++;
         link->peer->bytes += length;
         fetch->progress_ns = clock_monotonic_ns();
@@ -272,10 +245,6 @@ static bool fetch_link_prepare(struct fetch_link *link)
     bool continues =
         fetch->wanted_count && !(other && !other->links && other->state != PEER_FAILED);
     memcpy(link->wanted, fetch->wanted, fetch->wanted_size);
-    piece_order_read_asked(&fetch->order, fetch->arriving.asked);
-    link->wanted_length =
-        fetch->wanted_size +
-        piece_order_list_urgent(&fetch->order, fetch->wanted, link->wanted + fetch->wanted_size);
     pthread_mutex_unlock(&fetch->lock);
     return continues;
 }
@@ -285,13 +254,12 @@ static bool fetch_link_prepare(struct fetch_link *link)
 static int fetch_link_receive(struct fetch_link *link, struct error *err)
 {
     unsigned empty = 0; // consecutive empty answers
-    int r = fetch_link_get_boot(link, err);
-    if (!r)
-        r = fetch_link_get_list(link, err);
+    int r = fetch_link_get_list(link, err);
     for (bool continues = true; continues && !r && fetch_link_prepare(link);) {
         uint8_t offer[4 * IMAGE_OFFER_LIMIT];
         size_t length = 0;
-        int answer = image_wire_send(link->stream, IMAGE_WANT, link->wanted, link->wanted_length);
+        int answer =
+            image_wire_send(link->stream, IMAGE_WANT, link->wanted, link->fetch->wanted_size);
         if (!answer)
             answer = image_wire_receive(link->stream, offer, sizeof(offer), &length);
         // A peer with nothing to offer is still receiving the image itself. Waiting for its next
@@ -458,9 +426,8 @@ static void fetch_run(struct fetch *fetch)
     fetch->begun_ns = fetch->progress_ns = clock_monotonic_ns();
     fetch_write_copy(fetch);
     for (struct fetch_link *link = fetch->links; link < fetch->links + LINKS; link++) {
-        *link = (struct fetch_link){.fetch = fetch,
-                                    .buffer = malloc(PIECE_SIZE),
-                                    .wanted = malloc(fetch->wanted_size + 4 * IMAGE_OFFER_LIMIT)};
+        *link = (struct fetch_link){
+            .fetch = fetch, .buffer = malloc(PIECE_SIZE), .wanted = malloc(fetch->wanted_size + 1)};
         link->runs = link->buffer && link->wanted &&
                      pthread_create(&link->thread, NULL, fetch_link_run, link) == 0;
     }
@@ -507,9 +474,6 @@ static int fetch_finish(struct fetch *fetch, struct image *image, struct error *
     snprintf(record.image.digest, sizeof(record.image.digest), "%s", fetch->request->digest);
     memcpy(record.image.distribution, about->distribution, sizeof(record.image.distribution));
     memcpy(record.image.user, about->user, sizeof(record.image.user));
-    piece_order_read_asked(&fetch->order, fetch->arriving.asked);
-    piece_order_add_boot(&fetch->order);
-    arriving_image_set_boot(&fetch->arriving, fetch->order.asked, fetch->order.asked_count);
     return arriving_image_finish(&fetch->arriving, fetch->context->store, &record, image, err);
 }
 
@@ -522,24 +486,19 @@ int image_fetch(struct image_context *context, const struct image_fetch_request 
     auto_free struct fetch *fetch = malloc(sizeof(*fetch));
     auto_free uint8_t *have = calloc(1, (size_t)count + 1);
     auto_free uint8_t *wanted = calloc(1, count / 8 + 1);
-    auto_free uint8_t *is_asked = calloc(1, (size_t)count + 1);
-    auto_free uint32_t *asked = calloc((size_t)count + 1, sizeof(*asked));
-    if (!fetch || !have || !wanted || !is_asked || !asked)
+    if (!fetch || !have || !wanted)
         return error_set(err, ENOMEM, "out of memory");
-    *fetch = (struct fetch){
-        .context = context,
-        .request = request,
-        .arriving.list = {.count = count, .size = request->about->size},
-        .wanted = wanted,
-        .order = {.count = count, .have = have, .is_asked = is_asked, .asked = asked},
-        .wanted_size = (count + 7) / 8,
-        .lock = PTHREAD_MUTEX_INITIALIZER,
-        .changed = PTHREAD_COND_INITIALIZER};
+    *fetch = (struct fetch){.context = context,
+                            .request = request,
+                            .arriving.list = {.count = count, .size = request->about->size},
+                            .wanted = wanted,
+                            .wanted_size = (count + 7) / 8,
+                            .lock = PTHREAD_MUTEX_INITIALIZER,
+                            .changed = PTHREAD_COND_INITIALIZER};
     int r = arriving_image_open(&fetch->arriving, context->store, request->digest,
                                 request->about->list, have, err);
     if (r)
         return r;
-    arriving_image_set_checksum(&fetch->arriving, fetch_choose_checksum(request));
     for (uint32_t i = 0; i < count; i++) {
         wanted[i / 8] |= (uint8_t)(!have[i] << i % 8);
         fetch->have += have[i];

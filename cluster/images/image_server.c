@@ -49,8 +49,7 @@ struct image_sender {
     uint8_t *have, *buffer;
     size_t capacity; // of the buffer
     uint32_t offered[IMAGE_OFFER_LIMIT], offer_count;
-    uint32_t urgent[IMAGE_OFFER_LIMIT], urgent_count; // of the last request
-    uint64_t last_ns;                                 // when its last turn began
+    uint64_t last_ns; // when its last turn began
 };
 
 struct image_server {
@@ -166,7 +165,7 @@ static bool image_sender_open(struct image_sender *sender)
     return sender->sent;
 }
 
-// Chooses the urgent pieces, and then the wanted ones that were sent least often. Ties are broken
+// Chooses the wanted pieces that were sent least often. Ties are broken
 // randomly, so that different receivers get different pieces.
 static void image_sender_choose(struct image_sender *sender, const uint8_t *wanted)
 {
@@ -178,19 +177,14 @@ static void image_sender_choose(struct image_sender *sender, const uint8_t *want
         return;
     random_bytes(&index, sizeof(index));
     index %= count;
-    for (uint32_t i = 0; i < sender->urgent_count; i++)
-        if (sender->urgent[i] < count && sender->have[sender->urgent[i]])
-            best[found++] = sender->urgent[i];
-    const uint32_t urgent = found;
     pthread_mutex_lock(&sender->server->lock);
-    for (uint32_t i = 0; i < count && urgent < IMAGE_OFFER_LIMIT;
-         i++, index = index + 1 < count ? index + 1 : 0) {
+    for (uint32_t i = 0; i < count; i++, index = index + 1 < count ? index + 1 : 0) {
         if (!sender->have[index] || !(wanted[index / 8] >> index % 8 & 1))
             continue;
         if (found == IMAGE_OFFER_LIMIT && sent[index] >= sent[best[found - 1]])
             continue;
         uint32_t at = found < IMAGE_OFFER_LIMIT ? found++ : found - 1;
-        for (; at > urgent && sent[best[at - 1]] > sent[index]; at--)
+        for (; at > 0 && sent[best[at - 1]] > sent[index]; at--)
             best[at] = best[at - 1];
         best[at] = index;
     }
@@ -211,13 +205,6 @@ static int image_sender_send_list(struct image_sender *sender)
     return r;
 }
 
-static int image_sender_send_boot(struct image_sender *sender)
-{
-    auto_close int store = image_sender_open_store();
-    size_t length = store < 0 ? 0 : piece_source_read_boot(store, sender->digest, sender->buffer);
-    return image_wire_send(&sender->stream, IMAGE_BOOT, sender->buffer, length);
-}
-
 static int image_sender_offer(struct image_sender *sender, size_t length)
 {
     const uint64_t deadline = clock_monotonic_ns() + WAIT_NS;
@@ -225,9 +212,6 @@ static int image_sender_offer(struct image_sender *sender, size_t length)
     const size_t bits = (sender->source.count + 7) / 8;
     if (length < bits || length > bits + sizeof(offer) || (length - bits) % 4)
         return image_wire_send(&sender->stream, IMAGE_MISSING, NULL, 0);
-    sender->urgent_count = (uint32_t)(length - bits) / 4;
-    for (size_t i = 0; i < sender->urgent_count; i++)
-        sender->urgent[i] = bytes_get_u32(sender->buffer + bits + 4 * i);
     uint64_t pause = POLL_NS;
     for (image_sender_choose(sender, sender->buffer); !sender->offer_count;
          image_sender_choose(sender, sender->buffer)) {
@@ -291,7 +275,7 @@ static int image_sender_answer(struct image_sender *sender)
     if (type == IMAGE_STATUS)
         return image_sender_send_status(sender);
     if (type == IMAGE_BOOT)
-        return image_sender_send_boot(sender);
+        return image_wire_send(&sender->stream, IMAGE_BOOT, NULL, 0);
     if (type != IMAGE_LIST && type != IMAGE_WANT)
         return -EPROTO;
     if (!image_sender_open(sender))

@@ -7,14 +7,16 @@
 // Then each request has one answer. Both are framed by base/message_header.h.
 //
 //   LIST                                LIST: the list of pieces (host/images/pieces.h)
-//   BOOT                                BOOT: the indices (u32) of the pieces that boots have read
-//   WANT: a bit for each needed piece,  OFFER: some of their indices, the best one first
-//   then up to 8 urgent indices         NOTHING: the sender has had none of them for a second
+//   WANT: a bit for each needed piece   OFFER: some of their indices, the best one first
+//                                       NOTHING: the sender has had none of them for a second
 //                                       CHOKED: it has some, but it is the turn of others
 //   TAKE: an index of the last OFFER    PIECE: its bytes
 //   STATUS                              STATUS: {"preparing": BOOLEAN, "transfer": OBJECT}
 //
 // MISSING answers LIST and WANT if the sender doesn't have the image. The calls block.
+//
+// A receiver of version 0.3.0 also asks for BOOT, which gets an empty BOOT. It may append up to 8
+// indices (u32) to WANT, which are ignored.
 #pragma once
 
 #include <jansson.h>

@@ -16,8 +16,6 @@
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
-#include "cluster/worker/disk_filler.h"
-#include "cluster/worker/early_start.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
@@ -33,7 +31,6 @@ struct preparation {
     const json_t *copy;                // the image's "copy", or NULL
     cluster_image_source *source;
     struct image_store store;
-    bool only_fills; // the machine has started, so no disk may be made
     struct image_version version;
     // The progress that was printed last.
     enum image_step step;
@@ -194,7 +191,6 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
     p->volumes = json_incref(json_object_get(object, "volumes"));
     p->cluster = json_incref(json_object_get(object, "cluster"));
     p->copy = json_object_get(p->image, "copy");
-    p->only_fills = json_is_true(json_object_get(p->image, "only_fills"));
     json_object_del(object, "cluster");
     json_object_del(object, "image");
     json_object_del(object, "volumes");
@@ -212,10 +208,9 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
 
 // Creates all files except the system disk, and chooses that disk's size. The disk is created last,
 // so its existence shows that all other files exist.
-static int cluster_disk_prepare(void *opaque, const struct image *image, uint64_t *size,
+static int cluster_disk_prepare(struct preparation *p, const struct image *image, uint64_t *size,
                                 struct error *err)
 {
-    struct preparation *p = opaque;
     const struct disk_config *seed = machine_config_find_seed(&p->config);
     if (!seed)
         return error_set(err, EINVAL,
@@ -230,12 +225,11 @@ static int cluster_disk_prepare(void *opaque, const struct image *image, uint64_
     return r ? r : make_seed(p, seed->path, err);
 }
 
-static int cluster_disk_obtain(void *opaque, const struct image_pull_options *options,
-                               struct image *image, struct error *err)
+static int cluster_disk_obtain(struct preparation *p, struct image *image, struct error *err)
 {
-    struct preparation *p = opaque;
-    return p->cluster ? p->source(p->cluster, &p->store, &p->version, options, image, err)
-                      : image_store_pull_version(&p->store, &p->version, options, image, err);
+    const struct image_pull_options options = {.progress = show_progress, .opaque = p};
+    return p->cluster ? p->source(p->cluster, &p->store, &p->version, &options, image, err)
+                      : image_store_pull_version(&p->store, &p->version, &options, image, err);
 }
 
 // A host that can't run the guest says so before the download. The start reports all other errors.
@@ -250,35 +244,24 @@ static int cluster_disk_check_host(const struct preparation *p, struct error *er
 
 static int pull_and_make(struct preparation *p, struct error *err)
 {
-    const struct image_pull_options options = {.progress = show_progress, .opaque = p};
-    const struct early_start start = {.path = p->config.disks[0].path,
-                                      .store = &p->store,
-                                      .version = &p->version,
-                                      .options = &options,
-                                      .opaque = p,
-                                      .obtain = cluster_disk_obtain,
-                                      .prepare = cluster_disk_prepare};
+    const char *path = p->config.disks[0].path;
     struct image image = {.lock = -1};
     uint64_t size;
     if (p->config.disks[0].read_only) // the path policy has allowed only reading
         return 0;
-    if (!block_incomplete_exists(start.path) &&
-        (p->only_fills || cluster_disk_exists(start.path))) {
-        disk_filler_tidy(start.path);
-        return 0;
-    }
-    int r = p->only_fills ? 0 : cluster_disk_check_host(p, err);
+    if (cluster_disk_exists(path))
+        return block_image_refuse_unfilled(path, err);
+    int r = cluster_disk_check_host(p, err);
     if (!r)
         r = image_store_open(&p->store, NULL, err);
     if (r)
         return r;
-    r = early_start_run(&start, &image, err);
-    if (r > 0) {
+    r = cluster_disk_obtain(p, &image, err);
+    if (!r) {
         r = cluster_disk_prepare(p, &image, &size, err);
         if (!r)
             r = make_disk(p, &image, size, err);
         image_release(&image);
-        disk_filler_tidy(start.path);
     }
     image_store_close(&p->store);
     return r;

@@ -4,8 +4,7 @@
 //
 // Several hosts may do this at the same time, for example if a lost host resumes after another host
 // has taken over the machine. So each host writes to a file of its own, and only the first complete
-// file gets the final name. A file that exists is never changed, except an incomplete disk
-// (cluster/worker/early_start.h).
+// file gets the final name. A file that exists is never changed.
 #pragma once
 
 #include <jansson.h>
@@ -22,8 +21,7 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
 // Creates a machine's files. `request` is the machine's description, plus the "volumes" to
 // create in pools and the snapshot to "restore" (cluster_snapshots.h). The request is modified.
 // Writes a line to standard output for each step. If the request has "cluster", its image comes
-// from `source`. If its "image" has "only_fills", this only completes a disk. Returns 0 or -errno
-// with a message.
+// from `source`. Returns 0 or -errno with a message.
 int cluster_disk_make(json_t *request, cluster_image_source *source, struct error *err);
 // Chooses the path under which this host writes a new file, and removes any file that a killed
 // process left there. Returns -EBUSY with a message if another process of this host writes it.

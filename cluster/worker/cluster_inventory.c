@@ -10,7 +10,7 @@
 #include "base/files/directory_names.h"
 #include "base/json_fields.h"
 #include "cluster/worker/cluster_snapshots.h"
-#include "devices/block/block_incomplete.h"
+#include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
 #include "host/pools/pools.h"
@@ -304,7 +304,6 @@ static bool finding_is_file(const struct finding *f)
 static int finding_make(struct finding *f, const struct survey *survey, const json_t *entry,
                         int *lock, struct error *err)
 {
-    char data[PATH_MAX];
     *f = (struct finding){.entry = entry,
                           .file = json_field_text(entry, "file"),
                           .has_snapshots = survey_flag(entry, "snapshots")};
@@ -313,7 +312,7 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
             disk_epoch_examine(f->file, &f->evidence);
         else if (managed_disk_examine_locked(f->file, lock, &f->evidence, err) != 0)
             return -err->code;
-        f->is_missing = stat(block_incomplete_find_data(f->file, data), &f->status) != 0;
+        f->is_missing = stat(f->file, &f->status) != 0;
     }
     finding_choose_machine(f, survey);
     f->is_copy = survey_is_elsewhere(survey, f->use);
@@ -351,6 +350,8 @@ static void finding_check_current(const struct finding *f, struct error *problem
                                      .number = (unsigned)json_field_number(f->use, "number")};
     const bool is_new = survey_flag(f->use, "new");
     const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
+    if (f->is_missing && block_image_refuse_unfilled(f->file, problem))
+        return;
     if (f->is_missing)
         error_set(problem, ENOENT, "the file is missing: is its file system mounted?");
     else if (!survey_flag(f->use, "writes") || !finding_is_file(f))

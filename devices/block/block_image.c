@@ -40,6 +40,18 @@ int block_files_duplicate(const struct block_files *files, struct block_files *c
     return 0;
 }
 
+int block_image_refuse_unfilled(const char *path, struct error *err)
+{
+    static const char mark[] = "its-image-has-not-arrived";
+    char target[sizeof(mark) + 1] = "";
+    if (readlink(path, target, sizeof(target) - 1) < 0 || strcmp(target, mark) != 0)
+        return 0;
+    return error_set(err, EUCLEAN,
+                     "ferry 0.3.0 has left the disk incomplete: run its machine with 0.3.0 until "
+                     "the image has arrived. To give up the guest's data instead, delete '%s'",
+                     path);
+}
+
 int block_image_open(const char *path, const struct block_file_config *config, struct error *err)
 {
     int flags = (config->read_only ? O_RDONLY : O_RDWR) | O_CLOEXEC | O_NOCTTY;
@@ -56,6 +68,8 @@ int block_image_open(const char *path, const struct block_file_config *config, s
     }
     if (fd >= 0)
         return fd;
+    if (block_image_refuse_unfilled(path, err))
+        return -EUCLEAN;
     int code = -fd;
     if (code == EINVAL && config->cache == BLOCK_CACHE_NONE)
         return error_set(err, code,

@@ -15,6 +15,10 @@ void block_files_close(struct block_files *files);
 // Duplicates them. On failure none stays open: -errno.
 int block_files_duplicate(const struct block_files *files, struct block_files *copy);
 
+// ferry 0.3.0 could start a machine while its image was arriving. Until such a disk is complete,
+// its path is a symbolic link to nothing, and the guest's writes are in PATH.part. Returns 0 for
+// any other path, and else -EUCLEAN with the advice to complete the disk with that version.
+int block_image_refuse_unfilled(const char *path, struct error *err);
 // Opens the image without a lock. Returns the descriptor (close-on-exec) or -errno.
 int block_image_open(const char *path, const struct block_file_config *config, struct error *err);
 // Locks the whole file: exclusively for writing, shared for reading. Does not wait: 0, or -EAGAIN

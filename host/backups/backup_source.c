@@ -7,7 +7,6 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/backups/backup_priority.h"
@@ -82,9 +81,8 @@ static int backup_source_open_disk(struct source_disk *disk, struct control_clie
             "disk%u is on an NBD or Ceph server, and ferry backs up only files and "
             "block devices: use the snapshots of that storage, and give the disk backup=off",
             config.number);
-    if (block_incomplete_exists(config.path))
-        return error_set(err, EAGAIN, "the image of disk%u is still arriving: try again later",
-                         config.number);
+    if (block_image_refuse_unfilled(config.path, err))
+        return -EUCLEAN;
     const bool exists = stat(config.path, &st) == 0;
     if (exists && !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode))
         return error_set(err, EINVAL, "disk '%s' is neither a file nor a block device",

@@ -41,7 +41,7 @@ static int disk_files_claim(const char *path, const struct disk_facts *facts, in
     if (read_only)
         *fd = path_open(path, O_RDONLY | flags, 0);
     if (*fd == -ENOENT || *fd == -ELOOP)
-        return 0;
+        return block_image_refuse_unfilled(path, err);
     if (*fd < 0)
         return error_set_errno(err, -*fd, "deleting '%s'", path);
     // Other errors mean that the file system has no locks.
@@ -232,8 +232,11 @@ char *disk_files_link_target(const char *path)
 // Rename the image last, so that `staged` exists as long as something is left to do.
 int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err)
 {
+    int r = block_image_refuse_unfilled(path, err);
+    if (r)
+        return r;
     auto_free char *target = disk_files_link_target(path);
-    int r = has_map ? disk_files_move_map(staged, path) : disk_files_delete_map(path);
+    r = has_map ? disk_files_move_map(staged, path) : disk_files_delete_map(path);
     if (!r)
         r = path_rename(staged, target ? target : path);
     if (!r)

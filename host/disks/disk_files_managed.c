@@ -8,7 +8,6 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
-#include "devices/block/block_incomplete.h"
 
 int disk_files_delete_side_file(const char *path, const char *suffix, struct error *err)
 {
@@ -47,11 +46,4 @@ int disk_files_publish(const char *unfinished, const char *path, struct error *e
     if (!r)
         r = sync_directory_of(path);
     return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
-}
-
-int disk_files_complete(const char *path, struct error *err)
-{
-    char data[PATH_MAX];
-    int r = path_rename(block_incomplete_path(path, BLOCK_INCOMPLETE_DATA, data), path);
-    return r ? error_set_errno(err, -r, "renaming '%s'", data) : 0;
 }

@@ -11,6 +11,3 @@ int disk_files_delete_side_file(const char *path, const char *suffix, struct err
 // Renames the completed file `unfinished` to `path`, unless another host has already created
 // `path`. In both cases `unfinished` no longer exists afterwards.
 int disk_files_publish(const char *unfinished, const char *path, struct error *err);
-// Renames the data file of a disk that was filled in the background to the disk's final name
-// (devices/block/block_incomplete.h).
-int disk_files_complete(const char *path, struct error *err);

@@ -42,19 +42,6 @@ uint64_t piece_list_offset(const struct piece_list *list, uint32_t index)
     return bytes_get_u64(piece_entry(list, index));
 }
 
-uint32_t piece_list_find(const struct piece_list *list, uint64_t offset)
-{
-    uint32_t low = 0, high = list->count;
-    while (low < high) {
-        uint32_t middle = low + (high - low) / 2;
-        if (piece_list_offset(list, middle) < offset)
-            low = middle + 1;
-        else
-            high = middle;
-    }
-    return low < list->count && piece_list_offset(list, low) == offset ? low : list->count;
-}
-
 void piece_list_digest(const struct piece_list *list, char *digest)
 {
     uint8_t hash[HASH_SIZE];
@@ -211,8 +198,7 @@ int arriving_image_open(struct arriving_image *arriving, const struct image_stor
     (void)!fchmodat(dir, "disk", 0600, 0); // image_store_add() may have made it read-only
     arriving->disk = openat(dir, "disk", flags, 0600);
     arriving->have = arriving->disk < 0 ? -1 : openat(dir, "have", flags, 0600);
-    arriving->asked = arriving->have < 0 ? -1 : openat(dir, "asked", flags, 0600);
-    if (arriving->asked < 0 || ftruncate(arriving->have, arriving->list.count) != 0 ||
+    if (arriving->have < 0 || ftruncate(arriving->have, arriving->list.count) != 0 ||
         ftruncate(arriving->disk, (off_t)arriving->list.size) != 0)
         r = -errno;
     if (!r && arriving->list.entries)
@@ -220,37 +206,6 @@ int arriving_image_open(struct arriving_image *arriving, const struct image_stor
     if (r)
         arriving_image_close(arriving, store, true);
     return r ? error_set_errno(err, -r, "creating files in '%s/work/%s'", store->path, key) : 0;
-}
-
-// These files are only hints. So errors don't matter, and they needn't survive a power failure.
-static void arriving_image_replace(const struct arriving_image *arriving, const char *name,
-                                   const void *bytes, size_t length)
-{
-    const int dir = arriving->work.fd;
-    if (work_file_create(dir, "new", bytes, length, NULL) == 0)
-        renameat(dir, "new", dir, name);
-}
-
-void arriving_image_set_checksum(const struct arriving_image *arriving, const char *checksum)
-{
-    arriving_image_replace(arriving, "checksum", checksum, checksum ? strlen(checksum) : 0);
-}
-
-static void piece_indices_encode(struct byte_writer *bytes, const uint32_t *pieces, uint32_t count)
-{
-    byte_writer_init(bytes);
-    for (uint32_t i = 0; i < count; i++)
-        byte_writer_u32(bytes, pieces[i]);
-}
-
-void arriving_image_set_boot(const struct arriving_image *arriving, const uint32_t *pieces,
-                             uint32_t count)
-{
-    struct byte_writer bytes;
-    piece_indices_encode(&bytes, pieces, count < BOOT_PIECES_LIMIT ? count : BOOT_PIECES_LIMIT);
-    if (count && !bytes.failed)
-        arriving_image_replace(arriving, "boot", bytes.data, bytes.length);
-    free(bytes.data);
 }
 
 int arriving_image_set_list(struct arriving_image *arriving, uint8_t *entries, struct error *err)
@@ -269,11 +224,13 @@ int arriving_image_write(const struct arriving_image *arriving, uint32_t index, 
     return r ? r : file_range_write(arriving->have, "\1", 1, index);
 }
 
+// The report is only a hint. So errors don't matter, and it needn't survive a power failure.
 void arriving_image_report(const struct arriving_image *arriving, const json_t *transfer)
 {
+    const int dir = arriving->work.fd;
     auto_free char *text = json_dumps(transfer, JSON_COMPACT);
-    if (text)
-        arriving_image_replace(arriving, "transfer", text, strlen(text));
+    if (text && work_file_create(dir, "new", text, strlen(text), NULL) == 0)
+        renameat(dir, "new", dir, "transfer");
 }
 
 int arriving_image_finish(struct arriving_image *arriving, const struct image_store *store,
@@ -287,7 +244,6 @@ int arriving_image_finish(struct arriving_image *arriving, const struct image_st
     // If hard links aren't supported, the list is computed again.
     (void)!linkat(dir, "pieces", dir, "image/pieces", 0);
     (void)!linkat(dir, "transfer", dir, "image/transfer", 0);
-    (void)!linkat(dir, "boot", dir, "image/boot", 0);
     return image_store_add(store, &arriving->work, record, "", image, err);
 }
 
@@ -296,57 +252,9 @@ void arriving_image_close(struct arriving_image *arriving, const struct image_st
 {
     cleanup_close(&arriving->disk);
     cleanup_close(&arriving->have);
-    cleanup_close(&arriving->asked);
     free(arriving->list.entries);
     unlinkat(arriving->work.fd, "have", 0);
     image_work_close(store, &arriving->work, remove);
-}
-
-struct arriving_search {
-    int store;
-    const char *checksum;
-    char *digest;
-};
-
-static int arriving_search_check(const char *key, void *opaque)
-{
-    const struct arriving_search *search = opaque;
-    const char *digest = strchr(key, '-') ? strchr(key, '-') + 1 : "";
-    char own[IMAGE_WORK_KEY_SIZE], path[PATH_SIZE];
-    auto_free char *checksum = NULL;
-    size_t length;
-    arriving_image_key(digest, own);
-    if (!image_digest_is_valid(digest) || strcmp(own, key) != 0 ||
-        !image_work_is_open(search->store, own))
-        return 0;
-    memcpy(search->digest, digest, IMAGE_DIGEST_SIZE);
-    snprintf(path, sizeof(path), "sha256:%.64s", digest);
-    if (strcmp(path, search->checksum) == 0)
-        return 1;
-    snprintf(path, sizeof(path), "work/%s/checksum", own);
-    return work_file_read(search->store, path, CHECKSUM_SIZE, &checksum, &length) == 0 && length &&
-           strcmp(checksum, search->checksum) == 0;
-}
-
-bool arriving_image_find(int store, const char *checksum, char digest[IMAGE_DIGEST_SIZE])
-{
-    struct arriving_search search = {store, checksum, digest};
-    return image_store_each(store, "work", arriving_search_check, &search) == 1;
-}
-
-int arriving_image_ask(int store, const char *digest, const uint32_t *pieces, uint32_t count)
-{
-    char key[IMAGE_WORK_KEY_SIZE], path[PATH_SIZE];
-    struct byte_writer bytes;
-    arriving_image_key(digest, key);
-    snprintf(path, sizeof(path), "work/%s/asked", key);
-    auto_close int fd = openat(store, path, O_WRONLY | O_APPEND | O_NOFOLLOW | O_CLOEXEC);
-    if (fd < 0)
-        return -errno;
-    piece_indices_encode(&bytes, pieces, count);
-    int r = bytes.failed ? -ENOMEM : file_stream_write(fd, bytes.data, bytes.length);
-    free(bytes.data);
-    return r;
 }
 
 // ---- sending ----
@@ -426,22 +334,10 @@ ssize_t piece_source_read(const struct piece_source *source, uint32_t index, voi
     return r ? r : file_range_read(source->disk, bytes, PIECE_SIZE, bytes_get_u64(offset));
 }
 
-static int piece_source_open_file(int store, const char *digest, const char *name)
+json_t *piece_source_read_transfer(int store, const char *digest)
 {
     bool complete;
     auto_close int dir = piece_source_open_directory(store, digest, &complete);
-    return dir < 0 ? -1 : regular_file_open(dir, name);
-}
-
-size_t piece_source_read_boot(int store, const char *digest, void *bytes)
-{
-    auto_close int fd = piece_source_open_file(store, digest, "boot");
-    ssize_t n = fd < 0 ? 0 : file_range_read(fd, bytes, (size_t)4 * BOOT_PIECES_LIMIT, 0);
-    return n < 0 ? 0 : (size_t)n;
-}
-
-json_t *piece_source_read_transfer(int store, const char *digest)
-{
-    auto_close int fd = piece_source_open_file(store, digest, "transfer");
+    auto_close int fd = dir < 0 ? -1 : regular_file_open(dir, "transfer");
     return fd < 0 ? NULL : json_file_read(fd, 0, NULL);
 }

@@ -6,11 +6,8 @@
 //
 //   images/DIGEST/pieces     the list. Only an image with a list is shared
 //   images/DIGEST/transfer   how it was received (JSON)
-//   images/DIGEST/boot       the indices (u32) of the pieces that machines have read first
 //   work/receive-DIGEST/     an image that is arriving: "disk", "pieces", "transfer", and
 //     have                   a byte for each piece: 1 if it is verified and written
-//     checksum               the published checksum, by which machines name the image
-//     asked                  the indices of the pieces that machines of this host have used
 #pragma once
 
 #include "host/images/store_internal.h"
@@ -19,8 +16,6 @@ enum {
     PIECE_SIZE = 256 << 10,
     PIECE_ENTRY_SIZE = 40,
     PIECES_LIMIT = 1 << 22, // a terabyte of data
-    BOOT_PIECES_LIMIT = 2048,
-    PIECES_READ_AHEAD = 32, // pieces after the last one that a guest has read
 };
 
 struct piece_list {
@@ -37,8 +32,6 @@ void piece_list_digest(const struct piece_list *list, char *digest);
 bool piece_list_is_valid(const struct piece_list *list, const char *digest);
 // Returns where a piece is in the disk.
 uint64_t piece_list_offset(const struct piece_list *list, uint32_t index);
-// Returns the index of the piece at this offset of a valid list, or its count if there is none.
-uint32_t piece_list_find(const struct piece_list *list, uint64_t offset);
 // Whether these bytes are the piece with this index.
 bool piece_list_verify(const struct piece_list *list, uint32_t index, const void *bytes,
                        size_t length);
@@ -48,7 +41,7 @@ bool piece_list_verify(const struct piece_list *list, uint32_t index, const void
 struct arriving_image {
     struct image_work work;
     struct piece_list list;
-    int disk, have, asked;
+    int disk, have;
 };
 
 // Opens the directory of an arriving image. `list` has its count and size. If an earlier process
@@ -57,8 +50,6 @@ struct arriving_image {
 int arriving_image_open(struct arriving_image *arriving, const struct image_store *store,
                         const char *digest, const char *list_digest, uint8_t *have,
                         struct error *err);
-// Makes the image visible to arriving_image_find(). `checksum` may be NULL.
-void arriving_image_set_checksum(const struct arriving_image *arriving, const char *checksum);
 // Takes ownership of the entries of a valid list. Returns 0 or -errno with a message.
 int arriving_image_set_list(struct arriving_image *arriving, uint8_t *entries, struct error *err);
 // Writes a verified piece, and offers it to other hosts. Thread-safe. Returns 0 or -errno.
@@ -66,21 +57,12 @@ int arriving_image_write(const struct arriving_image *arriving, uint32_t index, 
                          size_t length);
 // Replaces the file "transfer".
 void arriving_image_report(const struct arriving_image *arriving, const json_t *transfer);
-// Records the pieces that a boot reads, at most BOOT_PIECES_LIMIT, for arriving_image_finish().
-void arriving_image_set_boot(const struct arriving_image *arriving, const uint32_t *pieces,
-                             uint32_t count);
 // Adds the received image to the store, as image_store_add() does.
 int arriving_image_finish(struct arriving_image *arriving, const struct image_store *store,
                           struct image_record *record, struct image *image, struct error *err);
 // Without `remove`, the files are kept so that the next process can resume the transfer.
 void arriving_image_close(struct arriving_image *arriving, const struct image_store *store,
                           bool remove);
-
-// For other processes, with the store's directory: writes the digest of the image with this
-// checksum. Returns false if none is arriving.
-bool arriving_image_find(int store, const char *checksum, char digest[IMAGE_DIGEST_SIZE]);
-// Asks the receiving process to fetch these pieces first. Returns 0 or -errno.
-int arriving_image_ask(int store, const char *digest, const uint32_t *pieces, uint32_t count);
 
 // ---- sending ----
 
@@ -101,7 +83,5 @@ int piece_source_read_list(const struct piece_source *source, struct piece_list 
 int piece_source_list(const struct piece_source *source, uint8_t *have);
 // Reads a piece into PIECE_SIZE bytes. Returns its length or -errno.
 ssize_t piece_source_read(const struct piece_source *source, uint32_t index, void *bytes);
-// Reads the file "boot" of an image into 4 * BOOT_PIECES_LIMIT bytes. Returns its length.
-size_t piece_source_read_boot(int store, const char *digest, void *bytes);
 // Returns the file "transfer" of an image, or NULL.
 json_t *piece_source_read_transfer(int store, const char *digest);

@@ -11,7 +11,6 @@
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
-#include "devices/block/block_incomplete.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
 #include "host/images/catalogue.h"
@@ -217,9 +216,8 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
 
 static int image_check_disk(struct disk_config *disk, struct error *err)
 {
-    char data[PATH_MAX];
     struct stat st;
-    const char *path = disk->base ? disk->base : block_incomplete_find_data(disk->path, data);
+    const char *path = disk->base ? disk->base : disk->path;
     // Non-blocking, so that opening a FIFO cannot block.
     auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
     if (fd < 0)

@@ -12,7 +12,6 @@
 #include "base/files/confined_path.h"
 #include "devices/block/block_create.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/rbd_address.h"
@@ -31,8 +30,11 @@
 
 static int machine_files_check_disk(const struct disk_config *disk, struct error *err)
 {
+    int r = block_image_refuse_unfilled(disk->path, err);
+    if (r)
+        return r;
     if (disk->size || disk->base || block_nbd_is_address(disk->path) ||
-        block_incomplete_exists(disk->path) || access(disk->path, F_OK) == 0 || errno != ENOENT)
+        access(disk->path, F_OK) == 0 || errno != ENOENT)
         return 0;
     return error_set(err, ENOENT, "disk image '%s' can't be opened: No such file or directory%s",
                      disk->path,
@@ -173,11 +175,11 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
         return helper_rbd_start(disk->path, disk->read_only, lock, image_fd, err);
     if (block_nbd_is_address(disk->path))
         return helper_nbd_start(disk->path, image_fd, err);
-    int r = block_incomplete_open(disk->path, &config, files, err);
-    if (r == 0 && files->fds[BLOCK_IN_BASE] >= 0 && disk->base)
-        r = error_set(err, EINVAL, "disk image '%s' is incomplete, and has no base", disk->path);
-    if (r == 0)
-        r = open_overlay(disk, &config, files, err);
+    const int fd = block_image_open(disk->path, &config, err);
+    if (fd < 0)
+        return fd;
+    *image_fd = fd;
+    int r = open_overlay(disk, &config, files, err);
     if (r == 0 && lock)
         r = block_image_claim(*image_fd, disk->path, disk->read_only, err);
     if (r < 0)

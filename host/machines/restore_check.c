@@ -11,7 +11,6 @@
 #include "base/files/confined_path.h"
 #include "base/process/run_program.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/machines/image_check.h"
@@ -157,9 +156,11 @@ int restore_check_files(const struct machine_config *config, struct error *err)
         r = restore_check_file("initrd", config->initrd, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         const struct disk_config *disk = &config->disks[i];
-        if (block_nbd_is_address(disk->path) || block_incomplete_exists(disk->path))
+        if (block_nbd_is_address(disk->path))
             continue;
-        r = restore_check_file("disk image", disk->path, err);
+        r = block_image_refuse_unfilled(disk->path, err);
+        if (!r)
+            r = restore_check_file("disk image", disk->path, err);
         if (!r && disk->base && block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED)
             r = restore_check_file("base image", disk->base, err);
     }
@@ -178,7 +179,7 @@ static int restore_check_disks(const struct machine_config *config, struct error
         struct disk_config *disk = &settled.disks[i];
         auto_chain struct qcow2_chain chain = {0};
         struct block_files files;
-        if (block_nbd_is_address(disk->path) || block_incomplete_exists(disk->path))
+        if (block_nbd_is_address(disk->path))
             continue;
         if (!disk->read_only && disk->path[0] == '/' &&
             faccessat(AT_FDCWD, disk->path, W_OK, AT_EACCESS) != 0)

@@ -14,7 +14,6 @@
 #include "base/files/directory_names.h"
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
-#include "devices/block/block_incomplete.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"
@@ -311,8 +310,9 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
 {
     char mark[sizeof(POOL_DIRECTORY_PREFIX) + UUID_TEXT_SIZE] = "/" POOL_DIRECTORY_PREFIX,
                                               opened[32];
-    const char *const others[] = {"/disk" BLOCK_INCOMPLETE_DATA, "/disk" BLOCK_INCOMPLETE_CHUNKS,
-                                  "/seed.iso", "/uefi-variables", mark};
+    // ferry 0.3.0 may have left the first two files beside a disk that it has completed.
+    const char *const others[] = {"/disk.part", "/disk.chunks", "/seed.iso", "/uefi-variables",
+                                  mark};
     uuid_format(&removal->machine, mark + strlen(mark));
     auto_close int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0)

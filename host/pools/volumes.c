@@ -12,7 +12,6 @@
 #include "base/json_fields.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_incomplete.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
@@ -86,8 +85,7 @@ int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progre
 int volumes_may_remove(const char *path, const struct uuid *machine, struct error *err)
 {
     const struct block_file_config writable = {0};
-    char data[PATH_MAX];
-    int fd = block_image_open(block_incomplete_find_data(path, data), &writable, err);
+    int fd = block_image_open(path, &writable, err);
     if (fd < 0)
         return fd;
     int r = block_image_lock(fd, path, false, err);
@@ -107,12 +105,15 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
 int volumes_give_up(const char *path, const struct uuid *machine, struct error *err)
 {
     struct stat st;
+    int r = block_image_refuse_unfilled(path, err);
+    if (r)
+        return r;
     bool exists = stat(path, &st) == 0;
     incoming_volumes_abort(path, machine, NULL);
     if ((exists && (!S_ISREG(st.st_mode) || disk_epoch_find_copy(path, machine))) ||
         disk_epoch_is_of_another(path, machine))
         return 0;
-    int r = exists ? volumes_may_remove(path, machine, err) : 0;
+    r = exists ? volumes_may_remove(path, machine, err) : 0;
     return r ? r : disk_files_delete_side_file(path, ".epoch", err);
 }
 

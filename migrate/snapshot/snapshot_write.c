@@ -438,9 +438,7 @@ static int snapshot_writer_start(struct snapshot_writer *s, struct error *err)
         return error_set_errno(err, -rc, "taking a snapshot");
     }
     s->finished->data = s;
-    rc = machine_disks_check_complete(s->machine, err);
-    if (rc == 0)
-        rc = snapshot_writer_describe(s, err);
+    rc = snapshot_writer_describe(s, err);
     if (rc == 0)
         rc = snapshot_disks_begin(&s->disks, s->machine, err);
     if (rc < 0)

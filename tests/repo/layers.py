@@ -152,7 +152,6 @@ FORKS = {
     "programs/ferry/snapshots/snapshots.c": (1, "the command continues in the background"),
     "cluster/agent/local_machines.c": (1, "executes a program"),
     "cluster/worker/cluster_snapshots.c": (2, "the worker continues in the background"),
-    "cluster/worker/early_start.c": (1, "the worker itself, which gets an image with the host's key"),
     "programs/ferry-machine/machine_launch.c": (1, "becomes the machine"),
     "programs/ferry-machine/machine_program.c": (1, "becomes the machine"),
     "programs/ferry-machine/receiver_command.c": (2, "becomes the machine"),

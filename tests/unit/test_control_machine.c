@@ -192,11 +192,6 @@ json_t *machine_disk_sizes(const struct machine *machine)
     return json_array();
 }
 
-int machine_disks_check_complete(const struct machine *machine, struct error *err)
-{
-    return 0;
-}
-
 uint64_t machine_disk_bytes(const struct machine *machine)
 {
     return 1 << 20;

@@ -23,9 +23,8 @@ enum lie {
     LIE_CHANGED_PIECE,
     LIE_SHORT_PIECE,
     LIE_OTHER_PIECE,
-    // These are ignored.
+    // This one is ignored.
     LIE_OFFER_OUTSIDE,
-    LIE_BOOT_OUTSIDE,
     LIE_NONE,
 };
 
@@ -90,14 +89,14 @@ int __wrap_image_wire_receive(struct tls_stream *stream, void *bytes, size_t cap
         return IMAGE_LIST;
     }
     byte_writer_init_fixed(&w, bytes, capacity);
-    if (lie == (asked == IMAGE_BOOT ? LIE_BOOT_OUTSIDE : LIE_OFFER_OUTSIDE)) {
+    if (lie == LIE_OFFER_OUTSIDE) {
         byte_writer_u32(&w, PIECES);
         byte_writer_u32(&w, UINT32_MAX - 1);
     }
     for (uint32_t i = 0; i < PIECES; i++)
         byte_writer_u32(&w, i);
     *length = w.length;
-    return asked == IMAGE_BOOT ? IMAGE_BOOT : IMAGE_OFFER;
+    return IMAGE_OFFER;
 }
 
 int __wrap_image_records_visit(struct record_client *records, enum record_kind kind,

@@ -9,7 +9,6 @@
 
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_incomplete.h"
 #include "vmm/boot/boot_disk.h"
 #include "vmm/boot/uefi_variables.h"
 #include "vmm/qcow2/qcow2_helper.h"
@@ -29,10 +28,7 @@ static struct disk_config *firmware_files_find_disk(struct machine_config *confi
 static int firmware_files_open_disk(const struct disk_config *disk)
 {
     // An image that begins as another one has only changes, or doesn't exist yet.
-    char data[PATH_MAX];
-    const char *path = !disk        ? ""
-                       : disk->base ? disk->base
-                                    : block_incomplete_find_data(disk->path, data);
+    const char *path = !disk ? "" : disk->base ? disk->base : disk->path;
     // Non-blocking, so that opening a FIFO cannot block.
     return !disk || disk_config_is_served(disk)
                ? -1

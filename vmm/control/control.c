@@ -115,8 +115,6 @@ static json_t *machine_summary(const struct control *control)
                             json_integer((json_int_t)machine_disk_bytes(control->machine)));
     if (summary)
         json_object_set_new(summary, "disk_sizes", machine_disk_sizes(control->machine));
-    if (summary && machine_disks_check_complete(control->machine, &(struct error){0}))
-        json_object_set_new(summary, "disk_incomplete", json_true());
     if (summary && machine_has_agent_port(control->machine))
         json_object_set_new(summary, "agent",
                             json_boolean(machine_agent_is_open(control->machine)));

@@ -9,7 +9,6 @@
 #include "base/files/file_stamp.h"
 #include "base/log.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/firmware/flash.h"
@@ -138,16 +137,6 @@ void machine_disk_retry(struct machine *m, unsigned index)
     struct device *device = machine_devices_find_disk(m, m->config.disks[index].number);
     device->ops->resume(device);
     device->ops->quiesce(device);
-}
-
-int machine_disks_check_complete(const struct machine *m, struct error *err)
-{
-    for (unsigned i = 0; i < m->config.disk_count; i++)
-        if (m->disks[i] && block_is_incomplete(m->disks[i]))
-            return error_set(err, EBUSY,
-                             "the image of the machine's disk is still arriving: try again when "
-                             "`ferry vm show` no longer shows the transfer");
-    return 0;
 }
 
 int machine_disks_settle(struct machine *m, struct error *err)

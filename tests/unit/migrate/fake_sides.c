@@ -105,11 +105,6 @@ void set_state(struct machine *m, enum machine_state state)
 
 // What migrate/ and the dirty log ask of vmm/, by the fakes.
 
-int machine_disks_check_complete(const struct machine *machine, struct error *err)
-{
-    return 0;
-}
-
 const struct machine_config *machine_config(const struct machine *m)
 {
     return &m->config;
