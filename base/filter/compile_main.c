@@ -169,7 +169,6 @@ static const struct call calls[] = {
     {MAIN, "getpgid"}, // whether this process controls the terminal
     {MAIN, "getpgrp"},
     {MAIN, "getsid"},
-    {MAIN, "getpriority"},
     {MAIN, "select"},
     {MAIN, "pselect6"},
     {MAIN, "wait4"}, // for child processes from before the sandbox

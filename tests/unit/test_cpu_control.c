@@ -17,7 +17,6 @@
 #include "vmm/cpu/kvm_statistics.h"
 #include "vmm/cpu/vcpu.h"
 #include "vmm/sched/cpu_cgroup.h"
-#include "vmm/sched/sched_attributes.h"
 
 // ---- fakes: they are linked before the library, and replace its functions ----
 
@@ -228,7 +227,6 @@ static const struct {
     {true, true, false, CPU_BACKEND_CGROUP2, CPU_BACKEND_CGROUP2},
     {true, true, true, CPU_BACKEND_OWN, CPU_BACKEND_OWN},
     {true, true, false, CPU_BACKEND_OWN, CPU_BACKEND_OWN},
-    {true, true, true, CPU_BACKEND_SCHED, CPU_BACKEND_SCHED},
     {true, true, false, CPU_BACKEND_NONE, CPU_BACKEND_NONE},
 };
 
@@ -239,7 +237,7 @@ START_TEST(the_backend)
     fake.usable[1] = choices[_i].v1;
     fake.usable[2] = choices[_i].v2;
     if (choices[_i].asks)
-        say(&settings, "weight", "90"); // a nice value that needs no privilege
+        say(&settings, "weight", "90");
     begins(&settings, choices[_i].got);
     ck_assert(backend_is(cpu_backend_names[choices[_i].got]));
     ck_assert_int_eq(fake.created, groups);
@@ -262,8 +260,6 @@ static const struct {
 } refused[] = {
     {CPU_BACKEND_CGROUP2, "weight", "50", 0, -ENOTSUP, "no groups of version 2"},
     {CPU_BACKEND_CGROUP1, "weight", "50", 0, -ENOTSUP, "no groups of version 1"},
-    {CPU_BACKEND_SCHED, "cap", "50%", 0, -ENOTSUP, "'sched' has no caps"},
-    {CPU_BACKEND_SCHED, "cap", "1=50%", 0, -ENOTSUP, "'sched' has no caps"},
     {CPU_BACKEND_NONE, "weight", "50", 0, -EINVAL, "'none' doesn't"},
     {CPU_BACKEND_OWN, "weight", "2=50", 0, -EINVAL, "vCPU 2"},
     {CPU_BACKEND_OWN, "affinity", "255", 0, -EINVAL, "none of the CPUs 255"},
@@ -382,7 +378,7 @@ START_TEST(another_backend_while_it_runs)
     struct cpu_settings settings = weight("50");
     struct error err = {0};
     begins(&settings, CPU_BACKEND_OWN);
-    settings.backend = CPU_BACKEND_SCHED;
+    settings.backend = CPU_BACKEND_CGROUP2;
     ck_assert_int_eq(change(&settings, true, &err), -EBUSY);
     ck_assert(strstr(err.message, "'own'") != NULL);
     settings.backend = CPU_BACKEND_OWN;
@@ -390,21 +386,6 @@ START_TEST(another_backend_while_it_runs)
     ck_assert_int_eq(change(&settings, true, &err), 0);
     ck_assert_int_eq(number("weight"), 60);
     ck_assert_uint_eq(fake.slicers, 1); // the same slicer
-}
-END_TEST
-
-START_TEST(caps_of_sched_while_it_runs)
-{
-    struct cpu_settings settings = weight("90");
-    struct error err = {0};
-    settings.backend = CPU_BACKEND_SCHED;
-    int nice = getpriority(PRIO_PROCESS, 0) + sched_attributes_nice(90);
-    begins(&settings, CPU_BACKEND_SCHED);
-    ck_assert_int_eq(getpriority(PRIO_PROCESS, 0), nice > 19 ? 19 : nice);
-    say(&settings, "cap", "0=20%");
-    ck_assert_int_eq(change(&settings, false, &err), -ENOTSUP);
-    ck_assert(strstr(err.message, "no caps") != NULL);
-    ck_assert_uint_eq(control.settings.vcpu[0].cap, 0);
 }
 END_TEST
 
@@ -506,7 +487,6 @@ int main(void)
     tcase_add_test(tc, changes_of_groups);
     tcase_add_test(tc, changes_that_the_host_refuses);
     tcase_add_test(tc, another_backend_while_it_runs);
-    tcase_add_test(tc, caps_of_sched_while_it_runs);
     tcase_add_test(tc, a_backend_that_comes_later);
     tcase_add_test(tc, a_run_queue_that_cant_be_used);
     tcase_add_test(tc, invalid_changes_while_it_runs);

@@ -15,7 +15,6 @@
 #include "tests/unit/run_suite.h"
 #include "vmm/sched/cpu_cgroup.h"
 #include "vmm/sched/cpu_settings.h"
-#include "vmm/sched/sched_attributes.h"
 
 static const struct {
     const char *key, *text;
@@ -154,17 +153,6 @@ START_TEST(bad_json_is_refused)
     ck_assert_int_eq(cpu_settings_from_json(&settings, json, &err), -EINVAL);
     ck_assert_str_ne(err.message, "");
     json_decref(json);
-}
-END_TEST
-
-START_TEST(nice_values)
-{
-    ck_assert_int_eq(sched_attributes_nice(100), 0);
-    ck_assert_int_eq(sched_attributes_nice(125), -1);
-    ck_assert_int_eq(sched_attributes_nice(80), 1);
-    ck_assert_int_eq(sched_attributes_nice(200), -3);
-    ck_assert_int_eq(sched_attributes_nice(1), 19);
-    ck_assert_int_eq(sched_attributes_nice(10000), -20);
 }
 END_TEST
 
@@ -437,7 +425,6 @@ int main(void)
     tcase_add_test(tc, json_round_trip);
     tcase_add_test(tc, caps_without_a_unit_in_saved_descriptions);
     tcase_add_loop_test(tc, bad_json_is_refused, 0, sizeof(bad_json) / sizeof(bad_json[0]));
-    tcase_add_test(tc, nice_values);
     tcase_add_test(tc, groups_of_version_1);
     tcase_add_test(tc, groups_of_version_2);
     tcase_add_loop_test(tc, groups_whose_files_refuse, 0,

@@ -11,26 +11,8 @@
 #include "vmm/cpu/kvm_statistics.h"
 #include "vmm/cpu/vcpu.h"
 #include "vmm/sched/cpu_cgroup.h"
-#include "vmm/sched/sched_attributes.h"
 
 // ---- choice of the backend ----
-
-static bool asks_for_cap(const struct cpu_settings *settings)
-{
-    bool any = settings->machine.cap != 0;
-    for (unsigned i = 0; i < CPU_SETTINGS_VCPUS; i++)
-        any |= settings->vcpu[i].cap != 0;
-    return any;
-}
-
-static int check_no_cap(const struct cpu_settings *settings, struct error *err)
-{
-    if (!asks_for_cap(settings))
-        return 0;
-    return error_set(err, ENOTSUP,
-                     "the CPU backend 'sched' has no caps: choose another with "
-                     "--cpu-backend, or leave the option out");
-}
 
 static int cpu_control_choose(const struct cpu_settings *settings, enum cpu_backend *backend,
                               struct error *err)
@@ -52,8 +34,6 @@ static int cpu_control_choose(const struct cpu_settings *settings, enum cpu_back
         return cpu_cgroup_usable(2, err);
     case CPU_BACKEND_CGROUP1:
         return cpu_cgroup_usable(1, err);
-    case CPU_BACKEND_SCHED:
-        return check_no_cap(settings, err);
     case CPU_BACKEND_NONE:
     case CPU_BACKEND_OWN:
         break;
@@ -168,8 +148,6 @@ static int cpu_control_apply(struct cpu_control *c, struct error *err)
         if (!tids[i])
             return 0; // the threads have not started yet; cpu_control_started() will run later
     }
-    if (c->backend == CPU_BACKEND_SCHED)
-        return sched_attributes_apply(&c->settings, tids, c->vcpus->count, err);
     if (c->cgroup)
         return cpu_cgroup_apply(c->cgroup, &c->settings, tids, c->vcpus->count, err);
     return 0;
@@ -200,8 +178,7 @@ int cpu_control_check_host(const struct cpu_settings *settings, unsigned vcpus, 
     if (settings->core_group &&
         prctl(PR_SCHED_CORE, PR_SCHED_CORE_GET, 0, PR_SCHED_CORE_SCOPE_THREAD, &cookie) != 0)
         return refuse_core_group(err);
-    int r = settings->backend == CPU_BACKEND_SCHED ? check_no_cap(settings, err) : 0;
-    return r ? r : check_affinity(settings, vcpus, err);
+    return check_affinity(settings, vcpus, err);
 }
 
 static int cpu_control_check(const struct cpu_control *c, const struct cpu_settings *settings,
@@ -218,8 +195,6 @@ static int cpu_control_check(const struct cpu_control *c, const struct cpu_setti
             err, EBUSY,
             "the CPU backend is '%s': another backend can only be chosen when the machine starts",
             cpu_backend_names[backend]);
-    if (backend == CPU_BACKEND_SCHED && asks_for_cap(settings))
-        return error_set(err, ENOTSUP, "the CPU backend 'sched' has no caps");
     return settings->core_group && !c->settings.core_group ? make_core_group(err) : 0;
 }
 

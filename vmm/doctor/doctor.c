@@ -263,7 +263,7 @@ static void examine_cpu_time(struct examination *e)
     struct error two = {0}, one = {0};
     bool has_two = cpu_cgroup_usable(2, &two) == 0, has_one = cpu_cgroup_usable(1, &one) == 0;
     doctor_find(e, DOCTOR_GOOD, "cpu time", "--cpu-backend auto takes the first of these",
-                "shares can be enforced by %s%sferry's own scheduler (own) and nice values (sched)",
+                "shares can be enforced by %s%sferry's own scheduler (own)",
                 has_two ? "cgroup2, " : "", has_one ? "cgroup1, " : "");
     if (!has_two)
         doctor_find(e, DOCTOR_NOTE, "cpu time", "", "not by cgroup2: %s", two.message);

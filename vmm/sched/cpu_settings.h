@@ -17,7 +17,6 @@ enum cpu_backend {
     CPU_BACKEND_OWN,
     CPU_BACKEND_CGROUP2,
     CPU_BACKEND_CGROUP1,
-    CPU_BACKEND_SCHED, // nice values, and slices by sched_setattr()
 };
 extern const char *const cpu_backend_names[];
 

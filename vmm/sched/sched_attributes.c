@@ -6,8 +6,6 @@
 #include <semaphore.h>
 #include <signal.h>
 #include <string.h>
-#include <sys/param.h>
-#include <sys/resource.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -20,25 +18,6 @@ struct attributes {
     uint32_t priority;
     uint64_t runtime, deadline, period;
 };
-
-// The square root of 1.25, a step of nice values: weights are rounded to the nearest step.
-#define NEAREST_STEP 1.118
-
-int sched_attributes_nice(unsigned weight)
-{
-    // Weight 100 is nice 0, and each step of the kernel is a factor of 1.25.
-    int nice = 0;
-    double at = SCHED_WEIGHT_DEFAULT;
-    while (nice > -20 && weight > at * NEAREST_STEP) {
-        at *= 1.25;
-        nice--;
-    }
-    while (nice < 19 && weight * NEAREST_STEP < at) {
-        at /= 1.25;
-        nice++;
-    }
-    return nice;
-}
 
 // ---- calls on another thread ----
 //
@@ -100,27 +79,14 @@ static int run_on(pid_t tid, int (*function)(const void *opaque), const void *op
     return r < 0 ? r : call.result;
 }
 
-static int sched_attributes_change(const uint64_t *slice_ns, const int *nice)
+static int set_slice(const void *slice_ns)
 {
     struct attributes a = {.size = sizeof(a)};
     if (syscall(SYS_sched_getattr, 0, &a, sizeof(a), 0) != 0)
         return -errno;
     a.size = sizeof(a);
-    if (slice_ns)
-        a.runtime = *slice_ns;
-    if (nice)
-        a.nice = *nice;
+    a.runtime = *(const uint64_t *)slice_ns;
     return syscall(SYS_sched_setattr, 0, &a, 0) == 0 ? 0 : -errno;
-}
-
-static int set_slice(const void *slice_ns)
-{
-    return sched_attributes_change(slice_ns, NULL);
-}
-
-static int set_nice(const void *nice)
-{
-    return sched_attributes_change(NULL, nice);
 }
 
 static int set_affinity(const void *set)
@@ -141,37 +107,4 @@ int sched_attributes_set_affinity(pid_t tid, const struct sched_cpus *cpus)
         if (sched_cpus_has(cpus, cpu))
             CPU_SET(cpu, &set);
     return run_on(tid, set_affinity, &set);
-}
-
-static int apply_one(const struct cpu_settings *settings, unsigned index, pid_t tid,
-                     struct error *err)
-{
-    struct sched_params params;
-    cpu_settings_resolve(settings, index, &params);
-    // Weight 100 is the nice value with which ferry was started. The kernel has no value above 19.
-    int nice = getpriority(PRIO_PROCESS, (id_t)getpid()) + sched_attributes_nice(params.weight);
-    nice = MIN(MAX(nice, -20), 19);
-    int r = run_on(tid, set_nice, &nice);
-    if (r < 0)
-        return error_set_errno(err, -r,
-                               "weight %u of vCPU %u: setting nice %d: lowering a thread's nice "
-                               "value needs CAP_SYS_NICE (weights up to 100 don't, unless they are "
-                               "raised again; other backends need no privileges)",
-                               params.weight, index, nice);
-    r = sched_attributes_set_affinity(tid, &params.affinity);
-    if (r < 0)
-        return error_set_errno(err, -r, "setting the CPU affinity of vCPU %u", index);
-    r = sched_attributes_set_slice(tid, params.slice);
-    return r < 0 ? error_set_errno(err, -r, "setting the time slice of vCPU %u", index) : 0;
-}
-
-int sched_attributes_apply(const struct cpu_settings *settings, const pid_t *tids, unsigned count,
-                           struct error *err)
-{
-    for (unsigned i = 0; i < count; i++) {
-        int r = apply_one(settings, i, tids[i], err);
-        if (r < 0)
-            return r;
-    }
-    return 0;
 }

@@ -18,9 +18,8 @@
                      "while all vCPUs are CPU-bound)"),                                            \
         KEYED_OPTION("cpu-affinity", "[N=]CPUS", cpu_option_add, "affinity", type, member,         \
                      "host CPUs to run on, such as 0-1,4"),                                        \
-        KEYED_OPTION(                                                                              \
-            "cpu-backend", "BACKEND", cpu_option_add_whole, "backend", type, member,               \
-            "what enforces these settings: auto, own, cgroup2, cgroup1, sched, none (auto)"),      \
+        KEYED_OPTION("cpu-backend", "BACKEND", cpu_option_add_whole, "backend", type, member,      \
+                     "what enforces these settings: auto, own, cgroup2, cgroup1, none (auto)"),    \
         KEYED_OPTION("cpu-group", "own", cpu_option_add_whole, "group", type, member,              \
                      "never share a core with vCPUs of other machines (core scheduling)")
 

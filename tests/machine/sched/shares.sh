@@ -60,8 +60,8 @@ END
 says "a weight that is none" 2 "ferry: run: --cpu-weight: '0' is not a weight*" ferry run --name x --kernel "$GUEST" --cpu-weight 0
 says "a vCPU that does not exist" 2 "*vCPU 1*" ferry run --name x --kernel "$GUEST" --cpu-weight 1=50
 says "CPUs that the host does not have" 1 "ferry: run: none of the CPUs 255*" ferry run --name x --kernel "$GUEST" --memory 32M --cpu-affinity 255
-says "caps with a backend that has none" 1 "ferry: run: *'sched' has no caps*" \
-    ferry run --name x --kernel "$GUEST" --memory 32M --cpu-cap 50% --cpu-backend sched
+says "the removed backend becomes the default" 0 "*'sched' no longer exists*result=pass*" \
+    ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-cap 50% --cpu-backend sched
 if ! ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-group own >"$work/group" 2>&1; then
     grep -q "no core scheduling" "$work/group" && ok "a group where there's no core scheduling" ||
         not_ok "a group where there's no core scheduling" "$(cat "$work/group")"
