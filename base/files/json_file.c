@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <unistd.h>
 
 #include "base/files/file_range.h"
@@ -25,4 +26,15 @@ int json_file_write(int fd, const json_t *document)
     if (r)
         errno = -r;
     return r;
+}
+
+int json_file_in_memory(const json_t *document)
+{
+    const int fd = memfd_create("request", MFD_CLOEXEC);
+    if (fd < 0)
+        return -errno;
+    if (document && json_file_write(fd, document) == 0 && lseek(fd, 0, SEEK_SET) == 0)
+        return fd;
+    close(fd);
+    return -ENOMEM;
 }

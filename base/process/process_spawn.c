@@ -16,6 +16,11 @@
 
 enum { NOT_EXECUTED = 127 };
 
+static bool process_is_child(const struct process_spawn *spawn)
+{
+    return spawn->death_signal || spawn->stays_child;
+}
+
 static bool process_arrange_fds(const struct process_spawn *spawn)
 {
     const int count = (int)spawn->fd_count;
@@ -55,12 +60,13 @@ static void process_prepare_child(const struct process_spawn *spawn, pid_t paren
 {
     sigset_t none;
     if (!process_arrange_fds(spawn))
-        _exit(spawn->death_signal ? NOT_EXECUTED : errno);
-    if (!spawn->death_signal) { // init becomes the parent, and reaps the process
+        _exit(process_is_child(spawn) ? NOT_EXECUTED : errno);
+    if (!process_is_child(spawn)) { // init becomes the parent, and reaps the process
         pid_t child = _Fork();
         if (child != 0)
             _exit(child < 0 ? errno : 0);
-    } else if (prctl(PR_SET_PDEATHSIG, spawn->death_signal) != 0 || getppid() != parent) {
+    } else if (spawn->death_signal &&
+               (prctl(PR_SET_PDEATHSIG, spawn->death_signal) != 0 || getppid() != parent)) {
         _exit(NOT_EXECUTED);
     }
     setsid();
@@ -85,7 +91,7 @@ pid_t process_fork(const struct process_spawn *spawn)
     pthread_sigmask(SIG_SETMASK, &before, NULL);
     if (child < 0)
         return -code;
-    if (!spawn->death_signal)
+    if (!process_is_child(spawn))
         program_wait(child, &status);
     if (status == 0)
         return child;
@@ -98,7 +104,7 @@ pid_t process_spawn(const struct process_spawn *spawn)
     static const char failed[] = " can't be started: ";
     pid_t child = process_fork(spawn);
     if (child != 0)
-        return child < 0 || spawn->death_signal ? child : 0;
+        return child < 0 || process_is_child(spawn) ? child : 0;
     execvpe(spawn->program, (char *const *)spawn->arguments,
             (char *const *)(spawn->environment ? spawn->environment : empty));
     const char *why = strerrordesc_np(errno);

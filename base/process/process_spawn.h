@@ -12,8 +12,10 @@ struct process_spawn {
     const char *const *environment;   // NULL at the end; NULL: empty
     int fds[PROCESS_SPAWN_FDS_LIMIT]; // become its descriptors 0, 1, ...; -1 is /dev/null
     unsigned fd_count;                // at least 3
-    // The signal that it gets when the calling thread ends. 0: it isn't the caller's child.
+    // The signal that it gets when the calling thread ends. 0: it isn't the caller's child,
+    // unless `stays_child` says so.
     int death_signal;
+    bool stays_child; // the caller reaps the process, which may outlive the caller
     // For process_fork(): the new process may call malloc(), although the caller has threads.
     bool allocates;
 };

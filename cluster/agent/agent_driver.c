@@ -91,7 +91,7 @@ static void agent_prepare(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry)
 {
     struct error err = {0};
-    if (slot->workers[WORKER_PREPARES].pid)
+    if (slot->workers[WORKER_PREPARES].process.pid)
         return;
     log_info("machine %s (%s): preparing its disk", entry->machine.name, slot->uuid);
     if (preparation_start(&slot->workers[WORKER_PREPARES], &driver->local, entry, &err))
@@ -102,7 +102,7 @@ static void agent_remove_files(struct agent_driver *driver, struct agent_slot *s
                                const struct machine_entry *entry)
 {
     struct error err = {0};
-    if (slot->workers[WORKER_REMOVES].pid)
+    if (slot->workers[WORKER_REMOVES].process.pid)
         return;
     log_info("machine %s (%s): removing its files, and releasing its disks", entry->tombstone.name,
              slot->uuid);
@@ -510,7 +510,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;
     slot->report.view.is_bound = slot->is_bound;
-    slot->report.view.is_tidying = slot->workers[WORKER_TIDIES].pid;
+    slot->report.view.is_tidying = slot->workers[WORKER_TIDIES].process.pid;
     if (outbound_follow(&slot->outbound, driver, entry)) {
         // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): true only with an entry
         memcpy(slot->migrating_id, entry->owner.migration.id, sizeof(slot->migrating_id));
@@ -744,7 +744,7 @@ static bool agent_poll(struct agent_driver *driver)
     if (network_driver_apply(&driver->networks, &driver->view, driver->options->about.address))
         driver->facts_at = 0;
     host_report_prepare(driver);
-    driver->busy = driver->pools.pid || driver->networks.is_pending;
+    driver->busy = driver->pools.process.pid || driver->networks.is_pending;
     // Report only after the networks are set up. Facts without this host's WireGuard key would make
     // the other hosts drop that key.
     if (driver->networks.verdicts)

@@ -10,7 +10,7 @@
 bool agent_slot_is_working(const struct agent_slot *slot)
 {
     for (int i = 0; i < SLOT_WORKERS; i++)
-        if (slot->workers[i].pid)
+        if (slot->workers[i].process.pid)
             return true;
     return false;
 }
@@ -29,7 +29,7 @@ static const char *state_text(const struct agent_slot *slot, const struct owner_
     default:
         if (slot->out_of_sight && owner->unbounded)
             return "lost";
-        return slot->machine.failures && !slot->workers[WORKER_PREPARES].pid &&
+        return slot->machine.failures && !slot->workers[WORKER_PREPARES].process.pid &&
                        (owner->stage == OWNER_STARTED || slot->report.view.unprepared)
                    ? "failed"
                    : "starting";

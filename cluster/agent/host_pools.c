@@ -46,7 +46,7 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
     json_t *space = json_object(), *pool;
     char *text = NULL, *rest, *line;
     size_t i;
-    if (bounded_read(pools->output, OUTPUT_LIMIT, &text, NULL) == 0)
+    if (bounded_read(pools->process.output, OUTPUT_LIMIT, &text, NULL) == 0)
         for (rest = text; (line = strsep(&rest, "\n"));)
             host_pools_take_line(space, line);
     free(text);
@@ -59,23 +59,16 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
     pools->space = space;
 }
 
-static void close_process(struct host_pools *pools)
-{
-    close(pools->output);
-    close(pools->errors);
-    pools->pid = 0;
-}
-
 void host_pools_poll(struct host_pools *pools, struct local_machines *machines, const json_t *facts)
 {
     struct error err = {0};
     uint64_t now = clock_boottime_ns();
-    if (pools->pid) {
-        bool ended = waitpid(pools->pid, NULL, WNOHANG) == pools->pid;
+    if (pools->process.pid) {
+        bool ended = waitpid(pools->process.pid, NULL, WNOHANG) == pools->process.pid;
         if (ended || now - pools->started_at > PATIENCE_NS)
             host_pools_take_output(pools, facts);
         if (ended)
-            close_process(pools);
+            worker_close(&pools->process);
         return;
     }
     char failed[RECORD_TEXT_SIZE];
@@ -88,7 +81,7 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
         json_pack("{s:s, s:O}", "host", pools->host, "pools", json_object_get(facts, "pools"));
     pools->started_at = now;
     pools->is_stale = false;
-    if (local_start_helper("space", named, &pools->pid, &pools->output, &pools->errors, &err))
+    if (worker_start(&pools->process, "space", named, &err))
         log_warning("the free space of the pools isn't known: %s", err.message);
 }
 
@@ -119,10 +112,10 @@ void host_pools_list_failed(const struct host_pools *pools, const json_t *facts,
 
 void host_pools_close(struct host_pools *pools)
 {
-    if (pools->pid) {
-        kill(pools->pid, SIGKILL);
-        waitpid(pools->pid, NULL, WNOHANG);
-        close_process(pools);
+    if (pools->process.pid) {
+        kill(pools->process.pid, SIGKILL);
+        waitpid(pools->process.pid, NULL, WNOHANG);
+        worker_close(&pools->process);
     }
     json_decref(pools->space);
     *pools = (struct host_pools){0};

@@ -4,10 +4,10 @@
 #pragma once
 
 #include "cluster/agent/local_machines.h"
+#include "cluster/worker/worker_start.h"
 
 struct host_pools {
-    pid_t pid; // 0: no worker is running
-    int output, errors;
+    struct worker_process process;
     uint64_t started_at; // CLOCK_BOOTTIME
     bool is_stale;       // much data has been written, so measure again at once
     const char *host;    // this host's name

@@ -85,9 +85,9 @@ void host_report_prepare(struct agent_driver *driver)
 {
     uint64_t now = clock_boottime_ns();
     driver->pools.host = driver->host;
-    bool measured = driver->pools.pid;
+    bool measured = driver->pools.process.pid;
     host_pools_poll(&driver->pools, &driver->local, driver->options->facts);
-    if (measured && !driver->pools.pid)
+    if (measured && !driver->pools.process.pid)
         driver->facts_at = 0; // the free space has changed
     if (driver->facts_at && now - driver->facts_at < HOST_REPORT_NS)
         return;

@@ -24,9 +24,10 @@ void hung_starts_check(struct agent_driver *driver, struct agent_slot *slot)
         return;
     // A slow start alone proves nothing, because the host may only be busy.
     struct host_pools *pools = &driver->pools;
-    if (!pools->pid && pools->started_at < slot->spawned_at)
+    if (!pools->process.pid && pools->started_at < slot->spawned_at)
         pools->is_stale = true;
-    if (!pools->pid || now < pools->started_at + HUNG_NS || now < slot->spawned_at + HUNG_NS)
+    if (!pools->process.pid || now < pools->started_at + HUNG_NS ||
+        now < slot->spawned_at + HUNG_NS)
         return;
     if (!slot->start_has_hung)
         log_warning("machine %s: its start hangs, and a pool doesn't answer: ending the start",

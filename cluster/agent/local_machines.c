@@ -8,8 +8,6 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/param.h>
-#include <sys/prctl.h>
-#include <sys/uio.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -17,14 +15,14 @@
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/log.h"
-#include "base/process/run_program.h"
+#include "base/process/process_spawn.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/lost_machines.h"
 #include "cluster/records/cross_cluster.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_snapshots.h"
-#include "cluster/worker/worker_program.h"
+#include "cluster/worker/worker_start.h"
 #include "host/machines/machine_program.h"
 #include "migrate/migration_limits.h"
 #include "vmm/control/migration_sockets.h"
@@ -395,20 +393,6 @@ static int local_describe(const struct local_machines *machines, const struct lo
     return r;
 }
 
-// Returns a descriptor with the document, for a program's standard input. Takes ownership of
-// `document`.
-static int write_document(json_t *document, struct error *err)
-{
-    int fd = memfd_create("request", MFD_CLOEXEC);
-    int r = document && fd >= 0 ? json_file_write(fd, document) : -1;
-    json_decref(document);
-    if (r == 0 && lseek(fd, 0, SEEK_SET) == 0)
-        return fd;
-    if (fd >= 0)
-        close(fd);
-    return error_set(err, ENOMEM, "the machine's description can't be passed to ferry");
-}
-
 static int take_start_lock(const struct local_machines *machines, const char *uuid,
                            struct error *err)
 {
@@ -423,34 +407,6 @@ static int take_start_lock(const struct local_machines *machines, const char *uu
     int r = error_set_errno(err, errno, "locking '%s/%s'", machines->dir.path, name);
     close(fd);
     return r;
-}
-
-// Runs in the child. It calls only functions that are safe after a fork of a program with threads.
-// If `parent` isn't 0, the process ends with the thread that has started it.
-static void local_become_program(char *const *argv, const int fds[4], pid_t parent)
-{
-    int mine[4];
-    sigset_t none;
-    if (parent && (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != parent))
-        _exit(127);
-    sigemptyset(&none);
-    sigprocmask(SIG_SETMASK, &none, NULL);
-    signal(SIGPIPE, SIG_DFL);
-    setsid();
-    // First move the descriptors out of the range 0 to 3.
-    for (int i = 0; i < 4; i++)
-        mine[i] = fcntl(fds[i], F_DUPFD, 10);
-    for (int i = 0; i < 4; i++)
-        dup2(mine[i], i);
-    close_range(4, ~0U, 0);
-    execv(argv[0], argv);
-    const char *why = strerrordesc_np(errno);
-    const struct iovec message[] = {{(char *)"ferry: '", 8},
-                                    {argv[0], strlen(argv[0])},
-                                    {(char *)"' can't be started: ", 20},
-                                    {(char *)why, why ? strlen(why) : 0}};
-    (void)!writev(STDERR_FILENO, message, 4);
-    _exit(127);
 }
 
 // Prepares the entry of a machine for its next start. Returns NULL if the previous start hasn't
@@ -478,23 +434,33 @@ static struct local_spawn *new_spawn(struct local_machines *machines, const char
     return spawn;
 }
 
-// Starts argv[0] with `input` as its standard input, and `lock` as descriptor 3 unless it is -1.
-// Its stdout and stderr go to new memfds. Closes `input` and `lock`.
-static int local_start_program(char *const *argv, int input, int lock, pid_t parent, pid_t *pid,
-                               int *output, int *errors, struct error *err)
+// Starts ferry-machine with the request as its standard input, and the start lock as descriptor 3.
+// Its stdout and stderr go to new memfds. The machine outlives ferryd.
+static int local_start_machine(const struct local_machines *machines, struct local_spawn *spawn,
+                               const char *const *arguments, const json_t *request,
+                               struct error *err)
 {
-    *errors = memfd_create("errors", MFD_CLOEXEC);
-    *output = memfd_create("output", MFD_CLOEXEC);
-    const int fds[4] = {input, *output, *errors, lock >= 0 ? lock : *errors};
-    pid_t child = fork();
-    if (child == 0)
-        local_become_program(argv, fds, parent);
-    int r = child < 0 ? error_set_errno(err, errno, "starting a process") : 0;
-    *pid = r ? 0 : child;
-    close(input);
-    if (lock >= 0)
-        close(lock);
-    return r;
+    auto_close int input = json_file_in_memory(request);
+    if (input < 0)
+        return error_set_errno(err, -input, "passing the machine's description to ferry-machine");
+    auto_close int lock = take_start_lock(machines, spawn->uuid, err);
+    if (lock < 0)
+        return lock;
+    spawn->errors = memfd_create("errors", MFD_CLOEXEC);
+    spawn->output = memfd_create("output", MFD_CLOEXEC);
+    if (spawn->errors < 0 || spawn->output < 0)
+        return error_set_errno(err, errno, "starting ferry-machine");
+    const pid_t pid =
+        process_spawn(&(struct process_spawn){.program = arguments[0],
+                                              .arguments = arguments,
+                                              .environment = (const char *const *)environ,
+                                              .fds = {input, spawn->output, spawn->errors, lock},
+                                              .fd_count = 4,
+                                              .stays_child = true});
+    if (pid < 0)
+        return error_set_errno(err, -pid, "starting ferry-machine");
+    spawn->pid = pid;
+    return 0;
 }
 
 static json_t *lease_of(const struct local_machines *machines, const struct local_start *start)
@@ -515,8 +481,8 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
     char label[160];
     snprintf(label, sizeof(label), "uuid=%s,%s=%s", start->uuid, machines->host ? "host" : "boot",
              machines->host ? machines->host : machines->boot_id);
-    char *const argv[] = {machines->program, spawn->uuid, machines->dir.path,
-                          (char *)"--lease", label,       NULL};
+    const char *const argv[] = {machines->program, spawn->uuid, machines->dir.path,
+                                "--lease",         label,       NULL};
     auto_description struct cluster_description own = {0};
     json_t *description = local_describe(machines, start, &own, err)
                               ? NULL
@@ -528,7 +494,7 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
                                                  json_object_get(copy, "preload")));
     if (start->offline)
         json_object_set_new(origin, "offline", json_true());
-    json_t *document =
+    json_auto_t *document =
         description ? json_pack("{s:s, s:o, s:o, s:o}", "runtime_dir", machines->dir.path,
                                 "expected", disk_expectation_to_json(&start->expected),
                                 "description", description, "lease", lease_of(machines, start))
@@ -540,14 +506,7 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
         document = NULL;
     }
     json_decref(origin);
-    int input = description ? write_document(document, err) : -err->code;
-    int lock = input < 0 ? input : take_start_lock(machines, spawn->uuid, err);
-    if (lock >= 0)
-        return local_start_program(argv, input, lock, 0, &spawn->pid, &spawn->output,
-                                   &spawn->errors, err);
-    if (input >= 0)
-        close(input);
-    return lock;
+    return description ? local_start_machine(machines, spawn, argv, document, err) : -err->code;
 }
 
 int local_spawn(struct local_machines *machines, const struct local_start *start, struct error *err)
@@ -610,22 +569,6 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
     return r;
 }
 
-int local_start_helper(const char *task, json_t *request, pid_t *pid, int *output, int *errors,
-                       struct error *err)
-{
-    char *const argv[] = {(char *)PROGRAM_SELF, (char *)WORKER_PROGRAM, (char *)task, NULL};
-    int input = write_document(json_incref(request), err);
-    int r = input < 0 ? input
-                      : local_start_program(argv, input, -1, getpid(), pid, output, errors, err);
-    if (input < 0 || !r)
-        return r;
-    if (*output >= 0)
-        close(*output);
-    if (*errors >= 0)
-        close(*errors);
-    return r;
-}
-
 int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                     uint64_t deadline_ns, uint64_t not_started, struct error *err)
 {
@@ -653,31 +596,23 @@ int local_outbound_path(const struct local_machines *machines, const char *uuid,
     return length < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
-// The worker continues in a detached process before it touches storage, so the wait is short.
 int local_start_snapshot_sender(struct local_machines *machines, const struct local_start *start,
                                 struct error *err)
 {
-    char *const argv[] = {(char *)PROGRAM_SELF, (char *)WORKER_PROGRAM, (char *)"send-snapshots",
-                          NULL};
-    auto_close int output = -1, errors = -1;
-    int ends[2], status;
-    pid_t worker;
+    int ends[2];
     auto_description struct cluster_description own = {0};
-    json_t *description = local_describe(machines, start, &own, err)
-                              ? NULL
-                              : machine_config_to_request(&own.config, err);
-    int input = description ? write_document(description, err) : -err->code;
-    if (input < 0)
-        return input;
-    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0) {
-        close(input);
+    int r = local_describe(machines, start, &own, err);
+    if (r)
+        return r;
+    json_auto_t *description = machine_config_to_request(&own.config, err);
+    if (!description)
+        return -err->code;
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0)
         return error_set_errno(err, errno, "creating a socket");
-    }
-    int r = local_start_program(argv, input, ends[1], 0, &worker, &output, &errors, err);
+    r = worker_start_detached("send-snapshots", description, ends[1], -1, err);
+    close(ends[1]);
     if (r)
         close(ends[0]);
-    else
-        program_wait_within(worker, KILL_TIMEOUT_MS, &status);
     return r ? r : ends[0];
 }
 

@@ -98,10 +98,6 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 // any.
 int local_receive(struct local_machines *machines, const struct local_start *start, const char *id,
                   const char *peer, struct error *err);
-// Starts a worker (cluster/worker/worker_program.h), which ends with this thread. The caller closes
-// *output and *errors.
-int local_start_helper(const char *task, json_t *request, pid_t *pid, int *output, int *errors,
-                       struct error *err);
 // Reads the last line that a worker has written to its stdout or stderr.
 void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE]);
 // Tells a machine to migrate. `peer` is as above.

@@ -83,14 +83,13 @@ static int preparation_start_worker(struct preparation *preparation,
                                          "volumes", task->volumes, "restore", task->restore,
                                          "cluster", json_deep_copy(machines->cluster))))
         return error_set(err, ENOMEM, "out of memory");
-    return local_start_helper("make", request, &preparation->pid, &preparation->output,
-                              &preparation->errors, err);
+    return worker_start(&preparation->process, "make", request, err);
 }
 
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
                       const struct machine_entry *entry, struct error *err)
 {
-    if (preparation->pid)
+    if (preparation->process.pid)
         return 0;
     auto_task struct preparation_task task = {0};
     preparation_plan(&task, machines, entry);
@@ -139,8 +138,7 @@ int preparation_remove(struct preparation *preparation, struct local_machines *m
 {
     int r = json_object_set_new(removal, "uuid", json_string(uuid))
                 ? error_set(err, ENOMEM, "out of memory")
-                : local_start_helper("remove", removal, &preparation->pid, &preparation->output,
-                                     &preparation->errors, err);
+                : worker_start(&preparation->process, "remove", removal, err);
     json_decref(removal);
     return r;
 }
@@ -164,17 +162,15 @@ int preparation_undo(struct preparation *preparation, struct local_machines *mac
 // Collects the result of a worker that has exited.
 static int preparation_finish(struct preparation *preparation, int status)
 {
-    preparation->pid = 0;
     const bool succeeded = WIFEXITED(status) && WEXITSTATUS(status) == 0;
     preparation->done = succeeded;
     if (!succeeded) {
-        local_read_last_line(preparation->errors, preparation->text);
+        local_read_last_line(preparation->process.errors, preparation->text);
         if (!preparation->text[0])
             snprintf(preparation->text, sizeof(preparation->text),
                      "the program that prepares the machine's disk was killed");
     }
-    close(preparation->errors);
-    close(preparation->output);
+    worker_close(&preparation->process);
     return succeeded ? 0 : -EIO;
 }
 
@@ -182,11 +178,11 @@ int preparation_poll(struct preparation *preparation)
 {
     char text[RECORD_TEXT_SIZE];
     int status;
-    if (!preparation->pid)
+    if (!preparation->process.pid)
         return 0;
-    if (waitpid(preparation->pid, &status, WNOHANG) == preparation->pid)
+    if (waitpid(preparation->process.pid, &status, WNOHANG) == preparation->process.pid)
         return preparation_finish(preparation, status);
-    local_read_last_line(preparation->output, text);
+    local_read_last_line(preparation->process.output, text);
     if (text[0])
         memcpy(preparation->text, text, sizeof(text));
     return -EAGAIN;
@@ -194,8 +190,8 @@ int preparation_poll(struct preparation *preparation)
 
 void preparation_stop(struct preparation *preparation)
 {
-    if (!preparation->pid)
+    if (!preparation->process.pid)
         return;
-    kill(preparation->pid, SIGKILL);
+    kill(preparation->process.pid, SIGKILL);
     preparation_poll(preparation);
 }

@@ -7,16 +7,16 @@
 #pragma once
 
 #include "cluster/agent/local_machines.h"
+#include "cluster/worker/worker_start.h"
 
 struct preparation {
-    pid_t pid;          // 0: no worker is running
-    bool done;          // the machine can start
-    bool had_proof;     // for stale_copies.h: the holder was using the disks when the last worker
-                        // started
-    unsigned failures;  // for stale_copies.h
-    uint64_t again_ns;  // when a worker that has failed may start again, on CLOCK_BOOTTIME
-    uint64_t mod;       // revision of the machine record for which the worker was started
-    int errors, output; // the running worker's stderr and stdout
+    struct worker_process process;
+    bool done;         // the machine can start
+    bool had_proof;    // for stale_copies.h: the holder was using the disks when the last worker
+                       // started
+    unsigned failures; // for stale_copies.h
+    uint64_t again_ns; // when a worker that has failed may start again, on CLOCK_BOOTTIME
+    uint64_t mod;      // revision of the machine record for which the worker was started
     char text[RECORD_TEXT_SIZE]; // the worker's progress, or its error
 };
 

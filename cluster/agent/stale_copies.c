@@ -56,9 +56,9 @@ void stale_copies_poll(struct preparation *worker, struct agent_driver *driver,
                        const struct machine_entry *entry, enum local_process process)
 {
     struct error err = {0};
-    if (worker->pid && preparation_poll(worker) == -EIO && entry)
+    if (worker->process.pid && preparation_poll(worker) == -EIO && entry)
         stale_copies_fail(worker, entry->uuid, worker->text);
-    if (worker->pid)
+    if (worker->process.pid)
         return;
     if (!entry || process != LOCAL_NONE ||
         !own_disks_may_be_left_on(&driver->view, entry, driver->host)) {

@@ -2,17 +2,16 @@
 
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/mman.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/files/json_file.h"
+#include "base/files/bounded_read.h"
 #include "base/process/run_program.h"
 #include "cluster/records/path_policy.h"
-#include "cluster/worker/worker_program.h"
+#include "cluster/worker/worker_start.h"
 #include "vmm/config/cluster_description.h"
 
-enum { LIMIT_MS = 60000 };
+enum { LIMIT_MS = 60000, OUTPUT_LIMIT = 64 << 20 };
 
 json_t *api_worker_description(struct api_call *call, const struct machine_entry *entry,
                                const char *text)
@@ -26,21 +25,34 @@ json_t *api_worker_description(struct api_call *call, const struct machine_entry
     return machine_config_to_request(&description.config, &call->err);
 }
 
+// Waits for the worker's end, and returns its standard output, which the caller frees.
+static int ask_worker_collect(const struct worker_process *worker, const char *doing, char **output,
+                              struct error *err)
+{
+    char reason[300];
+    int status;
+    int r = program_wait_within(worker->pid, LIMIT_MS, &status);
+    if (r == -ETIMEDOUT)
+        return error_set(err, ETIMEDOUT, "%s takes too long", doing);
+    if (r)
+        return error_set_errno(err, -r, "%s", doing);
+    if (status) {
+        program_read_reason(worker->errors, reason, sizeof(reason));
+        return error_set(err, EIO, "%s: %s", doing, reason[0] ? reason : "the worker was killed");
+    }
+    r = bounded_read(worker->output, OUTPUT_LIMIT, output, NULL);
+    return r ? error_set_errno(err, -r, "%s: reading the worker's answer", doing) : 0;
+}
+
 json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request, const char *doing)
 {
-    char file[40];
+    struct worker_process worker;
     auto_free char *output = NULL;
-    auto_close int fd = memfd_create("request", MFD_CLOEXEC);
-    int r = fd < 0 || json_file_write(fd, request) != 0
-                ? error_set(&call->err, ENOMEM, "out of memory")
-                : 0;
+    int r = worker_start(&worker, task, request, &call->err);
     json_decref(request);
-    snprintf(file, sizeof(file), "/proc/%d/fd/%d", getpid(), fd);
-    const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, task, file, NULL};
     if (!r)
-        r = run_program_within(words, "ferry", LIMIT_MS, &output, &call->err);
-    if (r == -ETIMEDOUT)
-        error_set(&call->err, ETIMEDOUT, "%s takes too long", doing);
+        r = ask_worker_collect(&worker, doing, &output, &call->err);
+    worker_close(&worker);
     if (r)
         return NULL;
     json_auto_t *answer = json_loads(output, 0, NULL);

@@ -4,18 +4,16 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/inotify.h>
-#include <sys/mman.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/file_watch.h"
-#include "base/files/json_file.h"
 #include "base/log.h"
 #include "base/process/run_program.h"
 #include "cluster/images/image_context.h"
-#include "cluster/worker/worker_program.h"
+#include "cluster/worker/worker_start.h"
 
 #define RETRY_NS NSEC_PER_SEC       // first delay after a failure; doubles each time
 #define POLL_NS  (2 * NSEC_PER_SEC) // poll interval if inotify or pidfd isn't available
@@ -24,8 +22,8 @@
 struct image_runner {
     const char *task;
     bool is_due;
-    pid_t pid; // 0: no worker runs
-    int process, errors;
+    struct worker_process process;
+    int pidfd;
     uint64_t retry_ns, pause_ns, longest_pause_ns;
 };
 
@@ -60,45 +58,37 @@ static void image_runner_fail(struct image_runner *runner, const char *reason)
 
 static void image_runner_start(struct image_driver *driver, struct image_runner *runner)
 {
-    const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, runner->task, NULL};
-    auto_close int input = memfd_create("request", MFD_CLOEXEC);
-    runner->errors = memfd_create("errors", MFD_CLOEXEC);
-    int r = input < 0 || runner->errors < 0 || json_file_write(input, driver->cluster) != 0 ||
-                    lseek(input, 0, SEEK_SET) != 0
-                ? -ENOMEM
-                : program_start(words, input, -1, runner->errors, &runner->pid);
-    if (r) {
-        runner->pid = 0;
-        cleanup_close(&runner->errors);
-        image_runner_fail(runner, strerror(-r));
+    struct error err = {0};
+    if (worker_start(&runner->process, runner->task, driver->cluster, &err)) {
+        image_runner_fail(runner, err.message);
         return;
     }
-    runner->process = (int)syscall(SYS_pidfd_open, runner->pid, 0);
-    if (runner->process >= 0)
-        sleeper_add(&driver->thread.sleeper, runner->process);
+    runner->pidfd = (int)syscall(SYS_pidfd_open, runner->process.pid, 0);
+    if (runner->pidfd >= 0)
+        sleeper_add(&driver->thread.sleeper, runner->pidfd);
 }
 
 static void image_runner_collect(struct image_runner *runner)
 {
     char reason[300];
     int status;
-    if (!runner->pid || waitpid(runner->pid, &status, WNOHANG) != runner->pid)
+    if (!runner->process.pid ||
+        waitpid(runner->process.pid, &status, WNOHANG) != runner->process.pid)
         return;
-    program_read_reason(runner->errors, reason, sizeof(reason));
+    program_read_reason(runner->process.errors, reason, sizeof(reason));
     if (status)
         image_runner_fail(runner, reason[0] ? reason : "the worker was killed");
     else
         runner->pause_ns = 0;
-    cleanup_close(&runner->process);
-    cleanup_close(&runner->errors);
-    runner->pid = 0;
+    cleanup_close(&runner->pidfd);
+    worker_close(&runner->process);
 }
 
 // Returns whether the worker has to start now.
 static bool image_runner_begins(struct image_runner *runner, uint64_t now)
 {
     image_runner_collect(runner);
-    if (runner->pid || !(runner->is_due || (runner->retry_ns && now >= runner->retry_ns)))
+    if (runner->process.pid || !(runner->is_due || (runner->retry_ns && now >= runner->retry_ns)))
         return false;
     runner->is_due = false;
     runner->retry_ns = 0;
@@ -108,18 +98,18 @@ static bool image_runner_begins(struct image_runner *runner, uint64_t now)
 static uint64_t image_runner_limit_sleep(const struct image_runner *runner, uint64_t now,
                                          uint64_t until)
 {
-    uint64_t next = runner->pid ? now + POLL_NS : runner->retry_ns;
+    uint64_t next = runner->process.pid ? now + POLL_NS : runner->retry_ns;
     return next && next < until ? next : until;
 }
 
 // A worker whose storage hangs doesn't end at once, so nothing waits for it.
 static void image_runner_stop(struct image_runner *runner)
 {
-    if (!runner->pid)
+    if (!runner->process.pid)
         return;
-    kill(runner->pid, SIGKILL);
-    cleanup_close(&runner->process);
-    cleanup_close(&runner->errors);
+    kill(runner->process.pid, SIGKILL);
+    cleanup_close(&runner->pidfd);
+    worker_close(&runner->process);
 }
 
 // ---- what has changed ----

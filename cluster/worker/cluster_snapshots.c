@@ -577,12 +577,11 @@ int cluster_snapshots_send(json_t *description, struct error *err)
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = machine_config_from_json(&config, description, ORIGIN_HOST, err);
-    if (!r && program_fork_detached() == 0) {
+    if (!r) {
         managed_disks_read_identities(&config);
         snapshot_send_serve(SOCKET, snapshot_dir_find(&location, &config, config.name, NULL)
                                         ? NULL
                                         : &location.home);
-        _exit(0);
     }
     machine_config_free(&config);
     return r;

@@ -44,7 +44,7 @@ int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine
 // ---- migrating (host/snapshots/snapshot_transfer.h) ----
 
 // The worker's task "send-snapshots", for a description with this host's paths. Descriptor 3 is the
-// socket to the machine. Returns at once, and a detached process does the work.
+// socket to the machine. Returns when the machine has closed the socket.
 int cluster_snapshots_send(json_t *description, struct error *err);
 // For a machine of version 0.2.0, which can't send snapshots: asks the sender process through its
 // socket, and fails if there are snapshots. The sender process can't be used again afterwards.

@@ -1,6 +1,7 @@
 // `ferryd __worker TASK [FILE]`: the tasks that ferryd runs in a process of its own, because
 // storage and the servers of images may not answer. It is an entry point of ferryd itself, so both
-// are always of the same version. Users never call it.
+// are always of the same version. Users never call it, and ferryd starts it through
+// cluster/worker/worker_start.h.
 //
 // FILE, or else standard input, is a JSON object:
 //

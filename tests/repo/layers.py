@@ -61,8 +61,6 @@ LAYERS = {
 # Each file that starts programs, and what it starts. ferry's own are named by their entries, such as MACHINE_PROGRAM. The
 # header that defines an entry must be one that the file may include, so started programs point down, too.
 STARTS_PROGRAMS = {
-    "cluster/api/ask_worker.c": "WORKER_PROGRAM",
-    "cluster/api/backups/jobs.c": "WORKER_PROGRAM",
     "cluster/api/streams/stream_process.c": "STREAM_PROGRAM",
     "programs/ferry/access/ssh_target.c": "ssh",
     "programs/ferry/bench.c": "python3",
@@ -70,9 +68,9 @@ STARTS_PROGRAMS = {
     "programs/ferry/host/disk_server.c": "nbdkit",
     "programs/ferry/screen.c": "xtigervncviewer",
     "programs/ferry/ssh.c": "ssh scp",
-    "cluster/agent/local_machines.c": "MACHINE_PROGRAM WORKER_PROGRAM",
+    "cluster/agent/local_machines.c": "MACHINE_PROGRAM",
     "cluster/heartbeat/heartbeat_link.c": "HEARTBEAT_PROGRAM",
-    "cluster/images/image_driver.c": "WORKER_PROGRAM",
+    "cluster/worker/worker_start.c": "WORKER_PROGRAM",
     "host/backups/backup_programs.c": "restic rclone",
     "host/backups/sftp_login.c": "ssh ssh-keygen",
     "host/images/convert.c": "qemu-img, and programs that unpack",
@@ -150,8 +148,7 @@ FORKS = {
     "programs/ferry/report/machine_report.c": (1, "the command continues beside its machine, to write the report"),
     "programs/ferry/screen.c": (1, "the command itself, for one viewer, whose bytes it only passes on"),
     "programs/ferry/snapshots/snapshots.c": (1, "the command continues in the background"),
-    "cluster/agent/local_machines.c": (1, "executes a program"),
-    "cluster/worker/cluster_snapshots.c": (2, "the worker continues in the background"),
+    "cluster/worker/cluster_snapshots.c": (1, "the worker continues in the background"),
     "programs/ferry-machine/machine_launch.c": (1, "becomes the machine"),
     "programs/ferry-machine/machine_program.c": (1, "becomes the machine"),
     "programs/ferry-machine/receiver_command.c": (2, "becomes the machine"),

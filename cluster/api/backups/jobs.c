@@ -5,20 +5,17 @@
 // result to the subject's record.
 #include <fcntl.h>
 #include <stdio.h>
-#include <sys/mman.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/log.h"
-#include "base/process/process_spawn.h"
-#include "base/process/run_program.h"
 #include "base/time_zone.h"
 #include "cluster/api/backups/backups.h"
 #include "cluster/api/reach.h"
 #include "cluster/worker/cluster_backups.h"
-#include "cluster/worker/worker_program.h"
+#include "cluster/worker/worker_start.h"
 #include "host/backups/backup.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
@@ -142,20 +139,6 @@ static int backup_job_check_here(struct api_call *call, const char *subject,
     return r;
 }
 
-static int backup_job_spawn(const json_t *request, int report, int input, struct error *err)
-{
-    auto_close int fd = memfd_create("request", MFD_CLOEXEC);
-    if (fd < 0 || json_file_write(fd, request) || lseek(fd, 0, SEEK_SET) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    pid_t pid = process_spawn(&(struct process_spawn){
-        .program = PROGRAM_SELF,
-        .arguments = (const char *const[]){"ferryd", WORKER_PROGRAM, "backup", NULL},
-        .environment = (const char *const *)environ,
-        .fds = {fd, -1, -1, [BACKUP_JOB_REPORT] = report, [BACKUP_JOB_INPUT] = input},
-        .fd_count = BACKUP_JOB_INPUT + 1});
-    return pid < 0 ? error_set_errno(err, -pid, "starting the backup's process") : 0;
-}
-
 // The file is locked before the record names it, so that nobody takes the job for interrupted.
 static int backup_job_launch(struct api_call *call, const char *subject,
                              const struct backup_record *backup, const json_t *request, int input)
@@ -168,7 +151,7 @@ static int backup_job_launch(struct api_call *call, const char *subject,
                 ? error_set_errno(&call->err, errno, "creating '%s/%s'", dir->path, file)
                 : backup_job_write(call, subject, backup);
     if (!r)
-        r = backup_job_spawn(request, report, input, &call->err);
+        r = worker_start_detached("backup", request, report, input, &call->err);
     if (r)
         unlinkat(dir->fd, file, 0);
     return r;
