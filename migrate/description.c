@@ -69,7 +69,7 @@ static json_t *processor_to_json(const struct cpuid_table *table)
                      halves);
 }
 
-// `object` is NULL in a description of ferry 0.2.0.
+// `object` is NULL in an old snapshot.
 static int processor_from_json(struct cpuid_table *table, json_t *object, struct error *err)
 {
     json_int_t khz = 0, low = 0, high = 0;
@@ -108,8 +108,7 @@ static json_t *disks_to_json(const struct migrate_description *d)
     return list;
 }
 
-// The identities of the disks, and the lineage, are beside the machine, where ferry 0.2.0 ignores
-// them.
+// The identities of the disks, and the lineage, are sent beside the machine.
 static json_t *description_machine_to_json(const struct machine_config *config)
 {
     struct machine_config borrowed = *config;

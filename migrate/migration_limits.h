@@ -4,7 +4,8 @@
 #include <jansson.h>
 #include <stdint.h>
 
-#include "base/control/control_client.h"
+#include <jansson.h>
+#include <stdint.h>
 
 #define MIGRATION_DEFAULT UINT64_MAX
 
@@ -15,8 +16,5 @@ struct migration_limits {
     uint64_t bandwidth;   // bytes a second; 0: no limit
 };
 
-// Returns a new object, which leaves out the defaults. But if `machine` was started by version
-// 0.2.0, whose own defaults may never end a migration, it gets the nearest that it can do.
-// `machine` may be NULL.
-json_t *migration_limits_to_json(const struct migration_limits *limits,
-                                 const struct control_client *machine);
+// Returns a new object, which leaves out the defaults.
+json_t *migration_limits_to_json(const struct migration_limits *limits);

@@ -127,7 +127,7 @@ int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct 
     return 0;
 }
 
-// ferry 0.2.0 saved the host's TSC unscaled. The first vCPU's TSC, which was read a moment later,
+// Old snapshots have the host's TSC unscaled. The first vCPU's TSC, which was read a moment later,
 // shows that, and replaces the value.
 static uint64_t machine_clock_saved_host_tsc(const struct machine_clock *clock)
 {

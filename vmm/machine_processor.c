@@ -82,7 +82,8 @@ int machine_processor_set_frequency(struct machine *m, struct error *err)
 int machine_processor_check_state(struct machine *m, const struct vcpu_state *state,
                                   struct error *err)
 {
-    // Usually the description had the same value, which is checked. That of ferry 0.2.0 has none.
+    // Usually the description had the same value, which is checked. That of an old snapshot has
+    // none.
     int r = 0;
     for (uint32_t i = 0; i < state->msrs->nmsrs && !r; i++) {
         const struct kvm_msr_entry *msr = &state->msrs->entries[i];

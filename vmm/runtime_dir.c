@@ -45,7 +45,7 @@ static bool runtime_dir_is_in_use(const char *path)
 }
 
 // logind deletes $XDG_RUNTIME_DIR at the user's logout, so that directory is the second choice. It
-// serves while machines run there, as those of version 0.2.0 do, and if another user has taken the
+// serves while machines run there, and if another user has taken the
 // name in /tmp or /tmp is closed to this user.
 static int runtime_dir_path_of_user(char *out, size_t size)
 {

@@ -14,6 +14,8 @@
 #include "base/tls/tls_stream.h"
 #include "base/wait_ready.h"
 
+#define OLDEST_SERVER "ferry 0.3.0"
+
 struct control_client {
     int fd;
     struct tls_stream *stream; // instead of fd
@@ -21,6 +23,7 @@ struct control_client {
     char *input;
     size_t length, capacity;
     json_t *features; // from the server's hello
+    bool is_outdated; // the server is older than the previous release
     json_t *events;   // array of events that arrived during a call
     size_t event_bytes;
     json_int_t last_id;
@@ -135,6 +138,38 @@ static int control_client_describe(const struct control_client *client, int code
     }
 }
 
+// `server` is "ferry VERSION", or NULL.
+static bool control_server_is_outdated(const char *server)
+{
+    return server && strncmp(server, "ferry 0.", 8) == 0 && strverscmp(server, OLDEST_SERVER) < 0;
+}
+
+// An outdated process would ignore or misread parts of other requests. These methods are enough to
+// watch its machine, to keep the machine running, to finish a migration, and to stop the machine.
+static bool control_method_suits_outdated(const char *method)
+{
+    static const char *const methods[] = {
+        "query",
+        "stats",
+        "events.subscribe",
+        "touch",
+        "console.connect",
+        "pause",
+        "resume",
+        "power-button",
+        "kill",
+        "lease.renew",
+        "lease.reinstate",
+        "migrate.status",
+        "migrate.cancel",
+        "migration.decide",
+    };
+    for (size_t i = 0; i < sizeof(methods) / sizeof(methods[0]); i++)
+        if (strcmp(methods[i], method) == 0)
+            return true;
+    return false;
+}
+
 // Receives the hello and checks its major protocol version.
 static int control_client_take_hello(struct control_client *client, uint64_t limit,
                                      struct error *err)
@@ -160,7 +195,10 @@ static int control_client_take_hello(struct control_client *client, uint64_t lim
                       "%s speaks version %.20s of the control protocol but this ferry speaks %s: "
                       "use the version of ferry that started it",
                       client->peer, protocol, CONTROL_PROTOCOL);
-    client->features = json_incref(json_object_get(json_object_get(message, "hello"), "features"));
+    const json_t *hello = json_object_get(message, "hello");
+    client->features = json_incref(json_object_get(hello, "features"));
+    client->is_outdated =
+        control_server_is_outdated(json_string_value(json_object_get(hello, "server")));
     json_decref(message);
     return r;
 }
@@ -346,6 +384,13 @@ static int control_client_send_until(struct control_client *client, const char *
         json_decref(params);
         return error_set(err, EINVAL, "more than %d descriptors in a request",
                          CONTROL_FDS_IN_MESSAGE);
+    }
+    if (client->is_outdated && !control_method_suits_outdated(method)) {
+        json_decref(params);
+        return error_set(err, EPROTONOSUPPORT,
+                         "%s runs with a version older than " OLDEST_SERVER
+                         ": stop and start a machine, and upgrade a host through that version",
+                         client->peer);
     }
     int r = control_client_send_request(client, method, params, fds, fd_count, limit);
     return r ? control_client_describe(client, r, err) : 0;

@@ -66,7 +66,7 @@ static int data_dir_write_claim(int dir, const char *id)
     return pwrite(fd, text, (size_t)n, 0) == n && ftruncate(fd, n) == 0 ? CLAIM_OWN : CLAIM_NONE;
 }
 
-// Version 0.2.0 made no claim, and its machines may run on any of the hosts. A claim would take
+// The machines of a directory without a claim may run on any of the hosts. A claim would take
 // their files from them. Each running machine locks its record of migrations.
 static bool data_dir_has_running_machines(int dir)
 {

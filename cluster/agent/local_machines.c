@@ -633,10 +633,8 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
                                "migration_id", migration->id);
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;
-    if (snapshots >= 0 && client && !control_client_has_feature(client, "migrate-snapshots"))
-        r = cluster_snapshots_check_none(snapshots, KILL_TIMEOUT_MS, err);
     if (snapshots >= 0 && client)
-        migration_snapshots_add(client, params, snapshots, fds, &fd_count);
+        migration_snapshots_add(params, snapshots, fds, &fd_count);
     else if (snapshots >= 0)
         close(snapshots);
     const struct migration_limits limits = {
@@ -645,7 +643,7 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
         .bandwidth = options->bandwidth,
     };
     if (!r)
-        json_object_update_new(params, migration_limits_to_json(&limits, client));
+        json_object_update_new(params, migration_limits_to_json(&limits));
     if (!r && machines->ca && !departs) {
         const struct tls_files files = {tls_source(machines->certificate),
                                         tls_source(machines->key), tls_source(machines->ca)};
@@ -654,7 +652,7 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
     if (!r && machines->ca && peer[0])
         json_object_set_new(json_object_get(params, "tls"), "peer", json_string(peer));
     if (!r)
-        r = migration_sockets_add(client, params, departs ? through : migration->address,
+        r = migration_sockets_add(params, departs ? through : migration->address,
                                   connector_start_thread, fds, &fd_count, err);
     if (!r)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,

@@ -342,7 +342,8 @@ int api_check_format(struct api_call *call, uint32_t format, const char *feature
         if (host->host.facts && host->host.format < format && !host->status.declared_dead)
             return error_set(
                 &call->err, EBUSY,
-                "host '%s' runs an older version (%s), which has no %s: upgrade all hosts first",
+                "host '%s' runs an older version (%s), which has no %s: upgrade it, one "
+                "version at a time",
                 host->name, host->host.version, feature);
     }
     return 0;

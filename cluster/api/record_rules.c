@@ -138,42 +138,6 @@ static int record_rules_check_bases(struct api_call *call, const char *known,
     return 0;
 }
 
-// ---- hosts of older versions ----
-
-static bool record_rules_has_builtin_slots(const char *text)
-{
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    return description.given & CONFIG_SLOTS;
-}
-
-// Returns what the change begins to use, and ferry 0.2.0 would ignore or refuse; or NULL.
-static const char *record_rules_find_new_feature(const struct machine_record *before,
-                                                 const struct machine_record *after)
-{
-    const int32_t priority = constraints_priority(after->placement);
-    if (priority && priority != constraints_priority(before->placement))
-        return "priorities";
-    if (before->mod && record_rules_has_builtin_slots(record_rules_next(after)) &&
-        !record_rules_has_builtin_slots(record_rules_next(before)))
-        return "way to keep the other devices in their PCI slots after this change";
-    return NULL;
-}
-
-static int record_rules_check_versions(struct api_call *call, const struct machine_record *before,
-                                       const struct machine_record *after)
-{
-    const char *feature = record_rules_find_new_feature(before, after);
-    struct record_view own;
-    if (!feature)
-        return 0;
-    int r = api_all_begin(call, &own);
-    if (!r)
-        r = api_check_format(call, FORMAT_BACKUPS, feature);
-    api_all_end(call, &own);
-    return r;
-}
-
 // ---- one record ----
 
 // Whether the machine's next start needs more CPUs or memory than before.
@@ -237,8 +201,6 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
                            !record_rules_same_text(before->placement, after->placement);
     const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
-    if (!r && is_edited)
-        r = record_rules_check_versions(call, before, after);
     if (!r && (is_edited || starts))
         r = record_rules_check_bases(call, starts ? NULL : record_rules_next(before), after);
     if (!r && is_edited)

@@ -103,7 +103,7 @@ void handover_tick(struct member *member)
         member->options.disk_state(member->options.context, handover->is_full);
     if (handover->is_full && member->ticks >= handover->report_again) {
         handover->report_again = member->ticks + member_ticks_of(member, 1);
-        member_peers_send_frame(member, PEER_PASSES_ON, PROTOCOL_DISK_FULL, "", 0);
+        member_peers_send_frame(member, 0, PROTOCOL_DISK_FULL, "", 0);
     }
     handover_pass_leadership(member);
 }

@@ -163,8 +163,7 @@ static void send_hello(struct member *member, struct connection *connection, uin
     byte_writer_u64(w, to);
     byte_writer_u32(w, member->options.newest_command);
     byte_writer_string(w, member->self.peer);
-    byte_writer_u8(w, (uint8_t)(PEER_REQUIRED | PEER_PASSES_ON |
-                                (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
+    byte_writer_u8(w, (uint8_t)(PEER_REQUIRED | (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
     byte_writer_u64(w, member->run);
     byte_writer_string(w, member->self.client);
     if (!w->failed)
@@ -198,8 +197,7 @@ static bool decode_hello(struct hello *hello, const uint8_t *payload, size_t len
     return !r.failed && hello->from != 0;
 }
 
-// Whether the peer lacks PEER_REQUIRED. As the leader, such an old member could remove voters that
-// the others need for a majority.
+// Whether the peer lacks PEER_REQUIRED. Such a member is older than the previous release.
 static bool hello_is_too_old(const struct hello *hello)
 {
     return (hello->abilities & PEER_REQUIRED) != PEER_REQUIRED;
@@ -567,7 +565,7 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
     } else if (hello_is_too_old(&hello)) {
         why = REFUSED_VERSION;
         member_log_refusal(member, inbound->connection, "a member",
-                           "its ferry is older than 0.2.0: upgrade one version at a time");
+                           "its ferry is older than 0.3.0: upgrade all hosts to 0.3.0 first");
     } else if (is_copy(member, hello.from, hello.run)) {
         why = REFUSED_COPY;
         report_copy(member, member_peer_find(member, hello.from), inbound->connection);

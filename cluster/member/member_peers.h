@@ -47,11 +47,10 @@ uint64_t member_peers_addresses_index(const struct member *member);
 
 enum {
     PEER_HOLDS_CA = 2,
-    PEER_PASSES_ON = 8, // it accepts PROTOCOL_DISK_FULL and PROTOCOL_PASSED_ON
-    // Two flags that every member sends, because the previous release checks them. 1: the sender
+    // Flags that every member sends, because the previous release checks them. 1: the sender
     // accepts the frames for certificates. 4: as the leader, the sender removes only members
-    // without a vote.
-    PEER_REQUIRED = 1 | 4,
+    // without a vote. 8: the sender accepts PROTOCOL_DISK_FULL and PROTOCOL_PASSED_ON.
+    PEER_REQUIRED = 1 | 4 | 8,
 };
 // Returns which of these flags the peer has reported.
 uint8_t member_peer_abilities(const struct peer *peer);

@@ -228,8 +228,8 @@ enum store_status member_pass_on(struct member *member, const struct byte_writer
     raft_inspect(member->raft, &status);
     if (command->failed ||
         !member_peer_was_heard_within(member, status.leader, HEARTBEATS * MEMBER_TICK_DIVIDER) ||
-        !member_peer_send_frame(member_peer_find(member, status.leader), PEER_PASSES_ON,
-                                PROTOCOL_PASSED_ON, txn->data, txn->length)) {
+        !member_peer_send_frame(member_peer_find(member, status.leader), 0, PROTOCOL_PASSED_ON,
+                                txn->data, txn->length)) {
         byte_writer_free(command);
         return STORE_NOT_LEADER;
     }

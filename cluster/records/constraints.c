@@ -202,8 +202,7 @@ struct cpu_model constraints_host_model(const json_t *facts)
     return constraints_read_model(json_field_text(facts, "cpu_model"));
 }
 
-// A host's model leaves out the features that don't suit migrations. Its list has all of them, and
-// hosts with ferry 0.2.0 report only that list.
+// A host's model leaves out the features that don't suit migrations. Its list has all of them.
 struct placement_processor constraints_host_processor(const json_t *facts)
 {
     const struct cpu_model model = constraints_host_model(facts);

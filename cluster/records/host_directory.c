@@ -51,8 +51,6 @@ int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct erro
                                : error_set(err, EINVAL, "'%s' doesn't contain a host name", path);
 }
 
-#define HOST_HISTORY_COPIES_DIRECTORY "history-copies" // of version 0.2.0
-
 // Also accepts the name under which replace_file() writes such a file.
 static bool host_file_is_one_of(const char *name, const char *const *names)
 {
@@ -108,16 +106,10 @@ static int host_directory_remove_files(const char *directory, const char *folder
     return 0;
 }
 
-void host_history_copies_remove(const char *directory)
-{
-    host_directory_remove_files(directory, HOST_HISTORY_COPIES_DIRECTORY, NULL, NULL);
-}
-
 int host_left_clear(const char *directory, struct error *err)
 {
     if (!host_file_exists(directory, HOST_LEFT_FILE))
         return 0;
-    host_history_copies_remove(directory);
     int r = host_directory_remove_files(directory, ".", host_file_is_state, err);
     if (!r)
         r = host_directory_remove_files(directory, "tls", host_file_is_credential, err);

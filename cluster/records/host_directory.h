@@ -16,9 +16,6 @@ int host_file_remove(const char *directory, const char *name, struct error *err)
 // The history of metrics, for the graphs of this host and its machines.
 #define HOST_HISTORY_DIRECTORY "history"
 #define HOST_HISTORY_FILE      "host" // the files of machines have their UUIDs as names
-// Removes the copies of other hosts' graphs that version 0.2.0 kept. Nothing reads them, so a
-// failure does no harm, and the next start tries again.
-void host_history_copies_remove(const char *directory);
 
 // This file is created before `ferry cluster leave` changes the store. It is removed when the host
 // registers again. With it, a host whose records or member are gone knows that it has left.

@@ -8,8 +8,8 @@
 // off.
 bool renewal_relies_on_failsafe(const struct renewal_record *last,
                                 const struct settings_record *settings);
-// Whether a host of version 0.2.0 has sent the renewal. Such hosts report neither confirmations nor
-// boots.
+// Whether the renewal names no revision of the settings. Its host has no heartbeat, and reports
+// neither confirmations nor boots. The record of a host that is switched off can be that old.
 bool renewal_is_of_old_version(const struct renewal_record *last);
 // Whether the host has registered in this boot, and with this very data directory.
 bool host_status_is_local(const struct host_status_record *status, const char *boot_id,

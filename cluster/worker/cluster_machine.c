@@ -375,7 +375,7 @@ json_t *cluster_machine_describe(struct cluster_machine *machine, const char *na
     int r = volumes_choose_names(config, name, err);
     if (!r)
         r = cluster_machine_complete(machine, &image, err);
-    // The common CPU model is the default, and ferryd 0.2.0 lacks its name.
+    // The common CPU model is the default, so the description leaves it out.
     const bool is_common = strcmp(config->cpu_model, CPU_MODEL_COMMON) == 0;
     auto_description struct cluster_description description = {0};
     if (!r)

@@ -587,20 +587,6 @@ int cluster_snapshots_send(json_t *description, struct error *err)
     return r;
 }
 
-int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err)
-{
-    uint8_t kind;
-    snapshot_carrier_tell(sender, SNAPSHOT_HELPER_BEGIN);
-    if (poll(&(struct pollfd){.fd = sender, .events = POLLIN}, 1, timeout_ms) <= 0 ||
-        read(sender, &kind, 1) != 1)
-        return error_set(err, EAGAIN, "the machine's snapshots can't be listed now: try again");
-    if (kind == SNAPSHOT_END || kind == SNAPSHOT_LIST_END)
-        return 0;
-    return error_set(err, ENOTSUP,
-                     "the machine still runs with ferry 0.2.0, so its snapshots would stay behind: "
-                     "restart it first, or migrate it with --no-snapshots");
-}
-
 bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks)
 {
     for (unsigned i = 0; i < config->disk_count; i++)

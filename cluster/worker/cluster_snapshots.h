@@ -46,9 +46,6 @@ int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine
 // The worker's task "send-snapshots", for a description with this host's paths. Descriptor 3 is the
 // socket to the machine. Returns when the machine has closed the socket.
 int cluster_snapshots_send(json_t *description, struct error *err);
-// For a machine of version 0.2.0, which can't send snapshots: asks the sender process through its
-// socket, and fails if there are snapshots. The sender process can't be used again afterwards.
-int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err);
 // Whether the snapshots of an arriving machine are beside one of `new_disks`, which has a bit for
 // each disk that is copied. Otherwise this host reaches them already.
 bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks);

@@ -195,7 +195,7 @@ int block_base_check(int base_fd, const char *base, const char *path,
         return base_refuse(base, path, "changed its size", err);
     if (base_is_untouched(known, &st))
         return 0;
-    // A map of version 0.2.0 has only the time, of which tar keeps the seconds.
+    // A map without a digest has only the time, of which tar keeps the seconds.
     if (!known->is_known && now.base_changed_ns != then &&
         now.base_changed_ns != then - then % NSEC_PER_SEC)
         return base_refuse(base, path, "got another modification time", err);

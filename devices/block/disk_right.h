@@ -15,10 +15,9 @@
 //
 // The directory can also be a storage pool (host/pools/pool_nbd.c). CREATE makes the disk for
 // the machine `uuid`, with `most` bytes. REMOVE removes the disks that were made for it: all, or
-// with a name only the disk that has this key (pool_volume_key()). Version 0.2.0 refuses such a
-// name. SPACE has no name, and answers with the text "SIZE FREE", in bytes. LIST has no name
-// either. It gets an answer "UUID SIZE NAME" for each disk that was made for a machine, and then
-// one without a text. Version 0.2.0 refuses LIST.
+// with a name only the disk that has this key (pool_volume_key()). SPACE has no name, and answers
+// with the text "SIZE FREE", in bytes. LIST has no name either. It gets an answer "UUID SIZE NAME"
+// for each disk that was made for a machine, and then one without a text.
 #pragma once
 
 #include <stdbool.h>

@@ -2,7 +2,7 @@
 // (docs/reference/disk-map.md). The guest can't reach these bytes, and a copy of the file has them.
 // So ferry recognises a copy that lacks its map, and an image that another program has replaced.
 //
-// Overlays of ferry 0.2.0 and of clusters have no mark.
+// Overlays of clusters have no mark, and neither have those made before there were marks.
 #pragma once
 
 #include <stdbool.h>

@@ -6,7 +6,7 @@
 #include <stdint.h>
 
 enum net_addressing_kind {
-    NET_ADDRESSING_UNKNOWN, // version 0.2.0 has connected the card
+    NET_ADDRESSING_UNKNOWN, // the card's state doesn't say
     NET_ADDRESSING_FOREIGN, // ferry doesn't know the addresses: a tap, a socket, a bare bridge
     NET_ADDRESSING_SHARED,  // a foreign network of another host may be this network
     NET_ADDRESSING_PRIVATE, // the addresses are valid only in networks of ferry

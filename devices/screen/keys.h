@@ -23,7 +23,7 @@ struct key_set {
     bool has[KEYS_LIMIT];
 };
 
-// The state field (base/state.h) of a keyboard's `struct key_set held`. Version 0.2.0 lacks it.
+// The state field (base/state.h) of a keyboard's `struct key_set held`. Old snapshots lack it.
 #define KEYS_HELD_FIELD(structure)                                                                 \
     {.name = "held",                                                                               \
      .type = STATE_BOOL,                                                                           \

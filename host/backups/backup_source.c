@@ -140,11 +140,6 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                                            .files = {{-1, -1, -1}},
                                            .is_live = client && i < config->disk_count &&
                                                       !config->disks[i].read_only};
-    if (client && !control_client_has_feature(client, "changes"))
-        return error_set(err, EPROTONOSUPPORT,
-                         "'%s' was started by an older version of ferry, which can't track changes "
-                         "for a backup: stop and start the machine, or migrate it",
-                         home->machine);
     int r =
         b->blob ? host_path_check_machine(config, err) : error_set(err, ENOMEM, "out of memory");
     for (unsigned i = 0; i < config->disk_count && !r; i++) {

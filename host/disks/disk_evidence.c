@@ -116,7 +116,7 @@ static enum disk_state disk_evidence_find_state(const struct disk_evidence *foun
     if (found->copy == DISK_COPY_NONE || found->change == DISK_WRITTEN ||
         found->label.branch != (disk ? disk->branch : 0))
         return DISK_STATE_DIVERGED;
-    // Only version 0.2.0 leaves copies without a label, and its copy flags have no epoch.
+    // A copy from before there were labels has no epoch in its copy flag either.
     if (found->epoch ? !has_label : found->copy == DISK_COPY_UNDECIDED && record->forgotten_from)
         return DISK_STATE_UNKNOWN;
     return disk_rules_state_of_copy(found->change);

@@ -18,7 +18,7 @@ struct recorded_disk {
     struct uuid uuid;
 };
 
-// Only disks in files are listed, and none while a process of version 0.2.0 runs the machine.
+// Only disks in files are listed, and none until a start has given them identities.
 struct recorded_disks {
     unsigned count;
     struct recorded_disk disks[DISK_RECORD_LIMIT];

@@ -22,12 +22,13 @@ struct incoming_disks {
     struct disk_stamp stamps[MACHINE_DISKS_LIMIT]; // the stamps of the old copies to replace
 };
 
-// ferry 0.2.0 sends no UUIDs. Derives an identity for the copy of such a disk from values that the
-// source also knows: the machine's UUID, and the disk's number and path there.
+// A disk may arrive without a UUID. Derives an identity for the copy of such a disk from values
+// that the source also knows: the machine's UUID, and the disk's number and path there.
 struct disk_identity incoming_disks_derive_identity(const struct uuid *machine, unsigned number,
                                                     const char *path);
-// For a returning machine that left under ferry 0.2.0: finds the user's files from which the disks
-// of `config` were copied, and sets their identities and states in `machine`. Changes no file.
+// For a returning machine whose disks had no UUIDs when it left: finds the user's files from which
+// the disks of `config` were copied, and sets their identities and states in `machine`. Changes no
+// file.
 void incoming_disks_recognise(struct inventory_machine *machine,
                               const struct machine_config *config);
 // Checks that the returning machine may overwrite the user's file with its UEFI variables.

@@ -274,7 +274,7 @@ int image_store_find(const struct image_store *store, const char *reference, str
     int r = image_store_resolve(store, reference, digest, name, err);
     if (!r)
         r = image_store_open_image(store, digest, image, &record, err);
-    // A machine that version 0.2.0 has imported without a name is only known by its digest.
+    // An old import without a name has its hardware in image.json.
     if (!r && !*image->name)
         image_set_machine(image, json_object_get(record, "machine"));
     if (!r && *name)

@@ -39,9 +39,9 @@ static int store_add_write_record(int dir, const struct image_record *record)
     return text ? replace_file(dir, "image.json", text, 0600) : -ENOMEM;
 }
 
-// Overlays of version 0.2.0 identify their base by its size and modification time. Derive the time
-// from the digest, so that they still accept the base after a damaged or lost image is pulled
-// again.
+// Overlays whose map has no digest identify their base by its size and modification time. Derive
+// the time from the digest, so that they still accept the base after a damaged or lost image is
+// pulled again.
 static int store_add_set_time(int disk, const char *digest)
 {
     unsigned seconds = 0, nanoseconds = 0;

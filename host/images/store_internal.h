@@ -34,7 +34,7 @@ int image_store_apply_name(const struct image_store *store, const char *name, st
                            struct error *err);
 // Gives an open image this hardware, which may be NULL.
 void image_set_machine(struct image *image, const json_t *machine);
-// Version 0.2.0 kept the hardware in image.json. Moves it to the name under which it was imported.
+// An old import has its hardware in image.json. Moves it to the name under which it was imported.
 int image_store_upgrade_machine(const struct image_store *store, struct image *image,
                                 struct error *err);
 // Removes a name if its image has another name, or is a part of an imported machine. Returns

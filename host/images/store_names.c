@@ -108,8 +108,7 @@ static int store_names_write_machine(const struct image_store *store, const char
     return store_names_write_json(dir, path, machine);
 }
 
-// Version 0.2.0 ignores a link that doesn't end with a digest. This hides the name of an imported
-// machine from that version, which would start the machine without its additional disks.
+// The name of an imported machine links to its hardware, and any other name to the image.
 int image_store_set_name(const struct image_store *store, const char *name, const char *digest,
                          const json_t *machine)
 {
@@ -260,9 +259,9 @@ bool image_store_is_part(const struct image_store *store, const char *digest, ch
     return false;
 }
 
-// Version 0.2.0 didn't record the import's name, but made its link right after image.json. A name
-// with a different timestamp may be a trusted name for the same disk, and so may either of two
-// names with the same timestamp.
+// An import with its hardware in image.json didn't record its name, but made the link right after
+// image.json. A name with a different timestamp may be a trusted name for the same disk, and so may
+// either of two names with the same timestamp.
 static const char *store_names_find_importer(const struct image_store *store,
                                              const struct image *image, char **names)
 {

@@ -92,7 +92,7 @@ static int device_check_disks_open(const struct machine_config *config, struct e
     return 0;
 }
 
-// Only processes of version 0.2.0, which had no shared folders, lack a run record.
+// A process that has failed to write its run record isn't checked.
 int device_check_paths(struct control_client *client, const struct machine_config *added,
                        struct error *err)
 {
@@ -183,8 +183,6 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         return r;
     }
     json_t *object = describe_disk(client, config, index, keep_id, managed);
-    if (!control_client_has_feature(client, "disk-identity"))
-        disk_identity_strip_json(object);
     for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         if (files.fds[i] < 0)
             continue;

@@ -617,12 +617,10 @@ static int incoming_files_check_pool_disks(struct incoming_files *incoming,
         if (!(incoming->new_disks & 1u << i))
             continue;
         if (!migration_target_disk(target, i)->size)
-            return error_set(
-                err, ENOTSUP,
-                "disk '%s' can't be copied: the machine was started by an older version of "
-                "ferry, or the disk has large sectors (`ferry vm restart` helps in the "
-                "first case)",
-                config->disks[i].path);
+            return error_set(err, ENOTSUP,
+                             "disk '%s' can't be copied: its source offers no copy, as for a disk "
+                             "with large sectors",
+                             config->disks[i].path);
         if (!config->disks[i].read_only)
             r = incoming_volumes_choose(&incoming->disks, config, i, incoming->expected, err);
     }
@@ -685,7 +683,7 @@ static int incoming_files_overwrite_disk(const struct incoming_files *incoming,
 }
 
 // Lets the target reuse unchanged data from the machine's earlier disk. The source compares the
-// contents, so for a disk of ferry 0.2.0, a guess by its number is good enough.
+// contents, so for a disk without a UUID, a guess by its number is good enough.
 static void incoming_files_use_old_disk(const struct inventory_machine *machine,
                                         struct migration_target *target, unsigned index)
 {

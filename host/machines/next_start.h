@@ -16,6 +16,6 @@ int next_start_merge(struct machine_config *next, const struct machine_config *a
 // Lists the members that the merge changes, such as "cpus, memory", for a message.
 void next_start_list_changes(const struct machine_config *running,
                              const struct machine_config *saved, char *list, size_t size);
-// Prepares a description for a comparison. Removes the slots, which a machine of ferry 0.2.0 hasn't
-// saved, and the disks' sizes, which only matter until the image has been created or enlarged.
+// Prepares a description for a comparison. Removes the slots, which a saved description may lack,
+// and the disks' sizes, which only matter until the image has been created or enlarged.
 void next_start_forget_details(struct machine_config *config);

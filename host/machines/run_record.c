@@ -81,15 +81,14 @@ static json_t *run_record_open(struct control_client *machine, int lock, int *fd
     if (snprintf(path, sizeof(path), "%.*s" RUNTIME_RUN_RECORD "%s", (int)(name - own), own,
                  name) >= (int)sizeof(path))
         return NULL;
-    *fd = open(path, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC | (lock == LOCK_EX ? O_CREAT : 0),
-               RUNTIME_SHARED_FILE_MODE);
+    *fd = open(path, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
     if (*fd < 0)
         return NULL;
     while (flock(*fd, lock) != 0 && errno == EINTR)
         continue;
     json_auto_t *record = json_file_read(*fd, JSON_DISABLE_EOF_CHECK, NULL);
-    // A process of ferry 0.2.0 writes no record, so the file may belong to an earlier process with
-    // the same name. PIDs can only be compared within one PID namespace.
+    // A process may have failed to write its record, so the file may belong to an earlier process
+    // with the same name. PIDs can only be compared within one PID namespace.
     bool is_current =
         json_field_number(record, "pid") == (uint64_t)control_client_peer_pid(machine) ||
         json_field_number(record, "pid_namespace") != run_record_pid_namespace();
@@ -190,38 +189,6 @@ static run_record_edit *run_record_find_edit(const char *method)
                                                  : NULL;
 }
 
-// Appends the request to "requests", for a process of ferry 0.2.0, which has written no
-// description. `record` may be NULL.
-static int run_record_append(int fd, pid_t process, const json_t *record, const char *method,
-                             const json_t *request, struct error *err)
-{
-    // If the process has ended, the file may already belong to the machine's next process.
-    if (fd < 0 || process <= 0 || kill(process, 0) != 0)
-        return 0;
-    json_t *earlier = json_object_get(record, "requests");
-    json_t *requests = earlier ? json_incref(earlier) : json_array();
-    json_array_append_new(requests, json_pack("{s:s, s:O}", "method", method, "params", request));
-    json_auto_t *next = json_pack("{s:i, s:I, s:o}", "pid", (int)process, "pid_namespace",
-                                  (json_int_t)run_record_pid_namespace(), "requests", requests);
-    return run_record_write(fd, next, err);
-}
-
-int run_record_replay(struct control_client *machine, struct machine_config *config,
-                      struct error *err)
-{
-    auto_close int fd = -1;
-    json_auto_t *record = run_record_open(machine, LOCK_SH, &fd);
-    const json_t *request;
-    size_t i;
-    json_array_foreach (json_object_get(record, "requests"), i, request) {
-        run_record_edit *edit = run_record_find_edit(json_field_text(request, "method"));
-        int r = edit ? edit(config, json_object_get(request, "params"), err) : 0;
-        if (r)
-            return r;
-    }
-    return 0;
-}
-
 // The request may be invalid even though the machine has accepted it.
 static int run_record_apply(int fd, json_t *record, const char *method, const json_t *request,
                             struct error *err)
@@ -240,10 +207,9 @@ static int run_record_change(struct control_client *machine, const char *method,
 {
     auto_close int fd = -1;
     json_auto_t *record = run_record_open(machine, LOCK_EX, &fd);
-    int r =
-        json_object_get(record, "description")
-            ? run_record_apply(fd, record, method, request, err)
-            : run_record_append(fd, control_client_peer_pid(machine), record, method, request, err);
+    int r = json_object_get(record, "description")
+                ? run_record_apply(fd, record, method, request, err)
+                : 0;
     return r ? error_prefix(err,
                             "the machine has accepted the change, but this host can't record it")
              : 0;

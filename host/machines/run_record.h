@@ -8,7 +8,7 @@
 //
 // The last two members are for machines of a cluster. A control connection identifies its machine's
 // record, because the kernel knows the path and the process of the socket. A connection through
-// ferryd has no record. For a process of ferry 0.2.0, the file only lists later "requests".
+// ferryd has no record.
 #pragma once
 
 #include "base/control/control_client.h"
@@ -33,10 +33,6 @@ int run_record_describe(const json_t *record, struct machine_config *config, str
 // Returns false if it doesn't answer, or has no record.
 bool run_record_describe_running(const struct runtime_dir *dir, const char *name,
                                  struct machine_config *config);
-// For a process without a record: applies the requests that commands have made since its start to
-// its saved description. Returns 0 or -errno with a message.
-int run_record_replay(struct control_client *machine, struct machine_config *config,
-                      struct error *err);
 
 // Like control_client_call(). If the machine accepts a request that adds a device, or changes
 // limits or CPU time, the request goes into the record. `result` must not be NULL.

@@ -75,7 +75,7 @@ static bool running_machine_has_open(pid_t process, const char *path, bool for_w
     return false;
 }
 
-// ferry 0.2.0 and other clients of the control socket plug in disks without a record. Such a disk
+// Other clients of the control socket plug in disks without a record. Such a disk
 // is accepted if the process has its files open. `disk` then borrows the claimed paths.
 static bool running_machine_prove_disk(const struct machine_config *record, pid_t process,
                                        const struct guest_disk *seen,
@@ -172,8 +172,8 @@ static int running_machine_complete_cards(struct machine_config *record,
     }
     if (*missing)
         error_set(unknown, EPERM,
-                  "'%s' has a network card of which this host has no record, perhaps from ferry "
-                  "0.2.0: say what to connect it to on the target (%s)",
+                  "'%s' has a network card of which this host has no record:"
+                  " say what to connect it to on the target (%s)",
                   record->name, missing);
     return 0;
 }
@@ -239,8 +239,6 @@ int running_machine_describe_with(struct control_client *machine, const char *ru
                          name);
     r = run ? run_record_describe(run, &record, err)
             : saved_machine_read(runtime_dir, name, &record, err);
-    if (!r && !run)
-        r = run_record_replay(machine, &record, err);
     if (!r)
         r = running_machine_add_settings(config, &record, !run, &offer.hardware, err);
     if (!r)

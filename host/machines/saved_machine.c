@@ -243,7 +243,7 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
     r = machine_config_from_json(config, description, ORIGIN_HOST, err);
     if (r)
         error_prefix(err, "%s", path);
-    machine_slots_assign(config); // ferry 0.2.0 has saved none
+    machine_slots_assign(config); // a saved description may have none
     // Somebody has renamed or copied the directory. Starting this machine would overwrite the files
     // of the machine that its description names.
     if (!r && strcmp(config->name, name) != 0)

@@ -105,22 +105,11 @@ static int ssh_server_connect_server(const struct sockaddr_in *server)
     return fd;
 }
 
-// Returns the port that this host has chosen for the machine, 0 for none, or -errno with a message.
-static int ssh_server_find_own_port(struct control_client *machine, struct error *err)
+// Returns the port that this host has chosen for the machine, or 0 for none.
+static uint16_t ssh_server_find_own_port(struct control_client *machine)
 {
-    auto_offer struct machine_offer offer = {0};
     json_auto_t *record = run_record_read(machine);
-    if (record)
-        return (uint16_t)json_field_number(record, "ssh_port");
-    // With ferry 0.2.0, only the machine's process knows its port. If the process lies, the
-    // connection can still only reach an SSH server in ferry's own port range.
-    int r = running_machine_ask(machine, &offer, err);
-    for (unsigned i = 0; !r && i < offer.hardware.card_count; i++) {
-        uint16_t port = port_forwards_find_ssh(offer.cards[i].forwards.unchecked);
-        if (port_is_for_login(port))
-            return port;
-    }
-    return r;
+    return (uint16_t)json_field_number(record, "ssh_port");
 }
 
 int ssh_server_connect(struct control_client *machine, const struct machine_config *record,
@@ -128,10 +117,10 @@ int ssh_server_connect(struct control_client *machine, const struct machine_conf
 {
     auto_config struct machine_config config = {0};
     struct sockaddr_in server = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    int port = ssh_server_find_own_port(machine, err);
-    server.sin_port = htons((uint16_t)port);
+    const uint16_t port = ssh_server_find_own_port(machine);
+    server.sin_port = htons(port);
     if (port)
-        return port < 0 ? port : ssh_server_connect_server(&server);
+        return ssh_server_connect_server(&server);
     int r = machine_config_copy(&config, record, err);
     if (r)
         return r;

@@ -124,7 +124,7 @@ static json_t *network_to_json(const struct network *network)
     json_object_set_new(object, "filters", json_boolean(network->filters));
     if (network->cluster.id) {
         json_object_set_new(object, "cluster", network_cluster_to_json(&network->cluster));
-        json_object_del(object, "peers"); // so that version 0.2.0 refuses the description
+        json_object_del(object, "peers"); // they come from the cluster's records
     }
     return object;
 }

@@ -56,7 +56,7 @@ struct network {
     uint32_t vxlan;                                     // the VXLAN ID; 0: no tunnel
     char peers[NETWORK_PEERS_LIMIT][NETWORK_PEER_SIZE]; // the other hosts: names or IPv4 addresses
     unsigned peer_count;
-    bool filters; // the guests' frames are checked; false for networks of version 0.2.0
+    bool filters; // the guests' frames are checked; false if the description lacks the key
     struct network_in_cluster cluster;
 };
 

@@ -131,8 +131,8 @@ static void network_derive_bridge_mac(const struct network *network, uint8_t mac
         net_mac_derive("gateway", network->subnet.address, mac);
 }
 
-// A bridge of version 0.2.0 has no alias, and neither has one whose creation was interrupted. Those
-// are known by their name and MAC address.
+// A bridge from before there were aliases has no alias, and neither has one whose creation was
+// interrupted. Those are known by their name and MAC address.
 static bool network_has_made_bridge(const struct network *network, const struct host_link *bridge)
 {
     char text[ALIAS_SIZE];

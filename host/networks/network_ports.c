@@ -51,8 +51,8 @@ void network_ports_forget(const char *directory, const char *tap)
     unlink(network_port_path(directory, tap, path));
 }
 
-// The file is one line, "MAC,tag:BRIDGE,[ADDRESS,]HOST-NAME # MACHINE RULES". Version 0.2.0 wrote
-// no tag and no rules.
+// The file is one line, "MAC,tag:BRIDGE,[ADDRESS,]HOST-NAME # MACHINE RULES". The tag and the rules
+// may be missing.
 static json_t *network_port_read(const char *directory, const char *tap)
 {
     char line[PORT_LINE_SIZE], mac[NET_MAC_TEXT_SIZE], machine[NAME_LIMIT + 1];

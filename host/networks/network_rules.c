@@ -281,8 +281,8 @@ static struct rules_surroundings rules_read_surroundings(const struct network *n
 }
 
 // Lets only the other hosts send frames into an unencrypted tunnel. Tunnels use privileged source
-// ports, which ordinary users of those hosts and guests with --net user can't use. Those of version
-// 0.2.0 use any port.
+// ports, which ordinary users of those hosts and guests with --net user can't use. Tunnels of
+// networks without `filters` use any port.
 static void rules_protect_tunnel(FILE *out, const struct network *network)
 {
     rules_begin_hook(out, "tunnel", "filter", "input", "filter");
@@ -437,7 +437,7 @@ static void rules_write_nat(FILE *out, const struct network *network)
             bridge, bridge);
 }
 
-// A network of version 0.2.0 without addresses needs no nftables.
+// A network without filters and addresses needs no nftables.
 static bool rules_have_ip_table(const struct network *network)
 {
     return network->vxlan || network->dhcp || network_may_route(network) ||

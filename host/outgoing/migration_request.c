@@ -66,8 +66,8 @@ int migration_request_describe(struct migration_request *q, struct error *err)
 
 // ---- obstacles on this host ----
 
-// A guest's driver keeps the features that it has chosen, and only a tap has offloads and an MTU. A
-// process of version 0.2.0 doesn't say which they are.
+// A guest's driver keeps the features that it has chosen, and only a tap has offloads and an MTU.
+// If the process doesn't answer, the card counts as needing one.
 static bool request_card_needs_tap(const struct migration_request *q, const struct net_config *card)
 {
     json_auto_t *answer = NULL;
@@ -240,7 +240,7 @@ static json_t *request_list_mtus(const struct migration_request *q)
 static json_t *request_make_preview(struct migration_request *q)
 {
     json_auto_t *processor = NULL;
-    struct error ignored = {0}; // a process of ferry 0.2.0 lacks the method
+    struct error ignored = {0}; // the migration itself compares the processors, too
     json_t *disks = json_array();
     for (unsigned i = 0; i < q->config.disk_count; i++) {
         const struct disk_config *disk = &q->config.disks[i];

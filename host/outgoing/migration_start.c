@@ -96,13 +96,13 @@ int migration_start_call(struct control_client *client, const struct migration_s
     if (r == 0 && start->tls && start->tls_name)
         json_object_set_new(json_object_get(params, "tls"), "name", json_string(start->tls_name));
     if (r == 0)
-        r = migration_sockets_add(client, params, start->through, migration_connector_start_process,
-                                  fds, &fd_count, err);
+        r = migration_sockets_add(params, start->through, migration_connector_start_process, fds,
+                                  &fd_count, err);
     int helper = -1;
     if (r == 0 && !start->no_snapshots && saved_machine_exists(start->runtime_dir, start->name))
         r = snapshot_send_start(start->runtime_dir, start->name, &helper, err);
     if (helper >= 0)
-        migration_snapshots_add(client, params, helper, fds, &fd_count);
+        migration_snapshots_add(params, helper, fds, &fd_count);
     if (r == 0 && control_client_has_feature(client, "guest-program")) {
         r = command_forwarder_start(&fds[fd_count], err);
         if (r == 0)

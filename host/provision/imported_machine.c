@@ -13,7 +13,7 @@
 // A placeholder for a file's path, until the machine's directory exists.
 #define IMPORTED_FILE "/(imported)"
 
-// The records of version 0.2.0 have no "hardware".
+// The records of old imports have no "hardware".
 static int imported_read_hardware(const struct new_machine *machine,
                                   struct guest_hardware *hardware, struct error *err)
 {

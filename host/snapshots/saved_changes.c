@@ -44,8 +44,7 @@ int saved_changes_open(const struct snapshot_home *home, bool create)
 
 void saved_changes_pass(const struct snapshot_home *home, struct control_client *machine)
 {
-    auto_close int fd =
-        control_client_has_feature(machine, "changes") ? saved_changes_open(home, true) : -1;
+    auto_close int fd = saved_changes_open(home, true);
     if (fd >= 0)
         control_client_call(machine, "changes.keep", json_pack("{s:{s:i}}", "file", "fd", 0), &fd,
                             1, ACCESS_TIMEOUT_MS, NULL, &(struct error){0});

@@ -23,7 +23,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
 // Appends a copy of `disk` with this number and without a fixed PCI slot.
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
                            unsigned number, struct error *err);
-// Snapshots of ferry 0.2.0 identify a read-only disk only by its modification time, which a
+// Snapshots without checksums identify a read-only disk only by its modification time, which a
 // migration changes. Returns what snapshot_seal_read_only_disk() returns, if the disk is still
 // unchanged since the snapshot, and otherwise NULL.
 json_t *snapshot_describe_read_only(const struct snapshot_source *source,

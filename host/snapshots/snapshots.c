@@ -333,12 +333,6 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
     json_t *result = NULL, *file;
     char byte = 0;
     size_t i;
-    if (!control_client_has_feature(client, "snapshot-files"))
-        return error_set(err, EPROTONOSUPPORT,
-                         "'%s' was started by an older version of ferry, which can't copy disks: "
-                         "stop and start it first, or save only its memory (ferry snapshot %s "
-                         "./FILE)",
-                         copy->home.machine, copy->home.machine);
     copy->has_state = memory;
     if (!copy->is_elsewhere)
         saved_changes_pass(&copy->home, client);

@@ -114,11 +114,8 @@ static void machine_program_on_started(void *answer, const char *name)
 static void machine_program_read_expectation(struct parsed_request *parsed)
 {
     struct disk_expectation *expected = &parsed->expected;
-    const char *holder = text_of(parsed->document, "holder"); // from ferryd 0.2.0
     disk_expectation_from_json(expected, json_object_get(parsed->document, "expected"));
     expected->machine = parsed->lease.uuid;
-    if (holder)
-        snprintf(expected->holder, sizeof(expected->holder), "%s", holder);
     if (!json_object_get(parsed->document, "receive"))
         return;
     // During an incoming migration, the source still uses the disks under the previous epoch.
@@ -156,6 +153,8 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
         request->started = machine_program_on_started;
         request->opaque = parsed->answer;
     }
+    if (json_object_get(document, "holder")) // newer versions send it inside of "expected"
+        return error_set(err, EPROTONOSUPPORT, "ferryd is older than 0.3.0: upgrade through 0.3.0");
     if (grants_init(&parsed->grants) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = machine_program_read_description(parsed, err);

@@ -133,7 +133,7 @@ static int machine_saving_identify(struct machine_config *config, struct error *
     return identified;
 }
 
-// The disks of ferry 0.2.0 get their UUIDs now. On a full file system, the machine starts without
+// Disks without UUIDs get them now. On a full file system, the machine starts without
 // UUIDs.
 static int machine_saving_take_disks(const struct machine_saving *saving, struct error *err)
 {

@@ -44,7 +44,7 @@ struct migrate_options {
     bool dry_run;
 };
 
-// The default is the only limit above 99, which is the most that version 0.2.0 accepts.
+// The default is the only limit above 99.
 static int migrate_option_throttle(void *value, const char *text, struct error *err)
 {
     uint64_t *percent = value;
@@ -216,10 +216,7 @@ static void warn_of_snapshots(const struct migrate_options *o, const char *name)
         fprintf(stderr,
                 "note: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
                 "them%s\n",
-                name, name,
-                o->no_snapshots
-                    ? ""
-                    : ": the target accepts no new disks, or one side runs an older ferry");
+                name, name, o->no_snapshots ? "" : ": the target accepts no new disks");
 }
 
 // Where the target is, and how the machine gets there.
@@ -231,15 +228,15 @@ struct migrate_way {
     struct tls_files files; // with `tls`
 };
 
-// The parameters that migrate.start and vm.migrate share. `machine` is NULL for vm.migrate.
-static json_t *migrate_limits(const struct migrate_options *o, const struct control_client *machine)
+// The parameters that migrate.start and vm.migrate share.
+static json_t *migrate_limits(const struct migrate_options *o)
 {
     const struct migration_limits limits = {
         .downtime_ns = o->downtime_ns,
         .throttle = o->throttle == MIGRATION_DEFAULT ? MIGRATION_DEFAULT : o->throttle * 10,
         .bandwidth = o->bandwidth,
     };
-    return migration_limits_to_json(&limits, machine);
+    return migration_limits_to_json(&limits);
 }
 
 static int migrate_send_start(struct control_client *client, const char *name,
@@ -250,7 +247,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
         "{s:s, s:s, s:s, s:I, s:I, s:b}", "to", way->to, "token", o->token ? o->token : "", "disks",
         migrate_disks_names[o->disks], "timeout_ns", (json_int_t)o->vm.timeout, "streams",
         (json_int_t)o->streams, "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
-    json_object_update_new(params, migrate_limits(o, client));
+    json_object_update_new(params, migrate_limits(o));
     if (way->host)
         json_object_set_new(params, "host", json_string(way->host));
     const struct migration_start start = {.runtime_dir = o->vm.common.runtime_dir,
@@ -610,7 +607,7 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
     if (o->to)
         o->vm.host = o->to;
     if (!o->status && !o->vm.cancel) {
-        json_t *choices = migrate_limits(o, NULL);
+        json_t *choices = migrate_limits(o);
         if (o->no_snapshots)
             json_object_set_new(choices, "no_snapshots", json_true());
         return vm_migrate(&o->vm, name, choices, err);

@@ -54,7 +54,7 @@ static const struct option_spec options[] = {
 static bool rm_is_surprising(const struct inventory_disk *disk)
 {
     // The machine has come back without the user's file. Another disk may have its latest data,
-    // even with another UUID: after a restore, or after a stay on a host with ferry 0.2.0.
+    // even with another UUID: after a restore, or after a migration that has dropped the UUID.
     if (!disk->made_by_ferry)
         return disk->number < 0 && !disk->read_only && disk->state != DISK_STATE_DETACHED &&
                disk->state != DISK_STATE_CURRENT;

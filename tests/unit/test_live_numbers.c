@@ -237,20 +237,6 @@ START_TEST(test_other_hosts_fill_gaps)
 }
 END_TEST
 
-START_TEST(test_the_copies_of_the_version_before_are_removed)
-{
-    char copies[PATH_MAX + 20];
-    const struct measurement rates = {.time_ms = BEGIN};
-    snprintf(copies, sizeof(copies), "%s/history-copies", root);
-    ck_assert_int_eq(history_add(copies, "host.h2", one_column, &rates, MINUTE), 0);
-    record(5 * MINUTE, 5 * MINUTE, 10);
-    host_history_copies_remove(root);
-    ck_assert_int_ne(access(copies, F_OK), 0);
-    host_history_copies_remove(root); // as at each later start
-    expect_history("day", 5 * MINUTE, "[10]");
-}
-END_TEST
-
 int main(void)
 {
     Suite *suite = suite_create("live numbers");
@@ -264,7 +250,6 @@ int main(void)
     tcase_add_test(tcase, test_a_damaged_file_begins_anew);
     tcase_add_test(tcase, test_a_file_goes_after_a_week);
     tcase_add_test(tcase, test_other_hosts_fill_gaps);
-    tcase_add_test(tcase, test_the_copies_of_the_version_before_are_removed);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }

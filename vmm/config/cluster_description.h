@@ -43,8 +43,7 @@ int cluster_description_omit(struct cluster_description *description, config_mem
 // Keeps the PCI slots after a change of `before`, in which all devices have theirs. New devices
 // avoid those slots of `reserved` that `before` doesn't use.
 //
-// The description then has the slots of all devices, or none if a start would choose the same ones:
-// ferry 0.2.0 can't place a device without a slot around the others.
+// The description then has the slots of all devices, or none if a start would choose the same ones.
 void cluster_description_keep_slots(struct cluster_description *description,
                                     const struct machine_config *before, uint32_t reserved);
 // Returns the `changes` for these members of `config`: a new object, or NULL.

@@ -111,11 +111,3 @@ bool disk_identity_has_key(const char *key)
     return strcmp(key, "uuid") == 0 || strcmp(key, "history") == 0 ||
            strcmp(key, "needs_consent") == 0;
 }
-
-void disk_identity_strip_json(json_t *object)
-{
-    json_object_del(object, "uuid");
-    json_object_del(object, "history");
-    json_object_del(object, "needs_consent");
-    json_object_del(object, "backup");
-}

@@ -47,5 +47,3 @@ void disk_identity_to_json(const struct disk_identity *identity, json_t *object)
 int disk_identity_from_json(struct disk_identity *identity, const json_t *object,
                             struct error *err);
 bool disk_identity_has_key(const char *key);
-// Removes these keys, and "backup", from a disk of a description. ferry 0.2.0 refuses them.
-void disk_identity_strip_json(json_t *object);

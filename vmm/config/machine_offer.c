@@ -211,7 +211,7 @@ static bool machine_offer_has_disks_of(const struct machine_offer *offer,
         const struct disk_config *disk = &record->disks[i];
         const struct guest_disk *seen = &offer->hardware.disks[i];
         const struct disk_identity *identity = &offer->disks[i].identity;
-        // Processes and records of ferry 0.2.0 have no identities.
+        // A disk may have no identity yet.
         fits = seen->number == disk->number && seen->read_only == disk->read_only &&
                (!disk_identity_is_set(identity) || !disk_identity_is_set(&disk->identity) ||
                 disk_identity_same_disk(identity, &disk->identity));

@@ -204,8 +204,7 @@ int config_read_builtin_slots(struct machine_config *config, const json_t *value
     return 0;
 }
 
-// Usually these devices have the first slots. The member is left out then, because ferry 0.2.0
-// would refuse it.
+// Usually these devices have the first slots. The member is left out then.
 json_t *config_write_builtin_slots(const struct machine_config *config)
 {
     json_auto_t *slots = json_object();

@@ -10,7 +10,7 @@
 // disks before it in the list. If a disk must come before others and no slot is free there, those
 // disks move up. Devices for which no slot is left keep 0, and the machine doesn't start.
 //
-// A description without slots gets those that ferry 0.2.0 has used.
+// A description without slots always gets the same ones, on which its snapshots rely.
 void machine_slots_assign(struct machine_config *config);
 // The same after a change of the description `before`. A disk or card that replaces the one with
 // its ID gets that one's slot. New devices avoid the set `reserved`.

@@ -44,9 +44,6 @@ int agent_client_connect(struct control_client *control, bool thaw, int timeout_
                          struct agent_client **client, struct error *err)
 {
     int ends[2];
-    if (!control_client_has_feature(control, "agent"))
-        return error_set(err, ENOTSUP,
-                         "the machine runs with a ferry that is too old for guest agents");
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
         return error_set_errno(err, errno, "creating a socket");
     int r = control_client_call(control, "agent.connect",

@@ -81,16 +81,13 @@ int migration_connector_start_process(const struct sockaddr_storage *target, int
     return helper_start(&request, socket, err);
 }
 
-int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,
-                          connector_start *start, int *fds, unsigned *count, struct error *err)
+int migration_sockets_add(json_t *params, const char *to, connector_start *start, int *fds,
+                          unsigned *count, struct error *err)
 {
     struct sockaddr_storage target;
     int r = parse_target(to, &target, err);
     if (r < 0)
         return r;
-    if (!control_client_has_feature(client, "migrate-connector"))
-        return error_set(err, EPROTONOSUPPORT,
-                         "the machine still runs with a ferry older than 0.2.0: stop and start it");
     r = start(&target, &fds[*count], err);
     if (r < 0)
         return r;
@@ -100,13 +97,8 @@ int migration_sockets_add(const struct control_client *client, json_t *params, c
                : 0;
 }
 
-void migration_snapshots_add(const struct control_client *client, json_t *params, int helper,
-                             int *fds, unsigned *count)
+void migration_snapshots_add(json_t *params, int helper, int *fds, unsigned *count)
 {
-    if (!control_client_has_feature(client, "migrate-snapshots")) {
-        close(helper);
-        return;
-    }
     json_object_set_new(params, "snapshots", json_pack("{s:i}", "fd", (int)*count));
     fds[(*count)++] = helper;
 }

@@ -28,9 +28,8 @@ connector_start migration_connector_start_process;
 // address, or the path or "@NAME" of a Unix socket that leads there). `start` starts it. `fds`
 // needs a capacity of MIGRATION_FDS_LIMIT. The caller closes the descriptors after the request,
 // also after a failure. Returns 0 or -errno with a message.
-int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,
-                          connector_start *start, int *fds, unsigned *count, struct error *err);
+int migration_sockets_add(json_t *params, const char *to, connector_start *start, int *fds,
+                          unsigned *count, struct error *err);
 // Adds the socket of the helper that sends the machine's snapshots (migrate/snapshot_carrier.h) to
-// `fds`. A machine of version 0.2.0 doesn't get it, and then the socket is closed.
-void migration_snapshots_add(const struct control_client *client, json_t *params, int helper,
-                             int *fds, unsigned *count);
+// `fds`.
+void migration_snapshots_add(json_t *params, int helper, int *fds, unsigned *count);

@@ -525,9 +525,9 @@ void cpuid_set_apic_id(struct cpuid_table *table, uint32_t apic_id)
 
 // ---- a machine from another host ----
 
-// Makes the profiles of a running guest and of this host. A machine that ferry 0.2.0 has started
-// can have features without a name. The bits of weaknesses are inverted: a guest that doesn't know
-// of a weakness needs a host that is free of it.
+// Makes the profiles of a running guest and of this host. A guest from an old snapshot, or one that
+// has run for long, can have features without a name. The bits of weaknesses are inverted: a guest
+// that doesn't know of a weakness needs a host that is free of it.
 static void cpuid_make_profiles(const struct cpuid_table *wanted,
                                 const struct cpuid_table *supported, bool tsc_deadline,
                                 struct cpu_profile *guest, struct cpu_profile *host)

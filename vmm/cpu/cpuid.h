@@ -16,7 +16,7 @@
 enum { CPUID_ENTRIES_LIMIT = 256 };
 
 struct cpuid_table {
-    // Two properties of a processor that are not in CPUID. ferry 0.2.0 describes neither.
+    // Two properties of a processor that are not in CPUID. Old snapshots describe neither.
     bool knows_arch_capabilities;
     uint64_t arch_capabilities; // the MSR
     uint32_t tsc_khz;           // 0: unknown, or any

@@ -12,8 +12,8 @@
 // size, mtime and ctime), and a CRC-32C of the slot up to there.
 //
 // The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
-// flags (1: ferry has made the image) and CRC-32C. Version 0.2.0 neither writes nor reads the label
-// and what follows a mark.
+// flags (1: ferry has made the image) and CRC-32C. An old file lacks the label and what follows a
+// mark.
 //
 // At offset 8704, "ferryFU1" and a u64 epoch say that a machine without a lease has had the image
 // since the slot with that epoch was written.
@@ -81,7 +81,7 @@ struct disk_evidence {
     enum { DISK_EVIDENCE_UNREADABLE, DISK_EVIDENCE_UNCLAIMED, DISK_EVIDENCE_CLAIMED } status;
     struct uuid machine;
     enum disk_copy copy;
-    uint64_t epoch;          // of the last claim or mark; 0 if version 0.2.0 has written the mark
+    uint64_t epoch;          // of the last claim or mark; 0 for an old mark without an epoch
     enum disk_change change; // of the image since its mark
     struct disk_label label;
 };

@@ -90,7 +90,7 @@ static const char *variables_owner_find_refusal(const char *path, const struct u
     const bool has_owner = variables_owner_read(fd, &owner);
     if (has_owner && !uuid_equal(&owner.machine, machine))
         return "is another machine's";
-    // Both hosts reach the source's file, which has no owner file with version 0.2.0.
+    // Both hosts reach the source's file, which may have no owner file.
     if (variables_are_locked(path))
         return NULL;
     if (!has_owner)

@@ -34,7 +34,8 @@ int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err)
         r = fcntl(fd, F_OFD_GETLK, &writer);
     if (r && errno != EAGAIN && errno != EACCES)
         return error_set_errno(err, errno, "disk image '%s' can't be locked", path);
-    // A shared lock from the first byte on is that of a raw disk's reader in ferry 0.2.0.
+    // A shared lock from the first byte on is that of a raw disk's reader, which is about to
+    // release QEMU's bytes.
     if (!r && (writer.l_type == F_UNLCK || writer.l_start == 0))
         return 0;
     return error_set(err, EAGAIN,

@@ -8,8 +8,8 @@
 #include "vmm/config/cluster_description.h"
 #include "vmm/cpu/cpu_model.h"
 
-// Collects the hosts' different models as the keys of an object. A host with ferry 0.2.0 reports
-// none, and can't read the common model either. A host without KVM reports an empty one.
+// Collects the hosts' different models as the keys of an object. A record without a model counts as
+// an unknown model. A host without KVM reports an empty one.
 static int api_cpu_model_collect(void *models, const struct record *record, struct error *err)
 {
     const char *text = record->value.host.facts;

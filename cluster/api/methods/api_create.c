@@ -76,15 +76,6 @@ static int check_tenant_request(struct api_call *call)
                      "a tenant creates machines from an \"image\", in a \"pool\" of the cluster");
 }
 
-// Version 0.2.0 refuses a description with a port for ferry-guest. A machine that is created during
-// an upgrade does without the port, so that every host can run it.
-static int api_create_fit_host(void *config, const struct record *record, struct error *err)
-{
-    if (record->value.host.facts && record->value.host.format < FORMAT_NETWORKS)
-        ((struct machine_config *)config)->guest_program = false;
-    return 0;
-}
-
 // Describes the machine: as the client does, or from the image that it names.
 static int api_create_read_machine(struct api_call *call, struct machine_record *machine)
 {
@@ -108,9 +99,6 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
         r = error_prefix(&call->err, "\"description\"");
     if (!r)
         r = api_cpu_model_resolve(call, &description);
-    if (!r && description.config.guest_program)
-        r = record_client_visit(&call->records, RECORD_HOST, "", "", 0, api_create_fit_host,
-                                &description.config, &call->err);
     if (!r) {
         api_image_add_holders(call, description.image);
         r = api_create_read_request(call, &description, machine);

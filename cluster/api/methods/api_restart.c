@@ -70,7 +70,7 @@ static void restart_check_files(struct api_call *call, const struct machine_entr
         error_set(obstacle, EBUSY, "on host '%s': %s", call->api->host, call->err.message);
 }
 
-// A host that doesn't answer, or runs 0.2.0, is no obstacle: the machine may start on another one.
+// A host that doesn't answer is no obstacle: the machine may start on another one.
 static void restart_ask_host(struct api_call *call, const struct machine_entry *entry,
                              const char *host, struct error *obstacle)
 {

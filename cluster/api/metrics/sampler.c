@@ -274,7 +274,6 @@ int sampler_create(struct sampler **out, const struct runtime_dir *dir, const ch
         return error_set(err, ENOMEM, "out of memory");
     sampler->dir = dir;
     snprintf(sampler->history, sizeof(sampler->history), "%s/" HOST_HISTORY_DIRECTORY, data);
-    host_history_copies_remove(data);
     sampler->host.columns = measure_host_columns;
     pthread_mutex_init(&sampler->lock, NULL);
     pthread_cond_init(&sampler->changed, NULL);

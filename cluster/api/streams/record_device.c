@@ -68,14 +68,13 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
     return r ? r : pool_activate(config->disks[0].path, err);
 }
 
-// A process of version 0.2.0 reports no identities, and would refuse a disk that has one.
 static int record_device_identify(struct control_client *machine, struct machine_config *config,
                                   unsigned created, struct error *err)
 {
     const struct disk_expectation expected = {.machine = config->uuid};
     json_auto_t *query = NULL;
     int r = control_client_call(machine, "query", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &query, err);
-    if (r || !json_object_get(query, "disk_identities"))
+    if (r)
         return r;
     // A disk that already has the current epoch keeps its branch, because this run of the machine
     // has used it before.

@@ -118,11 +118,6 @@ int daemon_call_patiently(const struct common_options *common, const char *metho
     for (bool is_first = true;; is_first = false) {
         *err = (struct error){0};
         int r = daemon_call_for(common, CALL_MS, method, json_incref(owned), result, err);
-        if (error_is(err, "unknown-method"))
-            return error_set(err, ENOTSUP,
-                             "the host that answers runs an older version, which has no %s: "
-                             "upgrade all hosts first",
-                             method);
         if (!r || !error_is(err, "busy"))
             return r;
         if (is_first)

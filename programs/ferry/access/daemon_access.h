@@ -14,7 +14,7 @@ int daemon_call(const struct common_options *common, const char *method, json_t 
 // Like daemon_call(), for a method that may take longer than others.
 int daemon_call_for(const struct common_options *common, int timeout_ms, const char *method,
                     json_t *params, json_t **result, struct error *err);
-// Like daemon_call(), for methods that take long, and that ferryd 0.2.0 lacks. Repeats the call for
+// Like daemon_call(), for methods that take long. Repeats the call for
 // up to an hour while the answer is "busy", and prints why it waits.
 int daemon_call_patiently(const struct common_options *common, const char *method, json_t *params,
                           json_t **result, struct error *err);

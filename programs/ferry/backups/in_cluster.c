@@ -44,7 +44,7 @@ int backups_cluster_add_locations(const struct common_options *common, json_t *l
     size_t i;
     if (!cluster_access_is_none(common) &&
         daemon_call(common, "backup.repositories", NULL, &result, err))
-        return error_is(err, "unknown-method") ? 0 : -err->code; // 0.2.0 has none
+        return -err->code;
     json_array_foreach (json_object_get(result, "repositories"), i, one) {
         if (!json_list_has(locations, json_field_text(one, "location")))
             json_array_append_new(locations, json_string(json_field_text(one, "location")));

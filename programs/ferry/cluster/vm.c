@@ -292,7 +292,7 @@ int vm_check_restart(const struct common_options *common, const char *name, bool
                                   json_pack("{s:s, s:b}", "name", name, "restore", for_restore),
                                   &result, err);
     if (r)
-        return error_is(err, "unknown-method") ? 0 : r; // 0.2.0 has no such check
+        return r;
     const char *obstacle = output_text_of(result, "obstacle");
     if (!obstacle[0])
         return 0;

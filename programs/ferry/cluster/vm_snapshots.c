@@ -87,10 +87,6 @@ int vm_snapshots_verify(const struct common_options *common, const char *machine
     json_t *params = json_pack("{s:s, s:s, s:b, s:b}", "name", machine, "snapshot", name, "restore",
                                for_restore, "partial", purpose == VERIFY_FOR_PARTIAL_RESTORE);
     int r = daemon_call(common, "vm.snapshot.verify", params, &result, err);
-    if (r && for_restore && error_is(err, "unknown-method")) { // a host of version 0.2.0
-        *err = (struct error){0};
-        return 0;
-    }
     if (!r)
         r = vm_snapshots_await(common, machine, result, err);
     return r ? r : json_is_true(json_object_get(result, "checksums"));
