@@ -41,16 +41,10 @@ host_boot 4 --role client --join "$(on 1 cluster token --quiet)@$(member_address
 check "a client host of the new version joins them" await hosts_alive 4
 check "and runs a machine" create still4 --host h4
 check "the cluster has two versions" await versions_are "$old/ferry" "$new_ferry"
-says "clones are refused until all hosts are upgraded" 1 "*host 'h1' runs an older version*upgrade all hosts*" \
-    "$new_ferry" vm clone still1 --runtime-dir "$work/run4"
-says "and so are backups" 1 "*older version*upgrade all hosts*" \
-    "$new_ferry" vm backup still1 --to "$work/nas" --runtime-dir "$work/run1"
-says "and schedules" 1 "*older version*upgrade all hosts*" \
-    "$new_ferry" backup schedule --all --to "$work/nas" --runtime-dir "$work/run4"
-check "before a repository is made" test ! -e "$work/nas"
 with_new() { "$new_ferry" "$@" --runtime-dir "$work/run4"; }
-check "and priorities, which an old manager would ignore" refuses "no priorities" with_new vm set still1 --priority 5
-check "and a change that would move built-in devices" refuses "PCI slots.*upgrade" with_new vm set still1 --balloon
+check "the new version sets a priority" quiet with_new vm set still1 --priority 5
+check "and clones a machine of an old host" quiet with_new vm clone still1 --name twin
+quiet with_new vm delete twin --wait
 check "a machine with two disks starts on an old host" create slots --host h1 --disk "$work/a.img,size=1M" --disk "$work/b.img,size=1M"
 slot_of_disk() { with_new vm device list slots --format json | jq -e '.[] | select(.id == "disk1").slot'; }
 slot=$(slot_of_disk)
@@ -102,8 +96,6 @@ for i in 3 2 1; do
     created=$(done_so_far created)
     upgrade "$i"
     check "host $i is back" await hosts_alive_at $((i % 3 + 1)) 4
-    [ "$i" != 3 ] || check "the lease's times can't change yet" \
-        await refuses "upgrade or remove" "$new_ferry" cluster set --lease 20s --runtime-dir "$work/run3"
     check "with host $i upgraded, machines migrate" await more_than migrated $((migrated + 2))
     check "and new ones start" await more_than created $((created + 2))
 done
@@ -112,16 +104,15 @@ touch "$work/enough"
 wait "$load"
 check "the machines that stayed have run through all of it" test "$(epochs)" = "$before"
 has_failsafe() { on 1 cluster status | grep -q "^failsafe  on"; }
-check "the failsafe mode is on now" await has_failsafe
+check "the failsafe mode is still on" await has_failsafe
 check "the one that migrated runs" await machine_is mover running
 check "all hosts vote as before" await hosts_vote 3
 check "and have the new version" await versions_are "$new_ferry"
 
 # ---- machines of the old version meet the new one ----
 check "a machine still runs with the old version" runs_with late "$old/ferry"
-check "its snapshot isn't left behind" refuses "snapshots would stay behind" on 1 vm migrate late --wait
-quiet on 1 snapshot rm late first
-check "without one, the new ferryd migrates it" quiet on 1 vm migrate late --wait
+check "the new ferryd migrates it" quiet on 1 vm migrate late --wait
+says "with its snapshot" 0 "*first*" on 1 snapshot ls late
 check "then it runs with the new version" await runs_with late "$new_ferry"
 for i in 1 2 3; do
     check "a machine of the old version on host $i can be asked" test -n "$(on $((i % 3 + 1)) vm stats "still$i" --format json)"

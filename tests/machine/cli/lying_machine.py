@@ -72,7 +72,7 @@ class Impostor:
         threading.Thread(target=self.serve, daemon=True).start()
         if has_record:
             record.write_text(json.dumps(json.loads(record.read_text()) | {"pid": self.pid}))
-        else:  # as a process of ferry 0.2.0
+        else:  # as if the process had failed to write its record
             record.unlink()
 
     def serve(self):
@@ -175,4 +175,4 @@ def check_all_commands_run():
 
 
 check_all_commands_run()
-sys.exit(lies.main({name: scenario(name) for name in READING | CHANGING} | {"inspect-0.2.0": scenario("inspect", False)}, chosen_lies))
+sys.exit(lies.main({name: scenario(name) for name in READING | CHANGING} | {"inspect-without-record": scenario("inspect", False)}, chosen_lies))

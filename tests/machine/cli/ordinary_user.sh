@@ -32,7 +32,7 @@ list() { on "$1" ferry ps -a --format json | jq -r 'map(.name + "=" + .state) | 
 lists() { list "$1" | grep -x "$2"; }
 data=.local/share/ferry
 
-# Version 0.2.0 used these directories, and made no claim.
+# Machines may still run in these directories, without a claim.
 require "a machine runs in the session's directory" on a env FERRY_RUNTIME_DIR=/tmp/session/ferry \
     FERRY_DATA_DIR=/tmp/home/$data ferry run testguest.elf --name old -m 32M --append test=idle -d
 check "another host lists machines first" list b

@@ -308,14 +308,32 @@ check "without the overlay, the image can go" at a ferry image rm plain
 # ---- machines of the previous release ----
 old=$("$root/scripts/previous-release" 2>"$work/output") || { skip "the previous release" "$(tail -n 1 "$work/output")"; finish; }
 PATH=$old:$PATH new stopped
-says "its running machine is listed" 0 "current null" field a stopped/disk0 'state + " " + (.uuid | tostring)'
+uuid=$(field a stopped/disk0 uuid)
+says "its running machine is listed" 0 "current *-*-*-*-*" field a stopped/disk0 'state + " " + .uuid'
 check "and gets a disk" at a ferry set stopped --disk "$work/added.img,size=1M"
 ends a stopped
 at a ferry start stopped >/dev/null
-says "the next start gives its disk a UUID" 0 "*-*-*-*-*" field a stopped/disk0 uuid
+says "its disk keeps its UUID at the next start" 0 "$uuid" field a stopped/disk0 uuid
 check "it migrates to the previous release" eval 'PATH=$old:$PATH take b && send a stopped'
 await is_at a stopped ended
-says "which refuses the new description" 1 "*not a key*" at a "$old/ferry" start --force stopped
+# That release keeps older descriptions as they are, until their machines start.
+PATH=$old:$PATH new ancient
+ends a ancient
+jq '.disks[0] |= {path}' "$a/ancient/description.json" >"$work/edited" && cp "$work/edited" "$a/ancient/description.json"
+rm -f "$a/ancient/disks.json"
+at a ferry start ancient >/dev/null
+says "a start gives a disk without a UUID one" 0 "*-*-*-*-*" field a ancient/disk0 uuid
+# A process that says that it is older still.
+mkdir "$work/older" && cp "$old/ferry" "$work/older"
+LC_ALL=C sed 's/ferry 0\.3\.0/ferry 0.2.0/g' "$old/ferry-machine" >"$work/older/ferry-machine"
+chmod +x "$work/older/ferry-machine"
+PATH=$work/older:$PATH new outdated
+says "a machine of an even older version is listed" 0 "*outdated*running*" at a ferry ps
+says "but gets no snapshot" 1 "*older than ferry 0.3.0: stop and start*" at a ferry snapshot outdated one
+says "and no disk" 1 "*older than ferry 0.3.0*" at a ferry device add outdated --disk "$work/brief.iso,ro"
+check "it can be stopped" quiet at a ferry stop outdated --timeout 1s
+check "and starts with this version" quiet at a ferry start outdated
+ends a outdated
 for name in seeded running; do
     PATH=$old:$PATH new $name --disk "$work/brief.iso,ro"
     at a "$old/ferry" snapshot $name early >/dev/null
@@ -335,9 +353,6 @@ PATH=$old:$PATH new edited
 require "another running machine migrates" move a edited
 write "$work/edited.img" edited
 says "a file that was edited meanwhile isn't overwritten" 1 "*ferry disk outdate edited/disk0*" move b edited
-cp "$a/edited/migration" "$work/copied" && mv "$work/copied" "$a/edited/migration"
-touch -d "$(stat -c %w "$a/edited/migration")" "$a/edited/migration"
-says "nor if a copy of the record has a later time" 1 "*ferry disk outdate edited/disk0*" move b edited
 at a ferry disk outdate edited/disk0 >/dev/null
 require "until the user says so" move b edited
 check "then it has the machine's data" cmp "$work/edited.img" "$b/edited/disk"

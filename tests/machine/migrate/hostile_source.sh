@@ -77,11 +77,9 @@ check "it comes back with changes" at b ferry migrate honest a --downtime 3s
 at a ferry kill honest >/dev/null
 says "which count at its next start, unlike the card for one run" 0 "on-failure 60 tcp=4445 77" described a honest "$host_part"
 greedy older 4448
-rm "$work/a/.run-older" # as with a process of ferry 0.2.0
-at a ferry device add older --net user,tcp=4449 >/dev/null
-at a ferry device set older net0 iops=9 >/dev/null
+rm "$work/a/.run-older" # as if the process had failed to write its record
 check "a process without a record migrates" at a ferry migrate older b --downtime 3s
-says "with what commands have changed" 0 "always 900 tcp=4448 9 tcp=4449 -" described b older "$host_part"
+says "with its saved description" 0 "always 900 tcp=4448 77" described b older "$host_part"
 # After a change of the host's record, what the process says is a lie.
 record() { jq -c ".description |= ($2)" "$work/a/.run-$1" >"$work/record" && cp "$work/record" "$work/a/.run-$1"; }
 greedy liar 4447

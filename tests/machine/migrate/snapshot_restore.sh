@@ -69,7 +69,7 @@ says "the read-only disk is still read-only" 0 true disk web 1 read_only
 
 # ---- the machine isn't believed ----
 edit "$machines/web/description.json" 'del(.disks[1])'
-rm "$FERRY_RUNTIME_DIR/.run-web" # as with a process of ferry 0.2.0
+rm "$FERRY_RUNTIME_DIR/.run-web" # as if the process had failed to write its record
 check "a disk that is only plugged in counts" ferry snapshot web plugged
 mv "$work/other" "$work/tools"
 says "a file that the machine only names doesn't" 1 "*of which this host has no record*" \
@@ -194,7 +194,7 @@ goes_on() { await more_than "$(rounds)" && ! grep "blk error" "$FERRY_RUNTIME_DI
 goes_on && "$old/ferry" pause old >/dev/null && "$old/ferry" resume old >/dev/null
 for name in a b; do "$old/ferry" snapshot old $name >/dev/null; done
 check "a machine of the previous release gets a new snapshot" ferry snapshot old c
-says "only the new one has checksums" 0 "a: readable*b: readable*c: intact" ferry snapshot verify old
+says "the old ones are verified, too" 0 "a: intact*b: intact*c: intact" ferry snapshot verify old
 check "an old one is merged" ferry snapshot rm old a --wait
 for name in b c; do
     says "the snapshot $name is restored" 0 old ferry restore old $name --yes
