@@ -312,7 +312,8 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
             disk_epoch_examine(f->file, &f->evidence);
         else if (managed_disk_examine_locked(f->file, lock, &f->evidence, err) != 0)
             return -err->code;
-        f->is_missing = stat(f->file, &f->status) != 0;
+        f->is_missing =
+            stat(f->file, &f->status) != 0 && !block_image_refuse_unfilled(f->file, NULL);
     }
     finding_choose_machine(f, survey);
     f->is_copy = survey_is_elsewhere(survey, f->use);
@@ -350,8 +351,6 @@ static void finding_check_current(const struct finding *f, struct error *problem
                                      .number = (unsigned)json_field_number(f->use, "number")};
     const bool is_new = survey_flag(f->use, "new");
     const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
-    if (f->is_missing && block_image_refuse_unfilled(f->file, problem))
-        return;
     if (f->is_missing)
         error_set(problem, ENOENT, "the file is missing: is its file system mounted?");
     else if (!survey_flag(f->use, "writes") || !finding_is_file(f))
@@ -367,6 +366,8 @@ static void finding_check_current(const struct finding *f, struct error *problem
 
 static void finding_check(const struct finding *f, struct error *problem)
 {
+    if (finding_is_file(f) && block_image_refuse_unfilled(f->file, problem))
+        return;
     if (f->facts.state == DISK_STATE_CURRENT)
         finding_check_current(f, problem);
     else if (f->has_snapshots && f->machine && f->facts.state == DISK_STATE_DETACHED)

@@ -43,7 +43,7 @@ check "and runs a machine" create still4 --host h4
 check "the cluster has two versions" await versions_are "$old/ferry" "$new_ferry"
 with_new() { "$new_ferry" "$@" --runtime-dir "$work/run4"; }
 check "the new version sets a priority" quiet with_new vm set still1 --priority 5
-check "and clones a machine of an old host" quiet with_new vm clone still1 --name twin
+check "and clones a machine of an old host" quiet "$new_ferry" vm clone still1 --name twin --runtime-dir "$work/run1"
 quiet with_new vm delete twin --wait
 check "a machine with two disks starts on an old host" create slots --host h1 --disk "$work/a.img,size=1M" --disk "$work/b.img,size=1M"
 slot_of_disk() { with_new vm device list slots --format json | jq -e '.[] | select(.id == "disk1").slot'; }

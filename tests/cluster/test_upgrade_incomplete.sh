@@ -28,7 +28,7 @@ create() { # NAME TEST
 disk() { echo "$(echo "$work/pool/$1"-????????)/disk"; }
 passed() { grep -qs "test=blk .*result=pass" "$work/run2/$(machine_field "$1" uuid)/console.log"; }
 shows() { on 1 vm show "$1" 2>/dev/null | grep -q -- "$2"; }
-files_of() { (cd "$(dirname "$1")" && readlink disk && ls && cksum disk.part disk.chunks); }
+files_of() { (cd "$(dirname "$1")" && readlink disk && cksum disk.part disk.chunks seed.iso && ls disk.epoch); }
 replace_ferryd() { # HOST PROGRAM
     ferryd=$2
     ferryd_kill "$1"
@@ -69,13 +69,17 @@ on 1 vm stop writer --wait >/dev/null
 check "it gets no snapshot" refuses "$advice" on 1 snapshot writer first
 check "its disk isn't exported" refuses "$advice" on 1 disk export writer/disk0 "$work/exported.raw"
 check "nor cloned" refuses "$advice" on 1 vm clone writer
-check "the check of disks names it" refuses "$advice" on 1 disk check --cluster
+check "nor backed up" refuses "$advice" on 1 vm backup writer --to "$work/backups"
+says "the check of disks names it" 1 "*writer/disk0*$advice*" on 1 disk check --cluster
 check "a machine outside the cluster doesn't use it" refuses "$advice" run_guest "$written" hello
 check "nor reads it" refuses "$advice" run_guest "$written,ro" hello
 check "nor creates it anew" refuses "$advice" run_guest "$written,size=1M" hello
 check "nor takes it as a base" refuses "$advice" run_guest "$work/overlay,base=$written" hello
 on 1 vm delete doomed --wait >/dev/null 2>&1
 check "a deleted machine leaves it behind" await grep -q "$advice" "$work/log2"
+says "which is still listed" 1 "*doomed*$advice*" on 1 disk check --cluster
+check "and isn't removed on request" refuses "$advice" on 1 disk rm --yes --cluster --host h2 "disks:${doomed#"$work/pool/"}"
+quiet on 1 disk prune --cluster --old --yes
 check "all files are as they were" test "$(files_of "$written" && files_of "$doomed")" = "$before"
 
 # ---- the advice works ----

@@ -331,8 +331,8 @@ PATH=$work/older:$PATH new outdated
 says "a machine of an even older version is listed" 0 "*outdated*running*" at a ferry ps
 says "but gets no snapshot" 1 "*older than ferry 0.3.0: stop and start*" at a ferry snapshot outdated one
 says "and no disk" 1 "*older than ferry 0.3.0*" at a ferry device add outdated --disk "$work/brief.iso,ro"
-check "it can be stopped" quiet at a ferry stop outdated --timeout 1s
-check "and starts with this version" quiet at a ferry start outdated
+check "it can be stopped" at a ferry stop outdated --timeout 1s
+check "and starts with this version" at a ferry start outdated
 ends a outdated
 for name in seeded running; do
     PATH=$old:$PATH new $name --disk "$work/brief.iso,ro"
