@@ -69,7 +69,8 @@ on 1 vm stop writer --wait >/dev/null
 check "it gets no snapshot" refuses "$advice" on 1 snapshot writer first
 check "its disk isn't exported" refuses "$advice" on 1 disk export writer/disk0 "$work/exported.raw"
 check "nor cloned" refuses "$advice" on 1 vm clone writer
-check "nor backed up" refuses "$advice" on 1 vm backup writer --to "$work/backups"
+echo secret >"$work/password"
+check "nor backed up" refuses "$advice" on 1 backup writer --to "$work/backups" --password-file "$work/password"
 says "the check of disks names it" 1 "*writer/disk0*$advice*" on 1 disk check --cluster
 check "a machine outside the cluster doesn't use it" refuses "$advice" run_guest "$written" hello
 check "nor reads it" refuses "$advice" run_guest "$written,ro" hello
@@ -78,8 +79,8 @@ check "nor takes it as a base" refuses "$advice" run_guest "$work/overlay,base=$
 on 1 vm delete doomed --wait >/dev/null 2>&1
 check "a deleted machine leaves it behind" await grep -q "$advice" "$work/log2"
 says "which is still listed" 1 "*doomed*$advice*" on 1 disk check --cluster
-check "and isn't removed on request" refuses "$advice" on 1 disk rm --yes --cluster --host h2 "disks:${doomed#"$work/pool/"}"
-quiet on 1 disk prune --cluster --old --yes
+check "and isn't removed on request" refuses "$advice" on 1 disk rm --host h2 "disks:${doomed#"$work/pool/"}"
+quiet on 1 disk prune --cluster --old
 check "all files are as they were" test "$(files_of "$written" && files_of "$doomed")" = "$before"
 
 # ---- the advice works ----
