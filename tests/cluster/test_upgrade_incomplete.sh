@@ -70,6 +70,7 @@ check "it gets no snapshot" refuses "$advice" on 1 snapshot writer first
 check "its disk isn't exported" refuses "$advice" on 1 disk export writer/disk0 "$work/exported.raw"
 check "nor cloned" refuses "$advice" on 1 vm clone writer
 echo secret >"$work/password"
+tests/lib/restic_repository.py "$work/backups" secret
 check "nor backed up" refuses "$advice" on 1 backup writer --to "$work/backups" --password-file "$work/password"
 says "the check of disks names it" 1 "*writer/disk0*$advice*" on 1 disk check --cluster
 check "a machine outside the cluster doesn't use it" refuses "$advice" run_guest "$written" hello

@@ -27,12 +27,12 @@ static struct disk_config *firmware_files_find_disk(struct machine_config *confi
 // the machine reports that.
 static int firmware_files_open_disk(const struct disk_config *disk)
 {
+    if (!disk || disk_config_is_served(disk))
+        return -1;
     // An image that begins as another one has only changes, or doesn't exist yet.
-    const char *path = !disk ? "" : disk->base ? disk->base : disk->path;
+    const char *path = disk->base ? disk->base : disk->path;
     // Non-blocking, so that opening a FIFO cannot block.
-    return !disk || disk_config_is_served(disk)
-               ? -1
-               : path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+    return path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
 }
 
 // Whether a machine can boot from the disk, and by what.
