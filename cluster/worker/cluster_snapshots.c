@@ -281,9 +281,6 @@ static int snapshot_op_copy_stopped(struct snapshot_op *op, struct snapshot_copy
         uint64_t epoch;
         if (op->config.disks[i].read_only)
             continue;
-        r = block_image_refuse_unfilled(path, err);
-        if (r)
-            break;
         int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
         if (fd >= 0)
             disks[count++] = fd;

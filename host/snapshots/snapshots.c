@@ -140,6 +140,8 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
 {
     struct stat st;
     auto_close int fd = path_open(path, O_PATH | O_CLOEXEC, 0);
+    if (fd < 0 && block_image_refuse_unfilled(path, err))
+        return -EUCLEAN;
     if (fd < 0 || fstat(fd, &st) != 0)
         return error_set_errno(err, fd < 0 ? -fd : errno, "%s '%s'", what, path);
     if (!S_ISREG(st.st_mode))
