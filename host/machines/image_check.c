@@ -157,6 +157,12 @@ int image_check_cpu(const char *name, const struct machine_config *config, struc
 static int refuse_format(const struct disk_config *disk, enum image_format format,
                          struct error *err)
 {
+    if (disk->base)
+        return error_set(err, EINVAL,
+                         "base image '%s' is a %s file, and a base must be raw: convert it with "
+                         "`qemu-img convert -O raw`, or start a copy with `ferry run FILE`. If "
+                         "it is the guest's data, add ,format=raw",
+                         disk->base, image_format_name(format));
     if (format == IMAGE_FORMAT_ARCHIVE || format == IMAGE_FORMAT_XML ||
         format == IMAGE_FORMAT_TORRENT)
         return error_set(err, EINVAL,
@@ -181,7 +187,7 @@ static int check_unknown(const struct disk_config *disk, int fd, struct error *e
                            "disk image '%s' doesn't look like a disk: it has neither a partition "
                            "table nor a file system, nor whole sectors. If it is the guest's data, "
                            "add ,format=raw",
-                           disk->path)
+                           disk->base ?: disk->path)
                : 0;
 }
 
@@ -190,9 +196,11 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     struct boot_disk found = {0};
     enum image_format format;
     int r = image_format_find_in_file(fd, &found, &format, err);
-    // An overlay without its base is refused later, with the right advice.
-    bool is_raw = disk->base || disk->is_raw || overlay_mark_exists(disk->path);
-    if (!is_raw && image_format_of(fd) == IMAGE_FORMAT_QCOW2) {
+    // An overlay without its base is refused later, with the right advice. The base of an existing
+    // overlay is settled, and may be a template to which a guest has written any header.
+    bool is_raw = disk->is_raw || overlay_mark_exists(disk->path) ||
+                  (disk->base && access(disk->path, F_OK) == 0);
+    if (!is_raw && !disk->base && image_format_of(fd) == IMAGE_FORMAT_QCOW2) {
         is_raw = block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
         if (!is_raw)
             return error_set(err, EINVAL,
@@ -202,7 +210,7 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     }
     if (r == -EINVAL && !is_raw)
         return error_prefix(err, "disk image '%s' (if it is the guest's data, add ,format=raw)",
-                            disk->path);
+                            disk->base ?: disk->path);
     // Other errors are reported by the code that uses the disk.
     err->code = 0;
     if (r == -ENODATA && !is_raw)

@@ -22,9 +22,9 @@ int image_check_early(const char *runtime_dir, const struct machine_config *conf
 // 0 or -errno with a message.
 int image_check_cpu(const char *name, const struct machine_config *config, struct error *err);
 
-// Refuses files that lack their disk's format, such as an archive: the guest would see the file's
-// own contents, and could destroy them. Sets each disk's sector size to match its partition table,
-// unless the description specifies a size. Returns 0 or -errno with a message.
+// Refuses disks and bases that lack their disk's format, such as an archive: the guest would see
+// the file's own contents, and could destroy them. Sets each disk's sector size to match its
+// partition table, unless the description specifies a size. Returns 0 or -errno with a message.
 int image_check_disks(struct machine_config *config, struct error *err);
 // For disks that a user adds, after image_check_disks(). Guests only see whole sectors, so the size
 // of a writable disk is rounded up to a whole sector. Logs a warning for a read-only file.

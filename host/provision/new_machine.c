@@ -418,6 +418,7 @@ static int add_own_disk(const struct new_machine *machine, struct machine_config
         return r;
     struct disk_config *disk = &config->disks[first ? 0 : config->disk_count - 1];
     disk->size = size;
+    disk->is_raw = true; // the store has converted the image
     return machine_config_set_text(&disk->base, image->path, err);
 }
 
