@@ -162,7 +162,8 @@ static void change_machine(struct step *s, struct owner_record *owner, bool stop
     struct machine_record *machine =
         &change_put(s->change, RECORD_MACHINE, s->entry->uuid)->machine;
     *machine = *old;
-    machine_record_advance(machine);
+    if (stop || !machine_record_keeps_description(old, s->owner->ran))
+        machine_record_advance(machine);
     if (!stop)
         return;
     machine->restore[0] = 0; // the restore has failed

@@ -22,6 +22,18 @@ static json_t *copy_plan_take_login(const json_t *seed)
     return json_pack("{s:s, s:o}", "user", seed_user_is_valid(user) ? user : "root", "keys", keys);
 }
 
+int copy_plan_describe_original(struct machine_descriptions *descriptions,
+                                const struct machine_record *machine, struct error *err)
+{
+    auto_description struct cluster_description now = {0}, next = {0};
+    // Members that only a later version knows are no obstacle.
+    if (cluster_description_parse(&now, machine->description, NULL) == -ENOMEM ||
+        cluster_description_parse(&next, machine->next, NULL) == -ENOMEM)
+        return error_set(err, ENOMEM, "out of memory");
+    return machine_descriptions_make(descriptions, &now.config, machine->next ? &next.config : NULL,
+                                     err);
+}
+
 int copy_plan_begin(struct copy_plan *plan, const struct machine_config *config,
                     const json_t *image, struct error *err)
 {

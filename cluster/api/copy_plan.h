@@ -5,6 +5,7 @@
 #include "cluster/records/records.h"
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_machine.h"
+#include "host/machines/machine_descriptions.h"
 
 struct copy_plan {
     struct machine_config config;
@@ -39,3 +40,6 @@ int copy_plan_finish(const struct copy_plan *plan, struct machine_record *machin
 // Whether the file is in the directory that the cluster has made for the machine with this
 // description, so that it is deleted with that machine. `path` may be NULL.
 bool copy_plan_is_own_file(const struct machine_config *config, const char *path);
+// Makes the two descriptions of a machine that is cloned or backed up.
+int copy_plan_describe_original(struct machine_descriptions *descriptions,
+                                const struct machine_record *machine, struct error *err);

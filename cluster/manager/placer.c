@@ -310,7 +310,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     struct constraints constraints;
     if (!entry->machine.mod || !entry->owner.mod)
         return -EINVAL;
-    if (!placed || owner->stage == OWNER_ASSIGNED) // the next start uses the pending sizes
+    const bool starts = !placed || owner->stage == OWNER_ASSIGNED;
+    if (starts && !machine_record_keeps_description(&wanted, owner->ran)) // with its pending sizes
         machine_record_advance(&wanted);
     if ((leaves || owner->offline) &&
         wanted.desired == DESIRED_STOPPED) // only its disks need space

@@ -92,6 +92,11 @@ void machine_record_advance(struct machine_record *machine)
     machine->next_memory = 0;
 }
 
+bool machine_record_keeps_description(const struct machine_record *machine, bool has_run)
+{
+    return machine->restore[0] && !has_run;
+}
+
 // Whether the machine has already run with the disk `next`. A read-only disk has no epoch file, so
 // it counts as new when it becomes writable.
 static bool has_run_with(const struct machine_config *now, uint32_t new_disks,

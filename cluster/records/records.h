@@ -696,7 +696,8 @@ enum {
     FORMAT_LIFTS = 7,    // capability only: the host can restore a lifted deadline
     FORMAT_NETWORKS = 8, // machines with addresses, which an older host would forget
     FORMAT_BACKUPS = 9,  // capability only: the host makes and restores backups and clones
-    FORMAT_NEWEST = FORMAT_BACKUPS
+    FORMAT_PENDING = 10, // capability only: a clone's pending changes wait for its second start
+    FORMAT_NEWEST = FORMAT_PENDING
 };
 
 #define RECORD_PREFIX "ferry/" // all keys begin with it
@@ -733,6 +734,9 @@ int record_copy(enum record_kind kind, const union record_value *from, union rec
 // Applies the changes that are pending for the next start. Only for copies that borrow their
 // strings, such as those in a change.
 void machine_record_advance(struct machine_record *machine);
+// Whether the next process of a new clone continues from memory, which needs the description as it
+// is. Pending changes then wait for the start after that. `has_run` is that of its owner record.
+bool machine_record_keeps_description(const struct machine_record *machine, bool has_run);
 // Returns owner_record.new_disks for the next start: one bit for each disk that the machine hasn't
 // run with. `new_disks` is that of the present description.
 uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t new_disks);

@@ -117,11 +117,15 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
                                       struct error *err)
 {
     struct snapshot_op *op = &worker->op;
+    auto_descriptions struct machine_descriptions descriptions = {0};
+    int r = snapshot_op_describe(op, &descriptions, err);
+    if (r)
+        return r;
     const struct backup_request request = {
         .target = &worker->target,
         .name = json_field_text(worker->request, "name"),
         .home = &op->location.home,
-        .config = &op->config,
+        .descriptions = &descriptions,
         .client = op->client,
         .extra = json_object_get(worker->request, "extra"),
         .reads_all = json_is_true(json_object_get(options, "read_all")),
@@ -132,7 +136,7 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
         .observer = {backup_worker_progress, backup_worker_note, backup_worker_must_give_way,
                      worker},
     };
-    int r = backup_make(&request, &worker->summary, err);
+    r = backup_make(&request, &worker->summary, err);
     return r && worker->gives_way
                ? error_set(err, EAGAIN,
                            "the machine is starting, so the backup is incomplete: try again")

@@ -374,6 +374,16 @@ static int snapshot_op_read_description(const json_t *description, struct machin
     return r;
 }
 
+int snapshot_op_describe(const struct snapshot_op *op, struct machine_descriptions *descriptions,
+                         struct error *err)
+{
+    const json_t *pending = json_object_get(op->request, "next");
+    auto_config struct machine_config next = {0};
+    int r = pending ? snapshot_op_read_description(pending, &next, err) : 0;
+    return r ? r
+             : machine_descriptions_make(descriptions, &op->config, pending ? &next : NULL, err);
+}
+
 // A cluster's machine keeps its description, so a disk that it has lost can't come back. The guest
 // would then have disks of different moments, which the user must ask for.
 static int restore_check_disks(const struct snapshot_op *op, const struct snapshot_home *home,

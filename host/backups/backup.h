@@ -21,6 +21,7 @@
 #include "host/backups/backup_observer.h"
 #include "host/backups/backup_target.h"
 #include "host/guest/machine_freeze.h"
+#include "host/machines/machine_descriptions.h"
 #include "host/snapshots/snapshots.h"
 
 #define BACKUP_RECORD_FILE "machine.json"
@@ -32,14 +33,15 @@ struct backup_request {
     const struct backup_target *target; // the repository must exist
     const char *name;                   // the machine's name for users
     const struct snapshot_home *home;
-    const struct machine_config *config; // from the host's records
-    struct control_client *client;       // NULL: the machine is stopped
-    const json_t *extra;                 // is stored for the caller; may be NULL
-    bool reads_all;                      // ignore the map of changes
-    bool is_declared_real;               // a person says so, although the copy seems stale
-    bool slows_guest;                    // instead of failing if the last changes don't fit
-    uint64_t buffer_size;                // bytes for the last changes; 0: the default
-    struct machine_freeze *freeze;       // for the moment of the backup; may be NULL
+    // From the host's records. A restored machine boots, so the backup stores the next settings.
+    const struct machine_descriptions *descriptions;
+    struct control_client *client; // NULL: the machine is stopped
+    const json_t *extra;           // is stored for the caller; may be NULL
+    bool reads_all;                // ignore the map of changes
+    bool is_declared_real;         // a person says so, although the copy seems stale
+    bool slows_guest;              // instead of failing if the last changes don't fit
+    uint64_t buffer_size;          // bytes for the last changes; 0: the default
+    struct machine_freeze *freeze; // for the moment of the backup; may be NULL
     struct backup_observer observer;
 };
 

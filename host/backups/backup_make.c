@@ -31,8 +31,9 @@ struct making_disk {
 
 struct making {
     const struct backup_request *request;
-    struct backup last;         // has the repository, also if there is no earlier backup
-    const char *why_everything; // for all disks
+    const struct machine_config *config; // with which the machine runs
+    struct backup last;                  // has the repository, also if there is no earlier backup
+    const char *why_everything;          // for all disks
     struct backup_source source;
     struct making_disk disks[MACHINE_DISKS_LIMIT];
     struct backup_line line;
@@ -45,7 +46,7 @@ struct making {
 // Refuses a copy of the machine that another one has replaced.
 static int making_find_line(struct making *m, const json_t *newest, struct error *err)
 {
-    const struct machine_config *config = m->request->config;
+    const struct machine_config *config = m->config;
     const struct backup_head head = {newest, json_object_get(m->last.record, "description")};
     struct error why = {0};
     if (backup_line_continue(&head, config, &m->line, &why) == 0)
@@ -141,7 +142,7 @@ static const char *making_why_everything(const struct making *m, const char *fil
 static int making_plan_disk(struct making *m, unsigned index, struct error *err)
 {
     const struct backup_source_disk *source = &m->source.disks[index];
-    const unsigned number = m->request->config->disks[index].number;
+    const unsigned number = m->config->disks[index].number;
     struct making_disk *disk = &m->disks[index];
     if (source->why_omitted) {
         making_omit(m, DISK_ID(number), source->why_omitted);
@@ -204,12 +205,12 @@ static int making_copy_disks(struct making *m, struct error *err)
                                                   .opaque = m};
     bool is_wrong = false;
     m->time_ns = clock_realtime_ns();
-    int r = backup_source_open(&m->source, request->home, request->config, request->client, err);
-    for (unsigned i = 0; i < request->config->disk_count && !r; i++)
+    int r = backup_source_open(&m->source, request->home, m->config, request->client, err);
+    for (unsigned i = 0; i < m->config->disk_count && !r; i++)
         r = making_plan_disk(m, i, err);
     if (!r)
         r = backup_source_copy(&m->source, &options, err);
-    for (unsigned i = 0; i < request->config->disk_count && !r; i++) {
+    for (unsigned i = 0; i < m->config->disk_count && !r; i++) {
         if (!m->disks[i].suspect_count)
             continue;
         is_wrong = true;
@@ -217,7 +218,7 @@ static int making_copy_disks(struct making *m, struct error *err)
             &request->observer,
             "disk%u has changes that the machine hasn't made, and earlier backups may lack them: "
             "check the storage, and whether another program writes to the disk",
-            request->config->disks[i].number);
+            m->config->disks[i].number);
         r = backup_source_distrust(&m->source, i, err);
     }
     return r ? r : is_wrong;
@@ -246,11 +247,12 @@ static int making_store_file(struct making *m, const char *name, int fd, struct 
 }
 
 static int making_store_boot_file(struct making *m, const char *name, const char *path,
-                                  struct error *err)
+                                  const char *running_path, struct error *err)
 {
     if (!path)
         return 0;
-    auto_close int fd = backup_source_borrow_file(m->request->client, name, path);
+    const bool is_in_use = running_path && strcmp(path, running_path) == 0;
+    auto_close int fd = is_in_use ? backup_source_borrow_file(m->request->client, name, path) : -1;
     if (fd < 0)
         fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     if (fd >= 0)
@@ -263,7 +265,7 @@ static int making_store_boot_file(struct making *m, const char *name, const char
 
 static void making_omit_folders(struct making *m)
 {
-    for (unsigned i = 0; i < m->request->config->share_count; i++) {
+    for (unsigned i = 0; i < m->request->descriptions->next.share_count; i++) {
         char id[DEVICE_ID_SIZE];
         making_omit(m, device_id_format("share", i, id), "backups have no shared folders");
     }
@@ -281,7 +283,7 @@ static json_t *making_describe(const struct machine_config *config)
 
 static int making_store_record(struct making *m, struct error *err)
 {
-    const struct machine_config *config = m->request->config;
+    const struct machine_config *config = &m->request->descriptions->next;
     const struct snapshot_home *home = m->request->home;
     char directory[PATH_MAX];
     making_omit_folders(m);
@@ -343,7 +345,7 @@ static int making_commit(struct making *m, const char *kind, const char *name,
 
 static void making_report(const struct making *m, json_t *summary)
 {
-    const struct machine_config *config = m->request->config;
+    const struct machine_config *config = m->config;
     json_t *disks = json_array();
     bool is_incremental = !m->why_everything;
     uint64_t cycle = 0;
@@ -388,7 +390,7 @@ static int making_store_machine(struct making *m, json_t **summary, struct error
     if (!r)
         r = making_store_record(m, err);
     if (!r)
-        r = making_commit(m, "machine", request->name, &request->config->uuid, summary, err);
+        r = making_commit(m, "machine", request->name, &m->config->uuid, summary, err);
     if (!r)
         making_report(m, *summary);
     backup_source_close(&m->source);
@@ -397,9 +399,10 @@ static int making_store_machine(struct making *m, json_t **summary, struct error
 
 int backup_make(const struct backup_request *request, json_t **summary, struct error *err)
 {
-    const struct machine_config *config = request->config;
+    const struct machine_config *config = &request->descriptions->now;
+    const struct machine_config *next = &request->descriptions->next;
     json_auto_t *omitted = json_array();
-    struct making m = {.request = request, .omitted = omitted};
+    struct making m = {.request = request, .config = config, .omitted = omitted};
     char uuid[UUID_TEXT_SIZE];
     if (!request->home->config)
         backup_host_label(request->home->runtime_dir, m.host);
@@ -408,13 +411,15 @@ int backup_make(const struct backup_request *request, json_t **summary, struct e
     if (!r)
         r = making_find_last(&m, err);
     if (!r)
-        r = making_store_boot_file(&m, "kernel", config->kernel, err);
+        r = making_store_boot_file(&m, "kernel", next->kernel, config->kernel, err);
     if (!r)
-        r = making_store_boot_file(&m, "initrd", config->initrd, err);
+        r = making_store_boot_file(&m, "initrd", next->initrd, config->initrd, err);
     if (!r && !request->home->config)
         removal_proof_watch(request->home->runtime_dir, &config->uuid);
     if (!r)
         r = making_store_machine(&m, summary, err);
+    if (!r && *request->descriptions->note)
+        backup_observer_note(&request->observer, "%s", request->descriptions->note);
     backup_close(&m.last);
     return r;
 }

@@ -28,6 +28,7 @@ int clone_describe(struct new_clone *c, const char *name, json_t *notes, struct 
     int r = template_describe(c->from, config, err);
     if (!r)
         r = clone_identity_renew(config, name, notes, err);
+    json_array_append(notes, json_object_get(c->from->facts, "note"));
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         char file[24];
         snprintf(file, sizeof(file), "disk%.0u", config->disks[i].number);
@@ -96,6 +97,23 @@ int clone_create_disks(const struct clone_template *from, struct machine_config 
                : snapshot_copy_file(path, config->firmware_vars, err);
 }
 
+// Saves the description for the clone's next start, which has the original's pending changes.
+static int clone_save(const struct new_clone *c, struct error *err)
+{
+    const json_t *pending = json_object_get(c->from->facts, "pending");
+    auto_config struct machine_config before = {0}, after = {0}, next = {0};
+    if (!pending)
+        return saved_machine_write(c->from->runtime_dir, &c->config, err);
+    int r = machine_config_read(&before, json_object_get(pending, "now"), ORIGIN_HOST, err);
+    if (!r)
+        r = machine_config_read(&after, json_object_get(pending, "next"), ORIGIN_HOST, err);
+    if (!r)
+        r = clone_identity_describe_next(&next, &c->config, &before, &after, err);
+    if (!r)
+        r = machine_config_add_macs(&next, err);
+    return r ? r : saved_machine_write(c->from->runtime_dir, &next, err);
+}
+
 int clone_create(struct new_clone *c, struct error *err)
 {
     const char *runtime_dir = c->from->runtime_dir, *name = c->config.name;
@@ -113,7 +131,7 @@ int clone_create(struct new_clone *c, struct error *err)
         r = clone_create_disks(c->from, &c->config, err);
     if (!r)
         r = machine_config_check(&c->config, err);
-    return r ? r : saved_machine_write(runtime_dir, &c->config, err);
+    return r ? r : clone_save(c, err);
 }
 
 // ---- the start ----
@@ -132,7 +150,7 @@ int clone_start(const struct new_clone *c, bool preload, struct error *err)
     if (r)
         return r;
     *err = (struct error){0};
-    int status = c->from->has_memory ? machine_spawn_snapshot(state, &request, err)
+    int status = c->from->has_memory ? machine_spawn_with_memory(&c->config, state, &request, err)
                                      : machine_spawn_saved(c->config.name, &request, err);
     if (status == STATUS_OK)
         return 0;

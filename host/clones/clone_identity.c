@@ -8,6 +8,7 @@
 #include "host/guest/guest_requests.h"
 #include "host/machines/copy_identity.h"
 #include "host/machines/machine_options.h"
+#include "host/machines/next_start.h"
 #include "vmm/helpers/port_forward.h"
 
 int clone_identity_check(const struct machine_config *config, struct error *err)
@@ -63,6 +64,39 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
                           json_sprintf("a clone's vsock socket is %s.NAME", config->vsock.socket));
     return socket ? machine_config_set_text(&config->vsock.socket, json_string_value(socket), err)
                   : error_set(err, ENOMEM, "out of memory");
+}
+
+// Removes from a description of the original what no clone gets.
+static int clone_identity_strip(struct machine_config *stripped, const struct machine_config *from,
+                                const char *name, struct error *err)
+{
+    int r = machine_config_copy(stripped, from, err);
+    if (!r)
+        r = clone_identity_renew(stripped, name, NULL, err);
+    for (unsigned i = 0; i < stripped->net_count; i++)
+        machine_config_forget_addresses(&stripped->nets[i]);
+    return r;
+}
+
+int clone_identity_describe_next(struct machine_config *next, const struct machine_config *clone,
+                                 const struct machine_config *original_now,
+                                 const struct machine_config *original_next, struct error *err)
+{
+    auto_config struct machine_config now = {0}, later = {0};
+    int r = clone_identity_strip(&now, original_now, clone->name, err);
+    if (r)
+        return r;
+    r = clone_identity_strip(&later, original_next, clone->name, err);
+    if (r)
+        return r;
+    r = next_start_merge_on_host(next, clone, &now, &later, err);
+    // A card keeps the clone's port for `ferry ssh`, even if its other settings change.
+    for (unsigned i = 0; i < next->net_count && !r; i++) {
+        const struct net_config *own = machine_config_find_net(clone, next->nets[i].number);
+        if (own && own->kind == next->nets[i].kind)
+            r = machine_config_set_text(&next->nets[i].forwards, own->forwards, err);
+    }
+    return r;
 }
 
 int clone_identity_await_boot(struct guest_client *guest, void (*note)(const char *text),

@@ -15,6 +15,12 @@ int clone_identity_check(const struct machine_config *config, struct error *err)
 // may be NULL, for each setting of the user that is lost.
 int clone_identity_renew(struct machine_config *config, const char *name, json_t *notes,
                          struct error *err);
+// Fills `next`, which may be zeroed, with the description for the next start of a clone that
+// continues from memory: `clone`, plus the differences between the original's two descriptions. New
+// cards get no MAC addresses.
+int clone_identity_describe_next(struct machine_config *next, const struct machine_config *clone,
+                                 const struct machine_config *original_now,
+                                 const struct machine_config *original_next, struct error *err);
 // Gives the identity in `config` to the guest of a running clone that has continued from a
 // template's memory. `name` is its process's name in `dir`. `login` has the new keys, as
 // login_create() returns them, or is NULL. Returns -ENOTCONN if the guest lacks ferry's program: it

@@ -20,7 +20,9 @@
 #include "host/disks/disk_files.h"
 #include "host/disks/relocation.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/machine_descriptions.h"
 #include "host/machines/machine_options.h"
+#include "host/machines/next_start.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
@@ -210,15 +212,36 @@ static int template_take_image(const struct clone_template *t, char **image, con
     return template_files_path(t->directory, file, path, err) ?: snapshot_copy_file(*image, path, err) ?: machine_config_set_text(image, path, err);
 }
 
+// Records what clones that continue from the memory get at their next start. If `next` is
+// NULL, the snapshot tells that.
+static int template_note_pending(struct clone_template *t, const struct snapshot_source *source,
+                                 const struct machine_config *now,
+                                 const struct machine_config *next, struct error *err)
+{
+    auto_config struct machine_config of_snapshot = {0};
+    int r = next ? 0 : snapshot_describe_next(&of_snapshot, now, source, NULL, err);
+    if (!next)
+        next = &of_snapshot;
+    if (r || !next_start_differences(now, next))
+        return r;
+    json_t *pending = json_pack("{s:o, s:o}", "now", machine_config_to_json(now), "next",
+                                machine_config_to_json(next));
+    return json_object_set_new(t->facts, "pending", pending)
+               ? error_set(err, ENOMEM, "out of memory")
+               : 0;
+}
+
 // Writes all files but the record. The hardware is what a restore would give the machine.
 static int template_fill(struct clone_template *t, const struct snapshot_source *source,
-                         unsigned flags, struct error *err)
+                         const struct machine_config *next, unsigned flags, struct error *err)
 {
     struct restore_plan plan = {0};
     struct machine_config *config = &plan.config;
     int r = snapshot_describe_restored(&plan, source, t->has_memory, NULL, err);
     if (!r)
         r = clone_identity_check(config, err);
+    if (!r && t->has_memory)
+        r = template_note_pending(t, source, config, next, err);
     for (unsigned i = config->disk_count; !r && i-- > 0;) {
         const struct disk_config *then =
             machine_config_find_disk(&source->then, config->disks[i].number);
@@ -306,7 +329,7 @@ static int template_of_snapshot(struct clone_template *t, const struct template_
         {0},
     });
     if (!r)
-        r = template_fill(t, &source, 0, err);
+        r = template_fill(t, &source, NULL, 0, err);
     return r ? r : template_write_record(t, err);
 }
 
@@ -314,7 +337,8 @@ static int template_of_snapshot(struct clone_template *t, const struct template_
 
 // `client` is NULL if the machine doesn't run.
 static int template_copy_machine(struct clone_template *t, const struct template_request *request,
-                                 const struct snapshot_home *home, struct control_client *client,
+                                 const struct snapshot_home *home,
+                                 const struct machine_config *next, struct control_client *client,
                                  struct error *err)
 {
     struct snapshot_copy copy;
@@ -329,27 +353,38 @@ static int template_copy_machine(struct clone_template *t, const struct template
     auto_source struct snapshot_source source;
     r = snapshot_source_open(&source, home, OWN_SNAPSHOT, err);
     source.has_own_paths = true;
-    return r ? r : template_fill(t, &source, TEMPLATE_TAKES_FILES, err);
+    return r ? r : template_fill(t, &source, next, TEMPLATE_TAKES_FILES, err);
 }
 
 // The snapshot is made inside the template, so an interruption leaves nothing with the original.
 static int template_of_described(struct clone_template *t, const struct template_request *request,
-                                 const struct machine_config *config, struct control_client *client,
-                                 struct error *err)
+                                 const struct machine_descriptions *descriptions,
+                                 struct control_client *client, struct error *err)
 {
     char work[PATH_MAX];
+    const bool has_memory = client && !request->disks_only;
+    const struct machine_config *next = &descriptions->next;
+    const struct machine_config *config = has_memory ? &descriptions->now : next;
     const struct snapshot_home home = {
         .machine = request->machine, .directory = work, .config = config, .is_running = true};
-    int r = clone_identity_check(config, err) ?: template_create_directory(t, request, err) ?: template_files_path(t->directory, "work", work, err);
+    int r = clone_identity_check(config, err);
+    if (!r)
+        r = clone_identity_check(next, err);
+    if (!r)
+        r = template_create_directory(t, request, err);
+    if (!r)
+        r = template_files_path(t->directory, "work", work, err);
     if (r)
         return r;
     if (mkdir(work, 0700) != 0)
         return error_set_errno(err, errno, "making '%s'", work);
-    t->has_memory = client && !request->disks_only;
+    t->has_memory = has_memory;
     t->facts =
         json_pack("{s:s, s:s, s:O*}", "kind", request->cache_key ? "cache" : "machine", "source",
                   request->image ? request->image : request->machine, "key", request->cache_key);
-    r = template_copy_machine(t, request, &home, client, err);
+    if (*descriptions->note)
+        json_object_set_new(t->facts, "note", json_string(descriptions->note));
+    r = template_copy_machine(t, request, &home, descriptions->differ ? next : NULL, client, err);
     if (!r && request->approve)
         r = request->approve(request->opaque, err);
     if (!r)
@@ -377,27 +412,23 @@ static int template_of_running(struct clone_template *t, const struct template_r
                                const struct runtime_dir *dir, struct control_client *client,
                                struct error *err)
 {
-    auto_config struct machine_config config = {0};
-    struct unknown_devices unknown;
-    int r =
-        running_machine_describe(client, t->runtime_dir, request->machine, &config, &unknown, err);
-    const struct error *why = unknown.disk.code ? &unknown.disk : &unknown.card;
+    auto_descriptions struct machine_descriptions descriptions = {0};
+    int r = machine_descriptions_read(&descriptions, client, t->runtime_dir, request->machine, err);
+    const struct error *why = &descriptions.unknown.card;
     if (!r && why->code)
         r = error_set(err, why->code, "%s", why->message);
     if (!r && !request->disks_only && !request->cache_key)
         r = template_await_boot(dir, client, request, err);
-    return r ? r : template_of_described(t, request, &config, client, err);
+    return r ? r : template_of_described(t, request, &descriptions, client, err);
 }
 
 static int template_of_stopped(struct clone_template *t, const struct template_request *request,
                                struct error *err)
 {
     const char *name = request->machine;
-    auto_config struct machine_config config = {0};
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    auto_descriptions struct machine_descriptions descriptions = {0};
     if (!saved_machine_exists(t->runtime_dir, name))
-        return saved_machine_read(t->runtime_dir, name, &config, err)
+        return machine_descriptions_read(&descriptions, NULL, t->runtime_dir, name, err)
                    ?: error_set(err, EAGAIN, "'%s' is just being created: try again", name);
     // The lock of the record proves that the machine is stopped, and keeps it stopped.
     auto_close int record = saved_migration_open(t->runtime_dir, name, false, err);
@@ -405,8 +436,8 @@ static int template_of_stopped(struct clone_template *t, const struct template_r
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(t->runtime_dir, name), err);
     if (!r)
-        r = saved_machine_read(t->runtime_dir, name, &config, err);
-    return r ? r : template_of_described(t, request, &config, NULL, err);
+        r = machine_descriptions_read(&descriptions, NULL, t->runtime_dir, name, err);
+    return r ? r : template_of_described(t, request, &descriptions, NULL, err);
 }
 
 static int template_of_machine(struct clone_template *t, const struct template_request *request,

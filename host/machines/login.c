@@ -452,6 +452,13 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
                                                 : write_ssh_config(config, directory, user, err);
 }
 
+void login_follow_port(struct machine_config *config, const struct machine_config *renewed)
+{
+    const uint16_t port = login_find_port(config);
+    if (port_is_for_login(port))
+        replace_port(config, port, login_find_port(renewed));
+}
+
 // ---- another host ----
 
 json_t *login_export(const char *directory)

@@ -87,6 +87,8 @@ int login_read_public_key(const char *directory, const char *file, char **line, 
 // Call this before the machine starts again. If another program uses the forwarded port now,
 // chooses another one. Does nothing for machines without login files.
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err);
+// Gives the port that login_renew_port() has chosen to the machine's other description.
+void login_follow_port(struct machine_config *config, const struct machine_config *renewed);
 
 // For a migration, returns the files with which ferry logs in, as an object. Returns NULL if the
 // machine has none.

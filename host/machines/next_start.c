@@ -152,6 +152,17 @@ int next_start_merge(struct machine_config *next, const struct machine_config *a
                : 0;
 }
 
+int next_start_merge_on_host(struct machine_config *next, const struct machine_config *copy,
+                             const struct machine_config *running,
+                             const struct machine_config *saved, struct error *err)
+{
+    const config_members changed = machine_config_differences(running, saved);
+    int r = next_start_merge(next, copy, running, saved, err);
+    if (r || changed & CONFIG_FIRMWARE)
+        return r;
+    return machine_config_take(next, saved, changed & (CONFIG_KERNEL | CONFIG_INITRD), err);
+}
+
 void next_start_forget_details(struct machine_config *config)
 {
     machine_config_reset(config, CONFIG_SLOTS, &(struct error){0});
@@ -165,16 +176,20 @@ void next_start_forget_details(struct machine_config *config)
         config->shares[i].slot = 0;
 }
 
+config_members next_start_differences(const struct machine_config *a,
+                                      const struct machine_config *b)
+{
+    struct machine_config first = *a, second = *b; // share their strings
+    next_start_forget_details(&first);
+    next_start_forget_details(&second);
+    return machine_config_differences(&first, &second);
+}
+
 void next_start_list_changes(const struct machine_config *running,
                              const struct machine_config *saved, char *list, size_t size)
 {
-    auto_config struct machine_config now = {0}, next = {0};
-    struct error ignored = {0};
+    auto_config struct machine_config next = {0};
     *list = 0;
-    if (machine_config_copy(&now, running, &ignored) ||
-        next_start_apply(&next, running, running, saved, &ignored))
-        return;
-    next_start_forget_details(&now);
-    next_start_forget_details(&next);
-    config_members_format(machine_config_differences(&now, &next), list, size);
+    if (next_start_apply(&next, running, running, saved, &(struct error){0}) == 0)
+        config_members_format(next_start_differences(running, &next), list, size);
 }

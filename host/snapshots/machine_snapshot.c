@@ -4,12 +4,12 @@
 
 #include "base/cleanup.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/machine_descriptions.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/restore_check.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
-#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
 #include "host/snapshots/snapshots.h"
@@ -18,26 +18,22 @@
 static int machine_snapshot_copy(const struct machine_snapshot *request,
                                  struct control_client *client, struct error *err)
 {
-    struct machine_config config;
+    auto_descriptions struct machine_descriptions descriptions = {0};
     struct snapshot_copy copy;
-    struct unknown_devices unknown = {0};
-    if (!client && machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = client ? running_machine_describe(client, request->runtime_dir, request->machine,
-                                              &config, &unknown, err)
-                   : saved_machine_read(request->runtime_dir, request->machine, &config, err);
-    if (!r && unknown.disk.code)
-        r = error_set(err, unknown.disk.code, "%s", unknown.disk.message);
-    if (!r) {
-        r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(request->runtime_dir, request->machine),
-                                &config, request->name, err);
-        if (!r)
-            r = client ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze,
-                                               err)
-                       : snapshot_copy_stopped(&copy, err);
-        r = snapshot_copy_end(&copy, r, err);
-    }
-    machine_config_free(&config);
+    int r = machine_descriptions_read(&descriptions, client, request->runtime_dir, request->machine,
+                                      err);
+    if (r)
+        return r;
+    r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(request->runtime_dir, request->machine),
+                            &descriptions.now, request->name, err);
+    copy.next = descriptions.differ ? &descriptions.next : NULL;
+    if (!r)
+        r = client
+                ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze, err)
+                : snapshot_copy_stopped(&copy, err);
+    r = snapshot_copy_end(&copy, r, err);
+    if (!r && *descriptions.note && request->note)
+        request->note(descriptions.note);
     return r;
 }
 
@@ -75,7 +71,8 @@ int machine_snapshot_take(const struct machine_snapshot *request, struct error *
 
 struct machine_snapshot_launch {
     const char *runtime_dir, *machine, *snapshot;
-    int record; // keeps other processes from starting the machine
+    const struct machine_config *config; // the one that the memory needs
+    int record;                          // keeps other processes from starting the machine
 };
 
 // Starts the machine from the snapshot's memory. The guest is paused, as it was for the snapshot.
@@ -91,7 +88,7 @@ static int machine_snapshot_launch(void *opaque, struct error *err)
     bool was_stopped = migration_record_read(launch->record, NULL) == SAVED_STOPPED;
     int r = snapshot_file_path(SNAPSHOTS_OF(request.runtime_dir, launch->machine), launch->snapshot,
                                "state", state, err);
-    if (r || machine_spawn_snapshot(state, &request, err) == STATUS_OK)
+    if (r || machine_spawn_with_memory(launch->config, state, &request, err) == STATUS_OK)
         return r;
     if (was_stopped)
         migration_record_write(launch->record, SAVED_STOPPED, NULL, NULL);
@@ -142,6 +139,7 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     struct machine_snapshot_launch launch = {.runtime_dir = request->runtime_dir,
                                              .machine = machine,
                                              .snapshot = name,
+                                             .config = &restore.continued,
                                              .record = record};
     if (!r)
         r = restore.has_memory ? snapshot_restore_commit_and_launch(

@@ -13,7 +13,8 @@ struct machine_snapshot {
     bool disks_only;
     bool with_hardware; // for a restore, as in struct snapshot_home
     bool stays_paused;  // after a restore, even if the guest ran when the snapshot was taken
-    struct machine_freeze *freeze; // for a new snapshot; may be NULL
+    struct machine_freeze *freeze;  // for a new snapshot; may be NULL
+    void (*note)(const char *text); // optional: gets what a new snapshot lacks
 };
 
 // Returns 0 or -errno with a message.

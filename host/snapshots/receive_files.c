@@ -69,6 +69,26 @@ static int receive_describe_disk(const struct receive_files *f, const json_t *of
     return snapshot_describe_disk(then, &disk, number, &f->link->err);
 }
 
+// Records the guest's settings that were pending at the snapshot.
+static int receive_describe_next(const struct receive_files *f, const struct machine_config *then,
+                                 json_t *record)
+{
+    const json_t *settings = json_object_get(f->offer, "next_settings");
+    auto_hardware struct guest_hardware hardware = {0};
+    auto_config struct machine_config next = {0};
+    struct error *err = &f->link->err;
+    if (!settings)
+        return 0;
+    int r = guest_hardware_read(&hardware, settings, ORIGIN_STREAM, err);
+    if (!r)
+        r = machine_config_copy(&next, then, err);
+    if (!r)
+        r = guest_hardware_apply(&hardware, CONFIG_GUEST_SETTINGS, &next, err);
+    if (!r)
+        json_object_set_new(record, "next", machine_config_to_json(&next));
+    return r;
+}
+
 // Uses the incoming machine's description, plus those settings of the snapshot that don't refer to
 // host resources.
 static int receive_describe(const struct receive_files *f, struct machine_config *then,
@@ -91,7 +111,7 @@ static int receive_describe(const struct receive_files *f, struct machine_config
     if (!r && json_is_true(json_object_get(f->offer, "variables")) && !then->firmware_vars)
         r = machine_config_set_text(&then->firmware_vars, DETACHED "uefi-variables", err);
     json_object_set_new(record, "description", machine_config_to_json(then));
-    return r;
+    return r ? r : receive_describe_next(f, then, record);
 }
 
 // Checks that the new record's description can be parsed. With an unreadable record, the inventory

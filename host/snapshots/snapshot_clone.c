@@ -111,14 +111,12 @@ static int clone_describe(struct clone *c, struct error *err)
                 ?: machine_config_reset(config, CONFIG_DISKS | CONFIG_BOOT, err);
     for (unsigned i = 0; i < then->disk_count && !r; i++)
         r = clone_take_disk(c, &then->disks[i], err);
-    for (unsigned i = 0; i < then->boot_count; i++)
-        for (unsigned k = 0; k < config->disk_count && config->boot_count < MACHINE_DISKS_LIMIT;
-             k++)
-            if (config->disks[k].number == then->boot[i])
-                config->boot[config->boot_count++] = then->boot[i];
-    config->cpus = then->cpus;
-    config->memory = then->memory;
-    return r ? r : machine_config_set_text(&config->append, then->append, err);
+    const struct machine_config *next = &c->source.next; // the copy boots
+    for (unsigned i = 0; i < next->boot_count; i++)
+        if (machine_config_find_disk(config, next->boot[i]))
+            config->boot[config->boot_count++] = next->boot[i];
+    return r ? r
+             : machine_config_take(config, next, CONFIG_CPUS | CONFIG_MEMORY | CONFIG_APPEND, err);
 }
 
 // Copies the kernel or initrd, if a migration has put it into the original machine's directory.

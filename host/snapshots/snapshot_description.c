@@ -9,11 +9,13 @@
 #include "devices/block/block_image.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
+#include "host/machines/next_start.h"
 #include "host/machines/restore_check.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
+#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/machine_migration.h"
 
@@ -157,7 +159,7 @@ static int describe_disks_only(struct restore_plan *plan, const struct snapshot_
 static int describe_former_hardware(struct machine_config *config,
                                     const struct snapshot_source *source, struct error *err)
 {
-    const struct machine_config *then = &source->then;
+    const struct machine_config *then = &source->next; // the machine boots
     config_members members = CONFIG_GUEST_SETTINGS & ~CONFIG_FIRMWARE;
     if (source->has_own_paths)
         members |= CONFIG_NETS | CONFIG_SHARES | CONFIG_VSOCK;
@@ -249,8 +251,13 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
                              const struct guest_card *seen, struct error *err)
 {
     const struct net_config *own = machine_config_find_net(&source->present, seen->number);
-    if (!own && source->has_own_paths)
-        own = machine_config_find_net(&source->then, seen->number);
+    const struct net_config *former = machine_config_find_net(&source->then, seen->number);
+    const struct net_config *pending = machine_config_find_net(&source->next, seen->number);
+    // A change that was pending at the snapshot still waits for the next start.
+    const bool was_pending = own && former && pending && net_config_same_connection(own, pending) &&
+                             !net_config_same_connection(former, pending);
+    if (source->has_own_paths && (!own || was_pending))
+        own = former;
     if (!own)
         return error_set(err, ENODEV,
                          "the machine's description lacks net%u (ferry set %s --net ...)",
@@ -315,6 +322,74 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
     snapshot_close(state);
     return r;
 }
+
+// ---- the next start ----
+
+// The snapshot says which cards the next start has, and the machine's current description says what
+// they are connected to. So a restore opens no port that has been closed since.
+static int describe_next_cards(struct machine_config *next, const struct machine_config *continued,
+                               const struct snapshot_source *source, struct error *err)
+{
+    int r = machine_config_reset(next, CONFIG_NETS, err);
+    for (unsigned i = 0; i < source->next.net_count && !r; i++) {
+        const struct net_config *wanted = &source->next.nets[i];
+        const struct net_config *own = machine_config_find_net(&source->present, wanted->number);
+        if (!own)
+            own = machine_config_find_net(continued, wanted->number);
+        if (wanted->kind == NET_NONE)
+            own = wanted;
+        else if (!own || own->kind == NET_NONE)
+            continue;
+        struct net_config card = *own; // shares its strings
+        card.slot = wanted->slot;
+        r = machine_config_append_net(next, &card, wanted->number, err);
+    }
+    return r;
+}
+
+static int describe_pending(struct machine_config *next, const struct machine_config *continued,
+                            const struct snapshot_source *source, struct error *err)
+{
+    const config_members pending = machine_config_differences(&source->then, &source->next);
+    const config_members of_guest = pending & CONFIG_GUEST_SETTINGS & ~CONFIG_FIRMWARE;
+    int r = machine_config_take(next, &source->next, of_guest, err);
+    if (r)
+        return r;
+    r = machine_config_take(next, &source->present, pending & (CONFIG_SHARES | CONFIG_VSOCK), err);
+    if (r)
+        return r;
+    for (unsigned i = 0; i < next->share_count; i++)
+        next->shares[i].slot = 0; // a device of the snapshot may need the slot
+    if (pending & CONFIG_VSOCK && !source->next.vsock.socket)
+        r = machine_config_reset(next, CONFIG_VSOCK, err);
+    if (!r && pending & CONFIG_NETS)
+        r = describe_next_cards(next, continued, source, err);
+    describe_prune_boot(next);
+    return r ? r : machine_config_check(next, err);
+}
+
+int snapshot_describe_next(struct machine_config *next, const struct machine_config *continued,
+                           const struct snapshot_source *source, json_t *notes, struct error *err)
+{
+    char list[200];
+    int r = machine_config_copy(next, continued, err);
+    if (r)
+        return r;
+    r = describe_pending(next, continued, source, err);
+    if (r)
+        return r;
+    config_members undone = next_start_differences(&source->present, next) &
+                            (CONFIG_GUEST_SETTINGS | CONFIG_SHARES | CONFIG_VSOCK);
+    if (machine_config_card_count(next) != machine_config_card_count(&source->present))
+        undone |= CONFIG_NETS;
+    if (undone)
+        json_array_append_new(notes,
+                              json_sprintf("these settings are again as at the snapshot: %s",
+                                           config_members_format(undone, list, sizeof(list))));
+    return 0;
+}
+
+// ---- the whole plan ----
 
 int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_source *source,
                                bool memory, json_t *notes, struct error *err)

@@ -20,6 +20,11 @@ struct restore_plan {
 // removed. The caller frees plan->config, even after a failure.
 int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_source *source,
                                bool memory, json_t *notes, struct error *err);
+// Fills `next`, which may be zeroed, with the description for the next start of a machine that
+// continues from the snapshot's memory as `continued`: it has the changes that were pending when
+// the snapshot was taken. Adds a sentence to `notes` if that undoes later changes.
+int snapshot_describe_next(struct machine_config *next, const struct machine_config *continued,
+                           const struct snapshot_source *source, json_t *notes, struct error *err);
 // Appends a copy of `disk` with this number and without a fixed PCI slot.
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
                            unsigned number, struct error *err);

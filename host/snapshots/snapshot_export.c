@@ -261,6 +261,8 @@ int snapshot_export(const char *runtime_dir, const char *machine, const char *sn
     if (snprintf(e.folder, sizeof(e.folder), "%s.XXXXXX", file) >= (int)sizeof(e.folder))
         return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
     int r = snapshot_source_open(&e.source, SNAPSHOTS_OF(runtime_dir, machine), snapshot, err);
+    if (!r) // an imported machine boots, so it gets the settings for the next start
+        r = machine_config_take(&e.source.then, &e.source.next, CONFIG_ALL & ~CONFIG_DISKS, err);
     if (!r) // a tar archive begins with the name of its first member
         r = whole_file_check_kind(file, DESCRIPTION, "snapshot archive", err);
     if (!r)

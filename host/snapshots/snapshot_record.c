@@ -35,6 +35,7 @@ static const struct record_field snapshot_fields[] = {
     FIELD(snapshot_record, parent_created_ns, RECORD_U64, .may_be_empty = true),
     FIELD(snapshot_record, files, RECORD_ARRAY),
     FIELD(snapshot_record, description, RECORD_OBJECT),
+    FIELD(snapshot_record, next, RECORD_OBJECT),
     FIELD(snapshot_record, state, RECORD_OBJECT),
     FIELD(snapshot_record, read_only_sums, RECORD_OBJECT),
     {0},

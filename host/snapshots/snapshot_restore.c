@@ -586,6 +586,23 @@ int snapshot_restore_check(const struct snapshot_home *home, const char *name, s
     return r;
 }
 
+// The marker gets the description that the restore saves, which is the one for the next start.
+static int restore_record_plan(struct snapshot_restore *restore,
+                               const struct snapshot_source *source,
+                               const struct machine_config *planned, struct error *err)
+{
+    auto_config struct machine_config next = {0};
+    int r = machine_config_copy(&restore->continued, planned, err);
+    if (r)
+        return r;
+    r = restore->has_memory && !restore->home.config
+            ? snapshot_describe_next(&next, planned, source, restore->notes, err)
+            : machine_config_copy(&next, planned, err);
+    if (!r && json_object_set_new(restore->record, "description", machine_config_to_json(&next)))
+        return error_set(err, ENOMEM, "out of memory");
+    return r;
+}
+
 static int restore_prepare(struct snapshot_restore *restore, const struct snapshot_source *source,
                            struct error *err)
 {
@@ -608,9 +625,8 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
         r = restore_stage(restore, source, &plan, err);
     if (!r)
         r = restore_check_space(restore, err);
-    if (!r &&
-        json_object_set_new(restore->record, "description", machine_config_to_json(&plan.config)))
-        r = error_set(err, ENOMEM, "out of memory");
+    if (!r)
+        r = restore_record_plan(restore, source, &plan.config, err);
     machine_config_free(&plan.config);
     return r;
 }
@@ -821,6 +837,7 @@ void snapshot_restore_end(struct snapshot_restore *restore)
     restore_release_claims(restore);
     json_decref(restore->record);
     machine_config_free(&restore->before);
+    machine_config_free(&restore->continued);
     json_decref(restore->notes);
     snapshot_tree_unlock(restore->snapshots);
 }

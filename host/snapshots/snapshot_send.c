@@ -170,14 +170,17 @@ static int send_offer(struct sender *s, const struct snapshot_source *source, co
                       const char *parent)
 {
     // The OEM strings are long, and of no use to the target.
-    json_auto_t *then = machine_config_part_to_json(
-        &source->then, CONFIG_ALL & ~(CONFIG_DISKS | CONFIG_OEM_STRINGS));
+    const config_members members = CONFIG_ALL & ~(CONFIG_DISKS | CONFIG_OEM_STRINGS);
+    json_auto_t *then = machine_config_part_to_json(&source->then, members);
     json_t *disks = json_array();
     for (unsigned i = 0; i < source->then.disk_count; i++)
         json_array_append_new(disks, send_describe_disk(source, &source->then.disks[i]));
     json_auto_t *offer = json_pack("{s:s, s:o, s:b, s:O*, s:O}", "parent", parent, "disks", disks,
                                    "variables", snapshot_source_has_variables(source), "running",
                                    json_object_get(source->record, "running"), "settings", then);
+    if (json_object_get(source->record, "next"))
+        json_object_set_new(offer, "next_settings",
+                            machine_config_part_to_json(&source->next, members));
     json_object_update_missing(offer, (json_t *)(uintptr_t)entry);
     auto_free char *text = json_dumps(offer, JSON_COMPACT);
     return text ? transfer_send(&s->link, SNAPSHOT_OFFER, text, strlen(text))

@@ -35,6 +35,11 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
     source->record = snapshot_read(home, name, &source->then, err);
     if (!source->record)
         return -err->code;
+    const json_t *next = json_object_get(source->record, "next");
+    int r = next ? machine_config_read(&source->next, next, ORIGIN_HOST, err)
+                 : machine_config_copy(&source->next, &source->then, err);
+    if (r)
+        return r;
     source->has_memory = json_is_true(json_object_get(source->record, "memory"));
     // Never trust a record's paths in a cluster, because guests may be able to write to the pool.
     source->has_own_paths =
@@ -50,6 +55,7 @@ void snapshot_source_close(struct snapshot_source *source)
         close(source->snapshots);
     json_decref(source->record);
     machine_config_free(&source->then);
+    machine_config_free(&source->next);
     machine_config_free(&source->present);
 }
 

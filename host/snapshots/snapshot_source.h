@@ -16,6 +16,8 @@ struct snapshot_source {
     int lock;      // blocks merges
     json_t *record;
     struct machine_config then, present; // the description in the snapshot, and the current one
+    // The settings that the machine would have started with at that time. Its disks aren't used.
+    struct machine_config next;
     bool has_memory;
     bool has_own_paths; // this host has checked the files and networks of `then`
 };

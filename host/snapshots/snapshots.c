@@ -456,6 +456,9 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
         json_object_del(file, "since");
     }
     json_auto_t *description = machine_config_to_json(&copy->config);
+    json_auto_t *next = copy->next ? machine_config_to_json(copy->next) : NULL;
+    if (!description || (copy->next && !next))
+        return error_set(err, ENOMEM, "out of memory");
     const struct snapshot_record fields = {.created = (uint64_t)time(NULL),
                                            .created_ns = clock_realtime_ns(),
                                            .memory = copy->has_state,
@@ -465,8 +468,9 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
                                            .parent_created_ns =
                                                json_field_number(copy->parent_record, "created_ns"),
                                            .files = copy->files,
-                                           .description = description};
-    json_auto_t *record = description ? snapshot_record_to_json(&fields) : NULL;
+                                           .description = description,
+                                           .next = next};
+    json_auto_t *record = snapshot_record_to_json(&fields);
     if (!record)
         return error_set(err, ENOMEM, "out of memory");
     snapshots_note_root(&copy->home, record);

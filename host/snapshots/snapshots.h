@@ -68,6 +68,7 @@ struct snapshot_copy {
     json_t *parent_record; // NULL: the snapshot has no parent
     json_t *files;         // "path", and later "size" and "changed_ns"
     struct machine_config config;
+    const struct machine_config *next; // set by the caller if the next start has other settings
     bool has_state, was_running;
     bool is_elsewhere; // set by the caller if `home` is not the machine's own directory
 };
@@ -107,6 +108,7 @@ struct snapshot_restore {
     struct snapshot_home home;
     int snapshots;  // the directory of all snapshots, locked
     json_t *record; // the marker: the "files" to replace, and the machine's next "description"
+    struct machine_config continued; // with `has_memory`: the description that the memory needs
     struct machine_config before; // the description that was current when the restore was planned
     json_t *notes;                // messages for the user about added and removed disks
     int *claims;                  // the machine's files, locked; 0 or below: none

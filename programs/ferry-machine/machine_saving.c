@@ -14,19 +14,29 @@
 #include "host/snapshots/snapshots.h"
 #include "vmm/machine_migration.h"
 
-// Another program may use the port for `ferry ssh` by now. The description is saved only if the
-// port changes: `ferry set` may have changed it since it was read.
+static int machine_saving_move_port(struct machine_config *saved, void *renewed, struct error *err)
+{
+    login_follow_port(saved, renewed);
+    return 0;
+}
+
+// Another program may use the port for `ferry ssh` by now. Only that port changes in the saved
+// description, which may have other settings than this process.
 static int renew_port(struct machine_saving *saving, struct error *err)
 {
-    const char *runtime_dir = saving->request->runtime_dir;
+    const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
     char directory[PATH_MAX];
     uint16_t port = login_find_port(saving->config);
-    int r = saved_machine_path(runtime_dir, saving->config->name, NULL, directory, err);
+    int r = saved_machine_path(runtime_dir, name, NULL, directory, err);
     if (!r)
         r = login_renew_port(saving->config, directory, err);
-    return r || login_find_port(saving->config) == port
-               ? r
-               : saved_machine_write(runtime_dir, saving->config, err);
+    if (r || login_find_port(saving->config) == port)
+        return r;
+    auto_config struct machine_config saved = {0};
+    if (machine_config_init(&saved) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    return saved_machine_edit(runtime_dir, name, &saved, machine_saving_move_port, saving->config,
+                              err);
 }
 
 // A machine from another host may bring the keys for `ferry ssh`. This can change its port.

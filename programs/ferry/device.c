@@ -11,6 +11,8 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/run_record.h"
+#include "host/machines/running_machine.h"
+#include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
@@ -338,6 +340,48 @@ static void device_print_settings(const char *id, const json_t *result)
         printf("%s: link %s\n", id, link);
 }
 
+struct limit_change {
+    const struct machine_config *running;
+    const char *id;
+    const json_t *limits;
+};
+
+// An ID can mean one device in the running machine, and another one in its saved description.
+static int device_edit_limits(struct machine_config *saved, void *opaque, struct error *err)
+{
+    const struct limit_change *change = opaque;
+    const struct disk_config *disk = machine_config_find_disk_id(change->running, change->id);
+    const struct disk_config *saved_disk = machine_config_find_disk_id(saved, change->id);
+    const struct net_config *net = machine_config_find_net_id(change->running, change->id);
+    const struct net_config *saved_net = machine_config_find_net_id(saved, change->id);
+    const bool is_same_disk = disk && saved_disk && strcmp(disk->path, saved_disk->path) == 0;
+    const bool is_same_net =
+        net && saved_net && memcmp(net->mac, saved_net->mac, sizeof(net->mac)) == 0;
+    if (!is_same_disk && !is_same_net)
+        return 0;
+    return machine_limits_from_json(machine_limits_of(saved, change->id), change->limits, err);
+}
+
+// Saves the limits for the machine's next starts, as a cluster does.
+static int device_save_limits(struct machine_link *link, const struct device_options *o,
+                              const json_t *limits, struct error *err)
+{
+    const char *runtime_dir = o->common.runtime_dir;
+    auto_config struct machine_config running = {0}, saved = {0};
+    struct unknown_devices unknown;
+    if (!saved_machine_exists(runtime_dir, link->name))
+        return 0;
+    if (machine_config_init(&saved) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    struct limit_change change = {
+        .running = &running, .id = o->common.arguments[1], .limits = limits};
+    int r =
+        running_machine_describe(link->client, runtime_dir, link->name, &running, &unknown, err);
+    if (!r)
+        r = saved_machine_edit(runtime_dir, link->name, &saved, device_edit_limits, &change, err);
+    return r ? error_prefix(err, "the limits apply now, but only until the machine ends") : 0;
+}
+
 static int set_device(struct machine_link *link, void *opaque, struct error *err)
 {
     const struct device_options *o = opaque;
@@ -355,6 +399,8 @@ static int set_device(struct machine_link *link, void *opaque, struct error *err
     } else if (r == 0) {
         r = run_record_call(link->client, "device.set", json_incref(params), NULL, 0,
                             ACCESS_TIMEOUT_MS, &result, err);
+        if (r == 0 && json_object_size(limits))
+            r = device_save_limits(link, o, limits, err);
     }
     if (r == 0 && o->common.format == OUTPUT_JSON)
         output_json_line(result);
@@ -368,6 +414,7 @@ static const struct subcommand set_command = {
     .arguments = "NAME ID bps=SIZE|iops=N|burst=TIME|link=up|down...",
     .summary = "limits a disk or a network (0 removes a limit), or connects and disconnects a "
                "network's link",
+    .details = "Limits apply at once, and also to the machine's next starts.",
     .options = options_common,
     OPTION_VALUES(struct device_options),
     .machines = &(const struct machine_command){.on_link = set_device},

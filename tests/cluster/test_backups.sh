@@ -26,7 +26,9 @@ uuid=$(machine_field db uuid)
 quiet on 1 vm set db --any-host
 scribble db
 cp "$(disk_of db)" "$work/saved"
+quiet on 1 vm set db --memory 48M
 says "another host backs it up" 0 "*db: backup * is complete*" on 1 backup db --to "$nas" --password-file "$work/password"
+says "with the settings for its next start" 0 '*"memory": 50331648*' on 1 backup inspect db --format json
 says "ferry ps shows the age" 0 "*BACKUP*db *s ago*" on 2 ps
 says "each host can verify it" 0 "*is intact*" on 2 backup verify db
 
@@ -66,6 +68,7 @@ says "nor can it be declared dead" 1 "*delete it first*" on 1 backup restore db 
 says "under another name, it is a copy" 0 "*restored as a copy*" as olga backup restore db --name twin --pool data
 invariant "with its own UUID and address" test "$(machine_field twin uuid)" != "$uuid" -a "$(mac_of twin)" != "$(mac_of db)"
 check "and the backup's data" cmp "$work/saved" "$(disk_of twin)"
+check "and the memory that was pending" test "$(machine_field twin memory)" = 50331648
 quiet on 1 vm kill twin db
 check "a stopped machine is backed up, too" quiet on 2 backup db --to "$nas"
 quiet on 1 vm delete twin db --wait

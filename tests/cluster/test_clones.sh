@@ -25,6 +25,15 @@ check "in a local pool, they start beside the template" test "$(host_of web-1)$(
 check "which is deleted" has_no_templates
 says "a name is given once" 1 "*there is a machine named 'web-1'*" on 1 clone web --name web-1
 says "a missing snapshot is refused" 1 "*no snapshot 'none'*" on 1 clone web/none
+quiet on 1 vm set web --memory 48M
+require "with a pending change, it is cloned with and without its memory" eval 'quiet on 1 clone web --name warm && quiet on 1 clone web --name cold --disks-only'
+sizes() { on 1 api vm.show "name=$1" --format json | jq -r '"\(.memory / 1048576) \(.next.memory)"'; }
+check "the first clone continues" eval 'works warm && test "$(requests "$(console warm)" | head -n 1)" -gt "$before"'
+says "as the original runs, and the change waits" 0 "[1-3]* 50331648" sizes warm
+says "the second clone boots with the change" 0 "48 null" sizes cold
+quiet on 1 vm kill warm cold
+says "which the first gets after its end" 0 "48 null" sizes warm
+quiet on 1 vm delete warm cold --wait
 quiet on 1 vm kill web web-2
 quiet on 1 vm delete web web-2 --wait
 check "a clone migrates after its original is deleted" quiet on 1 vm migrate web-1 --wait

@@ -12,11 +12,14 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/time_zone.h"
+#include "cluster/api/ask_worker.h"
 #include "cluster/api/backups/backups.h"
+#include "cluster/api/copy_plan.h"
 #include "cluster/api/reach.h"
 #include "cluster/worker/cluster_backups.h"
 #include "cluster/worker/worker_start.h"
 #include "host/backups/backup.h"
+#include "host/machines/machine_descriptions.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
@@ -183,10 +186,14 @@ int backup_job_start(struct api_call *call, const char *subject, const struct re
 }
 
 // Returns what a cluster needs for a restore, besides the guest's hardware that each backup has.
-static json_t *backup_job_describe_machine(const struct machine_record *machine)
+static json_t *backup_job_describe_machine(const struct machine_record *machine, struct error *err)
 {
     auto_description struct cluster_description description = {0};
+    auto_descriptions struct machine_descriptions both = {0};
     cluster_description_parse(&description, machine->description, NULL);
+    if (copy_plan_describe_original(&both, machine, err) ||
+        machine_config_copy(&description.config, &both.next, err))
+        return NULL;
     json_object_del(json_object_get(description.image, "seed"), "user_data");
     json_object_del(description.image, "copy"); // a tenant must not learn the operators' repository
     return json_pack("{s:o*, s:o*, s:s, s:b}", "settings",
@@ -199,14 +206,18 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
                                     const struct record *repository, const json_t *options)
 {
     char name[RECORD_NAME_SIZE];
-    json_t *machine = api_snapshots_make_request(call, entry);
-    if (!machine)
+    json_auto_t *machine = api_snapshots_make_request(call, entry);
+    json_auto_t *extra = machine ? backup_job_describe_machine(&entry->machine, &call->err) : NULL;
+    if (!extra)
+        return call->err.code ? -call->err.code : error_set(&call->err, ENOMEM, "out of memory");
+    if (entry->machine.next &&
+        json_object_set_new(machine, "next",
+                            api_worker_description(call, entry, entry->machine.next)))
         return -call->err.code;
     record_name_of(entry->machine.tenant, entry->machine.name, name);
     return backup_job_start(call, entry->uuid, repository,
-                            json_pack("{s:o, s:s, s:O, s:o, s:O*}", "machine", machine, "name",
-                                      name, "options", options, "extra",
-                                      backup_job_describe_machine(&entry->machine), "time_ms",
+                            json_pack("{s:O, s:s, s:O, s:O, s:O*}", "machine", machine, "name",
+                                      name, "options", options, "extra", extra, "time_ms",
                                       json_object_get(options, "time_ms")),
                             -1);
 }

@@ -88,10 +88,12 @@ int api_vm_prune_templates(struct api_call *call)
 struct cloning {
     struct api_call *call;
     struct machine_record original;
-    struct cluster_description description; // the original's
-    char uuid[UUID_TEXT_SIZE];              // the original's
-    char id[UUID_TEXT_SIZE];                // the template's
-    json_t *template;                       // as api_clone_ask_host() returns it
+    struct cluster_description description;   // the original's
+    struct machine_descriptions descriptions; // the original's, with its pending changes
+    bool can_defer;                           // all hosts let a clone's pending changes wait
+    char uuid[UUID_TEXT_SIZE];                // the original's
+    char id[UUID_TEXT_SIZE];                  // the template's
+    json_t *template;                         // as api_clone_ask_host() returns it
     json_t *clones, *notes;
     unsigned number; // in the last name that was tried
 };
@@ -153,7 +155,10 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
 {
     struct machine_config *config = &plan->config;
     struct disk_config *seed = NULL;
-    if (copy_plan_begin(plan, &cloning->description.config, cloning->description.image, err) ||
+    json_auto_t *state = api_clone_source(cloning, TEMPLATE_STATE);
+    const struct machine_descriptions *original = &cloning->descriptions;
+    if (copy_plan_begin(plan, state ? &original->now : &original->next, cloning->description.image,
+                        err) ||
         api_clone_choose_directory(cloning, plan, name, err) ||
         api_clone_plan_shared(cloning, plan, &config->kernel, POOL_COPIED_PREFIX "kernel", err) ||
         api_clone_plan_shared(cloning, plan, &config->initrd, POOL_COPIED_PREFIX "initrd", err) ||
@@ -169,7 +174,6 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
         else if (api_clone_plan_disk(cloning, plan, disk, err))
             return -err->code;
     }
-    json_auto_t *state = api_clone_source(cloning, TEMPLATE_STATE);
     json_object_update_new(plan->copy,
                            json_pack("{s:s, s:s, s:O*, s:O*}", "template", cloning->id, "host",
                                      json_field_text(cloning->template, "host"), "state",
@@ -178,12 +182,40 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
     json_object_set(plan->copy, "extra_size",
                     json_object_get(cluster_copy_of(&cloning->description), "extra_size"));
     json_array_clear(cloning->notes);
+    if (*original->note)
+        json_array_append_new(cloning->notes, json_string(original->note));
     if (state && !config->guest_program)
         json_array_append_new(
             cloning->notes,
             json_string("the guest lacks ferry's program, so it keeps the original's addresses, "
                         "host name, keys and random state until it boots"));
     return copy_plan_renew(plan, name, seed, cloning->notes, err);
+}
+
+// A clone that continues from memory gets the original's pending changes at its next start.
+static int api_clone_defer_changes(struct cloning *cloning, const struct copy_plan *plan,
+                                   struct machine_record *machine, struct error *err)
+{
+    const struct machine_descriptions *original = &cloning->descriptions;
+    if (!machine->restore[0] || !original->differ)
+        return 0;
+    if (!cloning->can_defer) {
+        json_array_append_new(
+            cloning->notes, json_string("clones don't get the changes that wait for the original's "
+                                        "next start, because a host runs an older version"));
+        return 0;
+    }
+    struct copy_plan later = {.image = plan->image}; // borrows the image
+    struct machine_record next = {0};
+    int r = clone_identity_describe_next(&later.config, &plan->config, &original->now,
+                                         &original->next, err);
+    if (!r)
+        r = copy_plan_finish(&later, &next, err);
+    machine_config_free(&later.config);
+    machine->next = next.description;
+    machine->next_cpus = next.cpus;
+    machine->next_memory = next.memory;
+    return r;
 }
 
 static int api_clone_create(struct cloning *cloning, const char *name)
@@ -205,6 +237,8 @@ static int api_clone_create(struct cloning *cloning, const char *name)
     memcpy(machine.tenant, original->tenant, sizeof(machine.tenant));
     memcpy(machine.host, original->host, sizeof(machine.host));
     int r = copy_plan_finish(&plan, &machine, &call->err);
+    if (!r)
+        r = api_clone_defer_changes(cloning, &plan, &machine, &call->err);
     // ferryd has chosen all new paths, beside the original's first disk.
     machine.path_policy = path_policy_update(
         original, &machine,
@@ -220,6 +254,7 @@ static int api_clone_create(struct cloning *cloning, const char *name)
         json_array_append(cloning->clones, call->result);
     call->changed = NULL;
     free(machine.description);
+    free(machine.next);
     free(machine.path_policy);
     return r;
 }
@@ -262,8 +297,6 @@ static int api_clone_check_quota(struct cloning *cloning)
     const uint64_t count = clone.tenant[0] ? api_number(call, "count", 1) : 0;
     int r = count ? api_read_machines_of(call, clone.tenant) : 0;
     clone.desired = DESIRED_RUNNING;
-    clone.next = NULL;
-    clone.next_memory = clone.next_cpus = 0;
     for (unsigned i = 1; i <= count && !r; i++) {
         struct change change;
         char key[UUID_TEXT_SIZE];
@@ -293,13 +326,17 @@ static int api_clone_admit(struct cloning *cloning)
         return error_set(&call->err, ENOMEM, "out of memory");
     if (cluster_description_parse(&cloning->description, cloning->original.description,
                                   &call->err) ||
-        clone_identity_check(&cloning->description.config, &call->err) ||
+        copy_plan_describe_original(&cloning->descriptions, &cloning->original, &call->err) ||
+        clone_identity_check(&cloning->descriptions.now, &call->err) ||
+        clone_identity_check(&cloning->descriptions.next, &call->err) ||
         api_clone_choose_name(cloning, name))
         return -call->err.code;
-    if (cloning->description.config.vsock.socket)
+    if (cloning->descriptions.now.vsock.socket || cloning->descriptions.next.vsock.socket)
         return error_set(
             &call->err, ENOTSUP,
             "a cluster can't clone a machine with vsock, whose socket only one machine can use");
+    cloning->can_defer = api_check_format(call, FORMAT_PENDING, "pending changes of clones") == 0;
+    call->err = (struct error){0};
     cloning->number -= cloning->number > 0;
     return api_clone_check_quota(cloning);
 }
@@ -387,6 +424,7 @@ int api_vm_clone(struct api_call *call)
         cloning.clones ? api_clone_run(&cloning) : error_set(&call->err, ENOMEM, "out of memory");
     record_free(RECORD_MACHINE, &cloning.original);
     cluster_description_free(&cloning.description);
+    machine_descriptions_free(&cloning.descriptions);
     json_decref(cloning.template);
     json_decref(cloning.clones);
     json_decref(cloning.notes);

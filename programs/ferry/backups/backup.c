@@ -7,7 +7,7 @@
 #include "base/time_zone.h"
 #include "base/units.h"
 #include "host/backups/backup_schedules.h"
-#include "host/machines/running_machine.h"
+#include "host/machines/machine_descriptions.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/backups/backups.h"
@@ -23,7 +23,7 @@
 struct backups_machine {
     struct control_client *client; // NULL: it is stopped
     int record;                    // then this lock keeps it stopped
-    struct machine_config config;
+    struct machine_descriptions descriptions;
 };
 
 int backups_check_machine(const char *runtime_dir, const char *name, struct error *err)
@@ -50,17 +50,12 @@ static int backups_hold_stopped(const struct snapshot_home *home, struct backups
     machine->record = saved_migration_open(home->runtime_dir, home->machine, false, err);
     int r = machine->record < 0 ? machine->record
                                 : saved_migration_check(home->runtime_dir, home->machine, err);
-    if (!r)
-        r = snapshot_restore_finish(home, err);
-    if (!r && machine_config_init(&machine->config) != 0)
-        r = error_set(err, ENOMEM, "out of memory");
-    return r ? r : saved_machine_read(home->runtime_dir, home->machine, &machine->config, err);
+    return r ? r : snapshot_restore_finish(home, err);
 }
 
 static int backups_reach_machine(const struct snapshot_home *home, struct backups_machine *machine,
                                  struct error *err)
 {
-    struct unknown_devices unknown = {0};
     struct runtime_dir dir;
     int r = backups_check_machine(home->runtime_dir, home->machine, err);
     if (r)
@@ -72,13 +67,12 @@ static int backups_reach_machine(const struct snapshot_home *home, struct backup
     runtime_dir_close(&dir);
     if (r == -ESRCH || r == -ENOENT) {
         *err = (struct error){0};
-        return backups_hold_stopped(home, machine, err);
+        r = backups_hold_stopped(home, machine, err);
     }
-    if (!r)
-        r = running_machine_describe(machine->client, home->runtime_dir, home->machine,
-                                     &machine->config, &unknown, err);
-    return r || !unknown.disk.code ? r
-                                   : error_set(err, unknown.disk.code, "%s", unknown.disk.message);
+    if (r)
+        return r;
+    return machine_descriptions_read(&machine->descriptions, machine->client, home->runtime_dir,
+                                     home->machine, err);
 }
 
 int backups_make_here(const struct backup_options *o, const struct backup_target *target,
@@ -95,7 +89,7 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
     const struct backup_request request = {.target = target,
                                            .name = name,
                                            .home = home,
-                                           .config = &machine.config,
+                                           .descriptions = &machine.descriptions,
                                            .client = machine.client,
                                            .reads_all = o->full,
                                            .is_declared_real = o->is_declared_real,
@@ -106,16 +100,16 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
     if (!r)
         r = backup_make(&request, summary, err);
     struct error why = {0};
-    if (!r && backup_histories_add(o->common.runtime_dir, &machine.config.uuid, target->location,
-                                   *summary, NULL, &why))
+    if (!r && backup_histories_add(o->common.runtime_dir, &machine.descriptions.now.uuid,
+                                   target->location, *summary, NULL, &why))
         backup_observer_note(&display.observer,
                              "`ferry ps` and schedules won't know this backup: %s", why.message);
     if (!r && o->keep)
         backup_rules_add(rules, json_field_text(*summary, "uuid"), o->keep, time_zone_local(zone),
-                         &machine.config);
+                         &machine.descriptions.now);
     control_client_close(machine.client);
     cleanup_close(&machine.record);
-    machine_config_free(&machine.config);
+    machine_descriptions_free(&machine.descriptions);
     return r;
 }
 

@@ -5,6 +5,8 @@
 #include "base/files/whole_file.h"
 #include "base/units.h"
 #include "cluster/api/streams/snapshot_stream.h"
+#include "host/machines/machine_descriptions.h"
+#include "host/machines/next_start.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/freeze_access.h"
 #include "programs/ferry/command.h"
@@ -39,6 +41,22 @@ static int snapshot_to(struct machine_link *link, const char *path, json_t **res
         return r;
     r = cli_write_snapshot(link, fileno(file.stream), result, err);
     return whole_file_end(&file, r, err);
+}
+
+// The machine's process writes the file, and knows only the description with which it runs.
+static void snapshot_note_pending(const struct machine_link *link, const char *runtime_dir)
+{
+    auto_descriptions struct machine_descriptions descriptions = {0};
+    char list[200];
+    if (link->is_proxied || machine_descriptions_read(&descriptions, link->client, runtime_dir,
+                                                      link->name, &(struct error){0}) != 0)
+        return;
+    const config_members pending = next_start_differences(&descriptions.now, &descriptions.next);
+    if (pending)
+        fprintf(
+            stderr,
+            "note: unlike a named snapshot, the file lacks these changes for the next start: %s\n",
+            config_members_format(pending, list, sizeof(list)));
 }
 
 static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
@@ -84,6 +102,8 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         if (r == 0)
             r = snapshot_to(&link, o.file, &result, &err);
         machine_freeze_end(&access.freeze);
+        if (r == 0)
+            snapshot_note_pending(&link, o.common.runtime_dir);
         machine_link_close(&link);
     }
     if (r < 0)

@@ -16,6 +16,7 @@
 #include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_export.h"
 #include "host/snapshots/snapshots.h"
+#include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/vm_snapshots.h"
 #include "programs/ferry/commands.h"
@@ -25,6 +26,22 @@
 #include "programs/ferry/text/table.h"
 
 // ---- ferry snapshot MACHINE SNAPSHOT ----
+
+static void snapshots_print_note(const char *text)
+{
+    fprintf(stderr, "note: %s\n", text);
+}
+
+// A cluster applies the pending changes whenever the machine's process ends, also for a restore.
+static void snapshots_note_pending_in_cluster(const struct common_options *common, const char *name)
+{
+    json_auto_t *machine = NULL;
+    daemon_call(common, "vm.show", json_pack("{s:s}", "name", name), &machine, &(struct error){0});
+    if (json_object_get(machine, "next"))
+        snapshots_print_note("a restore applies the changes that wait for the next start. If they "
+                             "change the CPUs, the memory or the devices, the guest boots from the "
+                             "snapshot's disks: restart the machine, and take another snapshot");
+}
 
 int snapshots_take(const struct subcommand *command, const struct common_options *common,
                    const char *machine, const char *name, bool disks_only,
@@ -46,12 +63,15 @@ int snapshots_take(const struct subcommand *command, const struct common_options
                                                  .machine = machine,
                                                  .name = name,
                                                  .disks_only = disks_only,
-                                                 .freeze = &freeze};
+                                                 .freeze = &freeze,
+                                                 .note = snapshots_print_note};
         r = machine_snapshot_take(&request, &err);
         runtime_dir_close(&dir);
     }
     if (r)
         return command_fail(command, &err);
+    if (common->in_cluster && !disks_only)
+        snapshots_note_pending_in_cluster(common, machine);
     output_name(name, "saved", common->format);
     return STATUS_OK;
 }
