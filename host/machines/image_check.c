@@ -196,10 +196,12 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     struct boot_disk found = {0};
     enum image_format format;
     int r = image_format_find_in_file(fd, &found, &format, err);
-    // An overlay without its base is refused later, with the right advice. The base of an existing
-    // overlay is settled, and may be a template to which a guest has written any header.
-    bool is_raw = disk->is_raw || overlay_mark_exists(disk->path) ||
-                  (disk->base && access(disk->path, F_OK) == 0);
+    // An overlay without its base, or as a base, is refused later with the right advice. The base
+    // of an existing overlay is settled, and may be a template to which a guest has written any
+    // header.
+    bool is_raw =
+        disk->is_raw || overlay_mark_exists(disk->path) ||
+        (disk->base && (access(disk->path, F_OK) == 0 || overlay_mark_exists(disk->base)));
     if (!is_raw && !disk->base && image_format_of(fd) == IMAGE_FORMAT_QCOW2) {
         is_raw = block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
         if (!is_raw)

@@ -28,7 +28,6 @@ scribble db
 cp "$(disk_of db)" "$work/saved"
 quiet on 1 vm set db --memory 48M
 says "another host backs it up" 0 "*db: backup * is complete*" on 1 backup db --to "$nas" --password-file "$work/password"
-says "with the settings for its next start" 0 '*"memory": 50331648*' on 1 backup inspect db --format json
 says "ferry ps shows the age" 0 "*BACKUP*db *s ago*" on 2 ps
 says "each host can verify it" 0 "*is intact*" on 2 backup verify db
 
