@@ -16,22 +16,26 @@ static const struct library_entry {
     // Sandboxed threads ask for the library again. They may not open files, so a failure is final.
     bool is_tried_once;
 } libraries[LIBRARY_COUNT] = {
-    [LIBRARY_ARCHIVE] = {"libarchive.so.13", "libarchive13", "reading archives needs"},
+    [LIBRARY_ARCHIVE] = {"libarchive.so.13", "libarchive13", .need = "reading archives needs"},
     // The layout of cs_insn differs between versions, so only that of the header will do.
     [LIBRARY_CAPSTONE] = {"libcapstone.so." LIBRARY_VERSION(CS_API_MAJOR),
-                          "libcapstone" LIBRARY_VERSION(CS_API_MAJOR), "disassembling needs"},
+                          "libcapstone" LIBRARY_VERSION(CS_API_MAJOR),
+                          .need = "disassembling needs"},
     // Debian builds libcurl with GnuTLS, which ferry uses too, and with OpenSSL.
-    [LIBRARY_CURL] = {"libcurl-gnutls.so.4", "libcurl3-gnutls", "HTTP requests need",
+    [LIBRARY_CURL] = {"libcurl-gnutls.so.4", "libcurl3-gnutls", .need = "HTTP requests need",
                       .other_file = "libcurl.so.4"},
-    [LIBRARY_EXPAT] = {"libexpat.so.1", "libexpat1", "reading XML needs"},
-    [LIBRARY_GCRYPT] = {"libgcrypt.so.20", "libgcrypt20", "backups need"},
-    [LIBRARY_GNUTLS] = {"libgnutls.so.30", "libgnutls30", "TLS needs", .is_tried_once = true},
-    [LIBRARY_NBD] = {"libnbd.so.0", "libnbd0", "disks of NBD servers need", .is_tried_once = true},
-    [LIBRARY_PNG] = {"libpng16.so.16", "libpng16-16", "PNG files need"},
-    [LIBRARY_RBD] = {"librbd.so.1", "librbd1", "Ceph disks need"},
-    [LIBRARY_SANLOCK] = {"libsanlock_client.so.1", "sanlock", "shared disks need"},
-    [LIBRARY_VNC] = {"libvncserver.so.1", "libvncserver1", "VNC needs"},
-    [LIBRARY_ZSTD] = {"libzstd.so.1", "libzstd1", "compression needs", .is_tried_once = true},
+    [LIBRARY_EXPAT] = {"libexpat.so.1", "libexpat1", .need = "reading XML needs"},
+    [LIBRARY_GCRYPT] = {"libgcrypt.so.20", "libgcrypt20", .need = "backups need"},
+    [LIBRARY_GNUTLS] = {"libgnutls.so.30", "libgnutls30", .need = "TLS needs",
+                        .is_tried_once = true},
+    [LIBRARY_NBD] = {"libnbd.so.0", "libnbd0", .need = "disks of NBD servers need",
+                     .is_tried_once = true},
+    [LIBRARY_PNG] = {"libpng16.so.16", "libpng16-16", .need = "PNG files need"},
+    [LIBRARY_RBD] = {"librbd.so.1", "librbd1", .need = "Ceph disks need"},
+    [LIBRARY_SANLOCK] = {"libsanlock_client.so.1", "sanlock", .need = "shared disks need"},
+    [LIBRARY_VNC] = {"libvncserver.so.1", "libvncserver1", .need = "VNC needs"},
+    [LIBRARY_ZSTD] = {"libzstd.so.1", "libzstd1", .need = "compression needs",
+                      .is_tried_once = true},
 };
 
 // There is no lock, which a fork() could copy while it is held. Threads that load a library at the

@@ -395,6 +395,22 @@ int machine_console_create(struct device **device, const struct virtio_environme
     return r;
 }
 
+// A screen has several devices, so this function appends them itself.
+int machine_screen_create(struct device **device, const struct virtio_environment *env,
+                          struct error *err)
+{
+    struct machine *m = env->machine->machine;
+    const struct machine_screen *s = &m->screen;
+    struct virtio_environment copy = *env;
+    int r = machine_screen_create_devices(m, &copy, err);
+    // Also after a failure, so that the devices are destroyed.
+    struct device *devices[] = {s->ps2, s->gpu, s->keyboard, s->tablet, s->clipboard, s->text};
+    for (size_t i = 0; i < sizeof(devices) / sizeof(devices[0]) && devices[i]; i++)
+        machine_devices_append(m, devices[i]);
+    *device = NULL;
+    return r;
+}
+
 static int machine_vsock_create(struct device **device, const struct virtio_environment *env,
                                 struct error *err)
 {

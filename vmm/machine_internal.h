@@ -221,6 +221,10 @@ typedef int builtin_create(struct device **device, const struct virtio_environme
 #define BUILTIN_DECLARE(name, position, id, create, ...) builtin_create create;
 BUILTIN_DEVICE_TABLE(BUILTIN_DECLARE, BUILTIN_SKIP)
 
+// machine_screen.c: creates the devices of m->screen.
+int machine_screen_create_devices(struct machine *machine, struct virtio_environment *env,
+                                  struct error *err);
+
 // machine_agent.c
 // Sends the requests of the machine itself that are due, if no client uses the port.
 void machine_agent_serve(struct machine *machine);

@@ -37,11 +37,9 @@ static const struct virtio_environment *machine_screen_place(const struct machin
     return env;
 }
 
-int machine_screen_create(struct device **device, const struct virtio_environment *shared,
-                          struct error *err)
+int machine_screen_create_devices(struct machine *m, struct virtio_environment *env,
+                                  struct error *err)
 {
-    struct machine *m = shared->machine->machine;
-    struct virtio_environment copy = *shared, *env = &copy;
     struct machine_screen *s = &m->screen;
     const struct ps2_keyboard_config ps2 = {.id = "ps2",
                                             .data_port = LAYOUT_PORT_KEYBOARD_DATA,
@@ -65,11 +63,6 @@ int machine_screen_create(struct device **device, const struct virtio_environmen
     if (r == 0 && m->config.firmware == FIRMWARE_BIOS)
         r = vga_text_create(&s->text, &m->ports, "vga-text", LAYOUT_PORT_VGA_CRTC, &m->ram.memory,
                             err);
-    // Also after a failure, so that the devices are destroyed.
-    struct device *devices[] = {s->ps2, s->gpu, s->keyboard, s->tablet, s->clipboard, s->text};
-    for (size_t i = 0; i < sizeof(devices) / sizeof(devices[0]) && devices[i]; i++)
-        machine_devices_append(m, devices[i]);
-    *device = NULL;
     return r;
 }
 
