@@ -83,6 +83,9 @@ static int preparation_start_worker(struct preparation *preparation,
                                          "volumes", task->volumes, "restore", task->restore,
                                          "cluster", json_deep_copy(machines->cluster))))
         return error_set(err, ENOMEM, "out of memory");
+    if (task->restore &&
+        json_object_set_new(request, "runtime_dir", json_string(machines->dir.path)))
+        return error_set(err, ENOMEM, "out of memory");
     return worker_start(&preparation->process, "make", request, err);
 }
 

@@ -378,11 +378,10 @@ const struct api_method_entry api_methods[] = {
             {"best", API_STRING, "the best host for the machine now, or \"\""},
             {"why_not", API_STRING, "why no host fits, or \"\""},
             {"hosts", API_OBJECTS, "", .fields = verdict_fields})},
-    {"vm.check_restart", METHOD(api_vm_check_restart), API_VIEWER, .slow = true,
+    {"vm.check_restart", METHOD(api_vm_check_restart), API_OPERATOR, .reads = true, .slow = true,
      .for_tenants = true, .verb = "GET", .path = "/v1/machines/{name}/check-restart",
      .summary = "Checks that a running machine could start again if it ended now: a host must fit, "
-                "and must have the machine's files, CPUs and CPU features. A host that doesn't "
-                "answer is no obstacle.",
+                "and a trial start must succeed there. A host that doesn't answer is no obstacle.",
      PARAMS(MACHINE,
             {"restore", API_BOOLEAN, "the disks may be missing, because a snapshot replaces them",
              OPTIONAL},

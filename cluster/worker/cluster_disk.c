@@ -281,7 +281,9 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
 {
     struct preparation p = {.source = source};
     json_auto_t *restore = json_incref(json_object_get(request, "restore"));
+    json_auto_t *runtime_dir = json_incref(json_object_get(request, "runtime_dir"));
     json_object_del(request, "restore");
+    json_object_del(request, "runtime_dir");
     int r = machine_config_init(&p.config) ? error_set(err, ENOMEM, "out of memory")
                                            : cluster_disk_read_description(&p, request, err);
     if (!r)
@@ -290,7 +292,8 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
         r = p.copy ? cluster_disk_make_copy(&p, err) : pull_and_make(&p, err);
     managed_disks_read_identities(&p.config);
     if (!r && json_is_string(restore))
-        r = cluster_restore_disks(&p.config, json_string_value(restore), err);
+        r = cluster_restore_disks(&p.config, json_string_value(restore),
+                                  json_string_value(runtime_dir), err);
     machine_config_free(&p.config);
     json_decref(p.image);
     json_decref(p.volumes);

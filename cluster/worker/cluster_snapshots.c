@@ -17,13 +17,14 @@
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "cluster/worker/cluster_templates.h"
+#include "cluster/worker/cluster_trial.h"
 #include "devices/block/block_image.h"
 #include "host/disks/managed_disks.h"
 #include "host/guest/machine_freeze.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
-#include "host/machines/restore_check.h"
+#include "host/machines/machine_trial.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_seal.h"
@@ -333,24 +334,6 @@ static int snapshot_op_create(struct snapshot_op *op, struct error *err)
     return snapshot_op_save(op, &op->location.home, err);
 }
 
-// Checks what the machine needs for its start, besides the disks that a restore replaces.
-static int restore_check_start(const struct machine_config *config, bool runs, struct error *err)
-{
-    const char *const images[] = {config->kernel, config->initrd};
-    for (size_t i = 0; i < sizeof(images) / sizeof(images[0]); i++) {
-        auto_close int fd =
-            images[i] ? path_open(images[i], O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0) : -1;
-        if (images[i] && fd < 0)
-            return error_set_errno(err, -fd, "the machine couldn't start without '%s'", images[i]);
-    }
-    int r = 0;
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        r = pool_activate(config->disks[i].path, err);
-    if (!r)
-        r = machine_files_check_host(config, err);
-    return r ? r : restore_check_networks(config, runs ? config : NULL, err);
-}
-
 // Clears `base` for disks without an overlay map. Such a disk doesn't need its base: it is a
 // reflink copy, or a migration has copied it in full.
 static void snapshot_op_forget_unused_bases(struct machine_config *config)
@@ -428,8 +411,11 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
         if (!managed_disk_is_file(&(struct disk_config){.path = next.disks[i].path}) &&
             !machine_config_find_path(&op->config, next.disks[i].path))
             machine_config_remove_disk(&next, i);
-    if (!r)
-        r = restore_check_start(&next, json_is_true(json_object_get(op->request, "runs")), err);
+    // vm.check_restart tries the start of a machine that runs, on the host where it would start.
+    json_auto_t *tried = NULL;
+    if (!r && !json_is_true(json_object_get(op->request, "runs")) &&
+        cluster_trial_run(op->request, &tried, err) != 0)
+        r = error_prefix(err, "the machine couldn't start");
     if (!r)
         r = restore_check_disks(op, &home, err);
     return r ? r : snapshot_restore_check(&home, op->name, err);
@@ -643,12 +629,17 @@ bool cluster_restore_is_named(const char *request)
 }
 
 static int restore_replace(const struct snapshot_dir *location, int job, const char *name,
-                           uint64_t epoch, struct error *err)
+                           uint64_t epoch, const char *runtime_dir, struct error *err)
 {
     struct snapshot_restore restore;
     int r = snapshot_restore_begin(&restore, &location->home, name, err);
-    if (!r)
-        r = restore_check_start(location->home.config, false, err);
+    // The machine's last process may still be ending. After the commit, there is no way back.
+    struct machine_trial trial = {.runtime_dir = runtime_dir,
+                                  .predecessor = location->home.config,
+                                  .is_managed = true,
+                                  .new_disks = UINT32_MAX};
+    if (!r && snapshot_restore_try(&restore, &trial, err) != 0)
+        r = error_prefix(err, "the machine couldn't start");
     if (!r)
         r = snapshot_restore_claim(&restore, err);
     if (!r) // the locks keep the machine from starting until the files are replaced
@@ -666,7 +657,7 @@ static int restore_replace(const struct snapshot_dir *location, int job, const c
 }
 
 int cluster_restore_disks(const struct machine_config *config, const char *request,
-                          struct error *err)
+                          const char *runtime_dir, struct error *err)
 {
     char name[NAME_LIMIT + 1];
     struct snapshot_dir location;
@@ -680,7 +671,7 @@ int cluster_restore_disks(const struct machine_config *config, const char *reque
         return job;
     printf("copies the disks of the snapshot '%s'\n", name);
     fflush(stdout);
-    return job_end(job, restore_replace(&location, job, name, epoch, err), err);
+    return job_end(job, restore_replace(&location, job, name, epoch, runtime_dir, err), err);
 }
 
 bool snapshot_op_memory_fits(const struct machine_config *then, const struct machine_config *now)

@@ -65,7 +65,7 @@ void cluster_restore_format(const char *snapshot, uint64_t epoch, char *out, siz
 bool cluster_restore_is_named(const char *request);
 // Replaces the disks of a stopped machine. Returns 0 or -errno with a message.
 int cluster_restore_disks(const struct machine_config *config, const char *request,
-                          struct error *err);
+                          const char *runtime_dir, struct error *err);
 // Call it before each start. Completes a restore that was interrupted. `request` may be NULL.
 // `state` returns the file from which the machine continues, or "" if it boots.
 int cluster_restore_before_start(const struct machine_config *config, const char *request,

@@ -8,8 +8,6 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/files/confined_path.h"
-#include "base/files/free_space.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/options.h"
@@ -18,12 +16,8 @@
 #include "cluster/worker/cluster_inventory.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
-#include "host/disks/managed_disks.h"
+#include "cluster/worker/cluster_trial.h"
 #include "host/images/catalogue.h"
-#include "host/machines/image_check.h"
-#include "host/machines/restore_check.h"
-#include "host/machines/run_record.h"
-#include "host/machines/running_disks.h"
 #include "host/pools/volumes.h"
 
 enum { PATH_SIZE = 32 };
@@ -159,64 +153,9 @@ static int worker_print_space(json_t *facts, struct error *err)
     return 0;
 }
 
-static int worker_check_same_files(const char *runtime_dir, const char *name, struct error *err)
+static int worker_try_start(json_t *request, json_t **result, struct error *err)
 {
-    auto_config struct machine_config running = {0};
-    struct runtime_dir dir;
-    const int r = runtime_dir_open(&dir, runtime_dir, err);
-    if (r)
-        return r;
-    const bool is_known = run_record_describe_running(&dir, name, &running);
-    runtime_dir_close(&dir);
-    return is_known ? running_disks_check_same_files(&running, err) : 0;
-}
-
-// A start writes an epoch file beside each writable disk.
-static int worker_check_space(const char *path, struct error *err)
-{
-    const char *name;
-    struct free_space space;
-    auto_close int dir = path_open_parent(path, &name);
-    if (dir < 0 || free_space_measure(dir, NULL, &space) != 0 || space.available)
-        return 0;
-    return error_set(err, ENOSPC, "the file system of '%s' is full: free some space", path);
-}
-
-// The request has the "description" of the next start, and a "runtime_dir" if the machine runs on
-// this host.
-static int worker_check_files(json_t *request, json_t **result, struct error *err)
-{
-    auto_config struct machine_config config = {0};
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    const uint64_t new_disks = json_field_number(request, "new_disks");
-    const bool is_restore = json_is_true(json_object_get(request, "restore"));
-    int r = machine_config_from_json(&config, json_object_get(request, "description"), ORIGIN_HOST,
-                                     err);
-    const char *runtime_dir = json_field_text(request, "runtime_dir");
-    if (!r && *runtime_dir)
-        r = worker_check_same_files(runtime_dir, config.name, err);
-    // The start creates some new disks, and activates volumes. A restore replaces writable disks.
-    for (unsigned i = config.disk_count; !r && i-- > 0;) {
-        const struct disk_config *disk = &config.disks[i];
-        const bool is_created = (is_restore && !disk->read_only) ||
-                                ((new_disks >> i & 1) && (disk->size || disk->base));
-        const bool is_file = managed_disk_is_file(&(struct disk_config){.path = disk->path});
-        if (is_created && is_file && !disk->base)
-            r = restore_check_directory("the disk", disk->path, err);
-        if (!r && is_file && !disk->read_only)
-            r = worker_check_space(disk->path, err);
-        if (is_created || !is_file)
-            machine_config_remove_disk(&config, i);
-    }
-    if (!r)
-        r = restore_check_files(&config, err);
-    if (!r) // the placement has counted the memory
-        r = restore_check_settings(&config, NULL, err);
-    if (!r && config.kernel)
-        r = image_check_kernel(&config, err);
-    *result = r ? NULL : json_object();
-    return r;
+    return cluster_trial_run(request, result, err);
 }
 
 // Prints the result, or why there is none.
@@ -250,7 +189,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"backup", .run = cluster_backups_run_job},
                  {"read-backups", .ask = cluster_backups_read},
                  {"disks", .ask = cluster_inventory_ask},
-                 {"files", .ask = worker_check_files},
+                 {"trial", .ask = worker_try_start},
                  {"describe", .ask = worker_describe},
                  {"images", .ask = worker_list_images}};
     struct error err = {0};

@@ -12,8 +12,7 @@
 //   backup    cluster_backups_run_job()
 //   read-backups  cluster_backups_read(). Prints {"result": ...}
 //   disks     cluster_inventory_ask(). Prints {"result": ...}
-//   files     checks that this host has the files of a "description", except those "new_disks" (a
-//             mask) that a start creates. Prints {"result": {}}
+//   trial     cluster_trial_run(). Prints {"result": ...}
 //   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
 //   describe  the parameters of `vm.create` for a machine from an image, and the "hosts" of the
 //             cluster. Prints {"result": DESCRIPTION}

@@ -47,19 +47,6 @@ static int lives_at_cpl3(const struct machine_config *config, int fd, bool *answ
     return r;
 }
 
-int image_check_kernel(const struct machine_config *config, struct error *err)
-{
-    struct stat initrd;
-    bool cpl3;
-    if (config->initrd && stat(config->initrd, &initrd) == 0 &&
-        boot_image_check_sizes(0, (uint64_t)initrd.st_size, config->memory, err) != 0)
-        return error_prefix(err, "kernel '%s'", config->kernel);
-    auto_close int fd = path_open(config->kernel, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
-    if (fd < 0)
-        return error_set_errno(err, -fd, "kernel '%s'", config->kernel);
-    return lives_at_cpl3(config, fd, &cpl3, err);
-}
-
 int image_check(const struct runtime_dir *dir, const struct machine_config *config, int kvm_fd,
                 int kernel_fd, struct error *err)
 {

@@ -5,9 +5,6 @@
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
-// Checks that the description's kernel has a known format, and that its initrd isn't larger than
-// the memory. Returns 0 or -errno with a message.
-int image_check_kernel(const struct machine_config *config, struct error *err);
 // If KVM emulates ring 0 on this host, only images that run at CPL 3 are usable. Other images are
 // refused with a message, unless `force` is set. With debug_exit there is only a warning. Returns 0
 // or -errno.

@@ -352,20 +352,13 @@ static void preview_note_addresses(const struct preview *p)
     }
 }
 
-unsigned incoming_check_find_mtu(const struct net_config *net)
-{
-    if (net->kind == NET_NAMED)
-        return network_find_mtu(net->interface);
-    return net_has_tap(net) ? net_tap_mtu(net->interface) : 0;
-}
-
 // A guest's driver reads the MTU only once, and nothing tells the guest of frames that don't fit.
 static void preview_note_mtus(const struct preview *p)
 {
     const struct machine_config *config = &p->description.config;
     for (unsigned i = 0; i < config->net_count && !p->request->offline; i++) {
         const json_int_t former = json_integer_value(json_array_get(p->mtus, i));
-        const unsigned present = incoming_check_find_mtu(&config->nets[i]);
+        const unsigned present = machine_files_find_mtu(&config->nets[i]);
         if (present && former > present)
             json_array_append_new(
                 p->notes,

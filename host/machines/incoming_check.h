@@ -19,7 +19,5 @@ int incoming_check_return(const char *name, int migration, struct error *err);
 // Returns a new JSON string that identifies this boot and network namespace. Processes with equal
 // strings compete for the same ports.
 json_t *incoming_check_network_stack(void);
-// Returns the MTU that a card has or would get on this host, or 0 if the card has none.
-unsigned incoming_check_find_mtu(const struct net_config *net);
 // Appends an error's message to a plan's list of obstacles or notes.
 void incoming_check_append(json_t *list, const struct error *err);

@@ -804,8 +804,9 @@ int incoming_files_open(const struct incoming_files *incoming, const struct mach
     for (size_t i = 0; i < config->disk_count; i++)
         present.disks[i].path = (char *)incoming_disks_path(&incoming->disks, config, (unsigned)i,
                                                             paths + i * PATH_MAX);
-    return own_images ? machine_files_open_unlocked(files, &present, machine_path, false, err)
-                      : machine_files_open_incoming(files, &present, machine_path, err);
+    const struct machine_opening how = {.machine_path = machine_path,
+                                        .without_images = !own_images};
+    return machine_files_open(files, &present, &how, err);
 }
 
 bool incoming_files_replaces_disks(const struct incoming_files *incoming)

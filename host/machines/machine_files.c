@@ -18,8 +18,11 @@
 #include "devices/net/net_tap.h"
 #include "host/disks/disk_files.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/trial_cards.h"
+#include "host/machines/trial_files.h"
 #include "host/networks/macvtap.h"
 #include "host/networks/network.h"
+#include "host/networks/network_check.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/kvm_device.h"
 #include "vmm/disks/disk_epoch.h"
@@ -187,11 +190,30 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
     return r;
 }
 
-static int open_images(struct machine_files *files, const struct machine_config *config, bool lock,
-                       struct error *err)
+// Opens the machine's own UEFI variables, if it has any, without their lock.
+static int open_variables(struct machine_files *files, const struct machine_config *config,
+                          const struct machine_opening *how, struct error *err)
+{
+    if (!how->trial || !config->firmware_vars)
+        return firmware_vars_open(config, &files->vars_fd, err);
+    files->vars_fd = trial_open_variables(how->trial, config, err);
+    return files->vars_fd < 0 ? files->vars_fd : 0;
+}
+
+static int open_firmware(struct machine_files *files, const struct machine_config *config,
+                         const struct machine_opening *how, struct error *err)
+{
+    if (!how->trial || config->firmware != FIRMWARE_UEFI)
+        return firmware_files_open(config, how->locks, &files->kernel_fd, &files->vars_fd, err);
+    int r = open_variables(files, config, how, err);
+    return r ? r : firmware_uefi_open(config, &files->kernel_fd, &files->vars_fd, err);
+}
+
+static int open_images(struct machine_files *files, const struct machine_config *config,
+                       const struct machine_opening *how, struct error *err)
 {
     if (config->firmware) {
-        int r = firmware_files_open(config, lock, &files->kernel_fd, &files->vars_fd, err);
+        int r = open_firmware(files, config, how, err);
         return r < 0 ? r : firmware_vga_open(config, &files->initrd_fd, err);
     }
     if (!config->kernel)
@@ -231,8 +253,7 @@ int machine_files_open_net(const struct net_config *net, const char *machine_pat
     return 0;
 }
 
-static struct network_card machine_files_describe_card(const struct machine_config *config,
-                                                       unsigned index)
+struct network_card machine_files_describe_card(const struct machine_config *config, unsigned index)
 {
     struct network_card card = {.machine = machine_config_network_name(config),
                                 .rules = config->nets[index].rules,
@@ -254,6 +275,13 @@ struct net_addressing machine_files_find_addressing(const struct machine_config 
     struct network_card card = machine_files_describe_card(config, index);
     card.rules = net->rules;
     return network_find_addressing(net->interface, &card);
+}
+
+unsigned machine_files_find_mtu(const struct net_config *net)
+{
+    if (net->kind == NET_NAMED)
+        return network_find_mtu(net->interface);
+    return net_has_tap(net) ? net_tap_mtu(net->interface) : 0;
 }
 
 int machine_files_attach_net(const struct machine_config *config, unsigned index, int fd,
@@ -296,9 +324,10 @@ int machine_files_check_macs(const struct machine_config *config, struct error *
     return r;
 }
 
-static int open_vsock(struct machine_files *files, const char *path, struct error *err)
+static int open_vsock(struct machine_files *files, const char *path,
+                      const struct machine_trial *trial, struct error *err)
 {
-    files->vsock_fd = local_socket_listen(path, err);
+    files->vsock_fd = trial ? trial_listen(trial, path, err) : local_socket_listen(path, err);
     if (files->vsock_fd < 0)
         return error_prefix(err, "vsock");
     return helper_vsock_start(path, &files->vsock_helper_fd, err);
@@ -322,78 +351,74 @@ static int open_shares(struct machine_files *files, const struct machine_config 
     return 0;
 }
 
-static int open_devices(struct machine_files *files, const struct machine_config *config,
-                        const char *machine_path, bool lock_disks, bool at_once, struct error *err)
+static int open_disks(struct machine_files *files, struct machine_config *config,
+                      const struct machine_opening *how, struct error *err)
 {
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        int rc = machine_files_open_disk(&config->disks[i], lock_disks, &files->disks[i], err);
-        if (rc < 0)
-            return rc;
-    }
-    for (unsigned i = 0; i < config->net_count; i++) {
-        const struct net_config *net = &config->nets[i];
-        int *fds = files->net_fds[i];
-        if (net->kind == NET_USER)
-            fds[0] = forwarding_take_back(machine_path, config, net, !at_once);
-        int rc = fds[0] >= 0 ? 0 : machine_files_open_net(net, machine_path, at_once, fds, err);
-        if (rc == 0)
-            rc = machine_files_attach_net(config, i, fds[0], &files->net_facts[i], err);
-        if (rc < 0)
-            return rc;
-    }
-    if (config->vsock.socket) {
-        int rc = open_vsock(files, config->vsock.socket, err);
-        if (rc < 0)
-            return rc;
-    }
+    if (how->trial)
+        return trial_open_disks(how->trial, config, files, err);
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = machine_files_open_disk(&config->disks[i], how->locks, &files->disks[i], err);
+    return r;
+}
+
+static int take_card(struct machine_files *files, const struct machine_config *config,
+                     unsigned index, const struct machine_opening *how, struct error *err)
+{
+    const struct net_config *net = &config->nets[index];
+    int *fds = files->net_fds[index];
+    if (net->kind == NET_USER)
+        fds[0] = forwarding_take_back(how->machine_path, config, net, !how->at_once);
+    int r =
+        fds[0] >= 0 ? 0 : machine_files_open_net(net, how->machine_path, how->at_once, fds, err);
+    return r ? r : machine_files_attach_net(config, index, fds[0], &files->net_facts[index], err);
+}
+
+static int try_card(struct machine_files *files, struct machine_config *config, unsigned index,
+                    struct machine_trial *trial, struct error *err)
+{
+    const int r = trial_open_card(trial, index, &config->nets[index], files->net_fds[index],
+                                  &files->net_facts[index], err);
+    if (r <= 0)
+        return r;
+    config->nets[index].kind = NET_NONE;
+    trial->lacks_devices = true;
+    return 0;
+}
+
+static int open_devices(struct machine_files *files, struct machine_config *config,
+                        const struct machine_opening *how, struct error *err)
+{
+    int r = open_disks(files, config, how, err);
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        r = how->trial ? try_card(files, config, i, how->trial, err)
+                       : take_card(files, config, i, how, err);
+    if (!r && config->vsock.socket)
+        r = open_vsock(files, config->vsock.socket, how->trial, err);
+    if (r)
+        return r;
     files->kvm_fd = kvm_device_open(err);
     return files->kvm_fd < 0 ? files->kvm_fd : 0;
 }
 
-static int open_all(struct machine_files *files, const struct machine_config *config,
-                    const char *machine_path, bool lock_disks, bool at_once, struct error *err)
+int machine_files_open(struct machine_files *files, struct machine_config *config,
+                       const struct machine_opening *how, struct error *err)
 {
+    int r = 0;
     memset(files, 0xff, sizeof(*files)); // all descriptors -1
-    int rc = lock_disks
-                 ? 0
-                 : machine_config_check_no_shares(config, "a cluster can't run the machine", err);
-    if (rc == 0)
-        rc = open_images(files, config, lock_disks, err);
-    if (rc == 0)
-        rc = open_devices(files, config, machine_path, lock_disks, at_once, err);
-    if (rc < 0)
-        machine_files_close(files);
-    return rc;
-}
-
-int machine_files_open(struct machine_files *files, const struct machine_config *config,
-                       const char *machine_path, struct error *err)
-{
-    int r = open_all(files, config, machine_path, true, true, err);
-    if (r)
-        return r;
-    r = open_shares(files, config, err);
+    if (!how->locks && !how->without_images)
+        r = machine_config_check_no_shares(config, "a cluster can't run the machine", err);
+    if (!r && !how->without_images)
+        r = open_images(files, config, how, err);
+    if (!r)
+        r = open_devices(files, config, how, err);
+    if (!r && how->without_images && config->firmware == FIRMWARE_UEFI)
+        r = open_variables(files, config, how, err);
+    if (!r && how->locks)
+        r = open_shares(files, config, err);
     if (r)
         machine_files_close(files);
     return r;
-}
-
-int machine_files_open_unlocked(struct machine_files *files, const struct machine_config *config,
-                                const char *machine_path, bool at_once, struct error *err)
-{
-    return open_all(files, config, machine_path, false, at_once, err);
-}
-
-int machine_files_open_incoming(struct machine_files *files, const struct machine_config *config,
-                                const char *machine_path, struct error *err)
-{
-    memset(files, 0xff, sizeof(*files)); // all descriptors -1
-    int rc = open_devices(files, config, machine_path, false, false, err);
-    if (rc == 0 && config->firmware == FIRMWARE_UEFI)
-        rc = firmware_vars_open(config, &files->vars_fd, err);
-    if (rc < 0)
-        machine_files_close(files);
-    return rc;
 }
 
 int machine_files_check_unmanaged(const struct machine_config *config, struct error *err)

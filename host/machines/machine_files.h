@@ -1,6 +1,8 @@
 // Opens all files of a machine by name, before the machine starts.
 #pragma once
 
+#include "host/machines/machine_trial.h"
+#include "host/networks/network.h"
 #include "vmm/machine.h"
 
 // Creates the disk images that are missing, and enlarges those that are smaller than their
@@ -24,20 +26,23 @@ int machine_files_check_card(const struct machine_config *config, unsigned index
 int machine_files_check_host(const struct machine_config *config, struct error *err);
 // The same for the disks, networks and shared folders alone.
 int machine_files_check_devices(const struct machine_config *config, struct error *err);
-// Opens /dev/kvm and all files of the configuration, starts the servers of shared folders, and
-// locks the disks. On failure, the message names the reason, and no file stays open.
-// `machine_path` is the machine's directory in the runtime directory (vmm/helpers/helper_passt.h).
-int machine_files_open(struct machine_files *files, const struct machine_config *config,
-                       const char *machine_path, struct error *err);
-// Like machine_files_open(), but without locks on the disks, because another process may still use
-// them for a while. With `at_once`, the host's ports must be free now. Refuses shared folders,
-// whose state can't be taken over from another process.
-int machine_files_open_unlocked(struct machine_files *files, const struct machine_config *config,
-                                const char *machine_path, bool at_once, struct error *err);
-// Like machine_files_open(), for an incoming machine. Opens no kernel, initrd or firmware image,
-// and doesn't lock the disks yet.
-int machine_files_open_incoming(struct machine_files *files, const struct machine_config *config,
-                                const char *machine_path, struct error *err);
+
+// How a start opens a machine's files, and what it takes at once.
+struct machine_opening {
+    const char *machine_path; // the machine's directory in the runtime directory
+    // Lock the disks now. Otherwise another process may still use them for a while, and shared
+    // folders are refused, because their state can't be taken over from another process.
+    bool locks;
+    bool at_once;        // the host's ports must be free now
+    bool without_images; // the kernel, the initrd or the firmware come with the machine's state
+    // Take nothing (machine_trial.h). Devices that can't be tried are removed from the description.
+    struct machine_trial *trial;
+};
+// Opens /dev/kvm and all files of the description, and starts the helpers of its devices. On
+// failure, the message names the reason, and no file stays open.
+int machine_files_open(struct machine_files *files, struct machine_config *config,
+                       const struct machine_opening *how, struct error *err);
+
 // Returns -EPERM if a disk of an unmanaged machine has an epoch file, because the disk then belongs
 // to a cluster.
 int machine_files_check_unmanaged(const struct machine_config *config, struct error *err);
@@ -57,3 +62,8 @@ int machine_files_attach_net(const struct machine_config *config, unsigned index
 // `net` says. Changes nothing.
 struct net_addressing machine_files_find_addressing(const struct machine_config *config,
                                                     unsigned index, const struct net_config *net);
+// Returns the MTU that a card has or would get on this host, or 0 if the card has none.
+unsigned machine_files_find_mtu(const struct net_config *net);
+// Describes the card with this index to its named network. The result borrows from `config`.
+struct network_card machine_files_describe_card(const struct machine_config *config,
+                                                unsigned index);

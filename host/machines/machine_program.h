@@ -18,6 +18,8 @@
 //                another host. `disk_bytes`: its new disks are at most this large together. A
 //                command adds {token, insecure, new_disks, allow_images, keep, detach, stdio}, as
 //                in struct receiver.
+//   trial        {description, ...}, as machine_trial.c writes it: the start is only tried. The
+//                description is in here, so that a program which ignores `trial` starts nothing.
 //   grants       {config, directories, nets}, as in struct grants. Without it, the description is
 //                complete, and gives the machine its name.
 //
@@ -39,7 +41,8 @@
 // Otherwise the program ends when the machine runs in the background, or the receiver listens. Its
 // standard output is the answer: {code, text, status, name, address, token}. `code` is 0 or an
 // errno, `text` says what is wrong, and `status` is the exit status. `name` is the started
-// machine's name. A receiver reports the `address` and `token` that the source needs.
+// machine's name. A receiver reports the `address` and `token` that the source needs. A
+// trial reports what is `untried`.
 #pragma once
 
 #include <limits.h>

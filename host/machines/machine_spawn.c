@@ -19,6 +19,7 @@
 #include "host/machines/machine_program.h"
 
 enum { COMMAND_LINE_LIMIT = 8 << 20 };
+enum { OWN_ARGUMENTS = 3 }; // the program, MACHINE_REQUEST_OPTION and its value
 
 // A guest that takes over its machine's process can read that process's environment. So the process
 // only gets what ferry, its helpers and the programs that it starts need. FERRY_DEBUG_* means
@@ -174,7 +175,7 @@ static int spawn_prepare_call(struct spawn_call *call, int request_fd, struct er
         return error_set_errno(err, -r, "reading /proc/self/cmdline");
     for (size_t i = 0; i < length; i++)
         count += !call->line[i];
-    char **next = call->arguments = calloc(count + 4, sizeof(char *));
+    char **next = call->arguments = calloc(OWN_ARGUMENTS + count + 2, sizeof(char *));
     call->environment = environment_select(MACHINE_VARIABLES);
     if (!next || !call->environment)
         return error_set(err, ENOMEM, "out of memory");
@@ -185,6 +186,13 @@ static int spawn_prepare_call(struct spawn_call *call, int request_fd, struct er
     for (size_t at = strlen(call->line) + 1; at < length; at += strlen(call->line + at) + 1)
         *next++ = call->line + at;
     return 0;
+}
+
+static void spawn_free_call(struct spawn_call *call)
+{
+    free(call->arguments);
+    free(call->environment);
+    free(call->line);
 }
 
 // Starts the program with `output` as its standard output. The program inherits this process's
@@ -283,9 +291,7 @@ static int spawn_send(struct spawn_document *d, const struct start_request *requ
     } else if (!r) {
         status = spawn_in_background(&call, request, d->failure, err);
     }
-    free(call.arguments);
-    free(call.environment);
-    free(call.line);
+    spawn_free_call(&call);
     return status;
 }
 
@@ -345,4 +351,29 @@ int machine_spawn_receiver(const struct receiver *receiver, struct error *err)
     spawn_set_text(&d, settings, "new_disks", receiver->new_disks);
     spawn_set(&d, d.object, "receive", settings);
     return spawn_send(&d, &receiver->request, err);
+}
+
+// A trial needs no protection from a logout. It doesn't show its caller's arguments either, by
+// which ferryd would take it for a machine.
+int machine_spawn_trial(const char *runtime_dir, json_t *trial, json_t **answer, struct error *err)
+{
+    struct spawn_document d = spawn_begin(&(struct start_request){.runtime_dir = runtime_dir});
+    struct spawn_call call = {0};
+    spawn_set(&d, d.object, "trial", json_incref(trial));
+    if (d.err.code)
+        *err = d.err;
+    auto_close int fd = d.err.code ? -d.err.code : spawn_write_request(d.object, err);
+    json_decref(d.object);
+    int r = fd < 0 ? fd : spawn_prepare_call(&call, fd, err);
+    if (!r) {
+        call.arguments[OWN_ARGUMENTS] = (char *)"trial";
+        call.arguments[OWN_ARGUMENTS + 1] = NULL;
+        *answer = spawn_ask(&call, err);
+        r = *answer ? 0 : -err->code;
+    }
+    spawn_free_call(&call);
+    if (r || json_field_number(*answer, "status") == STATUS_OK)
+        return r;
+    return error_set(err, (int)json_field_number(*answer, "code") ?: EIO, "%s",
+                     json_field_text(*answer, "text"));
 }

@@ -30,3 +30,6 @@ int machine_spawn_with_memory(const struct machine_config *config, const char *p
                               const struct start_request *request, struct error *err);
 // Waits for machines from other hosts (receiver_command.h). Needs receiver->request.command.
 int machine_spawn_receiver(const struct receiver *receiver, struct error *err);
+// Sends the member "trial" of a start request, for machine_trial_run(). Returns 0 or -errno with a
+// message. The caller releases *answer, which may be NULL.
+int machine_spawn_trial(const char *runtime_dir, json_t *trial, json_t **answer, struct error *err);

@@ -6,6 +6,7 @@
 
 #include "base/options.h"
 #include "host/machines/incoming_files.h"
+#include "host/machines/machine_trial.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/target.h"
 #include "vmm/config/machine_config.h"
@@ -71,7 +72,15 @@ struct start_request {
     // The starter is going to connect to ferry-guest. The process doesn't end before that, so that
     // the starter learns of an early crash, and kills the machine if the starter never comes.
     bool awaits_client;
+    // In the machine's process: it only tries the start, and reports here. NULL for a real start.
+    struct machine_trial *trial;
 };
+
+// Whether a cluster manages the machine. Its trial has no lease.
+static inline bool start_request_is_managed(const struct start_request *request)
+{
+    return request->lease || (request->trial && request->trial->is_managed);
+}
 
 // Gives a machine of a cluster the UUID and the network name from its lease. Does nothing without a
 // lease. Returns 0, or -errno with a message: -EINVAL if the machine has another UUID.

@@ -137,6 +137,12 @@ int host_filter_run(const char *const *arguments, const char *package, filter_wr
     return r || !length ? r : run_program_with_input(arguments, package, text, err);
 }
 
+int host_filter_try(filter_writer *write, const void *opaque, struct error *err)
+{
+    return host_filter_run((const char *const[]){"nft", "--check", "-f", "-", NULL}, "nftables",
+                           write, opaque, err);
+}
+
 int host_filter_commit(filter_writer *write, const void *opaque, struct error *err)
 {
     return host_filter_run((const char *const[]){"nft", "-f", "-", NULL}, "nftables", write, opaque,

@@ -41,6 +41,8 @@ int host_filter_run(const char *const *arguments, const char *package, filter_wr
                     const void *opaque, struct error *err);
 // The same for nft, which applies all of the script or nothing.
 int host_filter_commit(filter_writer *write, const void *opaque, struct error *err);
+// The same, but the kernel discards the changes when it has accepted them.
+int host_filter_try(filter_writer *write, const void *opaque, struct error *err);
 // Returns the output of an nft command in *text, which the caller frees.
 int host_filter_list(const char *options, char **text, struct error *err, const char *format, ...)
     __attribute__((format(printf, 4, 5)));

@@ -470,6 +470,9 @@ int network_check_card(const char *name, const struct network_card *card, struct
     if (lock < 0)
         return lock;
     json_auto_t *ports = network_ports_list(&network, directory);
+    for (size_t i = json_array_size(ports); card->is_successor && i-- > 0;)
+        if (strcmp(json_field_text(json_array_get(ports, i), "machine_uuid"), card->uuid) == 0)
+            json_array_remove(ports, i);
     const json_t *other = json_list_find(ports, "mac", card->mac);
     if (other)
         return error_set(err, EADDRINUSE,

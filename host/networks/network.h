@@ -67,6 +67,8 @@ struct network_card {
     char mac[NET_MAC_TEXT_SIZE];
     struct card_rules rules;
     const char *forwards; // its published ports: "tcp=8080:80,udp=53", or NULL
+    // For a trial start: the machine's present cards, and the ports that they hold, will be gone.
+    bool is_successor;
 };
 
 // Saves the network and brings it up. If `bridge` is empty, or `own_bridge` is set, ferry
@@ -110,6 +112,10 @@ int network_write_notes(const char *name, const json_t *notes, struct error *err
 // Opens a new tap for the network, with 1 or more queues. Brings the network up if needed. The tap
 // carries no frames until network_attach().
 int network_connect(const char *name, unsigned queues, int *fds, struct error *err);
+// For a trial start: tries what network_connect() and network_attach() need, but changes nothing.
+// The tap that it opens belongs to no network.
+int network_try_connect(const char *name, const struct network_card *card, unsigned queues,
+                        int *fds, struct error *err);
 // Gives the card its address, its name in the DNS and its rules, and then connects its tap.
 int network_attach(const char *name, const char *tap, const struct network_card *card,
                    struct error *err);

@@ -307,6 +307,12 @@ static int networks_network_dns_start(const struct network *network, uint32_t ro
     return r;
 }
 
+int network_dns_try(struct error *err)
+{
+    return run_program((const char *const[]){"dnsmasq", "--test", "--conf-file=/dev/null", NULL},
+                       "dnsmasq-base", err);
+}
+
 int network_dns_start(const struct network *network, const char *directory, struct error *err)
 {
     char hosts[PATH_MAX];

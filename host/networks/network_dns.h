@@ -10,6 +10,8 @@
 bool network_dns_is_running(const char *directory);
 // Whether the server is running, and was started with this version's options.
 bool network_dns_is_current(const char *directory);
+// Runs dnsmasq without starting a server.
+int network_dns_try(struct error *err);
 // Replaces a running server.
 int network_dns_start(const struct network *network, const char *directory, struct error *err);
 int network_dns_stop(const char *directory, struct error *err);

@@ -406,23 +406,30 @@ bool network_links_compare(const struct network *network, const struct host_link
     return true;
 }
 
-int network_links_make(const struct network *network, const struct host_links *host,
-                       const json_t *plan, struct error *err)
+int network_links_admit_bridge(const struct network *network, const struct host_links *host,
+                               struct error *err)
 {
-    char link[IFNAMSIZ];
-    int r = 0;
-    network_link_name(network, link);
-    if (host_links_find(host, network->bridge) && !network_links_find_bridge(network, host))
+    const bool exists = host_links_find(host, network->bridge);
+    if (exists && !network_links_find_bridge(network, host))
         return error_set(err, EEXIST,
                          network->own_bridge ? "another program has an interface '%s' already"
                                              : "'%s' is not a bridge",
                          network->bridge);
-    if (!host_links_find(host, network->bridge))
-        r = network->own_bridge
-                ? make_bridge(network, err)
-                : error_set(err, ENODEV,
-                            "there is no bridge '%s': create it first (ip link add %s type bridge)",
-                            network->bridge, network->bridge);
+    if (!exists && !network->own_bridge)
+        return error_set(err, ENODEV,
+                         "there is no bridge '%s': create it first (ip link add %s type bridge)",
+                         network->bridge, network->bridge);
+    return 0;
+}
+
+int network_links_make(const struct network *network, const struct host_links *host,
+                       const json_t *plan, struct error *err)
+{
+    char link[IFNAMSIZ];
+    network_link_name(network, link);
+    int r = network_links_admit_bridge(network, host, err);
+    if (!r && !host_links_find(host, network->bridge))
+        r = make_bridge(network, err);
     if (!r && network->own_bridge && network->subnet.prefix)
         r = network_links_add_address(network, err);
     if (!r && network_has_link(network))
@@ -518,6 +525,11 @@ static int network_links_mark_published(const struct network *network, const cha
         network_write_sysctl(path, "1", NULL);
     return RUN_IP(err, "route", "replace", "broadcast", network_publish_marker(tap, marker), "dev",
                   tap, "table", "local");
+}
+
+int network_links_try(const char *tap, struct error *err)
+{
+    return RUN_IP(err, "link", "set", "dev", tap, "nomaster");
 }
 
 int network_links_attach(const struct network *network, const char *tap, bool publishes,

@@ -25,6 +25,9 @@ const struct host_link *network_links_find_bridge(const struct network *network,
 // Returns whether the bridge, its address or the link differ, and reports that (network_report()).
 bool network_links_compare(const struct network *network, const struct host_links *host,
                            json_t *differences);
+// Fails if the bridge can neither be used nor be created.
+int network_links_admit_bridge(const struct network *network, const struct host_links *host,
+                               struct error *err);
 // Creates the missing interfaces. A new bridge stays down until network_links_enable(), so that no
 // frame passes before the rules exist. `plan` is NULL except for a cluster's network.
 int network_links_make(const struct network *network, const struct host_links *host,
@@ -39,6 +42,8 @@ int network_links_check_uplink(const struct network *network, struct error *err)
 // Connects a tap. With `publishes`, its published ports begin to work (network_publish.h).
 int network_links_attach(const struct network *network, const char *tap, bool publishes,
                          struct error *err);
+// Lets ip configure a tap, which stays down and unconnected.
+int network_links_try(const char *tap, struct error *err);
 // Finds the bridge's address in the network's subnet.
 int network_find_router(const struct network *network, uint32_t *address, struct error *err);
 // Finds the addresses of --peers, without this host's own. The caller releases the array, also

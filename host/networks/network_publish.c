@@ -46,6 +46,7 @@ static bool publish_next(const char **list, struct published *next)
 struct publish_search {
     const char *forwards, *mac;
     struct error *err;
+    const char *predecessor; // the UUID of a machine whose cards don't count, or NULL
 };
 
 // Returns the first port that both lists have, or 0.
@@ -71,6 +72,9 @@ static int publish_search_network(const struct network *network, const char *dir
     json_array_foreach (ports, i, port) {
         const unsigned common =
             publish_find_common(search->forwards, json_field_text(port, "forward"));
+        if (search->predecessor &&
+            strcmp(json_field_text(port, "machine_uuid"), search->predecessor) == 0)
+            continue;
         if (common && strcmp(json_field_text(port, "mac"), search->mac) != 0)
             return error_set(
                 search->err, EADDRINUSE,
@@ -85,7 +89,7 @@ int network_check_unpublished(const char *forwards, const char *mac, struct erro
     auto_close int lock = forwards ? network_lock_if_any() : -1;
     return lock < 0 ? 0
                     : network_visit(publish_search_network,
-                                    &(struct publish_search){forwards, mac, err});
+                                    &(struct publish_search){forwards, mac, err, NULL});
 }
 
 int network_publish_check(const struct network *network, const struct network_card *card,
@@ -108,11 +112,12 @@ int network_publish_check(const struct network *network, const struct network_ca
         // The kernel translates the ports, so no process needs the right to listen there.
         if (port_forward_check_allowed(&one.ports, one.is_tcp, err) == -EADDRNOTAVAIL)
             return -EADDRNOTAVAIL;
-        if (port_forward_check_free(&one.ports, one.is_tcp, err))
+        if (!card->is_successor && port_forward_check_free(&one.ports, one.is_tcp, err))
             return -EADDRINUSE;
     }
     return network_visit(publish_search_network,
-                         &(struct publish_search){card->forwards, card->mac, err});
+                         &(struct publish_search){card->forwards, card->mac, err,
+                                                  card->is_successor ? card->uuid : NULL});
 }
 
 // ---- rules ----

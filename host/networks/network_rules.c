@@ -528,6 +528,11 @@ int network_rules_set(const struct network *network, const char *directory, stru
     return host_filter_commit(rules_write_all, &(struct rules_job){network, directory}, err);
 }
 
+int network_rules_try(const struct network *network, const char *directory, struct error *err)
+{
+    return host_filter_try(rules_write_all, &(struct rules_job){network, directory}, err);
+}
+
 int network_rules_set_ports(const struct network *network, const char *directory, struct error *err)
 {
     return host_filter_commit(rules_write_ports, &(struct rules_job){network, directory}, err);

@@ -12,7 +12,9 @@
 
 // Replaces both tables in one step. `directory` is that of the network.
 int network_rules_set(const struct network *network, const char *directory, struct error *err);
-// The same for the rules of the ports alone, after a port was added.
+// Lets nft and the kernel judge those tables, and changes nothing.
+int network_rules_try(const struct network *network, const char *directory, struct error *err);
+// Like network_rules_set(), for the rules of the ports alone, after a port was added.
 int network_rules_set_ports(const struct network *network, const char *directory,
                             struct error *err);
 int network_rules_remove(const struct network *network, struct error *err);

@@ -332,6 +332,24 @@ int network_apply(const struct network *network, const char *directory, unsigned
     return r;
 }
 
+int network_try_apply(const struct network *network, const char *directory, struct error *err)
+{
+    auto_host_links struct host_links host;
+    int r = host_links_read(&host, err);
+    if (r)
+        return r;
+    const unsigned differing = network_compare_with(network, directory, &host, NULL);
+    if (differing & NETWORK_LINKS)
+        r = network_check_routes(network, &host, err);
+    if (!r && differing & NETWORK_LINKS)
+        r = network_links_admit_bridge(network, &host, err);
+    if (!r)
+        r = network_rules_try(network, directory, err);
+    if (!r && network->dhcp && differing & (NETWORK_DNS | NETWORK_LINKS))
+        r = network_dns_try(err);
+    return r;
+}
+
 int network_take_down(const struct network *network, const char *directory, struct error *err)
 {
     int r = network_firewall_close(network, err);

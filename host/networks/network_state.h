@@ -30,6 +30,9 @@ unsigned network_compare(const struct network *network, const char *directory, j
 enum { NETWORK_TRUST_FORWARDING = NETWORK_ALL_PARTS + 1 };
 int network_apply(const struct network *network, const char *directory, unsigned forced,
                   struct error *err);
+// Runs the programs that network_apply() and a new card need, but lets them change nothing. Returns
+// 0 or -errno with a message.
+int network_try_apply(const struct network *network, const char *directory, struct error *err);
 // Takes back all that network_apply() has changed on the host.
 int network_take_down(const struct network *network, const char *directory, struct error *err);
 // Whether the bridge, the rules and the DHCP server exist.

@@ -233,7 +233,7 @@ static json_t *request_list_mtus(const struct migration_request *q)
 {
     json_t *list = json_array();
     for (unsigned i = 0; i < q->config.net_count; i++)
-        json_array_append_new(list, json_integer(incoming_check_find_mtu(&q->config.nets[i])));
+        json_array_append_new(list, json_integer(machine_files_find_mtu(&q->config.nets[i])));
     return list;
 }
 

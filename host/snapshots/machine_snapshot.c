@@ -7,7 +7,7 @@
 #include "host/machines/machine_descriptions.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/machine_spawn.h"
-#include "host/machines/restore_check.h"
+#include "host/machines/machine_trial.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
@@ -105,6 +105,56 @@ static int machine_snapshot_check_at_home(const struct snapshot_home *home, stru
                : r;
 }
 
+static int machine_snapshot_try(const struct machine_snapshot *request,
+                                struct snapshot_restore *restore, json_t *notes, struct error *err)
+{
+    const struct snapshot_home *home = &restore->home;
+    struct machine_trial trial = {.runtime_dir = home->runtime_dir};
+    struct error why = {0};
+    if (!restore->has_memory && !request->will_boot)
+        return 0;
+    if (home->is_running)
+        trial.predecessor = home->running ? home->running : &restore->before;
+    const int r = snapshot_restore_try(restore, &trial, &why);
+    if (r && !restore->has_memory)
+        return error_set(err, -r, "the machine couldn't start: %s. Nothing was changed",
+                         why.message);
+    if (r)
+        return error_set(err, -r,
+                         "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
+                         "use --disks-only",
+                         why.message);
+    if (*trial.untried)
+        json_array_append_new(notes, json_sprintf("not tried beforehand: %s", trial.untried));
+    return 0;
+}
+
+// Replaces the files of a machine that has ended, and starts it if the snapshot has its memory.
+static int machine_snapshot_replace(const struct machine_snapshot *request,
+                                    struct snapshot_restore *restore, int record, struct error *err)
+{
+    struct machine_snapshot_launch launch = {.runtime_dir = request->runtime_dir,
+                                             .machine = request->machine,
+                                             .snapshot = request->name,
+                                             .config = &restore->continued,
+                                             .record = record};
+    int r = saved_migration_check(request->runtime_dir, request->machine, err);
+    if (r)
+        return r;
+    return restore->has_memory
+               ? snapshot_restore_commit_and_launch(restore, machine_snapshot_launch, &launch, err)
+               : snapshot_restore_commit(restore, err);
+}
+
+// Says what has become of a machine whose restore has failed after the machine was to end.
+static int machine_snapshot_fail(const struct machine_snapshot *request, struct error *err)
+{
+    const char *name = request->machine;
+    if (runtime_dir_is_alive(request->dir, name) == 1)
+        return -err->code;
+    return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
+}
+
 int machine_snapshot_restore(const struct machine_snapshot *request, json_t *notes,
                              struct error *err)
 {
@@ -128,29 +178,28 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
         return r;
     auto_close int record = -1;
     r = snapshot_restore_begin(&restore, &home, name, err);
+    if (!r)
+        r = machine_snapshot_try(request, &restore, notes, err);
     if (!r) // the copying may have taken a long time
         r = machine_snapshot_check_at_home(&home, err);
+    const bool has_begun = !r;
     if (!r && runtime_dir_is_alive(dir, machine) == 1)
         r = kill_machine(dir, machine, err);
     if (!r)
         r = record = saved_migration_open(request->runtime_dir, machine, false, err);
     if (record >= 0)
-        r = saved_migration_check(request->runtime_dir, machine, err);
-    struct machine_snapshot_launch launch = {.runtime_dir = request->runtime_dir,
-                                             .machine = machine,
-                                             .snapshot = name,
-                                             .config = &restore.continued,
-                                             .record = record};
-    if (!r)
-        r = restore.has_memory ? snapshot_restore_commit_and_launch(
-                                     &restore, machine_snapshot_launch, &launch, err)
-                               : snapshot_restore_commit(&restore, err);
+        r = machine_snapshot_replace(request, &restore, record, err);
     if (!r)
         json_array_extend(notes, restore.notes);
     snapshot_restore_end(&restore);
     if (!r) // saved memory belongs to the disks that were replaced
         r = saved_memory_discard(request->runtime_dir, machine, err);
-    if (!r && restore.has_memory && restore.was_running && !request->stays_paused)
-        r = machine_client_call(dir, machine, "resume", NULL, err);
-    return r ? r : restore.has_memory;
+    if (r)
+        return has_begun ? machine_snapshot_fail(request, err) : r;
+    if (restore.has_memory && restore.was_running && !request->stays_paused &&
+        machine_client_call(dir, machine, "resume", NULL, err) != 0) {
+        error_prefix(err, "'%s' is restored, but not resumed (ferry resume %s)", machine, machine);
+        return machine_snapshot_fail(request, err);
+    }
+    return restore.has_memory;
 }

@@ -10,7 +10,6 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
-#include "host/machines/restore_check.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -316,9 +315,6 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
         r = describe_seen_net(&plan->config, source, &seen->cards[i], err);
     if (!r && seen->has_net_none)
         r = machine_config_add_net(&plan->config, "none", err);
-    if (!r)
-        r = restore_check_host(&plan->config, snapshot_cpuid(state),
-                               source->home.is_running ? &source->present : NULL, err);
     snapshot_close(state);
     return r;
 }

@@ -15,8 +15,8 @@ struct restore_plan {
     const struct disk_config *from[MACHINE_DISKS_LIMIT];
 };
 
-// Plans the restore of a snapshot, and changes nothing. With `memory`, it also checks all that the
-// machine needs to continue. Adds a sentence to the array `notes` for each disk that is added or
+// Plans the restore of a snapshot, and changes nothing. With `memory`, the machine gets the devices
+// that its guest has seen. Adds a sentence to the array `notes` for each disk that is added or
 // removed. The caller frees plan->config, even after a failure.
 int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_source *source,
                                bool memory, json_t *notes, struct error *err);

@@ -14,6 +14,7 @@
 //   DIR/NAME/snapshots/.transfer                which snapshots have migrated (transfer_internal.h)
 //   DIR/NAME/restoring                          files that an interrupted restore puts in place
 //   DIR/NAME/restoring.partial                  files that a restore has begun to copy
+//   DIR/NAME/restoring.disk0, ...               links to such copies, during a trial start
 //
 // DIR/NAME is the machine's data directory (saved_machine.h). The machine's disks never depend on a
 // snapshot (docs/internals/snapshots.md).
@@ -122,11 +123,18 @@ struct snapshot_restore {
 // Runs the checks of snapshot_restore_begin(), and writes nothing. Returns 0 or -errno with a
 // message.
 int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err);
-// Checks all that the restored machine needs, and copies the files of the snapshot beside those of
+// Plans the restore, and copies the files of the snapshot beside those of
 // the machine, which can still run. Only qcow2 files are staged at the commit. Returns 0 or -errno
 // with a message.
 int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
                            const char *name, struct error *err);
+// Runs a trial start (host/machines/machine_trial.h) with the staged files, after
+// snapshot_restore_begin(). `trial` only says how the machine runs, and returns what is untried:
+// the description, the files and the memory are those of the restore. Returns 0 or -errno with a
+// message.
+struct machine_trial;
+int snapshot_restore_try(struct snapshot_restore *restore, struct machine_trial *trial,
+                         struct error *err);
 // Whether a cluster's machine has used the disks of this snapshot under a later epoch: 1, 0, or
 // -errno with a message if that can't be determined. A restore in a cluster notes its "epoch" in
 // its record.

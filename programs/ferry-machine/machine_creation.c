@@ -27,6 +27,7 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/run_record.h"
 #include "host/machines/supervisor.h"
+#include "host/machines/trial_files.h"
 #include "host/machines/tuning.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/saved_changes.h"
@@ -52,7 +53,7 @@ static json_t *machine_creation_read_former_exit(const struct process *p)
 int machine_creation_claim(struct process *p, struct error *err)
 {
     int r = runtime_dir_open(&p->dir, p->request->runtime_dir, err);
-    if (r)
+    if (r || p->request->trial)
         return r;
     p->former_exit = machine_creation_read_former_exit(p);
     r = runtime_machine_claim(&p->dir, p->config->name, &p->runtime, err);
@@ -90,6 +91,8 @@ static int listen_at(const struct process *p, const char *file, struct error *er
 int machine_creation_control_socket(struct process *p, struct error *err)
 {
     char path[PATH_MAX];
+    if (p->request->trial)
+        return 0;
     // This one comes first, because the heartbeat keeps the first connection that it can make.
     if (p->request->lease) {
         p->lease_fd = listen_at(p, LEASE_SOCKET, err);
@@ -102,6 +105,8 @@ int machine_creation_control_socket(struct process *p, struct error *err)
 
 int machine_creation_console(struct process *p, struct error *err)
 {
+    if (p->request->trial)
+        return console_hub_create(&p->hub, &p->loop, -1, -1, err);
     int log_fd = runtime_machine_open(&p->runtime, "console.log", O_RDWR | O_CREAT | O_TRUNC, err);
     if (log_fd < 0)
         return log_fd;
@@ -145,8 +150,10 @@ static bool machine_creation_has_named_variables(const struct process *p)
 static int open_epochs(struct process *p, struct error *err)
 {
     const struct machine_lease_params *lease = p->request->lease;
-    if (!lease)
+    if (!start_request_is_managed(p->request))
         return lock_helper_nbd_check_unmanaged(p->config, err);
+    if (!lease)
+        return 0;
     if (machine_creation_has_named_variables(p))
         p->files.vars_owner_fd = variables_owner_open(p->config->firmware_vars);
     int r = lock_helpers_open(p->config, lease->new_disks, &p->files, err);
@@ -174,6 +181,8 @@ static void log_holders(const struct process *p)
 // Prepares control of CPU time. Machines with the backend 'own' need the run queue that they share.
 static int prepare_cpu_time(struct process *p, struct error *err)
 {
+    if (p->request->trial) // it creates no control groups, and doesn't join the run queue
+        return cpu_control_choose(&p->config->cpu_time, &p->cpu.backend, err);
     int r = cpu_control_prepare(&p->config->cpu_time, p->config->cpus, &p->cpu, err);
     if (!r && p->cpu.backend == CPU_BACKEND_OWN) {
         r = runtime_dir_open_run_queue(&p->dir, err);
@@ -193,7 +202,7 @@ static void choose_user(struct process *p, struct sandbox_access *allowed)
     if (allowed->cgroups > 0)
         log_info("sandbox: no user of its own: its control groups belong to root");
     else if (sandbox_user_take(p->runtime.path, &allowed->user, &lock, &why) < 0 ||
-             runtime_machine_give(&p->runtime, allowed->user, &why) < 0)
+             (!p->request->trial && runtime_machine_give(&p->runtime, allowed->user, &why) < 0))
         log_warning("sandbox: no user of its own: %s", why.message);
     if (why.code)
         allowed->user = 0;
@@ -214,7 +223,7 @@ static int machine_creation_open_changes(const struct process *p)
 }
 
 // Enters the sandbox. This happens after the last file is opened by name, and before the first
-// thread starts.
+// thread starts. Returns 1 if a trial can go no further.
 static int enter_sandbox(struct process *p, struct error *err)
 {
     struct sandbox_access allowed = {.machine_dir = p->runtime.fd};
@@ -225,6 +234,8 @@ static int enter_sandbox(struct process *p, struct error *err)
         r = prepare_cpu_time(p, err);
     if (!r)
         r = tuning_bind_process(p->config, err);
+    if (!r && p->request->trial)
+        r = trial_prepare_memory(p->request->trial, p->config, err);
     if (r)
         return r;
     allowed.cgroups =
@@ -234,7 +245,7 @@ static int enter_sandbox(struct process *p, struct error *err)
     p->changes_fd = machine_creation_open_changes(p);
     choose_user(p, &allowed);
     struct error why = {0}; // a machine must start even on a full file system
-    if (run_record_create(&p->dir, p->config, p->ssh_port, &why) != 0)
+    if (!p->request->trial && run_record_create(&p->dir, p->config, p->ssh_port, &why) != 0)
         log_warning("commands will use the machine's saved description: %s", why.message);
     // The runtime directory also contains other machines. From now on this process needs only the
     // machine's own directory.
@@ -248,6 +259,9 @@ static int enter_sandbox(struct process *p, struct error *err)
 // Opens the local files and networks that an incoming machine is allowed to use.
 static int open_granted(struct process *p, struct error *err)
 {
+    const struct machine_opening how = {.without_images = true, .trial = p->request->trial};
+    if (how.trial)
+        return machine_files_open(&p->files, p->config, &how, err);
     return incoming_files_open(&p->incoming_files, p->config, p->runtime.path,
                                p->request->own_images, &p->files, err);
 }
@@ -255,6 +269,8 @@ static int open_granted(struct process *p, struct error *err)
 static int start_supervisor(struct process *p, unsigned new_disks, struct error *err)
 {
     const struct start_request *request = p->request;
+    if (request->trial)
+        return 0;
     const struct supervisor_task task = {
         .config = p->config,
         .runtime_dir = request->runtime_dir,
@@ -395,12 +411,12 @@ static int machine_creation_await_ports(const struct process *p, struct error *e
 static int machine_creation_check_cluster_disks(const struct process *p, bool is_forced,
                                                 struct error *err)
 {
-    if (p->request->lease)
+    if (start_request_is_managed(p->request))
         return 0;
     if (!is_forced)
         return machine_files_check_unmanaged(p->config, err);
     int r = 0;
-    for (unsigned i = 0; i < p->config->disk_count && !r; i++)
+    for (unsigned i = 0; i < p->config->disk_count && !r && !p->request->trial; i++)
         if (!p->config->disks[i].read_only)
             r = disk_epoch_mark_forced(p->config->disks[i].path, err);
     return r;
@@ -409,7 +425,7 @@ static int machine_creation_check_cluster_disks(const struct process *p, bool is
 static int create_restored(struct process *p, struct error *err)
 {
     struct snapshot_file *snapshot = p->request->snapshot;
-    int r = p->request->lease ? 0 : machine_creation_await_ports(p, err);
+    int r = p->request->lease || p->request->trial ? 0 : machine_creation_await_ports(p, err);
     if (!r && p->request->again)
         r = start_supervisor(p, 0, err);
     if (!r)
@@ -432,6 +448,8 @@ static int create_restored(struct process *p, struct error *err)
         machine_files_close(&p->files);
         return r;
     }
+    if (p->request->trial && p->request->trial->lacks_devices)
+        return 0; // the saved state has all devices
     const enum machine_gap_kind clock = p->request->is_clone     ? MACHINE_GAP_OF_CLONE
                                         : p->request->keep_clock ? MACHINE_GAP_NONE
                                                                  : MACHINE_GAP_BY_DATE;
@@ -457,11 +475,22 @@ static void machine_creation_load_secret(const struct process *p)
         login_load_secret(p->config, directory);
 }
 
+// A trial judges the disks by their own paths, before it turns to the staged files.
+static int machine_creation_try_disks(struct process *p, struct error *err)
+{
+    const bool is_forced = !p->request->snapshot && p->config->force;
+    int r = machine_creation_check_cluster_disks(p, is_forced, err);
+    return r ? r : trial_prepare_disks(p->request->trial, p->config, err);
+}
+
 int machine_creation_machine(struct process *p, struct error *err)
 {
+    struct machine_trial *trial = p->request->trial;
+    const struct machine_config *predecessor =
+        trial ? machine_trial_local_predecessor(trial) : NULL;
     int prepared = host_path_check_machine(p->config, err);
     if (!prepared)
-        prepared = tuning_check_host(p->config, NULL, err) ?: activate_disks(p, err);
+        prepared = tuning_check_host(p->config, predecessor, err) ?: activate_disks(p, err);
     if (p->request->lease)
         p->ssh_port = p->saving.former_ssh_port;
     if (!prepared && p->request->lease)
@@ -472,7 +501,11 @@ int machine_creation_machine(struct process *p, struct error *err)
     if (p->request->incoming)
         return create_incoming(p, err);
     bool is_forced = p->request->snapshot && p->request->force;
-    int taken = is_forced ? 0 : machine_files_check_macs(p->config, err);
+    int taken = 0;
+    if (trial) // it tries the addresses when it opens the cards
+        taken = machine_creation_try_disks(p, err);
+    else if (!is_forced)
+        taken = machine_files_check_macs(p->config, err);
     if (taken)
         return taken;
     // A cluster's description keeps a base that the restored disk may no longer need. This creates
@@ -499,9 +532,11 @@ int machine_creation_machine(struct process *p, struct error *err)
     firmware_choose(p->config);
     // A managed machine may have to wait for its disks, so they aren't locked yet. Its ports must
     // be free now, because nothing would report that the machine is waiting for a port.
-    r = p->request->lease
-            ? machine_files_open_unlocked(&p->files, p->config, p->runtime.path, true, err)
-            : machine_files_open(&p->files, p->config, p->runtime.path, err);
+    const struct machine_opening how = {.machine_path = p->runtime.path,
+                                        .locks = !start_request_is_managed(p->request),
+                                        .at_once = true,
+                                        .trial = trial};
+    r = machine_files_open(&p->files, p->config, &how, err);
     if (r)
         return r;
     if (p->request->boot_files)

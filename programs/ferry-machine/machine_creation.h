@@ -67,7 +67,8 @@ struct process {
 
 // The steps of a start, in order: claim a name in the runtime directory, then create the console,
 // the control socket, and the machine with its files. The claim comes first, because it decides
-// which process may run this machine. Disks are locked after the claim.
+// which process may run this machine. Disks are locked after the claim. A trial start runs the
+// same steps, but takes nothing. Its last step returns 1 if it ends early without a failure.
 int machine_creation_claim(struct process *p, struct error *err);
 int machine_creation_console(struct process *p, struct error *err);
 int machine_creation_control_socket(struct process *p, struct error *err);

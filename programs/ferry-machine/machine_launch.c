@@ -5,6 +5,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -15,6 +16,9 @@
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry-machine/machine_process.h"
 
+// A trial gets more time than its slowest helper may take to start. Its helpers end at once.
+enum { TRIAL_LIMIT_SECONDS = 150, TRIAL_HELPERS_SECONDS = 5 };
+
 // ---- in a new process ----
 
 // The child sends this report to its parent. Both run the same program, so the layout matches.
@@ -22,12 +26,17 @@ struct start_report {
     int status;
     char name[NAME_LIMIT + 1];
     struct error err;
+    char untried[TRIAL_UNTRIED_SIZE];
 };
 
-static void start_report_send(int *fd, int status, const char *name, const struct error *err)
+// `trial` is NULL for a real start.
+static void start_report_send(int *fd, int status, const char *name,
+                              const struct machine_trial *trial, const struct error *err)
 {
     struct start_report report = {.status = status, .err = *err};
     snprintf(report.name, sizeof(report.name), "%s", name);
+    if (trial)
+        memcpy(report.untried, trial->untried, sizeof(report.untried));
     // The starter may have ended already. That must not end the machine.
     signal(SIGPIPE, SIG_IGN);
     if (write(*fd, &report, sizeof(report)) < 0)
@@ -43,7 +52,7 @@ static void on_detached_start(void *opaque, const char *name)
     // can be unmounted.
     if (chdir("/") != 0)
         log_debug("chdir() failed: keeping the current working directory");
-    start_report_send(opaque, STATUS_OK, name, &none);
+    start_report_send(opaque, STATUS_OK, name, NULL, &none);
 }
 
 // Runs in the child and becomes the machine. The only descriptors that it keeps from the caller are
@@ -79,9 +88,11 @@ static int run_detached(struct machine_config *config, struct start_request *req
     // variable.
     // cppcheck-suppress autoVariables
     request->opaque = &report;
+    if (request->trial)
+        alarm(TRIAL_LIMIT_SECONDS);
     int status = machine_process_run(config, request, &err);
     if (report >= 0)
-        start_report_send(&report, status, config->name, &err);
+        start_report_send(&report, status, config->name, request->trial, &err);
     return status;
 }
 
@@ -97,17 +108,35 @@ static int await_report(int fd, pid_t child, const struct start_request *request
     if (n != sizeof(report)) {
         int how = 0;
         waitpid(child, &how, 0);
-        if (WIFSIGNALED(how))
+        if (request->trial && WIFSIGNALED(how) && WTERMSIG(how) == SIGALRM)
+            error_set(err, ETIMEDOUT, "the start hangs: does the machine's storage answer?");
+        else if (WIFSIGNALED(how))
             error_set(err, EIO, "the machine's process was killed by signal %d", WTERMSIG(how));
         else
             error_set(err, EIO, "the machine's process ended without a message");
         return failure;
     }
+    if (request->trial)
+        memcpy(request->trial->untried, report.untried, sizeof(report.untried));
     if (report.status != STATUS_OK)
         *err = report.err;
     else if (request->started)
         request->started(request->opaque, report.name);
     return report.status;
+}
+
+// Waits for a trial's process and for its helpers, of which this process is the subreaper. The real
+// start may need the ports and locks that they have opened.
+static void machine_launch_await_trial(void)
+{
+    const struct timespec limit = {.tv_sec = TRIAL_HELPERS_SECONDS};
+    sigset_t child_ended;
+    sigemptyset(&child_ended);
+    sigaddset(&child_ended, SIGCHLD);
+    sigprocmask(SIG_BLOCK, &child_ended, NULL);
+    for (pid_t ended; (ended = waitpid(-1, NULL, WNOHANG | __WALL)) >= 0;)
+        if (!ended && sigtimedwait(&child_ended, NULL, &limit) < 0 && errno == EAGAIN)
+            return;
 }
 
 int machine_launch(struct machine_config *config, struct start_request *request, struct error *err)
@@ -130,6 +159,8 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     static const int stops[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
     for (size_t i = 0; request->awaits_client && i < sizeof(stops) / sizeof(stops[0]); i++)
         signal(stops[i], SIG_IGN);
+    if (request->trial)
+        prctl(PR_SET_CHILD_SUBREAPER, 1);
     fflush(NULL);
     pid_t child = fork();
     if (child == 0) {
@@ -142,6 +173,8 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     close(ends[1]);
     int status = child < 0 ? failure : await_report(ends[0], child, request, failure, err);
     close(ends[0]);
+    if (request->trial)
+        machine_launch_await_trial();
     return status;
 }
 

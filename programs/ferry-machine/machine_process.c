@@ -485,7 +485,7 @@ static int process_prepare(struct process *p, struct error *err)
     if (r)
         return r;
     r = machine_set_cpu_time(p->machine, &p->config->cpu_time, &p->cpu, err);
-    if (r)
+    if (r || p->request->trial)
         return r;
     r = create_control(p, err);
     if (r)
@@ -514,7 +514,7 @@ static int process_start(struct process *p, struct error *err)
     int r = process_prepare(p, err);
     if (r && p->request->incoming)
         migration_target_refuse(p->request->incoming, err);
-    if (r)
+    if (r || p->request->trial)
         return r;
     if (p->request->incoming)
         return start_incoming(p, err);
@@ -670,6 +670,10 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         return start_failure_status(config);
     }
     r = process_start(&p, err);
+    if (request->trial) {
+        process_clean_up(&p, SUPERVISOR_NOT_STARTED);
+        return r < 0 ? STATUS_FAILED : STATUS_OK;
+    }
     int status = start_failure_status(config);
     if (!r) {
         malloc_trim(0); // free memory that only the start needed, such as images and strings

@@ -86,7 +86,8 @@ static int machine_program_read_lease(const json_t *object, struct machine_lease
 
 static int machine_program_read_description(struct parsed_request *parsed, struct error *err)
 {
-    const json_t *description = json_object_get(parsed->document, "description");
+    const json_t *trial = json_object_get(parsed->document, "trial");
+    const json_t *description = json_object_get(trial ? trial : parsed->document, "description");
     const json_t *granted = json_object_get(parsed->document, "grants");
     struct grants *grants = &parsed->grants;
     // Read debug_exit first, because it decides the exit status of the errors below.
@@ -191,6 +192,28 @@ static int machine_program_start_new(struct parsed_request *parsed, struct error
     return status;
 }
 
+static int machine_program_try(struct parsed_request *parsed, const json_t *settings,
+                               struct error *err)
+{
+    struct machine_config *config = &parsed->grants.devices;
+    struct start_request *request = &parsed->request;
+    auto_config struct machine_config predecessor = {0};
+    struct machine_trial trial = {.runtime_dir = request->runtime_dir, .config = config};
+    int r = machine_trial_from_json(&trial, settings, &predecessor, err);
+    if (!r && trial.memory_file)
+        r = snapshot_open(&request->snapshot, trial.memory_file, err);
+    if (r)
+        return STATUS_FAILED;
+    request->trial = &trial;
+    request->again = true;
+    const int status = machine_launch(config, request, err);
+    request->trial = NULL;
+    json_object_set_new(parsed->answer, "untried", json_string(trial.untried));
+    if (trial.memory_file)
+        snapshot_close(request->snapshot);
+    return status;
+}
+
 static int machine_program_listen(struct receiver *receiver, json_t *answer, struct error *err)
 {
     char address[sizeof(receiver->params.listen.text)];
@@ -254,6 +277,8 @@ static int machine_program_start(struct parsed_request *parsed, struct error *er
     char state[PATH_MAX] = "";
     if (machine_program_read_request(parsed, err) != 0)
         return start_failure_status(config);
+    if (json_object_get(document, "trial"))
+        return machine_program_try(parsed, json_object_get(document, "trial"), err);
     if (saved)
         return machine_launch_saved(saved, &parsed->request, err);
     if (settings)

@@ -169,7 +169,7 @@ static int machine_saving_check_disks(const struct machine_saving *saving, struc
     const struct start_request *request = saving->request;
     char root[PATH_MAX];
     // Without a data directory, there are no machines that could have left.
-    if (request->lease || !saving->config->disk_count ||
+    if (start_request_is_managed(request) || !saving->config->disk_count ||
         saved_machine_root(request->runtime_dir, root, NULL) != 0)
         return 0;
     const bool force = request->force || saving->config->force;

@@ -1,9 +1,9 @@
 // ferry restart
 #include <stdio.h>
+#include <string.h>
 
-#include "host/disks/inventory.h"
 #include "host/machines/forwarding.h"
-#include "host/machines/restore_check.h"
+#include "host/machines/machine_trial.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
@@ -16,27 +16,30 @@
 #include "programs/ferry/text/output.h"
 #include "programs/libvirt/domains/transient.h"
 
-// The ports are checked only if the run record tells which of them the machine occupies itself.
-static int restart_check_running(const struct runtime_dir *dir, const char *runtime_dir,
-                                 const char *name, const struct machine_config *config,
-                                 struct error *err)
+static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
+                       const struct machine_config *config, struct error *err)
 {
     auto_config struct machine_config running = {0};
     const bool is_known = run_record_describe_running(dir, name, &running);
-    if (is_known && saved_migration_check(runtime_dir, name, NULL) == 0 &&
-        running_disks_check_same_files(&running, err) != 0)
+    struct machine_trial trial = {
+        .runtime_dir = runtime_dir, .config = config, .predecessor = is_known ? &running : config};
+    if (saved_migration_check(runtime_dir, name, NULL) != 0)
+        return error_set(err, EBUSY,
+                         "'%s' is migrating: wait for the migration to finish, or cancel it", name);
+    if (is_known && running_disks_check_same_files(&running, err) != 0)
         return error_prefix(err, "'%s' runs on", name);
-    if (restore_check_restart(config, is_known ? &running : NULL, err) != 0)
+    if (machine_trial_run(&trial, err) != 0)
         return error_prefix(err, "'%s' runs on, because it couldn't start again", name);
+    if (*trial.untried)
+        fprintf(stderr, "note: not tried before '%s' is stopped: %s\n", name, trial.untried);
     return 0;
 }
 
 // Checks that the machine can start again, before it is stopped.
 static int restart_check(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
-                         struct error *err)
+                         bool is_alive, struct error *err)
 {
     struct machine_config config;
-    char root[PATH_MAX];
     if (!saved_machine_exists(runtime_dir, name))
         return error_set(err, ENOENT,
                          "ferry keeps no description of '%s', so it can't start it again: only "
@@ -50,38 +53,48 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
     json_auto_t *labels = r ? NULL : domain_read_labels(runtime_dir, name, &config.uuid);
     if (transient_is_set(labels))
         r = error_set(err, EINVAL, "'%s' is a transient domain: stopping it removes it", name);
-    if (!r)
-        r = saved_machine_root(runtime_dir, root, err) ?: inventory_check_bases(root, &config, err);
-    if (!r && runtime_dir_is_alive(dir, name) == 1)
-        r = restart_check_running(dir, runtime_dir, name, &config, err);
+    if (!r && is_alive)
+        r = restart_try(dir, runtime_dir, name, &config, err);
     machine_config_free(&config);
     return r;
 }
 
-static int stop_if_alive(const struct runtime_dir *dir, const char *name, void *opaque,
-                         struct error *err)
+// Says what has become of the machine, in an error that came after its power button was pressed.
+static int restart_fail_after_stop(const struct runtime_dir *dir, const char *runtime_dir,
+                                   const char *name, struct error *err)
 {
-    const struct vm_options *o = opaque;
-    const char *how;
-    int r = restart_check(dir, o->common.runtime_dir, name, err);
-    return r || runtime_dir_is_alive(dir, name) != 1
-               ? r
-               : stop_machine(dir, o->common.runtime_dir, name, stop_timeout(o), &how, err);
+    if (runtime_dir_is_alive(dir, name) == 1 || saved_migration_check(runtime_dir, name, NULL) != 0)
+        return -err->code;
+    return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
 }
 
-// Former hosts can't go on forwarding to a card whose ports or rules have changed.
-static int restart_start(const struct common_options *common, const char *name,
-                         const struct subcommand *command)
+static int restart_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                        struct error *err)
 {
-    struct runtime_dir dir;
-    struct error err = {0};
-    if (runtime_dir_open(&dir, common->runtime_dir, &err) != 0)
-        return command_fail(command, &err);
-    const unsigned former_hosts = forwarding_count_former_hosts(dir.path, name);
-    int status = start_machine(common, name, command);
-    forwarding_text_note_loss(dir.path, name, former_hosts);
-    runtime_dir_close(&dir);
-    return status;
+    const struct vm_options *o = opaque;
+    const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
+    const bool is_alive = runtime_dir_is_alive(dir, name) == 1;
+    int r = restart_check(dir, runtime_dir, name, is_alive, err);
+    if (r)
+        return r;
+    if (is_alive)
+        r = stop_machine(dir, runtime_dir, name, stop_timeout(o), &how, err);
+    if (r == -ESRCH && !machine_client_has_migrated(dir, name, NULL)) { // it has ended meanwhile
+        *err = (struct error){0};
+        r = 0;
+    }
+    if (r)
+        return restart_fail_after_stop(dir, runtime_dir, name, err);
+    if (strcmp(how, "killed") == 0)
+        fprintf(stderr,
+                "warning: '%s' was killed, because its guest didn't shut down in time (see "
+                "--timeout)\n",
+                name);
+    // Former hosts can't go on forwarding to a card whose ports or rules have changed.
+    const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
+    r = start_machine(&o->common, name, err);
+    forwarding_text_note_loss(dir->path, name, former_hosts);
+    return r && is_alive ? restart_fail_after_stop(dir, runtime_dir, name, err) : r;
 }
 
 static int restart_start_in_cluster(struct vm_options start, const char *name, struct error *err)
@@ -126,16 +139,9 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 static int restart_run(const struct subcommand *command, void *values, struct error *err)
 {
     struct vm_options *o = values;
-    int status = STATUS_OK;
     o->wait |= !command->cluster_only;
-    for (char **name = o->common.arguments; *name; name++) {
-        char *one[] = {*name, NULL};
-        int r = machine_access_each(command, &o->common, one, stop_if_alive, restart_in_cluster, o);
-        if (!r && !o->common.in_cluster)
-            r = restart_start(&o->common, *name, command);
-        status = r ? r : status;
-    }
-    return status;
+    return machine_access_each(command, &o->common, o->common.arguments, restart_here,
+                               restart_in_cluster, o);
 }
 
 static const struct option_spec options[] = {
@@ -144,7 +150,8 @@ const struct subcommand command_restart = {
     .name = "restart",
     .arguments = "NAME...",
     .summary = "restarts machines, which applies the changes from `ferry set`",
-    .details = "If you interrupt the command after the shutdown, the machine stays stopped: use "
+    .details = "A trial start comes first. If it fails, the machine runs on.\n"
+               "If you interrupt the command after the shutdown, the machine stays stopped: use "
                "`ferry start`.",
     .examples = "ferry restart web\n",
     .options = options,

@@ -9,6 +9,8 @@
 #include "host/machines/device_calls.h"
 #include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/machine_trial.h"
+#include "host/machines/run_record.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
@@ -518,6 +520,22 @@ static int set_change_machine(struct change *change, struct error *err)
                : 0;
 }
 
+// Only warns, because the user may remove the obstacle before the next start.
+static void set_try_next_start(const struct change *change)
+{
+    auto_config struct machine_config running = {0};
+    struct machine_trial trial = {.runtime_dir = change->set->common.runtime_dir,
+                                  .config = &change->config};
+    struct error why = {0};
+    if (change->client)
+        trial.predecessor = run_record_describe_running(change->dir, change->name, &running)
+                                ? &running
+                                : &change->config;
+    if (machine_trial_run(&trial, &why) != 0)
+        fprintf(stderr, "warning: the change is saved, but '%s' couldn't start now: %s\n",
+                change->name, why.message);
+}
+
 static int set_one(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
 {
     struct set_options *o = opaque;
@@ -548,6 +566,8 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         json_decref(change.report);
         if (!r)
             set_note_mounts(&change);
+        if (!r)
+            set_try_next_start(&change);
         if (!r && change.restart != UNCHANGED)
             start_note_boot((enum restart_policy)change.restart);
     }

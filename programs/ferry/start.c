@@ -53,30 +53,37 @@ static int start_from_memory(const char *runtime_dir, const char *name, int form
     return STATUS_OK;
 }
 
-static int start_one(const struct start_options *o, const char *name,
-                     const struct subcommand *command)
+// Returns an exit status.
+static int start_saved(const struct start_options *o, const char *name, struct error *err)
 {
-    struct error err = {0};
     int format = o->vm.common.format;
     struct start_request request = {.runtime_dir = o->vm.common.runtime_dir,
-                                    .command = o->attach ? command->name : NULL,
+                                    .command = o->attach ? command_start.name : NULL,
                                     .foreground = o->attach,
                                     .started = o->attach ? NULL : output_running,
                                     .opaque = &format,
                                     .force = o->force,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
-    int status = !o->attach && saved_memory_find(request.runtime_dir, name) == SAVED_MEMORY_OWN_FILE
-                     ? start_from_memory(request.runtime_dir, name, format, &err)
-                     : machine_spawn_saved(name, &request, &err);
+    return !o->attach && saved_memory_find(request.runtime_dir, name) == SAVED_MEMORY_OWN_FILE
+               ? start_from_memory(request.runtime_dir, name, format, err)
+               : machine_spawn_saved(name, &request, err);
+}
+
+static int start_one(const struct start_options *o, const char *name,
+                     const struct subcommand *command)
+{
+    struct error err = {0};
+    const int status = start_saved(o, name, &err);
     if (err.code)
         command_fail(command, &err);
     return status;
 }
 
-int start_machine(const struct common_options *common, const char *name,
-                  const struct subcommand *command)
+int start_machine(const struct common_options *common, const char *name, struct error *err)
 {
-    return start_one(&(struct start_options){.vm.common = *common}, name, command);
+    if (start_saved(&(struct start_options){.vm.common = *common}, name, err) == STATUS_OK)
+        return 0;
+    return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
 }
 
 // ---- at boot ----

@@ -245,15 +245,11 @@ static int prepare_own_vars(const struct machine_config *config, int vars_fd,
                      config->firmware_vars);
 }
 
-static int open_uefi(const struct machine_config *config, bool lock, int *code_fd, int *vars_fd,
-                     struct error *err)
+int firmware_uefi_open(const struct machine_config *config, int *code_fd, int *vars_fd,
+                       struct error *err)
 {
     const struct uefi_files *files = choose_uefi();
-    int r = firmware_vars_open(config, vars_fd, err);
-    if (r == 0 && *vars_fd >= 0 && lock)
-        r = firmware_vars_lock(config, *vars_fd, err);
-    if (r == 0 && *vars_fd >= 0)
-        r = prepare_own_vars(config, *vars_fd, &files, err);
+    int r = *vars_fd >= 0 ? prepare_own_vars(config, *vars_fd, &files, err) : 0;
     if (r < 0)
         return r;
     *code_fd = open_firmware(files->code, "ovmf", err);
@@ -272,7 +268,11 @@ int firmware_files_open(const struct machine_config *config, bool lock, int *cod
         *code_fd = open_firmware(firmware_find_file(bios_files), "seabios", err);
         return *code_fd < 0 ? *code_fd : 0;
     }
-    int r = open_uefi(config, lock, code_fd, vars_fd, err);
+    int r = firmware_vars_open(config, vars_fd, err);
+    if (r == 0 && *vars_fd >= 0 && lock)
+        r = firmware_vars_lock(config, *vars_fd, err);
+    if (r == 0)
+        r = firmware_uefi_open(config, code_fd, vars_fd, err);
     if (r < 0) {
         if (*code_fd >= 0)
             close(*code_fd);

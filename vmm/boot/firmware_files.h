@@ -17,6 +17,10 @@ int firmware_check_installed(enum firmware firmware, struct error *err);
 // the package's, for reading. Both belong to the caller. Nothing stays open on failure.
 int firmware_files_open(const struct machine_config *config, bool lock, int *code_fd, int *vars_fd,
                         struct error *err);
+// The part of that for UEFI, after the caller has opened the machine's own variables as *vars_fd,
+// which is -1 if there are none. The caller closes both descriptors, also after a failure.
+int firmware_uefi_open(const struct machine_config *config, int *code_fd, int *vars_fd,
+                       struct error *err);
 // A BIOS needs a VGA BIOS for a screen. That migrates in the place of an initrd.
 static inline bool firmware_needs_vga(const struct machine_config *config)
 {

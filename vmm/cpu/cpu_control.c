@@ -14,8 +14,8 @@
 
 // ---- choice of the backend ----
 
-static int cpu_control_choose(const struct cpu_settings *settings, enum cpu_backend *backend,
-                              struct error *err)
+int cpu_control_choose(const struct cpu_settings *settings, enum cpu_backend *backend,
+                       struct error *err)
 {
     struct error why = {0};
     *backend = settings->backend;
@@ -170,15 +170,6 @@ static int make_core_group(struct error *err)
     if (prctl(PR_SCHED_CORE, PR_SCHED_CORE_CREATE, 0, PR_SCHED_CORE_SCOPE_THREAD_GROUP, 0) != 0)
         return refuse_core_group(err);
     return 0;
-}
-
-int cpu_control_check_host(const struct cpu_settings *settings, unsigned vcpus, struct error *err)
-{
-    uint64_t cookie;
-    if (settings->core_group &&
-        prctl(PR_SCHED_CORE, PR_SCHED_CORE_GET, 0, PR_SCHED_CORE_SCOPE_THREAD, &cookie) != 0)
-        return refuse_core_group(err);
-    return check_affinity(settings, vcpus, err);
 }
 
 static int cpu_control_check(const struct cpu_control *c, const struct cpu_settings *settings,

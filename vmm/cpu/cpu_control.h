@@ -36,10 +36,9 @@ struct cpu_prepared {
     struct cpu_cgroup *cgroup;
 };
 
-// Checks that this host has the CPUs and the core scheduling that the settings ask for. Control
-// groups aren't checked, because a machine's process may get another one than the caller's. Returns
-// 0 or -errno with a message.
-int cpu_control_check_host(const struct cpu_settings *settings, unsigned vcpus, struct error *err);
+// The first step of cpu_control_prepare(), which changes nothing.
+int cpu_control_choose(const struct cpu_settings *settings, enum cpu_backend *backend,
+                       struct error *err);
 // Chooses the backend and creates control groups. The caller opens the run queue. Returns 0, or
 // -ENOTSUP with a message if the requested backend is not available or does not support the
 // settings.

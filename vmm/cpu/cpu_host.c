@@ -78,22 +78,6 @@ int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
                      why.message, text);
 }
 
-int cpu_host_check_model(const char *model_name, unsigned cpus, uint64_t ram_end, struct error *err)
-{
-    struct cpuid_table supported, table = {0};
-    struct cpu_model model;
-    struct kvm kvm = {0};
-    auto_close int fd = -1;
-    int r = cpu_model_parse(model_name, &model, err);
-    if (!r)
-        r = cpu_host_open(&fd, &kvm, &supported, err);
-    if (r)
-        return r;
-    cpuid_widen_model(&supported, ram_end, &model);
-    r = cpuid_build(&supported, &model, cpus, kvm.abilities.tsc_deadline, &table, err);
-    return r ? r : cpuid_check_ram(&table, ram_end, err);
-}
-
 int cpu_host_check(const struct cpuid_table *wanted, const char *model_name, struct error *err)
 {
     struct cpuid_table supported;

@@ -20,8 +20,5 @@ int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
                      const struct cpuid_table *supported, bool tsc_deadline, struct error *err);
 // The same with what /dev/kvm supports. With an empty table, it only checks that KVM is usable.
 int cpu_host_check(const struct cpuid_table *wanted, const char *model_name, struct error *err);
-// Checks that a machine with this model, whose RAM ends at `ram_end`, could boot here.
-int cpu_host_check_model(const char *model_name, unsigned cpus, uint64_t ram_end,
-                         struct error *err);
 // Checks that this user can open KVM, and that it has all that machines need. Returns 0 or -errno.
 int cpu_host_check_kvm(struct error *err);

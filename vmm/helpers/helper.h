@@ -33,6 +33,9 @@ int helper_stream_start(const char *path, bool listens, int *socket, struct erro
 // Does the same for a disk of an NBD server (devices/block/block_nbd.h). Returns -EINVAL with a
 // message if `address` is invalid. The helper reports why there is no connection.
 int helper_nbd_start(const char *address, int *socket, struct error *err);
+// Whether the server has accepted that helper's first connection, but sends no greeting within the
+// limit. The connection stays in the socket.
+bool helper_nbd_is_silent(int socket, const char *address, int limit_ms);
 // Serves an image of a Ceph cluster to the machine, as an NBD server does
 // (vmm/helpers/helper_rbd.c), and waits until it is open. With `lock`, a writable image is locked
 // at once, or this fails. Without it, the image is locked before the first write, or by its lock

@@ -12,6 +12,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/control/descriptor_message.h"
 #include "base/control/local_socket.h"
 #include "base/net/resolve.h"
 #include "base/net/tcp.h"
@@ -229,4 +230,17 @@ int helper_nbd_start(const char *address, int *socket, struct error *err)
     if (r == 0 && nbd.place.fenced)
         memcpy(nbd.key, disk_right_key(), sizeof(nbd.key));
     return r < 0 ? r : helper_start(&request, socket, err);
+}
+
+bool helper_nbd_is_silent(int socket, const char *address, int limit_ms)
+{
+    struct block_nbd_endpoint place;
+    char text[NET_STREAM_TEXT];
+    auto_close int connection = -1;
+    // With TLS, the helper passes the connection on only after the server's greeting.
+    if (poll(&(struct pollfd){.fd = socket, .events = POLLIN}, 1, limit_ms) == 0)
+        return block_nbd_parse(address, &place, NULL) == 0 && place.tls;
+    descriptor_message_receive(socket, text, sizeof(text), &connection, MSG_PEEK | MSG_DONTWAIT);
+    return connection >= 0 &&
+           poll(&(struct pollfd){.fd = connection, .events = POLLIN}, 1, limit_ms) == 0;
 }

@@ -16,7 +16,7 @@ enum {
     AT_HEADER_LENGTH = 100,
     FIELDS_END = 104,
 };
-enum { FEATURE_DATA_FILE = 1 << 2, READ_SIZE = 64 << 10 };
+enum { FEATURE_CORRUPT = 1 << 1, FEATURE_DATA_FILE = 1 << 2, READ_SIZE = 64 << 10 };
 #define EXTENSION_BACKING_FORMAT 0xe2792acau
 
 static uint64_t qcow2_number(const uint8_t *bytes, unsigned count)
@@ -70,8 +70,9 @@ int qcow2_header_parse(const uint8_t *bytes, size_t length, struct qcow2_header 
                          "the qcow2 header is damaged, or its version is neither 2 nor 3");
     header->size = qcow2_number(bytes + AT_SIZE, 8);
     header->is_encrypted = qcow2_number(bytes + AT_ENCRYPTION, 4);
-    header->has_data_file =
-        version == 3 && qcow2_number(bytes + AT_FEATURES, 8) & FEATURE_DATA_FILE;
+    const uint64_t features = version == 3 ? qcow2_number(bytes + AT_FEATURES, 8) : 0;
+    header->has_data_file = features & FEATURE_DATA_FILE;
+    header->is_corrupt = features & FEATURE_CORRUPT;
     return 0;
 }
 

@@ -47,6 +47,7 @@ struct qcow2_task {
     // that ends before the handshake, such a server stays.
     bool has_guest;
     bool is_closed; // the disk's own file isn't locked yet
+    bool is_shared; // a read-only server that doesn't lock the disk's own file
     unsigned layers;
     uint64_t size;
     char image[2048]; // QEMU's name for the whole chain
@@ -371,31 +372,19 @@ static int qcow2_helper_reopen(const struct disk_config *disk, int layer, struct
     return error_set(err, ESTALE, "disk image '%s' has just been replaced", disk->path);
 }
 
-static int qcow2_helper_check_program(const struct disk_config *disk, const char *program,
-                                      struct error *err)
-{
-    if (access(program, X_OK) == 0)
-        return 0;
-    return error_set(err, ENOENT, "the qcow2 disk '%s' needs %s: install the package qemu-utils",
-                     disk->path, program);
-}
-
-int qcow2_helper_check(const struct disk_config *disk, struct error *err)
-{
-    return qcow2_helper_check_program(disk, QEMU_NBD, err);
-}
-
 // Without `files`, waits for the end of the task. The caller closes `files` even after a failure.
 static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task task, int target,
                               struct block_files *files, struct error *err)
 {
     auto_chain struct qcow2_chain chain = {0};
     const char *program = files ? QEMU_NBD : QEMU_IMG;
-    int r = qcow2_helper_check_program(disk, program, err);
-    if (r)
-        return r;
-    r = qcow2_chain_open(&chain, disk, !task.is_closed, err);
-    for (unsigned i = 1; task.is_closed && i < chain.count && !r; i++)
+    if (access(program, X_OK) != 0)
+        return error_set(err, ENOENT,
+                         "the qcow2 disk '%s' needs %s: install the package qemu-utils", disk->path,
+                         program);
+    const bool locks_all = !task.is_closed && !task.is_shared;
+    int r = qcow2_chain_open(&chain, disk, locks_all, err);
+    for (unsigned i = 1; !locks_all && i < chain.count && !r; i++)
         r = qcow2_chain_lock_for_reading(chain.layers[i].fd, chain.layers[i].path, err);
     if (r)
         return r;
@@ -451,19 +440,57 @@ int qcow2_helper_serve(const struct disk_config *disk, bool lock, struct block_f
     return qcow2_helper_start_server(disk, task, files, err);
 }
 
-int qcow2_helper_connect(const struct disk_config *disk, struct block_backend **backend,
-                         struct error *err)
+static int qcow2_helper_open_backend(const struct disk_config *disk, struct qcow2_task task,
+                                     struct block_backend **backend, struct error *err)
 {
     const struct block_file_config config = {.read_only = disk->read_only,
                                              .sector_size = disk->sector_size};
     struct block_files files;
-    int r = qcow2_helper_start_server(disk, (struct qcow2_task){0}, &files, err);
+    int r = qcow2_helper_start_server(disk, task, &files, err);
     if (!r)
         r = block_nbd_create(backend, files.fds[BLOCK_IN_BASE], disk->path, &config, NULL, err);
     if (!r)
         files.fds[BLOCK_IN_BASE] = -1;
     block_files_close(&files);
     return r;
+}
+
+int qcow2_helper_connect(const struct disk_config *disk, struct block_backend **backend,
+                         struct error *err)
+{
+    return qcow2_helper_open_backend(disk, (struct qcow2_task){0}, backend, err);
+}
+
+// A read-only server accepts a file that QEMU has marked as corrupt, and a writing one doesn't.
+static int qcow2_helper_refuse_corrupt(const struct disk_config *disk, struct error *err)
+{
+    struct qcow2_header header;
+    char backing[PATH_MAX];
+    int r = qcow2_chain_peek(disk->path, &header, backing, err);
+    if (r || disk->read_only || !header.is_corrupt)
+        return r;
+    return error_set(err, EINVAL,
+                     "disk image '%s' is marked as corrupt: repair it while its machine is "
+                     "stopped (qemu-img check -r all)",
+                     disk->path);
+}
+
+int qcow2_helper_try(const struct disk_config *disk, struct block_files *files, struct error *err)
+{
+    struct disk_config reading = *disk;
+    struct block_backend *backend;
+    reading.read_only = true;
+    int r =
+        qcow2_helper_open_backend(&reading, (struct qcow2_task){.is_shared = true}, &backend, err);
+    if (r)
+        return r;
+    backend->ops->destroy(backend);
+    r = qcow2_helper_refuse_corrupt(disk, err);
+    if (r)
+        return r;
+    // The machine would refuse a read-only server for a writable disk, but waits for a closed one.
+    const struct qcow2_task task = {.is_shared = true, .is_closed = !disk->read_only};
+    return qcow2_helper_start_server(&reading, task, files, err);
 }
 
 static int qcow2_helper_read(void *backend, uint64_t offset, void *buffer, size_t length)
@@ -476,7 +503,8 @@ int qcow2_helper_probe(const struct disk_config *disk, struct boot_disk *found, 
     struct disk_config reading = *disk;
     struct block_backend *backend;
     reading.read_only = true;
-    int r = qcow2_helper_connect(&reading, &backend, err);
+    int r =
+        qcow2_helper_open_backend(&reading, (struct qcow2_task){.is_shared = true}, &backend, err);
     if (r)
         return r;
     r = boot_disk_probe(found, backend->size, qcow2_helper_read, backend);

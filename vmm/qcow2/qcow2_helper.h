@@ -8,8 +8,6 @@
 #include "vmm/boot/boot_disk.h"
 #include "vmm/config/machine_config.h"
 
-// Only checks that the program which serves the disk is installed.
-int qcow2_helper_check(const struct disk_config *disk, struct error *err);
 // Serves the disk, and waits until the server answers. `files` returns the control socket for
 // block_nbd_create(), and a read-only descriptor of the file. The server ends when that socket is
 // closed, and else is started again. Without `lock`, a writable disk gets its lock and its server
@@ -19,7 +17,10 @@ int qcow2_helper_serve(const struct disk_config *disk, bool lock, struct block_f
 // The same for a command, which uses the backend only with the functions of block_nbd.h.
 int qcow2_helper_connect(const struct disk_config *disk, struct block_backend **backend,
                          struct error *err);
-// Finds out how the disk boots.
+// For a trial start: lets a server open the disk for reading, and returns `files` through which
+// nothing can be written. Locks only the backing files, because a machine may be using the disk.
+int qcow2_helper_try(const struct disk_config *disk, struct block_files *files, struct error *err);
+// Finds out how the disk boots. Locks only the backing files, too.
 int qcow2_helper_probe(const struct disk_config *disk, struct boot_disk *found, struct error *err);
 // Writes what the guest sees to `target`, an empty file that is open for reading and writing. The
 // caller makes the file durable.

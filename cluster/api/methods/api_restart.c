@@ -1,5 +1,5 @@
 // vm.check_restart: finds what would keep a running machine from starting again, so that clients
-// don't stop it for nothing. Any host checks the placement, and the chosen host checks the files.
+// don't stop it for nothing. Any host checks the placement, and the chosen host runs a trial start.
 #include "cluster/api/methods/api_restart.h"
 
 #include <stdio.h>
@@ -50,22 +50,23 @@ static int restart_check_placement(struct api_call *call, const struct machine_e
     return r;
 }
 
-static void restart_check_files(struct api_call *call, const struct machine_entry *entry,
-                                struct error *obstacle)
+static void restart_try_here(struct api_call *call, const struct machine_entry *entry,
+                             struct error *obstacle)
 {
     const struct machine_record *machine = &entry->machine;
-    json_t *next = api_worker_description(call, entry, machine->next ?: machine->description);
-    json_auto_t *result = NULL;
-    if (next) {
-        const json_int_t new_disks = machine_record_new_disks(machine, entry->owner.new_disks);
-        json_t *request = json_pack("{s:o, s:I, s:O*}", "description", next, "new_disks", new_disks,
-                                    "restore", json_object_get(call->params, "restore"));
-        // A migrating machine releases the locks by which the worker recognises its files.
-        if (strcmp(entry->owner.host, call->api->host) == 0 &&
-            machine_may_migrate_live(&call->view, entry))
-            json_object_set_new(request, "runtime_dir", json_string(call->api->dir->path));
-        result = api_ask_worker(call, "files", request, "looking for the machine's files");
-    }
+    const char *next = machine->next ?: machine->description;
+    json_t *request = json_from_fields((struct json_field[]){
+        {"next", api_worker_description(call, entry, next)},
+        {"description", api_worker_description(call, entry, machine->description)},
+        {"runs", json_true()},
+        {"runs_here", json_boolean(strcmp(entry->owner.host, call->api->host) == 0)},
+        {"has_locks", json_boolean(machine_may_migrate_live(&call->view, entry))},
+        {"restore", json_boolean(json_is_true(json_object_get(call->params, "restore")))},
+        {"new_disks", json_integer(machine_record_new_disks(machine, entry->owner.new_disks))},
+        {"runtime_dir", json_string(call->api->dir->path)},
+        {0}});
+    json_auto_t *result =
+        request ? api_ask_worker(call, "trial", request, "trying the machine's start") : NULL;
     if (!result)
         error_set(obstacle, EBUSY, "on host '%s': %s", call->api->host, call->err.message);
 }
@@ -107,7 +108,7 @@ static int restart_find_obstacle(struct api_call *call, const struct machine_ent
     if (r || obstacle->code || !chosen[0])
         return r;
     if (strcmp(chosen, call->api->host) == 0)
-        restart_check_files(call, entry, obstacle);
+        restart_try_here(call, entry, obstacle);
     else
         restart_ask_host(call, entry, chosen, obstacle);
     return 0;

@@ -318,7 +318,9 @@ static int domain_snapshots_restore(struct libvirt_call *call, struct domain *do
                                              .machine = domain->machine,
                                              .name = json_field_text(snapshot, "name"),
                                              .with_hardware = true,
-                                             .stays_paused = call->flags & REVERT_PAUSED};
+                                             .stays_paused = call->flags & REVERT_PAUSED,
+                                             .will_boot =
+                                                 call->flags & (REVERT_RUNNING | REVERT_PAUSED)};
     const struct start_request start = {.runtime_dir = call->runtime_dir,
                                         .paused = request.stays_paused};
     json_auto_t *notes = json_array();
@@ -332,7 +334,8 @@ static int domain_snapshots_restore(struct libvirt_call *call, struct domain *do
     if (r < 0 || !(call->flags & (REVERT_RUNNING | REVERT_PAUSED)))
         return r < 0 ? r : 0;
     if (r == 0 && machine_spawn_saved(domain->machine, &start, call->err) != STATUS_OK) {
-        error_prefix(call->err, "the disks are reverted, but the domain can't start");
+        error_prefix(call->err,
+                     "the disks are reverted, but the domain is stopped, and can't start");
         return -EIO;
     }
     return machine_client_call(call->dir, domain->machine,

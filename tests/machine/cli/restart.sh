@@ -34,7 +34,7 @@ says "a temporary machine isn't started again" 2 "*--rm removes the machine*" ru
 # ---- ferry restart ----
 check "a machine" run web idle
 pid=$(pid_of web)
-says "is restarted" 0 web ferry restart web --timeout 1s
+says "is restarted" 0 "*was killed*web" ferry restart web --timeout 1s
 check "in a new process" runs_again web "$pid"
 ferry kill web >/dev/null
 says "restart starts an ended machine" 0 web ferry restart web
@@ -47,7 +47,7 @@ require "a machine with files" ferry run -d --name needy --kernel "$work/kernel"
 pid=$(pid_of needy)
 for file in kernel data; do
     mv "$work/$file" "$work/away"
-    says "a restart needs the $file" 1 "*'needy' runs on*/$file': No such file*" ferry restart needy --timeout 1ms
+    says "a restart needs the $file" 1 "*'needy' runs on*/$file'*: No such file*" ferry restart needy --timeout 1ms
     mv "$work/away" "$work/$file"
 done
 # refuses REASON SETTING BACK: the setting is saved for the next start, which it would prevent.
@@ -83,7 +83,7 @@ says "a restart doesn't drop a disk whose path another file has taken" 1 "*no lo
 says "nor does a restore overwrite that file" 1 "*no longer the file*" ferry restore needy before --yes
 mv "$work/away" "$work/data" && ferry snapshot rm needy before >/dev/null
 check "and hasn't stopped the machine" [ "$(pid_of needy)" = "$pid" ]
-says "which restarts without those settings" 0 needy ferry restart needy --timeout 1ms
+says "which restarts without those settings" 0 "*needy" ferry restart needy --timeout 1ms
 ferry kill needy >/dev/null && ferry rm needy
 
 truncate -s 1M "$work/backing" "$work/lent"

@@ -1,0 +1,56 @@
+#include "cluster/worker/cluster_trial.h"
+
+#include "base/json_fields.h"
+#include "host/disks/managed_disks.h"
+#include "host/machines/machine_trial.h"
+#include "host/machines/run_record.h"
+#include "host/machines/running_disks.h"
+#include "vmm/runtime_dir.h"
+
+static bool cluster_trial_flag(const json_t *request, const char *key)
+{
+    return json_is_true(json_object_get(request, key));
+}
+
+// The run record also has the devices that were plugged in, and the port for `ferry ssh`.
+static int cluster_trial_describe_predecessor(const json_t *request, const char *name,
+                                              struct machine_config *predecessor, struct error *err)
+{
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, json_field_text(request, "runtime_dir"), err);
+    if (r)
+        return r;
+    const bool is_known = cluster_trial_flag(request, "runs_here") &&
+                          run_record_describe_running(&dir, name, predecessor);
+    runtime_dir_close(&dir);
+    if (!is_known)
+        return machine_config_read(predecessor, json_object_get(request, "description"),
+                                   ORIGIN_HOST, err);
+    return cluster_trial_flag(request, "has_locks")
+               ? running_disks_check_same_files(predecessor, err)
+               : 0;
+}
+
+int cluster_trial_run(const json_t *request, json_t **result, struct error *err)
+{
+    auto_config struct machine_config next = {0}, predecessor = {0};
+    struct machine_trial trial = {.runtime_dir = json_field_text(request, "runtime_dir"),
+                                  .config = &next,
+                                  .predecessor_is_elsewhere =
+                                      !cluster_trial_flag(request, "runs_here"),
+                                  .is_managed = true,
+                                  .new_disks = (unsigned)json_field_number(request, "new_disks")};
+    int r = machine_config_read(&next, json_object_get(request, "next"), ORIGIN_HOST, err);
+    if (!r && cluster_trial_flag(request, "runs")) {
+        r = cluster_trial_describe_predecessor(request, next.name, &predecessor, err);
+        trial.predecessor = &predecessor;
+    }
+    if (r)
+        return r;
+    for (unsigned i = 0; cluster_trial_flag(request, "restore") && i < next.disk_count; i++)
+        if (managed_disk_is_file(&next.disks[i]))
+            trial.replaced_disks |= 1u << i;
+    r = machine_trial_run(&trial, err);
+    *result = r ? NULL : json_pack("{s:s}", "untried", trial.untried);
+    return r;
+}
