@@ -401,7 +401,7 @@ def check_forks():
     return works and not faults
 
 
-# The files that sleep by themselves. None of them tries something again until a time limit: base/retry.h does that.
+# The files that sleep by themselves. Code that tries something again until a time limit uses base/retry.h instead.
 SLEEPS = [
     # The helpers.
     "base/clock.h", "base/retry.h", "base/sleeper.c",
