@@ -784,12 +784,12 @@ static void await_work(struct agent_driver *driver)
 static void *agent_main(void *opaque)
 {
     struct agent_driver *driver = opaque;
-    auto_guard struct network_guard network_guard = {.watch = -1};
+    struct network_guard network_guard = {0};
     while (!atomic_load(&driver->thread.stop)) {
         if (!atomic_load(&driver->lease->agent_busy_since))
             agent_note_progress(driver);
         take_options(driver);
-        host_networks_guard(&driver->thread.sleeper, &network_guard);
+        host_networks_guard(&network_guard);
         if (agent_poll(driver))
             atomic_store(&driver->lease->agent_busy_since, 0);
         await_work(driver);

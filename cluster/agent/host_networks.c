@@ -19,7 +19,6 @@
 #include "base/log.h"
 #include "devices/net/net_mac.h"
 #include "host/networks/network.h"
-#include "host/networks/network_rules.h"
 #include "vmm/config/cluster_description.h"
 
 enum { LINES_SIZE = 1024 };
@@ -79,33 +78,22 @@ static void host_networks_note_any(int directory, const char *name, void *opaque
     *(bool *)opaque = true;
 }
 
-void host_networks_guard(const struct sleeper *sleeper, struct network_guard *guard)
+void host_networks_guard(struct network_guard *guard)
 {
     const uint64_t now = clock_boottime_ns();
     struct error err = {0};
     bool has_networks = false;
-    guard->is_due |= guard->watch >= 0 && network_rules_have_changed(guard->watch);
-    if (guard->watch >= 0 && !guard->is_due && now - guard->checked_at < GUARD_INTERVAL_NS)
+    if (now < guard->due_at)
         return;
     host_networks_visit(host_networks_note_any, &has_networks);
     if (!has_networks)
         return;
-    if (guard->watch < 0) {
-        guard->watch = network_rules_watch();
-        if (guard->watch >= 0)
-            sleeper_add(sleeper, guard->watch);
-    }
     // For a cluster's network, the network driver reports a lasting failure.
     const int r = network_repair_all(&err);
     if (r)
         log_debug("repairing the networks: %s", err.message);
-    guard->is_due = r == -EAGAIN;
-    guard->checked_at = now;
-}
-
-void host_networks_end_guard(struct network_guard *guard)
-{
-    cleanup_close(&guard->watch);
+    if (r != -EAGAIN)
+        guard->due_at = now + GUARD_INTERVAL_NS;
 }
 
 // ---- names ----

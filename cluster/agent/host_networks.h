@@ -8,7 +8,6 @@
 
 #include <jansson.h>
 
-#include "base/sleeper.h"
 #include "cluster/records/view.h"
 
 // Calls visit() with the directory of each network, also of those that belong to the cluster.
@@ -35,14 +34,8 @@ void host_networks_name_machines(const struct record_view *view, bool is_filtere
                                  struct named_machines *named);
 
 struct network_guard {
-    int watch; // begins as -1
-    bool is_due;
-    uint64_t checked_at; // CLOCK_BOOTTIME
+    uint64_t due_at; // CLOCK_BOOTTIME; begins as 0
 };
 
-#define auto_guard __attribute__((cleanup(host_networks_end_guard)))
-void host_networks_end_guard(struct network_guard *guard);
-
-// Repairs all networks of this host that are up, if the host's rules have changed or some seconds
-// have passed. Needs no store. Such a change wakes `sleeper`.
-void host_networks_guard(const struct sleeper *sleeper, struct network_guard *guard);
+// Repairs all networks of this host that are up, if some seconds have passed. Needs no store.
+void host_networks_guard(struct network_guard *guard);

@@ -1,6 +1,7 @@
 #include "host/networks/host_filter.h"
 
 #include <arpa/inet.h>
+#include <endian.h>
 #include <net/if.h>
 #include <string.h>
 // These need the types of <net/if.h>.
@@ -34,7 +35,8 @@ static bool host_filter_search_rule(const void *head, struct netlink_bytes rule,
     return !search->is_found;
 }
 
-bool host_filter_has_rule(const struct filter_chain *chain, const char *whole, const char *part)
+static void host_filter_visit_rules(const struct filter_chain *chain, netlink_visitor *visit,
+                                    void *opaque)
 {
     const struct nfgenmsg head = {.nfgen_family = chain->family};
     const struct netlink_query query = {
@@ -43,9 +45,48 @@ bool host_filter_has_rule(const struct filter_chain *chain, const char *whole, c
         .head = &head,
         .head_size = sizeof(head),
         .attributes = {{NFTA_RULE_TABLE, chain->table}, {NFTA_RULE_CHAIN, chain->name}}};
+    netlink_dump(&query, visit, opaque);
+}
+
+bool host_filter_has_rule(const struct filter_chain *chain, const char *whole, const char *part)
+{
     struct filter_search search = {whole, part, false};
-    netlink_dump(&query, host_filter_search_rule, &search);
+    host_filter_visit_rules(chain, host_filter_search_rule, &search);
     return search.is_found;
+}
+
+// The kernel numbers rules in the order of their creation. The seal's first rule is created last,
+// which doesn't happen when nft loads a listing. So no file needs to remember what was written.
+void host_filter_write_seal(FILE *out, const struct filter_chain *chain, const char *comment)
+{
+    const char *family = chain->family == NFPROTO_BRIDGE ? "bridge" : "ip";
+    fprintf(out, "add chain %s %s %s\n", family, chain->table, chain->name);
+    fprintf(out, "add rule %s %s %s return comment \"%s\"\n", family, chain->table, chain->name,
+            comment);
+    fprintf(out, "insert rule %s %s %s return\n", family, chain->table, chain->name);
+}
+
+struct filter_seal {
+    uint64_t handles[2];
+    unsigned rule_count;
+};
+
+static bool host_filter_read_seal(const void *head, struct netlink_bytes rule, void *opaque)
+{
+    struct filter_seal *seal = opaque;
+    const struct netlink_bytes handle = netlink_find(rule, NFTA_RULE_HANDLE);
+    if (seal->rule_count < 2 && handle.size == sizeof(uint64_t))
+        memcpy(&seal->handles[seal->rule_count], handle.data, handle.size);
+    seal->rule_count++;
+    return true;
+}
+
+bool host_filter_is_sealed(const struct filter_chain *chain, const char *comment)
+{
+    struct filter_seal seal = {0};
+    host_filter_visit_rules(chain, host_filter_read_seal, &seal);
+    return seal.rule_count == 2 && be64toh(seal.handles[0]) > be64toh(seal.handles[1]) &&
+           (!comment || host_filter_has_rule(chain, comment, NULL));
 }
 
 static bool host_filter_add_chain(const void *head, struct netlink_bytes attributes, void *chains)

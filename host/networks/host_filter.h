@@ -19,6 +19,11 @@ struct filter_chain {
 // Whether a rule of the chain has these texts, as an interface, a comment or a chain to which it
 // jumps. `whole` is a whole name, and `part` a part of one. Each may be NULL.
 bool host_filter_has_rule(const struct filter_chain *chain, const char *whole, const char *part);
+// A seal is a chain's only two rules, which show that ferry has written the table itself. A table
+// from a saved rule set may be outdated, and has a broken seal. The first function writes the nft
+// commands for an empty chain. The second one accepts any comment for NULL.
+void host_filter_write_seal(FILE *out, const struct filter_chain *chain, const char *comment);
+bool host_filter_is_sealed(const struct filter_chain *chain, const char *comment);
 // Returns a new array with the chains that see IPv4 packets: "family" ("ip" or "inet"), "table" and
 // "name". Base chains for input and forwarding also have "hook" (that word), and "drops" if that is
 // their policy.

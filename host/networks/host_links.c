@@ -40,6 +40,12 @@ static bool host_links_add_link(const void *head, struct netlink_bytes attribute
     snprintf(link->kind, sizeof(link->kind), "%s", netlink_find_text(info, IFLA_INFO_KIND));
     if (mac.size == sizeof(link->mac))
         memcpy(link->mac, mac.data, mac.size);
+    const struct netlink_bytes source_ports =
+        netlink_find(netlink_find(info, IFLA_INFO_DATA), IFLA_VXLAN_PORT_RANGE);
+    struct ifla_vxlan_port_range range = {0};
+    if (strcmp(link->kind, "vxlan") == 0 && source_ports.size == sizeof(range))
+        memcpy(&range, source_ports.data, sizeof(range));
+    link->last_source_port = ntohs(range.high);
     link->has_stp = host_link_is_bridge(link) &&
                     netlink_find_u32(netlink_find(info, IFLA_INFO_DATA), IFLA_BR_STP_STATE);
     return true;

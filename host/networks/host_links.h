@@ -11,6 +11,7 @@ struct host_link {
     char alias[32]; // may be cut off
     unsigned index, master;
     uint8_t mac[6];
+    uint16_t last_source_port; // of a VXLAN tunnel; 0: the kernel's default
     bool is_up, has_carrier, is_loopback;
     bool has_stp;     // a bridge that runs the spanning tree protocol
     bool has_route;   // it has an IPv4 address, or a route leads through it

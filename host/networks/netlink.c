@@ -75,6 +75,26 @@ int netlink_command(const struct netlink_query *query, uint16_t type, struct net
     return fd < 0 || send(fd, request, size, 0) < 0 ? -errno : 0;
 }
 
+int netlink_subscribe(int protocol, unsigned group)
+{
+    const struct sockaddr_nl events = {.nl_family = AF_NETLINK, .nl_groups = 1u << (group - 1)};
+    const int fd = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK, protocol);
+    if (fd < 0)
+        return -errno;
+    if (bind(fd, (const struct sockaddr *)&events, sizeof(events)) == 0)
+        return fd;
+    const int r = -errno;
+    close(fd);
+    return r;
+}
+
+void netlink_discard_events(int fd)
+{
+    char byte;
+    while (recv(fd, &byte, 1, 0) >= 0 || errno == ENOBUFS)
+        continue;
+}
+
 struct netlink_bytes netlink_find(struct netlink_bytes attributes, uint16_t type)
 {
     struct nlattr one;

@@ -31,6 +31,11 @@ int netlink_dump(const struct netlink_query *query, netlink_visitor *visit, void
 // Sends a command with one nested attribute instead of the query's attributes. The kernel has
 // carried it out when this returns. Returns 0 or -errno, which says nothing about the result.
 int netlink_command(const struct netlink_query *query, uint16_t type, struct netlink_bytes nested);
+// Returns a new descriptor that becomes readable at each event of a group, such as RTNLGRP_LINK, or
+// -errno.
+int netlink_subscribe(int protocol, unsigned group);
+// Reads and forgets all events that have arrived at such a descriptor.
+void netlink_discard_events(int fd);
 
 struct netlink_bytes netlink_find(struct netlink_bytes attributes, uint16_t type);
 // These two return "" and 0 if the attribute is missing. The number keeps its byte order.

@@ -30,6 +30,7 @@
 #include "host/networks/network_publish.h"
 #include "host/networks/network_rules.h"
 #include "host/networks/network_state.h"
+#include "host/networks/port_relay.h"
 
 enum { LOCK_MS = 250, LOCK_PAUSE_MS = 5 };
 
@@ -316,8 +317,12 @@ bool network_was_brought_up(const struct network *network, const char *directory
     auto_host_links struct host_links host = {0};
     if (json_array_size(ports))
         return true;
+    // A reload of the host's firewall may have removed the rules.
     if (!network->own_bridge)
-        return network->filters && !network_rules_are_lost(network);
+        return (network->filters && !network_rules_are_lost(network)) ||
+               network_dns_is_running(directory) ||
+               (network->vxlan && network_links_are_up(network) &&
+                network_links_check_name(network, NULL) == 0);
     return if_nametoindex(network->bridge) && host_links_read(&host, NULL) == 0 &&
            network_links_find_bridge(network, &host);
 }
@@ -457,8 +462,16 @@ int network_attach(const char *name, const char *tap, const struct network_card 
         r = network_links_attach(&network, tap, card->forwards, err);
     if (!r && card->forwards)
         r = network_forwarding_apply(err);
+    const json_t *port = json_list_find(ports, "interface", tap);
     if (!r && network_may_route(&network))
-        network_publish_forget_stale(json_list_find(ports, "interface", tap));
+        network_publish_forget_stale(&network, port);
+    if (!r && port_relay_is_missing(port)) {
+        // Only the card's predecessor can hold a port now. The watcher starts the relay after it.
+        struct error why = {0};
+        const int started = port_relay_start(&network, port, &why);
+        if (started && started != -EADDRINUSE)
+            r = error_set(err, why.code, "%s", why.message);
+    }
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 
@@ -516,6 +529,24 @@ static int network_has_bridge_of(const struct network *other, const char *direct
            strcmp(other->bridge, network->bridge) == 0;
 }
 
+static int network_check_nat_on_bridge(const struct network *network, struct error *err)
+{
+    auto_host_links struct host_links host = {0};
+    if (!network->subnet.prefix)
+        return error_set(err, EINVAL, "NAT on an existing bridge needs the bridge's subnet");
+    const int r = host_links_read(&host, err);
+    if (r)
+        return r;
+    const struct host_link *other = network_links_find_bystander(network, &host, NULL);
+    if (!other)
+        return 0;
+    return error_set(
+        err, EBUSY,
+        "the bridge '%s' has the port '%s', whose routed packets --nat would translate "
+        "or drop, too: leave out --nat, or leave out --bridge",
+        network->bridge, other->name);
+}
+
 int network_settle(struct network *network, struct error *err)
 {
     network->own_bridge |= !*network->bridge;
@@ -523,9 +554,7 @@ int network_settle(struct network *network, struct error *err)
         // An existing bridge may lead to another DHCP server, so only serve DHCP if a subnet was
         // given.
         network->dhcp = network->dhcp && network->subnet.prefix;
-        return network->nat && !network->subnet.prefix
-                   ? error_set(err, EINVAL, "NAT on an existing bridge needs the bridge's subnet")
-                   : 0;
+        return network->nat ? network_check_nat_on_bridge(network, err) : 0;
     }
     if (!*network->bridge)
         snprintf(network->bridge, sizeof(network->bridge), "br-%s", network->name);

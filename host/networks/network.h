@@ -11,6 +11,7 @@
 //   DIR/NAME/plan.json          the plan of a cluster's network (network_cluster.h)
 //   DIR/NAME/addresses, names   the cards of that plan, for dnsmasq
 //   DIR/NAME/leases, dnsmasq.pid
+//   DIR/.watcher, .relays       locks of helpers (network_watcher.h, port_relay.h)
 //   DIR/.firewall-off           exists after `ferry net firewall off`
 //
 // DIR is "networks" in the data directory (base/files/data_dir.h). Interfaces, rules and dnsmasq

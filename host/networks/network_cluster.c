@@ -129,7 +129,9 @@ int network_cluster_check(const struct network *network, const struct network_un
         r = program_check_installed("dnsmasq", "dnsmasq-base", err);
     if (!r)
         r = network_cluster_check_free(network, err);
-    if (r < 0)
+    if (r >= 0)
+        r = network_links_check_name(network, err);
+    if (r)
         return r;
     return network->cluster.uplink[0]
                ? network_links_check_uplink(network, err)

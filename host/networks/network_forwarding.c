@@ -20,6 +20,7 @@
 enum { ON_BY_FERRY = 2 };
 
 static const struct filter_chain guard_chain = {NFPROTO_IPV4, "ferry", "forward"};
+static const struct filter_chain guard_seal = {NFPROTO_IPV4, "ferry", "complete"};
 
 // Each list has names of interfaces.
 struct forwarding_plan {
@@ -117,7 +118,7 @@ static struct forwarding_plan forwarding_make_plan(const struct host_links *host
 
 static bool forwarding_guard_differs(const struct forwarding_plan *plan)
 {
-    return plan->comment[0] ? !host_filter_has_rule(&guard_chain, plan->comment, NULL)
+    return plan->comment[0] ? !host_filter_is_sealed(&guard_seal, plan->comment)
                             : host_filter_has_rule(&guard_chain, NULL, NULL);
 }
 
@@ -176,6 +177,7 @@ static int forwarding_write_guard(FILE *out, const void *opaque, struct error *e
     forwarding_write_names(out, "iifname", plan->opened);
     forwarding_write_names(out, "oifname !=", plan->filtered);
     fputs("counter drop\n}\n}\n", out);
+    host_filter_write_seal(out, &guard_seal, plan->comment);
     return 0;
 }
 

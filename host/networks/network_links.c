@@ -22,6 +22,7 @@
 #include "host/networks/network_publish.h"
 #include "host/networks/wireguard.h"
 
+enum { LAST_SOURCE_PORT = 1023 }; // as in network_tunnel_add()
 enum { MTU = 1500, NUMBER_SIZE = 12, ALIAS_SIZE = 32, RANDOM_MAC_PREFIX = 0x02 };
 
 #define FLOOD_MAC "00:00:00:00:00:00"
@@ -113,11 +114,17 @@ int network_find_router(const struct network *network, uint32_t *address, struct
 
 // ---- the bridge ----
 
-// ferry's own bridges have an alias. That tells them from another program's.
-static const char *network_bridge_alias(const struct network *network, char out[ALIAS_SIZE])
+// ferry's own bridges and links have an alias. That tells them from another program's.
+static const char *network_alias(const struct network *network, char out[ALIAS_SIZE])
 {
     snprintf(out, ALIAS_SIZE, "ferry network %s", network->name);
     return out;
+}
+
+static int network_set_alias(const struct network *network, const char *link, struct error *err)
+{
+    char alias[ALIAS_SIZE];
+    return RUN_IP(err, "link", "set", "dev", link, "alias", network_alias(network, alias));
 }
 
 // All hosts of a cluster's network use the same MAC address for the bridge, and so do unconnected
@@ -137,7 +144,7 @@ static bool network_has_made_bridge(const struct network *network, const struct 
 {
     char text[ALIAS_SIZE];
     uint8_t mac[6] = {RANDOM_MAC_PREFIX};
-    if (strcmp(bridge->alias, network_bridge_alias(network, text)) == 0)
+    if (strcmp(bridge->alias, network_alias(network, text)) == 0)
         return true;
     snprintf(text, sizeof(text), "br-%s", network->name);
     network_derive_bridge_mac(network, mac);
@@ -159,7 +166,7 @@ const struct host_link *network_links_find_bridge(const struct network *network,
 static int make_bridge(const struct network *network, struct error *err)
 {
     uint8_t mac[6] = {RANDOM_MAC_PREFIX};
-    char text[NET_MAC_TEXT_SIZE], mtu[NUMBER_SIZE], alias[ALIAS_SIZE];
+    char text[NET_MAC_TEXT_SIZE], mtu[NUMBER_SIZE];
     int r = random_bytes(mac + 1, sizeof(mac) - 1);
     if (r)
         return error_set_errno(err, -r, "random bytes");
@@ -167,10 +174,7 @@ static int make_bridge(const struct network *network, struct error *err)
     // With multicast snooping, a migrated machine would miss multicasts until its next IGMP report.
     r = RUN_IP(err, "link", "add", "name", network->bridge, "address", net_mac_format(mac, text),
                "mtu", network_mtu_text(network, mtu), "type", "bridge", "mcast_snooping", "0");
-    network_bridge_alias(network, alias);
-    if (!r)
-        r = RUN_IP(err, "link", "set", "dev", network->bridge, "alias", alias);
-    return r;
+    return r ? r : network_set_alias(network, network->bridge, err);
 }
 
 static int network_links_add_address(const struct network *network, struct error *err)
@@ -179,6 +183,50 @@ static int network_links_add_address(const struct network *network, struct error
     const struct subnet first = {network->subnet.address + 1, network->subnet.prefix};
     subnet_format(&first, address);
     return RUN_IP(err, "address", "replace", address, "dev", network->bridge);
+}
+
+// ---- whose link it is ----
+
+// The links of version 0.3.0 have no alias. Those are known by the bridge of which they are a port,
+// or by the unusual source ports of ferry's tunnels.
+static bool network_has_made_link(const struct network *network, const struct host_links *host,
+                                  const struct host_link *link)
+{
+    char alias[ALIAS_SIZE];
+    const struct host_link *bridge = network_links_find_bridge(network, host);
+    if (*link->alias)
+        return strcmp(link->alias, network_alias(network, alias)) == 0;
+    if (network->own_bridge && bridge && link->master == bridge->index)
+        return true;
+    return link->last_source_port == LAST_SOURCE_PORT;
+}
+
+// Returns the network's link, or NULL if it is missing, or another program's has its name.
+static const struct host_link *network_find_link(const struct network *network,
+                                                 const struct host_links *host)
+{
+    char name[IFNAMSIZ];
+    network_link_name(network, name);
+    const struct host_link *link = network_has_link(network) ? host_links_find(host, name) : NULL;
+    if (!link || network_link_is_uplink(network))
+        return link;
+    return network_has_made_link(network, host, link) ? link : NULL;
+}
+
+int network_links_check_name(const struct network *network, struct error *err)
+{
+    char name[IFNAMSIZ];
+    auto_host_links struct host_links host = {0};
+    network_link_name(network, name);
+    if (!network_has_link(network) || !if_nametoindex(name))
+        return 0;
+    const int r = host_links_read(&host, err);
+    if (r || network_find_link(network, &host))
+        return r;
+    return error_set(err, EEXIST,
+                     "the interface '%s' exists already, and ferry hasn't made it: rename or "
+                     "delete that interface, or give the network another name",
+                     name);
 }
 
 // ---- the tunnel ----
@@ -203,7 +251,9 @@ static bool network_is_own_address(const struct ifaddrs *all, const char *text)
     return is_own;
 }
 
-int network_resolve_peers(const struct network *network, json_t **peers, struct error *err)
+// Finds the addresses of --peers, without this host's own. The caller releases the array, also
+// after an error.
+static int network_resolve_peers(const struct network *network, json_t **peers, struct error *err)
 {
     char address[SUBNET_ADDRESS_SIZE];
     struct ifaddrs *all;
@@ -224,10 +274,13 @@ int network_resolve_peers(const struct network *network, json_t **peers, struct 
     return r;
 }
 
-static int network_tunnel_read_peers(const char *tunnel, json_t *peers, struct error *err)
+int network_links_read_peers(const struct network *network, json_t *peers, struct error *err)
 {
-    char address[INET6_ADDRSTRLEN];
+    char tunnel[IFNAMSIZ], address[INET6_ADDRSTRLEN];
     auto_free char *lines = NULL;
+    network_link_name(network, tunnel);
+    if (!if_nametoindex(tunnel))
+        return 0;
     int r = run_program_within(
         (const char *const[]){"bridge", "fdb", "show", "dev", tunnel, "state", "permanent", NULL},
         "iproute2", NETWORK_PROGRAM_MS, &lines, err);
@@ -255,12 +308,10 @@ static void network_tunnel_write_peers(FILE *out, const struct network *network,
 
 int network_links_set_peers(const struct network *network, const json_t *peers, struct error *err)
 {
-    char tunnel[IFNAMSIZ];
     json_auto_t *present = json_array();
     auto_free char *commands = NULL;
     size_t length = 0;
-    network_link_name(network, tunnel);
-    int r = network_tunnel_read_peers(tunnel, present, err);
+    int r = network_links_read_peers(network, present, err);
     FILE *out = open_memstream(&commands, &length);
     if (out) {
         network_tunnel_write_peers(out, network, "append", peers, present);
@@ -299,6 +350,8 @@ static int network_tunnel_make(const struct network *network, const char *tunnel
     int r = peers ? 0 : network_resolve_peers(network, &peers, err);
     if (!r && !if_nametoindex(tunnel))
         r = network_tunnel_add(network, tunnel, json_field_text(plan, "local"), err);
+    if (!r)
+        r = network_set_alias(network, tunnel, err);
     return r ? r : network_links_set_peers(network, peers, err);
 }
 
@@ -361,7 +414,9 @@ static int network_uplink_make(const struct network *network, const char *link, 
     if (r || !network->cluster.vlan)
         return r;
     r = RUN_IP(err, "link", "set", "dev", network->cluster.uplink, "up");
-    return r || if_nametoindex(link) ? r : network_uplink_add_vlan(network, link, err);
+    if (!r && !if_nametoindex(link))
+        r = network_uplink_add_vlan(network, link, err);
+    return r ? r : network_set_alias(network, link, err);
 }
 
 // ---- all ----
@@ -382,7 +437,7 @@ bool network_links_compare(const struct network *network, const struct host_link
     char name[IFNAMSIZ];
     network_link_name(network, name);
     const struct host_link *bridge = network_links_find_bridge(network, host);
-    const struct host_link *link = host_links_find(host, name);
+    const struct host_link *link = network_find_link(network, host);
     if (!bridge && !network->own_bridge)
         network_report(differences, NETWORK_FAULT, "create the bridge, and run `ferry net up`",
                        "the bridge %s is missing", network->bridge);
@@ -406,8 +461,8 @@ bool network_links_compare(const struct network *network, const struct host_link
     return true;
 }
 
-int network_links_admit_bridge(const struct network *network, const struct host_links *host,
-                               struct error *err)
+int network_links_admit(const struct network *network, const struct host_links *host,
+                        struct error *err)
 {
     const bool exists = host_links_find(host, network->bridge);
     if (exists && !network_links_find_bridge(network, host))
@@ -419,7 +474,9 @@ int network_links_admit_bridge(const struct network *network, const struct host_
         return error_set(err, ENODEV,
                          "there is no bridge '%s': create it first (ip link add %s type bridge)",
                          network->bridge, network->bridge);
-    return 0;
+    json_auto_t *peers = NULL;
+    const int r = network_links_check_name(network, err);
+    return r ? r : network_resolve_peers(network, &peers, err);
 }
 
 int network_links_make(const struct network *network, const struct host_links *host,
@@ -427,7 +484,7 @@ int network_links_make(const struct network *network, const struct host_links *h
 {
     char link[IFNAMSIZ];
     network_link_name(network, link);
-    int r = network_links_admit_bridge(network, host, err);
+    int r = network_links_admit(network, host, err);
     if (!r && !host_links_find(host, network->bridge))
         r = make_bridge(network, err);
     if (!r && network->own_bridge && network->subnet.prefix)
@@ -488,12 +545,28 @@ int network_links_down(const struct network *network, struct error *err)
     auto_host_links struct host_links host;
     int r = host_links_read(&host, err);
     network_link_name(network, link);
-    if (!r && network_has_link(network) && !network_link_is_uplink(network) &&
-        host_links_find(&host, link))
+    if (!r && !network_link_is_uplink(network) && network_find_link(network, &host))
         r = RUN_IP(err, "link", "delete", link);
     return !r && network->own_bridge && network_links_find_bridge(network, &host)
                ? RUN_IP(err, "link", "delete", network->bridge)
                : r;
+}
+
+const struct host_link *network_links_find_bystander(const struct network *network,
+                                                     const struct host_links *host,
+                                                     const json_t *ports)
+{
+    const struct host_link *bridge = network_links_find_bridge(network, host);
+    const struct host_link *own_link = network_find_link(network, host);
+    if (!bridge || network->own_bridge || !network->nat)
+        return NULL;
+    for (size_t i = 0; i < host->link_count; i++) {
+        const struct host_link *link = &host->links[i];
+        if (link->master == bridge->index && link != own_link && strcmp(link->kind, "dummy") != 0 &&
+            !json_list_find(ports, "interface", link->name))
+            return link;
+    }
+    return NULL;
 }
 
 // A bridge without an address of its own takes the lowest one of its ports, and the host's
@@ -514,19 +587,6 @@ static int network_keep_bridge_address(const struct network *network, struct err
                   net_mac_format(bridge->mac, mac));
 }
 
-static int network_links_mark_published(const struct network *network, const char *tap,
-                                        struct error *err)
-{
-    char marker[SUBNET_ADDRESS_SIZE], path[64];
-    // Connections to localhost leave through the bridge. The network's rules keep the guests away
-    // from those addresses. If the setting is read-only, the host's other addresses still work.
-    snprintf(path, sizeof(path), "ipv4/conf/%s/route_localnet", network->bridge);
-    if (network->own_bridge)
-        network_write_sysctl(path, "1", NULL);
-    return RUN_IP(err, "route", "replace", "broadcast", network_publish_marker(tap, marker), "dev",
-                  tap, "table", "local");
-}
-
 int network_links_try(const char *tap, struct error *err)
 {
     return RUN_IP(err, "link", "set", "dev", tap, "nomaster");
@@ -536,12 +596,15 @@ int network_links_attach(const struct network *network, const char *tap, bool pu
                          struct error *err)
 {
     const unsigned index = if_nametoindex(tap);
-    char settings[64];
+    char settings[64], marker[SUBNET_ADDRESS_SIZE];
     snprintf(settings, sizeof(settings), "mtu %u address fe:ff:ff:%02x:%02x:%02x",
              net_tap_mtu(network->bridge), index >> 16 & 0xff, index >> 8 & 0xff, index & 0xff);
     network_interface_silence(tap);
     int r = network->own_bridge ? 0 : network_keep_bridge_address(network, err);
     if (!r)
         r = network_links_add_port(network, tap, settings, network->filters, err);
-    return r || !publishes ? r : network_links_mark_published(network, tap, err);
+    if (r || !publishes)
+        return r;
+    return RUN_IP(err, "route", "replace", "broadcast", network_publish_marker(tap, marker), "dev",
+                  tap, "table", "local");
 }

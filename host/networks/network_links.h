@@ -25,9 +25,17 @@ const struct host_link *network_links_find_bridge(const struct network *network,
 // Returns whether the bridge, its address or the link differ, and reports that (network_report()).
 bool network_links_compare(const struct network *network, const struct host_links *host,
                            json_t *differences);
-// Fails if the bridge can neither be used nor be created.
-int network_links_admit_bridge(const struct network *network, const struct host_links *host,
-                               struct error *err);
+// Fails if the bridge or the link can neither be used nor be created.
+int network_links_admit(const struct network *network, const struct host_links *host,
+                        struct error *err);
+// Returns -EEXIST with a message if another program's interface has the name of the link.
+int network_links_check_name(const struct network *network, struct error *err);
+// The rules of --nat decide about all that the host routes to and from a bridge. For a network with
+// NAT on the user's bridge, returns a port of the bridge that isn't the network's, or NULL. `ports`
+// is from network_ports_list().
+const struct host_link *network_links_find_bystander(const struct network *network,
+                                                     const struct host_links *host,
+                                                     const json_t *ports);
 // Creates the missing interfaces. A new bridge stays down until network_links_enable(), so that no
 // frame passes before the rules exist. `plan` is NULL except for a cluster's network.
 int network_links_make(const struct network *network, const struct host_links *host,
@@ -37,6 +45,9 @@ int network_links_enable(const struct network *network, struct error *err);
 int network_links_down(const struct network *network, struct error *err);
 // Sets the addresses to which the tunnel sends broadcasts, and frames for unknown receivers.
 int network_links_set_peers(const struct network *network, const json_t *peers, struct error *err);
+// Appends those addresses to the array `peers`. Unlike the names in --peers, they can be read while
+// the host's DNS is down. A missing tunnel has none.
+int network_links_read_peers(const struct network *network, json_t *peers, struct error *err);
 // Checks that the uplink of a cluster's network can be used, without harm to the host.
 int network_links_check_uplink(const struct network *network, struct error *err);
 // Connects a tap. With `publishes`, its published ports begin to work (network_publish.h).
@@ -46,8 +57,5 @@ int network_links_attach(const struct network *network, const char *tap, bool pu
 int network_links_try(const char *tap, struct error *err);
 // Finds the bridge's address in the network's subnet.
 int network_find_router(const struct network *network, uint32_t *address, struct error *err);
-// Finds the addresses of --peers, without this host's own. The caller releases the array, also
-// after an error.
-int network_resolve_peers(const struct network *network, json_t **peers, struct error *err);
 // Writes a setting below /proc/sys/net.
 int network_write_sysctl(const char *path, const char *value, struct error *err);

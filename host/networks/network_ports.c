@@ -14,10 +14,7 @@
 #include "host/networks/network_links.h"
 #include "host/networks/network_publish.h"
 
-enum {
-    PORT_PATH_SIZE = PATH_MAX + IFNAMSIZ + 8,
-    PORT_LINE_SIZE = 1024
-}; // dnsmasq reads no longer lines
+enum { PORT_PATH_SIZE = PATH_MAX + IFNAMSIZ + 8 };
 
 void network_write_host_name(const char *machine, char *out)
 {
@@ -55,7 +52,7 @@ void network_ports_forget(const char *directory, const char *tap)
 // may be missing.
 static json_t *network_port_read(const char *directory, const char *tap)
 {
-    char line[PORT_LINE_SIZE], mac[NET_MAC_TEXT_SIZE], machine[NAME_LIMIT + 1];
+    char line[NETWORK_PORT_LINE_SIZE], mac[NET_MAC_TEXT_SIZE], machine[NAME_LIMIT + 1];
     int end = 0;
     if (bounded_read_file(line, sizeof(line), "%s/hosts/%s", directory, tap) <= 0 ||
         sscanf(line, "%17[^,],%*s # %40s%n", mac, machine, &end) != 2)
@@ -78,7 +75,7 @@ static int network_port_write(const struct network *network, const char *directo
     if (card->forwards)
         json_object_set_new(rules, "forward", json_string(card->forwards));
     auto_free char *text = json_dumps(rules, JSON_COMPACT);
-    if (text && strlen(text) > PORT_LINE_SIZE - 2 * NAME_LIMIT - 80)
+    if (text && strlen(text) > NETWORK_PORT_LINE_SIZE - 2 * NAME_LIMIT - 80)
         return error_set(err, E2BIG, "the card has too many ports and rules: join some to ranges");
     network_write_host_name(card->machine, host);
     FILE *file = fopen(network_port_path(directory, tap, path), "we");

@@ -6,6 +6,8 @@
 
 #include "host/networks/network.h"
 
+enum { NETWORK_PORT_LINE_SIZE = 1024 }; // of a port's file; dnsmasq reads no longer lines
+
 // Returns a new array with an object for each port: "name", "machine_uuid", "interface", "mac", the
 // members of its struct card_rules, and "forward" if it publishes ports. Removes the files of
 // machines that have ended.

@@ -3,6 +3,7 @@
 #include <netinet/in.h>
 #include <string.h>
 // These need the types of <netinet/in.h>.
+#include <linux/netfilter/nf_conntrack_tcp.h>
 #include <linux/netfilter/nfnetlink.h>
 #include <linux/netfilter/nfnetlink_conntrack.h>
 #include <linux/rtnetlink.h>
@@ -12,18 +13,11 @@
 #include "host/networks/host_links.h"
 #include "host/networks/netlink.h"
 #include "host/networks/network_internal.h"
+#include "host/networks/network_links.h"
 #include "host/networks/network_ports.h"
-#include "vmm/helpers/port_forward.h"
+#include "host/networks/port_relay.h"
 
-struct published {
-    struct port_forward ports;
-    uint32_t address; // of the host; 0: all
-    bool is_tcp;
-};
-
-// Takes the next entry from a list such as "tcp=8080:80,udp=53". Skips those without numbers, and
-// those for IPv6, which only passt has.
-static bool publish_next(const char **list, struct published *next)
+bool network_publish_next(const char **list, struct published_ports *next)
 {
     while (*list && **list) {
         char entry[PORT_FORWARD_SIZE + 8];
@@ -41,25 +35,38 @@ static bool publish_next(const char **list, struct published *next)
     return false;
 }
 
+static bool publish_is_loopback(uint32_t address)
+{
+    return address >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
+}
+
 // ---- checks ----
 
 struct publish_search {
     const char *forwards, *mac;
+    json_t *inherited; // gets the lists of ports that cards with this MAC address publish; or NULL
     struct error *err;
     const char *predecessor; // the UUID of a machine whose cards don't count, or NULL
 };
 
+// Returns the first port of the range that the list has, too, or 0.
+static unsigned publish_find_overlap(const struct published_ports *range, const char *list)
+{
+    for (struct published_ports other; network_publish_next(&list, &other);)
+        if (range->is_tcp == other.is_tcp &&
+            (!range->address || !other.address || range->address == other.address) &&
+            range->ports.first <= other.ports.last && other.ports.first <= range->ports.last)
+            return range->ports.first > other.ports.first ? range->ports.first : other.ports.first;
+    return 0;
+}
+
 // Returns the first port that both lists have, or 0.
 static unsigned publish_find_common(const char *list, const char *other_list)
 {
-    struct published a, b;
-    while (publish_next(&list, &a)) {
-        for (const char *rest = other_list; publish_next(&rest, &b);)
-            if (a.is_tcp == b.is_tcp && (!a.address || !b.address || a.address == b.address) &&
-                a.ports.first <= b.ports.last && b.ports.first <= a.ports.last)
-                return a.ports.first > b.ports.first ? a.ports.first : b.ports.first;
-    }
-    return 0;
+    unsigned common = 0;
+    for (struct published_ports range; !common && network_publish_next(&list, &range);)
+        common = publish_find_overlap(&range, other_list);
+    return common;
 }
 
 static int publish_search_network(const struct network *network, const char *directory,
@@ -75,7 +82,9 @@ static int publish_search_network(const struct network *network, const char *dir
         if (search->predecessor &&
             strcmp(json_field_text(port, "machine_uuid"), search->predecessor) == 0)
             continue;
-        if (common && strcmp(json_field_text(port, "mac"), search->mac) != 0)
+        if (strcmp(json_field_text(port, "mac"), search->mac) == 0)
+            json_array_append(search->inherited, json_object_get(port, "forward"));
+        else if (common)
             return error_set(
                 search->err, EADDRINUSE,
                 "port %u of this host is already in use: the machine '%s' publishes it", common,
@@ -87,15 +96,34 @@ static int publish_search_network(const struct network *network, const char *dir
 int network_check_unpublished(const char *forwards, const char *mac, struct error *err)
 {
     auto_close int lock = forwards ? network_lock_if_any() : -1;
-    return lock < 0 ? 0
-                    : network_visit(publish_search_network,
-                                    &(struct publish_search){forwards, mac, err, NULL});
+    if (lock < 0)
+        return 0;
+    port_relay_await_ended();
+    return network_visit(publish_search_network,
+                         &(struct publish_search){.forwards = forwards, .mac = mac, .err = err});
+}
+
+// Checks the ports of the range that none of the `inherited` lists has.
+static int publish_check_free(const struct published_ports *range, const json_t *inherited,
+                              struct error *err)
+{
+    for (unsigned port = range->ports.first; port <= range->ports.last; port++) {
+        struct published_ports one = *range;
+        bool is_inherited = false;
+        one.ports.first = one.ports.last = (uint16_t)port;
+        for (size_t i = 0; i < json_array_size(inherited) && !is_inherited; i++)
+            is_inherited =
+                publish_find_overlap(&one, json_string_value(json_array_get(inherited, i)));
+        if (!is_inherited && port_forward_check_free(&one.ports, one.is_tcp, err))
+            return -EADDRINUSE;
+    }
+    return 0;
 }
 
 int network_publish_check(const struct network *network, const struct network_card *card,
                           bool has_address, struct error *err)
 {
-    struct published one;
+    struct published_ports one;
     if (!card->forwards)
         return 0;
     if (!network_may_route(network) || !network->filters)
@@ -104,20 +132,20 @@ int network_publish_check(const struct network *network, const struct network_ca
                          "a new network with --nat, or add --net user");
     if (!has_address)
         return error_set(err, ENOTSUP, "a published port needs the card's address: add ip=ADDRESS");
-    for (const char *rest = card->forwards; publish_next(&rest, &one);) {
-        if (one.address >> 24 == IN_LOOPBACKNET && !network->own_bridge)
-            return error_set(err, ENOTSUP,
-                             "only a network with a bridge of its own publishes ports at %s",
-                             one.ports.address);
-        // The kernel translates the ports, so no process needs the right to listen there.
-        if (port_forward_check_allowed(&one.ports, one.is_tcp, err) == -EADDRNOTAVAIL)
-            return -EADDRNOTAVAIL;
-        if (!card->is_successor && port_forward_check_free(&one.ports, one.is_tcp, err))
-            return -EADDRINUSE;
+    json_auto_t *inherited = json_array();
+    struct publish_search search = {.forwards = card->forwards,
+                                    .mac = card->mac,
+                                    .inherited = inherited,
+                                    .err = err,
+                                    .predecessor = card->is_successor ? card->uuid : NULL};
+    int r = network_visit(publish_search_network, &search);
+    port_relay_await_ended();
+    for (const char *rest = card->forwards; !r && network_publish_next(&rest, &one);) {
+        r = port_forward_check_allowed(&one.ports, one.is_tcp, err);
+        if (!r && !card->is_successor)
+            r = publish_check_free(&one, inherited, err);
     }
-    return network_visit(publish_search_network,
-                         &(struct publish_search){card->forwards, card->mac, err,
-                                                  card->is_successor ? card->uuid : NULL});
+    return r;
 }
 
 // ---- rules ----
@@ -129,7 +157,7 @@ const char *network_publish_marker(const char *tap, char out[SUBNET_ADDRESS_SIZE
     return subnet_format_address(FIRST + if_nametoindex(tap) % COUNT, out);
 }
 
-static void publish_write_target(FILE *out, const char *address, const struct published *one)
+static void publish_write_target(FILE *out, const char *address, const struct published_ports *one)
 {
     const struct port_forward *ports = &one->ports;
     fprintf(out, "dnat to %s", address);
@@ -147,10 +175,12 @@ static void publish_write_port(FILE *out, const json_t *port)
 {
     const char *address = json_field_text(port, "ip");
     char marker[SUBNET_ADDRESS_SIZE];
-    struct published one;
+    struct published_ports one;
     network_publish_marker(json_field_text(port, "interface"), marker);
     for (const char *rest = json_field_text(port, "forward");
-         *address && publish_next(&rest, &one);) {
+         *address && network_publish_next(&rest, &one);) {
+        if (publish_is_loopback(one.address))
+            continue;
         if (one.address)
             fprintf(out, "ip daddr %s ", one.ports.address);
         fprintf(out,
@@ -183,7 +213,8 @@ struct publish_end {
 struct publish_sweep {
     const struct host_links *host;
     const char *forwards;
-    uint32_t address; // of the card
+    uint32_t address;     // of the card
+    bool spares_loopback; // route_localnet still serves the connections of version 0.3.0
 };
 
 static const struct nfgenmsg publish_ipv4 = {.nfgen_family = AF_INET};
@@ -218,8 +249,10 @@ static bool publish_is_local(const struct host_links *host, uint32_t address)
 static unsigned publish_find_target(const struct publish_sweep *sweep, bool is_tcp,
                                     struct publish_end asked)
 {
-    struct published one;
-    for (const char *rest = sweep->forwards; publish_next(&rest, &one);)
+    struct published_ports one;
+    if (publish_is_loopback(asked.address))
+        return 0;
+    for (const char *rest = sweep->forwards; network_publish_next(&rest, &one);)
         if (one.is_tcp == is_tcp && asked.port >= one.ports.first && asked.port <= one.ports.last &&
             (one.address ? one.address == asked.address
                          : publish_is_local(sweep->host, asked.address)))
@@ -243,19 +276,68 @@ static bool publish_sweep_connection(const void *head, struct netlink_bytes entr
     const bool reaches_card = reached.address == sweep->address && asked.address != sweep->address;
     // A TCP client notices a dead connection, and makes a new one.
     const bool is_stale = reaches_card ? reached.port != target : target && !is_tcp;
-    if (is_stale) {
+    if (is_stale && !(sweep->spares_loopback && is_tcp && publish_is_loopback(asked.address))) {
         const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_DELETE);
         netlink_command(&query, CTA_TUPLE_ORIG, original);
     }
     return true;
 }
 
-void network_publish_forget_stale(const json_t *port)
+void network_publish_forget_stale(const struct network *network, const json_t *port)
 {
     const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
     auto_host_links struct host_links host = {0};
     struct publish_sweep sweep = {&host, json_field_text(port, "forward"),
-                                  subnet_parse_address(json_field_text(port, "ip"))};
+                                  subnet_parse_address(json_field_text(port, "ip")),
+                                  network_publish_has_localnet(network)};
     if (sweep.address && (!*sweep.forwards || host_links_read(&host, NULL) == 0))
         netlink_dump(&query, publish_sweep_connection, &sweep);
+}
+
+// ---- the setting of version 0.3.0 ----
+
+bool network_publish_has_localnet(const struct network *network)
+{
+    return network->own_bridge && host_read_sysctl("ipv4/conf/%s/route_localnet", network->bridge);
+}
+
+struct publish_localnet_search {
+    const json_t *ports;
+    bool is_found;
+};
+
+static bool publish_search_localnet(const void *head, struct netlink_bytes entry, void *opaque)
+{
+    struct publish_localnet_search *search = opaque;
+    char address[SUBNET_ADDRESS_SIZE];
+    const struct netlink_bytes tcp =
+        netlink_find(netlink_find(entry, CTA_PROTOINFO), CTA_PROTOINFO_TCP);
+    const struct netlink_bytes state = netlink_find(tcp, CTA_PROTOINFO_TCP_STATE);
+    if (state.size != 1 || *state.data != TCP_CONNTRACK_ESTABLISHED)
+        return true;
+    const struct publish_end asked =
+        publish_read_end(netlink_find(entry, CTA_TUPLE_ORIG), CTA_IP_V4_DST, CTA_PROTO_DST_PORT);
+    const struct publish_end reached =
+        publish_read_end(netlink_find(entry, CTA_TUPLE_REPLY), CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT);
+    const json_t *port =
+        json_list_find(search->ports, "ip", subnet_format_address(reached.address, address));
+    search->is_found = publish_is_loopback(asked.address) && json_object_get(port, "forward");
+    return !search->is_found;
+}
+
+void network_publish_reset_localnet(const struct network *network, const json_t *ports,
+                                    bool spares_connections)
+{
+    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
+    struct publish_localnet_search search = {.ports = ports};
+    char path[64];
+    if (!network_publish_has_localnet(network))
+        return;
+    if (spares_connections)
+        netlink_dump(&query, publish_search_localnet, &search);
+    snprintf(path, sizeof(path), "ipv4/conf/%s/route_localnet", network->bridge);
+    if (search.is_found || network_write_sysctl(path, "0", NULL) != 0)
+        return;
+    for (size_t i = 0; i < json_array_size(ports); i++)
+        network_publish_forget_stale(network, json_array_get(ports, i));
 }

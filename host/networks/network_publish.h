@@ -1,5 +1,6 @@
 // Published ports in named networks: the host translates the destination of connections to its own
-// ports into the guest's address.
+// ports into the guest's address. A helper reserves the ports, and serves them at localhost
+// (port_relay.h).
 //
 // Nobody may be left to remove a rule when a machine ends, and a stale rule would take the port
 // from the host. So each rule works only while the tap's marker exists: a route for an unused
@@ -9,10 +10,22 @@
 #include <stdio.h>
 
 #include "host/networks/network.h"
+#include "vmm/helpers/port_forward.h"
 
-// Checks that the card can have its ports in the network, and that they are free. `has_address`
-// says whether ferry knows the card's IP address. The caller holds the lock of all networks.
-// Returns 0, or -errno with a message.
+struct published_ports {
+    struct port_forward ports;
+    uint32_t address; // of the host; 0: all
+    bool is_tcp;
+};
+
+// Takes the next entry from a list such as "tcp=8080:80,udp=53", and returns false at its end.
+// Skips the entries without numbers, and those for IPv6, which only `--net user` has.
+bool network_publish_next(const char **list, struct published_ports *next);
+
+// Checks that the card can have its ports in the network, and that they are free. A port also
+// counts as free if the card's predecessor publishes it: a card with the same MAC address, as
+// during a restart or a migration on one host. `has_address` says whether ferry knows the card's IP
+// address. The caller holds the lock of all networks. Returns 0, or -errno with a message.
 int network_publish_check(const struct network *network, const struct network_card *card,
                           bool has_address, struct error *err);
 // Writes the marker's address for a tap, and returns `out`.
@@ -24,4 +37,12 @@ void network_publish_write_rules(FILE *out, const struct network *network, const
 // coming. This makes it forget those that would miss a new card's published ports, and those that
 // would reach the card through the ports of an earlier machine. `port` is from
 // network_ports_list().
-void network_publish_forget_stale(const json_t *port);
+void network_publish_forget_stale(const struct network *network, const json_t *port);
+
+// Version 0.3.0 has translated connections to localhost, too, and has set route_localnet for the
+// bridge. Returns whether that is still set.
+bool network_publish_has_localnet(const struct network *network);
+// Resets the setting. With `spares_connections`, it stays while such a TCP connection to one of the
+// `ports` is open, which would break.
+void network_publish_reset_localnet(const struct network *network, const json_t *ports,
+                                    bool spares_connections);

@@ -2,8 +2,6 @@
 
 #include <arpa/inet.h>
 #include <linux/netfilter.h>
-#include <linux/netfilter/nfnetlink.h>
-#include <linux/netlink.h>
 #include <string.h>
 
 #include "base/cleanup.h"
@@ -25,6 +23,27 @@
 #define RARP         "0x8035" // announces a machine after a migration
 #define LOOPBACK     "127.0.0.0/8"
 #define IS_PROBE     "meta l4proto udp @th,64,64 " NETWORK_PROBE_MAGIC
+
+#define TABLE_PREFIX "ferry-"
+#define SEAL_CHAIN   "complete"
+
+enum { TABLE_NAME_SIZE = sizeof(TABLE_PREFIX) + NETWORK_NAME_LIMIT };
+
+// Returns the chain with the seal of one of the network's tables. The result points to `table`.
+static struct filter_chain rules_find_seal(const struct network *network, uint8_t family,
+                                           char table[TABLE_NAME_SIZE])
+{
+    snprintf(table, TABLE_NAME_SIZE, TABLE_PREFIX "%s", network->name);
+    return (struct filter_chain){family, table, SEAL_CHAIN};
+}
+
+static void rules_write_seal(FILE *out, const struct network *network, uint8_t family,
+                             const char *comment)
+{
+    char table[TABLE_NAME_SIZE];
+    const struct filter_chain seal = rules_find_seal(network, family, table);
+    host_filter_write_seal(out, &seal, comment);
+}
 
 static void rules_begin_hook(FILE *out, const char *name, const char *type, const char *hook,
                              const char *priority)
@@ -248,7 +267,8 @@ static void rules_write_bridge(FILE *out, const struct network *network, const j
         rules_separate_hosts(out, network);
     if (network->cluster.id || (network->own_bridge && network->subnet.prefix))
         rules_skip_tracking(out, network);
-    fputs("chain complete {\nreturn\n}\n}\n", out);
+    fputs("}\n", out);
+    rules_write_seal(out, network, NFPROTO_BRIDGE, "ports");
     json_array_foreach (ports, i, port)
         rules_write_port(out, network, ports, port);
 }
@@ -417,19 +437,19 @@ static void rules_write_nat(FILE *out, const struct network *network)
     subnet_format(&network->subnet, subnet);
     rules_begin_hook(out, "nat", "nat", "postrouting", "srcnat");
     if (network->nat)
-        fprintf(out,
-                "ip saddr %s oifname != \"%s\" masquerade\n"
-                "ip saddr != { %s, " LOOPBACK " } accept\n",
-                subnet, bridge, subnet);
+        fprintf(out, "ip saddr %s oifname != \"%s\" masquerade\nip saddr != %s accept\n", subnet,
+                bridge, subnet);
     fprintf(out, "oifname \"%s\" ct status dnat masquerade\n}\n", bridge);
+    // Clients at a loopback address go through a socket (port_relay.h).
     fputs("chain published {\n}\n", out);
     rules_begin_hook(out, "to_ports", "nat", "prerouting", "dstnat");
     fputs("ip daddr != " LOOPBACK " jump published\n}\n", out);
     rules_begin_hook(out, "from_host_to_ports", "nat", "output", "-100");
-    fprintf(out, "%sjump published\n}\n", network->own_bridge ? "" : "ip daddr != " LOOPBACK " ");
+    fputs("ip daddr != " LOOPBACK " jump published\n}\n", out);
     if (!network->own_bridge)
         return;
-    // For published ports, the kernel accepts these addresses at the bridge.
+    // The kernel drops these packets itself, unless route_localnet is set: by version 0.3.0
+    // (network_publish.h), or for all interfaces by another program.
     rules_begin_hook(out, "loopback", "filter", "prerouting", "raw");
     fprintf(out,
             "iifname \"%s\" ip saddr " LOOPBACK " drop\niifname \"%s\" ip daddr " LOOPBACK
@@ -448,15 +468,15 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
                           struct error *err)
 {
     const struct network_in_cluster *cluster = &network->cluster;
-    json_auto_t *plan = network_read_plan(directory), *peers = NULL;
+    json_auto_t *plan = network_read_plan(directory), *peers = json_array();
     auto_host_links struct host_links host;
     char router[SUBNET_ADDRESS_SIZE];
     uint32_t address = 0;
     int r = host_links_read(&host, err);
     if (!r && (network->dhcp || network->own_bridge))
         r = network_find_router(network, &address, err);
-    if (!r)
-        r = network_resolve_peers(network, &peers, err);
+    if (!r && network->vxlan)
+        r = network_links_read_peers(network, peers, err);
     if (r)
         return r;
     const struct rules_surroundings surroundings = rules_read_surroundings(network, &host);
@@ -482,7 +502,8 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     }
     if (network->own_bridge || network->nat)
         rules_write_forward(out, network);
-    fprintf(out, "chain complete {\nreturn comment \"%s\"\n}\n}\n", surroundings.comment);
+    fputs("}\n", out);
+    rules_write_seal(out, network, NFPROTO_IPV4, surroundings.comment);
     return 0;
 }
 
@@ -543,47 +564,62 @@ int network_rules_remove(const struct network *network, struct error *err)
     return host_filter_commit(rules_write_removal, network, err);
 }
 
-// An emptied table has lost this rule, too. `comment` is NULL for any.
-static bool rules_are_complete(const struct network *network, uint8_t family, const char *comment)
+// An emptied table has lost the rules of its seal, too.
+static bool rules_exist(const struct network *network, uint8_t family)
 {
-    char table[sizeof("ferry-") + NETWORK_NAME_LIMIT];
-    snprintf(table, sizeof(table), "ferry-%s", network->name);
-    return host_filter_has_rule(&(struct filter_chain){family, table, "complete"}, comment, NULL);
+    char table[TABLE_NAME_SIZE];
+    const struct filter_chain seal = rules_find_seal(network, family, table);
+    return host_filter_has_rule(&seal, NULL, NULL);
+}
+
+static bool rules_are_sealed(const struct network *network, uint8_t family, const char *comment)
+{
+    char table[TABLE_NAME_SIZE];
+    const struct filter_chain seal = rules_find_seal(network, family, table);
+    return host_filter_is_sealed(&seal, comment);
 }
 
 bool network_rules_are_lost(const struct network *network)
 {
-    return (network->filters && !rules_are_complete(network, NFPROTO_BRIDGE, NULL)) ||
-           (rules_have_ip_table(network) && !rules_are_complete(network, NFPROTO_IPV4, NULL));
+    return (network->filters && !rules_exist(network, NFPROTO_BRIDGE)) ||
+           (rules_have_ip_table(network) && !rules_exist(network, NFPROTO_IPV4));
 }
 
 bool network_rules_are_current(const struct network *network, const struct host_links *host)
 {
-    if (network_rules_are_lost(network))
+    if (network->filters && !rules_are_sealed(network, NFPROTO_BRIDGE, NULL))
         return false;
     return !rules_have_ip_table(network) ||
-           rules_are_complete(network, NFPROTO_IPV4,
-                              rules_read_surroundings(network, host).comment);
+           rules_are_sealed(network, NFPROTO_IPV4, rules_read_surroundings(network, host).comment);
 }
 
-int network_rules_watch(void)
+static int rules_write_revived_removal(FILE *out, const void *opaque, struct error *err)
 {
-    const struct sockaddr_nl changes = {.nl_family = AF_NETLINK,
-                                        .nl_groups = 1u << (NFNLGRP_NFTABLES - 1)};
-    int watch = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK, NETLINK_NETFILTER);
-    if (watch < 0 || bind(watch, (const struct sockaddr *)&changes, sizeof(changes)) == 0)
-        return watch;
-    close(watch);
-    return -1;
+    json_auto_t *chains = host_filter_list_chains();
+    const json_t *chain;
+    size_t i;
+    json_array_foreach (chains, i, chain) {
+        const char *table = json_field_text(chain, "table");
+        struct network revived = {0};
+        if (strcmp(json_field_text(chain, "family"), "ip") != 0 ||
+            strcmp(json_field_text(chain, "name"), SEAL_CHAIN) != 0 ||
+            strncmp(table, TABLE_PREFIX, strlen(TABLE_PREFIX)) != 0 ||
+            !network_name_is_valid(table + strlen(TABLE_PREFIX)))
+            continue;
+        snprintf(revived.name, sizeof(revived.name), "%s", table + strlen(TABLE_PREFIX));
+        // A network that exists may be up, and the rule set may have been loaded just now.
+        if (rules_are_sealed(&revived, NFPROTO_IPV4, NULL) ||
+            network_read(&(struct network){0}, revived.name, NULL) != -ENOENT)
+            continue;
+        rules_delete_table(out, "ip", &revived);
+        rules_delete_table(out, "bridge", &revived);
+    }
+    return 0;
 }
 
-bool network_rules_have_changed(int watch)
+void network_rules_remove_revived(void)
 {
-    bool has_changed = false;
-    char byte;
-    while (recv(watch, &byte, 1, 0) >= 0 || errno == ENOBUFS)
-        has_changed = true;
-    return has_changed;
+    host_filter_commit(rules_write_revived_removal, NULL, &(struct error){0});
 }
 
 int network_rules_list_probes(const struct network *network, char **text, struct error *err)

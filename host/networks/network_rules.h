@@ -20,11 +20,10 @@ int network_rules_set_ports(const struct network *network, const char *directory
 int network_rules_remove(const struct network *network, struct error *err);
 // Whether the filter is gone, as after a reload of the host's firewall. Starts no program.
 bool network_rules_are_lost(const struct network *network);
-// Whether the filter exists, is this version's, and was made for the host's present firewalls.
+// Whether this version has written the filter, for the host's present firewalls. A filter that a
+// saved rule set has brought back isn't current.
 bool network_rules_are_current(const struct network *network, const struct host_links *host);
-// Returns a new descriptor that becomes readable when anybody changes the host's rules, or -1.
-int network_rules_watch(void);
-// Reads all that has arrived at that descriptor, and returns whether there was anything.
-bool network_rules_have_changed(int watch);
+// Removes the tables of removed networks that a saved rule set has brought back.
+void network_rules_remove_revived(void);
 // Returns a text with the source addresses of the last minute's probes. The caller frees it.
 int network_rules_list_probes(const struct network *network, char **text, struct error *err);

@@ -13,7 +13,10 @@
 #include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
 #include "host/networks/network_ports.h"
+#include "host/networks/network_publish.h"
 #include "host/networks/network_rules.h"
+#include "host/networks/network_watcher.h"
+#include "host/networks/port_relay.h"
 
 // ---- reports ----
 
@@ -217,6 +220,13 @@ static bool network_compare_taps(const struct network *network, const char *dire
     const json_t *port;
     bool differs = false;
     size_t i;
+    const struct host_link *other = network_links_find_bystander(network, host, ports);
+    if (other)
+        network_report(differences, NETWORK_RISK,
+                       "move that port to another bridge, or create the network without --nat",
+                       "the bridge %s has the port %s, whose routed packets the network's NAT "
+                       "translates or drops, too",
+                       network->bridge, other->name);
     json_array_foreach (ports, i, port) {
         const struct host_link *tap = host_links_find(host, json_field_text(port, "interface"));
         if (!tap || (bridge && tap->master == bridge->index && tap->is_up))
@@ -225,6 +235,34 @@ static bool network_compare_taps(const struct network *network, const char *dire
         network_report_repair(differences, network,
                               "the tap %s of the machine '%s' isn't connected to the bridge %s",
                               tap->name, json_field_text(port, "name"), network->bridge);
+    }
+    return differs;
+}
+
+static bool network_compare_relays(const struct network *network, const char *directory,
+                                   json_t *differences)
+{
+    json_auto_t *ports = network_ports_list(network, directory);
+    const json_t *port;
+    bool differs = network_publish_has_localnet(network);
+    size_t i;
+    if (differs)
+        network_report(
+            differences, NETWORK_RISK,
+            "close the old connections to its ports at localhost, and run `ferry net up`",
+            "version 0.3.0 has set route_localnet for %s, so only the network's rules "
+            "keep the guests away from the host's 127.0.0.1",
+            network->bridge);
+    json_array_foreach (ports, i, port) {
+        if (!port_relay_is_missing(port))
+            continue;
+        differs = true;
+        network_report(
+            differences, NETWORK_RISK,
+            "end any other program that listens there, and run `ferry net up`",
+            "ferry doesn't listen at the ports of the machine '%s' (%s), so they may not "
+            "answer at localhost",
+            json_field_text(port, "name"), json_field_text(port, "forward"));
     }
     return differs;
 }
@@ -240,6 +278,8 @@ static unsigned network_compare_with(const struct network *network, const char *
         network_compare_policy(network, host, differences);
     if (network_compare_taps(network, directory, host, differences))
         parts |= NETWORK_TAPS;
+    if (network_compare_relays(network, directory, differences))
+        parts |= NETWORK_RELAYS;
     if (network_firewall_compare(network, differences))
         parts |= NETWORK_FIREWALL;
     if (!network_rules_are_current(network, host)) {
@@ -266,6 +306,11 @@ unsigned network_compare(const struct network *network, const char *directory, j
         return NETWORK_ALL_PARTS;
     }
     const unsigned parts = network_compare_with(network, directory, &host, differences);
+    if (!(parts & NETWORK_LINKS) && !network_watcher_is_running())
+        network_report(
+            differences, NETWORK_RISK, "run `ferry net up`",
+            "ferry-firewall doesn't run, so a reload of the host's firewall would remove "
+            "the network's rules for good");
     return network_forwarding_compare(network, &host, differences) ? parts | NETWORK_FORWARDING
                                                                    : parts;
 }
@@ -297,6 +342,51 @@ static int network_apply_firewall(const struct network *network, bool is_forced,
     return is_forced ? error_set(err, why.code, "%s", why.message) : 0;
 }
 
+// While the rules were missing, the kernel may have tracked clients of published ports without
+// translating them.
+static int network_apply_rules(const struct network *network, const char *directory,
+                               struct error *err)
+{
+    json_auto_t *ports = network_ports_list(network, directory);
+    if (network_rules_are_lost(network))
+        network_publish_reset_localnet(network, ports, false);
+    const int r = network_rules_set(network, directory, err);
+    for (size_t i = 0; !r && i < json_array_size(ports); i++)
+        if (json_object_get(json_array_get(ports, i), "forward"))
+            network_publish_forget_stale(network, json_array_get(ports, i));
+    return r;
+}
+
+// A relay that can't start concerns only its own machine, so that is no error here. Returns whether
+// nothing is left to do.
+static bool network_apply_relays(const struct network *network, const char *directory)
+{
+    json_auto_t *ports = network_ports_list(network, directory);
+    const json_t *port;
+    bool is_done = true;
+    size_t i;
+    json_array_foreach (ports, i, port) {
+        if (port_relay_is_missing(port) && port_relay_start(network, port, &(struct error){0}) != 0)
+            is_done = false;
+    }
+    network_publish_reset_localnet(network, ports, true);
+    return is_done && !network_publish_has_localnet(network);
+}
+
+bool network_restore(const struct network *network, const char *directory)
+{
+    auto_host_links struct host_links host;
+    struct error err = {0};
+    if (host_links_read(&host, &err) != 0)
+        return false;
+    if (!network_rules_are_current(network, &host) &&
+        network_apply_rules(network, directory, &err) != 0)
+        return false;
+    if (network_firewall_compare(network, NULL))
+        network_apply_firewall(network, false, &err);
+    return network_apply_relays(network, directory);
+}
+
 // No frame passes before the rules exist: a new bridge stays down until then, and forwarding and
 // the firewall are opened afterwards.
 int network_apply(const struct network *network, const char *directory, unsigned forced,
@@ -304,6 +394,8 @@ int network_apply(const struct network *network, const char *directory, unsigned
 {
     auto_host_links struct host_links host;
     int r = host_links_read(&host, err);
+    if (!r)
+        r = network_watcher_start(err);
     if (r)
         return r;
     unsigned differing = network_compare_with(network, directory, &host, NULL);
@@ -318,13 +410,15 @@ int network_apply(const struct network *network, const char *directory, unsigned
         r = network_links_make(network, &host, plan, err);
     }
     if (!r && parts & NETWORK_RULES)
-        r = network_rules_set(network, directory, err);
+        r = network_apply_rules(network, directory, err);
     if (!r && parts & NETWORK_TAPS)
         r = network_attach_taps(network, directory, err);
     if (!r && parts & NETWORK_LINKS)
         r = network_links_enable(network, err);
     if (!r && parts & (NETWORK_RULES | NETWORK_FORWARDING))
         r = network_forwarding_apply(err);
+    if (!r && parts & NETWORK_RELAYS)
+        network_apply_relays(network, directory);
     if (!r && parts & NETWORK_DNS && network->dhcp)
         r = network_dns_start(network, directory, err);
     if (!r && parts & NETWORK_FIREWALL)
@@ -342,7 +436,7 @@ int network_try_apply(const struct network *network, const char *directory, stru
     if (differing & NETWORK_LINKS)
         r = network_check_routes(network, &host, err);
     if (!r && differing & NETWORK_LINKS)
-        r = network_links_admit_bridge(network, &host, err);
+        r = network_links_admit(network, &host, err);
     if (!r)
         r = network_rules_try(network, directory, err);
     if (!r && network->dhcp && differing & (NETWORK_DNS | NETWORK_LINKS))

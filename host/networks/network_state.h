@@ -15,7 +15,8 @@ enum network_part {
     NETWORK_FORWARDING = 1 << 3,
     NETWORK_FIREWALL = 1 << 4,
     NETWORK_DNS = 1 << 5,
-    NETWORK_ALL_PARTS = (1 << 6) - 1,
+    NETWORK_RELAYS = 1 << 6, // the listeners at published ports (port_relay.h)
+    NETWORK_ALL_PARTS = (1 << 7) - 1,
 };
 
 // Returns the parts that network_apply() would repair. Appends all that is wrong to `differences`,
@@ -33,6 +34,9 @@ int network_apply(const struct network *network, const char *directory, unsigned
 // Runs the programs that network_apply() and a new card need, but lets them change nothing. Returns
 // 0 or -errno with a message.
 int network_try_apply(const struct network *network, const char *directory, struct error *err);
+// For the watcher: repairs the rules, the firewall's openings and the relays, but no interfaces.
+// Returns false if something is left to do later. The caller then calls network_forwarding_apply().
+bool network_restore(const struct network *network, const char *directory);
 // Takes back all that network_apply() has changed on the host.
 int network_take_down(const struct network *network, const char *directory, struct error *err);
 // Whether the bridge, the rules and the DHCP server exist.

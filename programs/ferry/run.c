@@ -16,6 +16,7 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/ssh_server.h"
+#include "host/networks/network.h"
 #include "host/provision/boot_reader.h"
 #include "host/provision/boot_source.h"
 #include "host/provision/new_machine.h"
@@ -154,8 +155,11 @@ static int publish_ports(struct run_options *o, struct error *err)
 {
     struct machine_config *config = &o->config;
     int r = new_machine_publish(&o->new_machine.options, config, err);
-    for (unsigned i = 0; i < config->net_count && !r; i++)
-        r = port_forwards_check_free(config->nets[i].forwards, err);
+    for (unsigned i = 0; i < config->net_count && !r; i++) {
+        r = network_check_unpublished(config->nets[i].forwards, "", err); // names the machine
+        if (!r)
+            r = port_forwards_check_free(config->nets[i].forwards, err);
+    }
     return r;
 }
 

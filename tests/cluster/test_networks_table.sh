@@ -150,14 +150,9 @@ docker)
     require "Docker starts later" docker_start
     require "with a container" container
     box=yes
-    if [ "$mode" = host ]; then
-        says "the list names Docker" 0 "*nat *impaired*firewall of Docker*ferry net up nat*" there ferry net ls
-        says "the check fails" 1 "*drops the guests' packets to the outside*" there ferry net check nat
-        check "the networks are repaired" there ferry net up $networks
-    else
-        is_repaired() { [ "$(there nft list chain ip filter DOCKER-USER | grep -c 'ifname "br-')" = 8 ] && ! there nft list table ip ferry; }
-        check "ferryd repairs the networks" await is_repaired
-    fi
+    is_repaired() { [ "$(there nft list chain ip filter DOCKER-USER | grep -c 'ifname "br-')" = "$1" ] && ! there nft list table ip ferry; }
+    if [ "$mode" = host ]; then openings=6; else openings=8; fi
+    check "the networks are repaired" await is_repaired $openings
     ;;
 ufw) check "ufw reloads" there ufw reload ;;
 firewalld) check "firewalld reloads" there firewall-cmd --reload ;;

@@ -197,6 +197,7 @@ REMOVES_FILES = {
     "host/machines/saved_memory.c": "memory that was used or discarded",
     "host/networks/network.c": "records of networks",
     "host/networks/network_ports.c": "records of taps",
+    "host/networks/network_watcher.c": "its lock file",
     "host/snapshots/disk_export.c": "unfinished exports",
     "host/snapshots/snapshot_export.c": "unfinished exports",
     "host/snapshots/snapshot_layers.c": "layers of snapshots",
@@ -411,6 +412,7 @@ SLEEPS = [
     "programs/ferry/access/daemon_access.c", "programs/ferry/backups/in_cluster.c", "programs/ferry/host/serve_disks.c",
     "programs/ferry/stats.c", "programs/ferry/text/start_phases.c", "programs/ferry/top.c", "programs/libvirt/domains/transient.c",
     "programs/libvirt/server.c", "vmm/disks/change_file.c", "vmm/helpers/helper_rbd.c", "vmm/screen/vnc_login.c",
+    "host/networks/network_watcher.c", "host/networks/port_relay.c",
     # They limit the number of attempts, because one attempt can take long.
     "host/backups/repository.c", "host/backups/restic/storage_rest.c", "host/images/download.c",
     "programs/ferry/access/machine_link.c", "programs/libvirt/domains/domain.c",

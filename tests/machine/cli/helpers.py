@@ -40,6 +40,7 @@ KINDS = {
     "ferry-copy": Kind(files=("/results",), capable=True),
     "ferry-digest": Kind(files=("/base", "/members/1")),
     "ferry-download": Kind(files=("/source",), variables=("http_proxy",), own_user=True),
+    "ferry-firewall": Kind(files=("/.watcher",), variables=("PATH",), capable=True),
     "ferry-front": Kind(2, own_user=True),
     "ferry-key": Kind(files=(".pem", ".key")),
     "ferry-lease": Kind(2, capable=True),
@@ -48,6 +49,7 @@ KINDS = {
     "ferry-net": Kind(2, capable=True),
     "ferry-ovf": Kind(own_user=True),
     "ferry-passt": Kind(variables=("PATH",), capable=True),
+    "ferry-ports": Kind(files=("/.relays",), capable=True),
     "ferry-qcow2": Kind(files=(".qcow2", "descriptors.so (deleted)"), own_user=True),
     "ferry-rbd": Kind(variables=("HOME", "CEPH_CONF"), capable=True),
     "ferry-relay": Kind(3, own_user=True),
@@ -262,6 +264,12 @@ def use_shared_disks():
             await_kinds("lease", "sanlock")
 
 
+def use_named_network():
+    run("ferry net create lan --no-dhcp --subnet 10.8.0.0/24")
+    run(machine("web", "--net lan,ip=10.8.0.5 -p 127.0.0.1:8080:80"))
+    await_kinds("firewall", "ports")
+
+
 def use_devices():
     run("qemu-img create -f qcow2 disk.qcow2 1M")
     run(machine("served", "--disk disk.qcow2"))
@@ -282,7 +290,7 @@ def main():
     for program in "ferry", "ferry-machine", "ferryd", "ferry-heartbeat":
         shutil.copy(ROOT / "build/defects" / program, "bin")
     run("ip address add 10.9.0.1/24 dev lo")
-    for step in download_in_cluster, import_archive, copy_files, list_backups, migrate, use_shared_disks, use_devices:
+    for step in download_in_cluster, import_archive, copy_files, list_backups, migrate, use_shared_disks, use_named_network, use_devices:
         step()
     folders = [folder for folder in ROOT.iterdir() if folder.name not in ("build", "tests")] + [ROOT / "tests/lib/defects"]
     defined = {name for folder in folders for path in folder.glob("**/*.c")

@@ -57,6 +57,12 @@ check "then it answers" await ping -c 1 -W 1 10.9.0.5
 check "and the bridge has its card's address" test "$(mac_of br0)" = fc:00:00:00:00:01
 says "it publishes no port there" 1 "*only where this host is the guest's gateway*" run web idle --net office -p 8080:80
 quiet ferry kill desk
+says "NAT refuses a bridge that others use" 1 "*'br0' has the port 'eth1'*--nat*" ferry net create wide --bridge br0 --nat --subnet 10.9.0.0/24
+ip link set eth1 nomaster
+require "but not an empty one" ferry net create wide --bridge br0 --nat --subnet 10.9.0.0/24 --no-dhcp
+ip link set eth1 master br0
+says "a port that comes later is reported" 0 "*br0 has the port eth1*" ferry net ls
+quiet ferry net rm wide
 
 # ---- after a reboot, the user has a bridge with the name of ferry's ----
 check "a network, with the PATH of cron" env PATH=/usr/bin:/bin "$(command -v ferry)" net create home --subnet 10.6.0.0/24
@@ -68,6 +74,16 @@ check "the network is removed" ferry net rm home
 check "but not that bridge" ip link delete br-home
 ip link add vx-home type veth peer name far-home
 says "nor is the user's tunnel taken over" 1 "*'vx-home' exists already*" ferry net create home --no-dhcp --vxlan 7 --peers 192.168.4.1
+ip link delete vx-home
+require "a network with a tunnel" ferry net create home --no-dhcp --vxlan 7 --peers 192.168.4.1
+ip link delete br-home
+check "keeps its own tunnel" ferry net up home
+ip link delete br-home && ip link delete vx-home
+ip link add vx-home type vxlan id 7 dstport 4789
+tunnel=$(ip -details link show vx-home)
+says "but refuses one that was made while it was down" 1 "*'vx-home' exists already*" run guest idle --net home
+check "and is removed" ferry net rm home
+check "without a change of that tunnel" test "$(ip -details link show vx-home)" = "$tunnel"
 ip link delete vx-home
 
 # ---- another firewall ----
@@ -119,6 +135,8 @@ if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's
     nft list ruleset >"$work/saved"
     check "saved rules load at the next boot" unshare --net nft -f "$work/saved"
     kill -KILL "$(ferry ps --format json | jq '.[] | select(.name == "web") | .pid')"
+    is_free() { [ -z "$(ss -Hnlu sport = 8007)" ]; }
+    await is_free
     socat udp-recvfrom:8007,fork exec:cat &
     at_exit "kill $!"
     check "after the machine's sudden end, the port is the host's again" await echoes udp:192.168.4.10:8007

@@ -33,9 +33,9 @@ says "a router may send them" 0 "own-arp own-dhcp mac ip arp-ip arp-mac dhcp-ans
 check "and then the bridge learns the address" has_learned
 
 nft flush ruleset
-says "without its rules, the network counts as down" 0 "*lan *down*" ferry net ls
-check "the next machine brings them back" run closed idle --net lan,open=tcp:20-22,open=udp:53@10.5.0.9,open=tcp:443@10.6.0.0/23,open=udp:50000-50001@10.5.0.9
-says "for all machines" 0 "own-arp own-dhcp" sends forged lan evil shop_db
+check "flushed rules return" await nft list table bridge ferry-lan
+require "another machine starts" run closed idle --net lan,open=tcp:20-22,open=udp:53@10.5.0.9,open=tcp:443@10.6.0.0/23,open=udp:50000-50001@10.5.0.9
+says "the rules hold for all machines" 0 "own-arp own-dhcp" sends forged lan evil shop_db
 says "all ports are open by default" 0 "tcp22 tcp80 tcp-answer udp53 udp123" sends ports lan evil shop_db
 says "rules close the others" 0 "tcp22 tcp-answer udp53" sends ports lan evil closed
 says "and can name a source" 0 "tcp22 tcp-answer" sends ports lan shop_db closed

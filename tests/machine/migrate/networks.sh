@@ -48,8 +48,7 @@ hub ip link add vx-lan type vxlan id 7 dstport 4789 srcport 512 1023 remote 10.9
 hub ip address add 10.87.0.2/24 dev vx-lan
 hub ip link set vx-lan up
 check "who isn't a peer can't reach the network" not hub ping -c 3 -i 0.2 -W 1 10.87.0.1
-at a ferry net up lan >/dev/null # the rules are there again
-on a nft delete table ip ferry-lan
+on a nft flush chain ip ferry-lan tunnel
 reaches() { hub ping -c 1 -W 1 10.87.0.1; }
 check "but for the rules" await reaches
 

@@ -1,0 +1,41 @@
+#!/bin/sh
+# test: check kvm network
+# This version takes over a network and a running machine of version 0.3.0, and resets that version's route_localnet as soon
+# as no connection needs it.
+. tests/lib/machine.sh
+skip_all_without_taps
+grep -q 4294967295 /proc/self/uid_map || skip_all "only root may change a packet's address"
+old=$("$root/scripts/previous-release" 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
+chmod 711 "$work" # for dnsmasq's user
+export FERRY_DATA_DIR="$work/data"
+at_exit 'cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
+echoes() { [ "$({ echo hello && sleep 0.3; } | socat -t 1 - "$1" 2>/dev/null)" = hello ]; }
+localnet_is() { [ "$(cat /proc/sys/net/ipv4/conf/br-lan/route_localnet)" = "$1" ]; }
+steady=udp:127.0.0.1:8007,sourceport=3000 # a client that keeps its socket
+
+require "the old version makes a network" "$old/ferry" net create lan --nat --vxlan 7 --peers 127.0.0.1
+require "and a machine with published ports" "$old/ferry" run "$GUEST" --name web --detach --memory 32M \
+    --append "test=net mode=echo ip=dhcp" --net lan -p 8007:7 -p 8007:7/udp
+require "which answers" await echoes $steady
+require "by route_localnet" localnet_is 1
+mkfifo "$work/requests"
+socat - tcp:127.0.0.1:8007 <"$work/requests" >"$work/answers" &
+at_exit "kill $!"
+exec 7>"$work/requests"
+echo before >&7
+require "a connection is open" await grep -q before "$work/answers"
+
+says "the new version names the risk" 0 "*route_localnet*ferry net up*" ferry net ls
+check "it takes the network over, with its tunnel" ferry net up lan 7>&-
+echo after >&7
+check "the connection goes on" await grep -q after "$work/answers"
+check "and new ones work" await echoes tcp:127.0.0.1:8007
+exec 7>&-
+check "after the connection's end, the setting is reset" await localnet_is 0
+check "the UDP client goes on" await echoes $steady
+nft flush ruleset
+check "the old machine's rules return after a flush" await nft get element bridge ferry-lan taps '{ lan-0 }'
+ferry kill web >/dev/null
+check "the network is removed" await ferry net rm lan
+check "with its tunnel" not ip link show vx-lan
+finish
