@@ -368,9 +368,10 @@ int snapshot_op_describe(const struct snapshot_op *op, struct machine_descriptio
 }
 
 // A cluster's machine keeps its description, so a disk that it has lost can't come back. The guest
-// would then have disks of different moments, which the user must ask for.
+// would then have disks of different moments, which the user must ask for. *restored gets one bit
+// for each disk that the snapshot replaces.
 static int restore_check_disks(const struct snapshot_op *op, const struct snapshot_home *home,
-                               struct error *err)
+                               unsigned *restored, struct error *err)
 {
     const bool may_be_partial = json_is_true(json_object_get(op->request, "partial"));
     auto_source struct snapshot_source source;
@@ -382,6 +383,7 @@ static int restore_check_disks(const struct snapshot_op *op, const struct snapsh
         if (then->read_only)
             continue;
         if (now && !now->read_only) {
+            *restored |= 1u << (now - source.present.disks);
             if (disk_epoch_read(now->path, &home->config->uuid, &epoch, &(struct error){0}) != 0)
                 r = error_set(err, EINVAL,
                               "'%s' isn't the file that the snapshot has as disk%u: attach that "
@@ -402,22 +404,21 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
 {
     auto_config struct machine_config next = {0};
     struct snapshot_home home = op->location.home;
+    json_auto_t *tried = NULL;
+    unsigned restored = 0;
     home.config = &next;
     int r = snapshot_op_check_disks(op, err);
     if (!r)
         r = snapshot_op_read_description(json_object_get(op->request, "next"), &next, err);
+    if (!r)
+        r = restore_check_disks(op, &home, &restored, err);
+    if (!r && cluster_trial_run(op->request, restored, &tried, err) != 0)
+        r = error_prefix(err, "the machine couldn't start");
     // Volumes that aren't files may only be made at the start.
     for (unsigned i = next.disk_count; !r && i-- > 0;)
         if (!managed_disk_is_file(&(struct disk_config){.path = next.disks[i].path}) &&
             !machine_config_find_path(&op->config, next.disks[i].path))
             machine_config_remove_disk(&next, i);
-    // vm.check_restart tries the start of a machine that runs, on the host where it would start.
-    json_auto_t *tried = NULL;
-    if (!r && !json_is_true(json_object_get(op->request, "runs")) &&
-        cluster_trial_run(op->request, &tried, err) != 0)
-        r = error_prefix(err, "the machine couldn't start");
-    if (!r)
-        r = restore_check_disks(op, &home, err);
     return r ? r : snapshot_restore_check(&home, op->name, err);
 }
 

@@ -5,6 +5,7 @@
 #include "host/machines/machine_trial.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
+#include "host/pools/volumes.h"
 #include "vmm/runtime_dir.h"
 
 static bool cluster_trial_flag(const json_t *request, const char *key)
@@ -31,15 +32,16 @@ static int cluster_trial_describe_predecessor(const json_t *request, const char 
                : 0;
 }
 
-int cluster_trial_run(const json_t *request, json_t **result, struct error *err)
+int cluster_trial_run(const json_t *request, unsigned restored_disks, json_t **result,
+                      struct error *err)
 {
     auto_config struct machine_config next = {0}, predecessor = {0};
-    struct machine_trial trial = {.runtime_dir = json_field_text(request, "runtime_dir"),
-                                  .config = &next,
-                                  .predecessor_is_elsewhere =
-                                      !cluster_trial_flag(request, "runs_here"),
-                                  .is_managed = true,
-                                  .new_disks = (unsigned)json_field_number(request, "new_disks")};
+    struct machine_trial trial = {
+        .runtime_dir = json_field_text(request, "runtime_dir"),
+        .config = &next,
+        .predecessor_is_elsewhere = !cluster_trial_flag(request, "runs_here"),
+        .is_managed = true,
+        .new_disks = (unsigned)json_field_number(request, "next_new_disks")};
     int r = machine_config_read(&next, json_object_get(request, "next"), ORIGIN_HOST, err);
     if (!r && cluster_trial_flag(request, "runs")) {
         r = cluster_trial_describe_predecessor(request, next.name, &predecessor, err);
@@ -47,9 +49,17 @@ int cluster_trial_run(const json_t *request, json_t **result, struct error *err)
     }
     if (r)
         return r;
-    for (unsigned i = 0; cluster_trial_flag(request, "restore") && i < next.disk_count; i++)
+    struct disk_expectation expected;
+    disk_expectation_from_json(&expected, json_object_get(request, "expected"));
+    expected.machine = next.uuid;
+    r = managed_disks_check(&next, &expected, trial.new_disks, err);
+    if (!r)
+        r = volumes_try(json_object_get(request, "volumes"), err);
+    if (r)
+        return r;
+    for (unsigned i = 0; i < next.disk_count; i++)
         if (managed_disk_is_file(&next.disks[i]))
-            trial.replaced_disks |= 1u << i;
+            trial.replaced_disks |= restored_disks & ~trial.new_disks & 1u << i;
     r = machine_trial_run(&trial, err);
     *result = r ? NULL : json_pack("{s:s}", "untried", trial.untried);
     return r;

@@ -8,14 +8,18 @@
 
 // The request has these members. Descriptions have this host's paths.
 //
-//   next         the description of the next start
-//   description  the description with which the machine has started
-//   runs         a process of the machine runs on some host
-//   runs_here    that process is on this host
-//   has_locks    it isn't migrating, so it has the locks of its disks
-//   restore      a snapshot will replace the writable disks
-//   new_disks, runtime_dir   as in struct machine_trial
+//   next            the description of the next start
+//   description     the description with which the machine has started
+//   runs            a process of the machine runs on some host
+//   runs_here       that process is on this host
+//   has_locks       it isn't migrating, so it has the locks of its disks
+//   expected        what the cluster knows about the disks (struct disk_expectation)
+//   next_new_disks  one bit for each disk of `next` with which the machine hasn't run
+//   volumes         optional: those that the start makes, as for volumes_make()
+//   runtime_dir
 //
-// Sets *result to a new object, whose "untried" is as in struct machine_trial. Returns 0 or -errno
-// with a message.
-int cluster_trial_run(const json_t *request, json_t **result, struct error *err);
+// `restored_disks` has one bit for each disk of `next` that a snapshot may replace before the
+// start. Sets *result to a new object, whose "untried" is as in struct machine_trial. Returns 0 or
+// -errno with a message.
+int cluster_trial_run(const json_t *request, unsigned restored_disks, json_t **result,
+                      struct error *err);

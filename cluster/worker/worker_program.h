@@ -12,7 +12,7 @@
 //   backup    cluster_backups_run_job()
 //   read-backups  cluster_backups_read(). Prints {"result": ...}
 //   disks     cluster_inventory_ask(). Prints {"result": ...}
-//   trial     cluster_trial_run(). Prints {"result": ...}
+//   trial     cluster_trial_run(); with "restore", for any snapshot. Prints {"result": ...}
 //   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
 //   describe  the parameters of `vm.create` for a machine from an image, and the "hosts" of the
 //             cluster. Prints {"result": DESCRIPTION}

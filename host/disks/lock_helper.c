@@ -1,5 +1,6 @@
 #include "host/disks/lock_helper.h"
 
+#include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
@@ -9,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/retry.h"
 #include "devices/block/block_image.h"
@@ -158,6 +160,17 @@ int lock_helper_check_added(const struct disk_config *disk, struct error *err)
                : 0;
 }
 
+static int lock_helper_open_epoch(const struct disk_config *disk, int image_fd, bool create,
+                                  struct error *err)
+{
+    if (block_nbd_is_address(disk->path))
+        return error_set(err, ENOTSUP,
+                         "disk '%s': a cluster's machine can write to files only, as an NBD server "
+                         "can't lock out other hosts",
+                         disk->path);
+    return disk_epoch_open(image_fd, disk->path, create, err);
+}
+
 int lock_helper_open(const struct disk_config *disk, int image_fd, bool create, bool is_added,
                      struct error *err)
 {
@@ -171,12 +184,22 @@ int lock_helper_open(const struct disk_config *disk, int image_fd, bool create, 
         return helper_rbd_open_lock_socket(image_fd, err);
     if (disk->is_local && is_device(image_fd))
         return open_local_epoch(disk, create, err);
-    if (block_nbd_is_address(disk->path))
-        return error_set(err, ENOTSUP,
-                         "disk '%s': a cluster's machine can write to files only, as an NBD server "
-                         "can't lock out other hosts",
-                         disk->path);
-    return disk_epoch_open(image_fd, disk->path, create, err);
+    return lock_helper_open_epoch(disk, image_fd, create, err);
+}
+
+int lock_helper_try(const struct disk_config *disk, bool is_new, struct error *err)
+{
+    struct error why = {0};
+    if (lock_helper_find_kind(disk) || rbd_address_is(disk->path))
+        return 0;
+    auto_close int image = path_open(disk->path, O_PATH | O_CLOEXEC, 0);
+    auto_close int epoch = disk->is_local && is_device(image)
+                               ? open_local_epoch(disk, false, &why)
+                               : lock_helper_open_epoch(disk, image, false, &why);
+    if (epoch >= 0 || (epoch == -ENOENT && is_new))
+        return 0;
+    *err = why;
+    return epoch;
 }
 
 int lock_helpers_open(const struct machine_config *config, unsigned new_disks,

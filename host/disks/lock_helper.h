@@ -69,6 +69,9 @@ struct lock_helper_kind {
 // can't write to such a disk.
 int lock_helper_open(const struct disk_config *disk, int image_fd, bool create, bool is_added,
                      struct error *err);
+// For a trial start: opens the epoch file as lock_helper_open() does, and closes it. With `is_new`,
+// the file may be missing. Starts no lock helper.
+int lock_helper_try(const struct disk_config *disk, bool is_new, struct error *err);
 // Fails if a disk of this kind can't be added to a running machine that a cluster manages.
 int lock_helper_check_added(const struct disk_config *disk, struct error *err);
 // Calls lock_helper_open() for all writable disks of a managed machine that is about to start, and

@@ -6,25 +6,20 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/control/local_socket.h"
 #include "base/files/bounded_read.h"
 #include "base/json_fields.h"
-#include "base/text/text_list.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
-#include "devices/net/net_tap.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/next_start.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/trial_cards.h"
 #include "host/machines/tuning.h"
-#include "host/networks/macvtap.h"
 #include "host/networks/network_check.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/cpu_host.h"
-#include "vmm/helpers/helper_passt.h"
-#include "vmm/helpers/port_forward.h"
 
 struct preview {
     struct start_request *request;
@@ -34,6 +29,8 @@ struct preview {
     const json_t *addressing;     // of each card on the source, or NULL
     const json_t *mtus;           // likewise
     json_t *obstacles, *notes;
+    struct machine_trial trial; // for the cards; it points to the next two
+    struct machine_config renamed, predecessor;
 };
 
 void incoming_check_append(json_t *list, const struct error *err)
@@ -54,125 +51,81 @@ json_t *incoming_check_network_stack(void)
 
 // ---- networks ----
 
-// A machine that returns takes back the ports that this host forwards to it.
-static bool incoming_check_is_forwarded(const char *runtime_dir,
-                                        const struct machine_config *config,
-                                        const struct port_forward *forward, bool tcp)
-{
-    struct runtime_dir dir;
-    if (runtime_dir_open(&dir, runtime_dir, &(struct error){0}) != 0)
-        return false;
-    bool holds = forwarding_holds(dir.path, config, forward, tcp);
-    runtime_dir_close(&dir);
-    return holds;
-}
-
-// Lists all ports of a card that can't be published. `held` has the forwards that the machine
-// itself occupies until it has migrated, or is NULL. `login_port` (0: none) may be in use too,
-// because the receiver then chooses another port.
-static int incoming_check_forwards(const char *runtime_dir, const struct machine_config *config,
-                                   const struct net_config *net, const char *held,
-                                   uint16_t login_port, struct error *err)
-{
-    char faults[400] = "";
-    auto_free char *entries = net->forwards ? strdup(net->forwards) : NULL;
-    for (char *rest = entries, *entry; (entry = strsep(&rest, ",")) && *entry;) {
-        const bool tcp = *entry == 't';
-        const bool may_be_taken =
-            text_list_has(held, ',', entry) ||
-            (port_is_for_login(login_port) && port_forwards_find_ssh(entry) == login_port);
-        struct port_forward forward;
-        struct error why;
-        if (port_forward_parse(entry + strlen("tcp="), &forward, &why) ||
-            port_forward_check_allowed(&forward, tcp, &why) ||
-            (!may_be_taken && port_forward_check_free(&forward, tcp, &why) &&
-             !incoming_check_is_forwarded(runtime_dir, config, &forward, tcp)))
-            text_list_add(faults, sizeof(faults), "; ", "%s", why.message);
-    }
-    return *faults ? error_set(err, EADDRINUSE, "%s", faults) : 0;
-}
-
 int incoming_check_ports(const char *runtime_dir, const struct machine_config *config,
                          struct error *err)
 {
+    const struct machine_trial trial = {.runtime_dir = runtime_dir, .config = config};
     for (unsigned i = 0; i < config->net_count; i++)
-        if (incoming_check_forwards(runtime_dir, config, &config->nets[i], NULL, 0, err) != 0)
+        if (trial_try_ports(&trial, &config->nets[i], NULL, err) != 0)
             return error_prefix(err, "net%u", config->nets[i].number);
     return 0;
 }
 
-static int preview_check_tap(const char *interface, unsigned queues, struct error *err)
+// Describes the machine as it will be called here, and what its source holds until it arrives. An
+// arriving machine waits for the ports of a source on this host, but not for its taps and sockets.
+static int preview_begin_trial(struct preview *p, struct error *err)
 {
-    int fds[MACHINE_NET_QUEUES_LIMIT];
-    int r = net_tap_open(interface, queues, fds, err);
-    for (unsigned i = 0; i < queues && !r; i++)
-        close(fds[i]);
-    return r;
+    const struct start_request *request = p->request;
+    int r = machine_config_copy(&p->renamed, &p->source, err);
+    if (!r)
+        r = machine_config_copy(&p->predecessor, &p->source, err);
+    if (!r)
+        r = machine_config_reset(&p->predecessor, CONFIG_VSOCK, err);
+    if (r)
+        return r;
+    if (request->name)
+        machine_config_rename(&p->renamed, request->name);
+    for (unsigned i = 0; i < p->predecessor.net_count; i++) {
+        struct net_config *net = &p->predecessor.nets[i];
+        if (net->kind == NET_TAP || net->kind == NET_SOCKET)
+            net->kind = NET_NONE;
+    }
+    p->trial = (struct machine_trial){.runtime_dir = request->runtime_dir,
+                                      .config = &p->renamed,
+                                      .predecessor = &p->predecessor,
+                                      .predecessor_is_elsewhere = !p->runs_here};
+    return 0;
 }
 
-static int preview_check_named(const struct preview *p, unsigned index,
-                               const struct net_config *net, struct error *err)
-{
-    struct network_card card = {
-        .machine = p->source.name, .rules = net->rules, .forwards = net->forwards};
-    struct network network;
-    uint8_t mac[6];
-    machine_config_net_mac(&p->source, index, mac);
-    net_mac_format(mac, card.mac);
-    int r = network_read(&network, net->interface, err);
-    if (!r && network.cluster.id)
-        return error_set(err, EPERM, "the network '%s' is only for the cluster's machines",
-                         net->interface);
-    return r || p->runs_here ? r : network_check_card(net->interface, &card, err);
-}
-
-// `net` says what the card with this index is connected to on this host.
-static int preview_check_card(const struct preview *p, unsigned index, const struct net_config *net,
-                              struct error *err)
+// Opens the card with this index as a trial start does, connected as `net` says.
+static int preview_open_card(const struct preview *p, unsigned index, const struct net_config *net,
+                             struct error *err)
 {
     const struct net_config *card = &p->source.nets[index];
-    const uint16_t login_port =
-        p->request->incoming_files.login ? login_find_port(&p->request->grants->devices) : 0;
-    int r = 0;
-    switch (net->kind) {
-    case NET_TAP:
-        return preview_check_tap(net->interface, card->queues, err);
-    case NET_NAMED:
-        return preview_check_named(p, index, net, err);
-    case NET_MACVTAP:
-        if (p->runs_here && card->kind == NET_MACVTAP &&
-            strcmp(card->interface, net->interface) == 0)
-            return error_set(err, EADDRINUSE,
-                             "two macvtaps on '%s' can't have the same MAC address",
-                             net->interface);
-        return macvtap_check(net->interface, err);
-    case NET_USER:
-        r = helper_passt_check(err);
-        if (!r && !p->runs_here)
-            r = network_check_unpublished(net->forwards, "", err);
-        return r ? r
-                 : incoming_check_forwards(p->request->runtime_dir, &p->description.config, net,
-                                           p->runs_here ? card->forwards : NULL, login_port, err);
-    case NET_SOCKET:
-        if (!net->listens && access(net->interface, F_OK) != 0)
-            json_array_append_new(
-                p->notes,
-                json_sprintf("net%u is disconnected until a process listens at '%s' on the target",
-                             net->number, net->interface));
-        return net->listens ? local_socket_check_path(net->interface, err) : 0;
-    case NET_NONE:
-        break;
-    }
+    struct net_config tried = *net; // borrows the strings
+    struct machine_trial trial = p->trial;
+    struct network network;
+    struct net_facts facts;
+    int fds[MACHINE_NET_QUEUES_LIMIT];
+    if (net->kind == NET_NAMED && network_read(&network, net->interface, NULL) == 0 &&
+        network.cluster.id)
+        return error_set(err, EPERM, "the network '%s' is only for the cluster's machines",
+                         net->interface);
+    if (net->kind == NET_MACVTAP && p->runs_here && card->kind == NET_MACVTAP &&
+        strcmp(card->interface, net->interface) == 0)
+        return error_set(err, EADDRINUSE, "two macvtaps on '%s' can't have the same MAC address",
+                         net->interface);
+    if (p->request->incoming_files.login)
+        trial.login_port = login_find_port(&p->request->grants->devices);
+    tried.queues = card->queues;
+    const int r = trial_open_card(&trial, index, &tried, fds, &facts, err);
+    if (!r)
+        trial_close_card(fds);
     return r;
 }
 
-static void preview_check_connections(const struct preview *p)
+static void preview_open_cards(const struct preview *p)
 {
     const struct machine_config *granted = &p->request->grants->devices;
     struct error why = {0}, err;
     for (unsigned i = 0; i < p->source.net_count; i++) {
         const struct net_config *net = machine_config_find_net(granted, p->source.nets[i].number);
-        if (!net || preview_check_card(p, i, net, &why) == 0)
+        if (net && net->kind == NET_SOCKET && !net->listens && access(net->interface, F_OK) != 0)
+            json_array_append_new(
+                p->notes,
+                json_sprintf("net%u is disconnected until a process listens at '%s' on the target",
+                             net->number, net->interface));
+        if (!net || preview_open_card(p, i, net, &why) == 0)
             continue;
         const char *kind = net->kind == NET_NAMED ? net->interface : "user";
         error_set(&err, why.code, "net%u: %s (to change the card: --net net%u=%s%s)", net->number,
@@ -180,7 +133,7 @@ static void preview_check_connections(const struct preview *p)
                   net->forwards ? ",tcp=PORT:GUESTPORT" : "");
         incoming_check_append(p->obstacles, &err);
     }
-    if (granted->vsock.socket && local_socket_check_path(granted->vsock.socket, &why) != 0) {
+    if (granted->vsock.socket && trial_try_socket(&p->trial, granted->vsock.socket, &why) != 0) {
         error_set(&err, why.code, "vsock: %s (to change the socket: --vsock cid=%u,socket=PATH)",
                   why.message, granted->vsock.cid);
         incoming_check_append(p->obstacles, &err);
@@ -413,7 +366,7 @@ static int preview_complete(struct preview *p, struct error *err)
     for (unsigned i = 0; i < config->net_count; i++) {
         const struct net_config *net = &config->nets[i];
         if (net->kind == NET_NAMED &&
-            (preview_check_named(p, i, net, err) || preview_try_network(p, net, err)))
+            (preview_open_card(p, i, net, err) || preview_try_network(p, net, err)))
             return error_prefix(err, "net%u", net->number);
     }
     preview_note_forwarding(p);
@@ -439,7 +392,9 @@ static int preview_run(struct preview *p, const json_t *description, const json_
     for (size_t i = 0; i < sizeof(checks) / sizeof(checks[0]); i++)
         if (checks[i](p, err) != 0)
             incoming_check_append(p->obstacles, err);
-    preview_check_connections(p);
+    if (preview_begin_trial(p, err) != 0)
+        return -err->code;
+    preview_open_cards(p);
     return json_array_size(p->obstacles) ? 0 : preview_complete(p, err);
 }
 
@@ -484,5 +439,7 @@ json_t *incoming_check_preview(struct start_request *request, const json_t *desc
     }
     migrate_description_free(&p.description);
     machine_config_free(&p.source);
+    machine_config_free(&p.renamed);
+    machine_config_free(&p.predecessor);
     return plan;
 }

@@ -5,6 +5,7 @@
 #include "base/json_fields.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
 
 // Sets a member, unless `path` is NULL.
 static int machine_trial_set_path(json_t *object, const char *key, const char *path,
@@ -44,6 +45,17 @@ static int machine_trial_to_json(const struct machine_trial *trial, json_t *obje
     return r;
 }
 
+// A start chooses another port only for a machine with login files (login_renew_port()).
+static uint16_t machine_trial_find_login_port(const struct machine_trial *trial)
+{
+    char directory[PATH_MAX], user[LOGIN_USER_SIZE];
+    struct error ignored = {0};
+    if (saved_machine_path(trial->runtime_dir, trial->config->name, NULL, directory, NULL) != 0 ||
+        login_read_user(directory, user, &ignored) != 0)
+        return 0;
+    return login_find_port(trial->config);
+}
+
 int machine_trial_from_json(struct machine_trial *trial, const json_t *object,
                             struct machine_config *predecessor, struct error *err)
 {
@@ -58,7 +70,7 @@ int machine_trial_from_json(struct machine_trial *trial, const json_t *object,
             json_string_value(json_object_get(object, DISK_ID(trial->config->disks[i].number)));
     trial->new_disks = (unsigned)json_field_number(object, "new_disks");
     trial->replaced_disks = (unsigned)json_field_number(object, "replaced_disks");
-    trial->login_port = login_find_port(trial->config);
+    trial->login_port = machine_trial_find_login_port(trial);
     return running ? machine_config_read(predecessor, running, ORIGIN_HOST, err) : 0;
 }
 

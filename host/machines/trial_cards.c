@@ -223,18 +223,18 @@ int trial_listen(const struct machine_trial *trial, const char *path, struct err
 
 // ---- cards ----
 
-static void trial_close_card(int fds[MACHINE_NET_QUEUES_LIMIT])
+void trial_close_card(int fds[MACHINE_NET_QUEUES_LIMIT])
 {
     for (unsigned i = 0; i < MACHINE_NET_QUEUES_LIMIT; i++)
         cleanup_close(&fds[i]);
     memset(fds, 0xff, MACHINE_NET_QUEUES_LIMIT * sizeof(*fds));
 }
 
-static bool trial_interface_is_held(const struct machine_trial *trial, const struct net_config *net)
+static bool trial_tap_is_held(const struct machine_trial *trial, const struct net_config *net)
 {
     const struct machine_config *predecessor = machine_trial_local_predecessor(trial);
     for (unsigned i = 0; predecessor && i < predecessor->net_count; i++)
-        if (predecessor->nets[i].kind == net->kind &&
+        if (predecessor->nets[i].kind == NET_TAP &&
             strcmp(predecessor->nets[i].interface, net->interface) == 0)
             return true;
     return false;
@@ -256,13 +256,17 @@ static int trial_open_held_tap(const struct net_config *net, int fds[MACHINE_NET
     return 1;
 }
 
+// The helper gets no ports, because it would accept clients, and hold the ports for a moment after
+// the trial.
 static int trial_open_user_net(const struct machine_trial *trial, const struct net_config *net,
                                int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err)
 {
     struct net_config tried = *net; // borrows the strings
     auto_free char *forwards = NULL;
-    const int r = trial_try_ports(trial, net, &forwards, err);
-    tried.forwards = forwards;
+    tried.forwards = NULL;
+    int r = trial_try_ports(trial, net, &forwards, err);
+    if (!r)
+        r = network_check_unpublished(forwards, "", err);
     return r ? r : machine_files_open_net(&tried, NULL, true, fds, err);
 }
 
@@ -301,7 +305,7 @@ static int trial_open_net(const struct machine_trial *trial, unsigned index,
         return trial_open_socket_net(trial, net, &fds[0], err);
     if (net->kind == NET_NAMED)
         return trial_open_named_net(trial, index, net, fds, err);
-    if (net->kind == NET_TAP && trial_interface_is_held(trial, net))
+    if (net->kind == NET_TAP && trial_tap_is_held(trial, net))
         return trial_open_held_tap(net, fds, err);
     return machine_files_open_net(net, NULL, true, fds, err);
 }
@@ -314,7 +318,9 @@ int trial_open_card(const struct machine_trial *trial, unsigned index, const str
     int r = trial_open_net(trial, index, net, fds, err);
     if (r)
         return r;
-    if (net->kind == NET_MACVTAP && !trial_interface_is_held(trial, net)) {
+    // A running guest's address must not appear at a second place.
+    if (net->kind == NET_MACVTAP &&
+        !(trial->predecessor && machine_config_find_net(trial->predecessor, net->number))) {
         machine_config_net_mac(trial->config, index, mac);
         r = macvtap_set_address(net->interface, fds[0], mac, err);
     }

@@ -16,6 +16,7 @@ int trial_try_ports(const struct machine_trial *trial, const struct net_config *
 // nothing, if the predecessor has its tap. On failure nothing stays open.
 int trial_open_card(const struct machine_trial *trial, unsigned index, const struct net_config *net,
                     int fds[MACHINE_NET_QUEUES_LIMIT], struct net_facts *facts, struct error *err);
+void trial_close_card(int fds[MACHINE_NET_QUEUES_LIMIT]);
 // Tries whether a socket can be created at `path`.
 int trial_try_socket(const struct machine_trial *trial, const char *path, struct error *err);
 // The same, but returns a listening socket at another address, or -errno with a message.

@@ -17,8 +17,10 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/rbd_address.h"
+#include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/machine_files.h"
+#include "host/pools/pools.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/qcow2/qcow2_helper.h"
@@ -125,12 +127,17 @@ static int trial_prepare_disk(const struct machine_trial *trial, struct disk_con
         disk->no_links = false; // ferry has named this file
         return machine_config_set_text(&disk->path, trial->staged_disks[index], err);
     }
+    const bool needs_epoch = trial->is_managed && !disk->read_only;
+    if (block_nbd_is_address(disk->path) && is_new)
+        return 1;
     if (block_nbd_is_address(disk->path))
-        return is_new;
+        return needs_epoch ? lock_helper_try(disk, false, err) : 0;
     const bool is_file = managed_disk_is_file(&(struct disk_config){.path = disk->path});
     if (trial->is_managed && !is_file && is_missing)
         return 1; // a volume that the start creates or activates
     if (trial->replaced_disks & 1u << index || (is_new && is_missing)) {
+        if (is_missing && pool_check_mounted(disk->path, err) != 0)
+            return -err->code;
         const int r = trial_create_beside(disk->path, disk->size);
         // A pool makes its directories together with the first overlay.
         if (r && !(r == -ENOENT && disk->base))
@@ -138,11 +145,11 @@ static int trial_prepare_disk(const struct machine_trial *trial, struct disk_con
         return 1;
     }
     // A cluster's machine writes an epoch file beside the image.
-    if (trial->is_managed && is_file && !disk->read_only &&
-        trial_create_beside(disk->path, 0) == -ENOSPC)
+    if (needs_epoch && is_file && trial_create_beside(disk->path, 0) == -ENOSPC)
         return error_set(err, ENOSPC, "the file system of '%s' is full: free some space",
                          disk->path);
-    return trial_try_image(trial, disk, err);
+    const int r = trial_try_image(trial, disk, err);
+    return r || !needs_epoch ? r : lock_helper_try(disk, trial->new_disks & 1u << index, err);
 }
 
 static void trial_remove_disk(struct machine_trial *trial, struct machine_config *config,

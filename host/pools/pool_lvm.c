@@ -292,6 +292,21 @@ static int pool_lvm_create(const struct pool *pool, const char *name, uint64_t s
                            : create_one(pool, name, size, machine, false, err);
 }
 
+static int pool_lvm_try_create(const struct pool *pool, const char *name, uint64_t size,
+                               struct error *err)
+{
+    char bytes[32];
+    snprintf(bytes, sizeof(bytes), "%llub",
+             (unsigned long long)((size + SECTOR - 1) / SECTOR * SECTOR));
+    const char *const arguments[] = {
+        "lvcreate", "--test", "--yes",  "--quiet", "--zero",       "n", "--wipesignatures", "n",
+        "--name",   name,     "--size", bytes,     group_of(pool), NULL};
+    json_auto_t *volumes = list_volumes(pool, err);
+    if (!volumes)
+        return -err->code;
+    return json_list_find(volumes, "lv_name", name) ? 0 : pool_run(arguments, PACKAGE, NULL, err);
+}
+
 // ---- removing ----
 
 static bool is_epoch(const char *name)
@@ -397,6 +412,7 @@ const struct pool_type pool_type_lvm = {
     .syntax = "lvm:GROUP",
     .find = pool_lvm_find,
     .create = pool_lvm_create,
+    .try_create = pool_lvm_try_create,
     .remove = remove_tagged,
     .list = pool_lvm_list,
     .space = pool_lvm_space,

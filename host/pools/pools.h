@@ -67,6 +67,9 @@ struct pool_type {
     // concurrently.
     int (*create)(const struct pool *pool, const char *volume, uint64_t size,
                   const struct uuid *machine, struct error *err);
+    // Optional. For a trial start: fails if create() would, and changes nothing.
+    int (*try_create)(const struct pool *pool, const char *volume, uint64_t size,
+                      struct error *err);
     // Removes volumes that create() has made for a machine. An error doesn't keep the other volumes
     // from being removed.
     int (*remove)(const struct pool *pool, const struct pool_removal *removal, struct error *err);

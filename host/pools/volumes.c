@@ -60,6 +60,20 @@ int volumes_choose_names(struct machine_config *config, const char *name, struct
 
 // ---- on the hosts ----
 
+int volumes_try(const json_t *volumes, struct error *err)
+{
+    int r = 0;
+    for (size_t i = 0; i < json_array_size(volumes) && !r; i++) {
+        const json_t *volume = json_array_get(volumes, i);
+        struct pool pool = {0};
+        r = pool_from_json(json_object_get(volume, "pool"), &pool, err);
+        if (!r && pool.type->try_create)
+            r = pool.type->try_create(&pool, json_field_text(volume, "name"),
+                                      json_field_number(volume, "size"), err);
+    }
+    return r;
+}
+
 int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progress,
                  struct error *err)
 {

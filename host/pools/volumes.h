@@ -17,6 +17,8 @@ int volumes_choose_names(struct machine_config *config, const char *name, struct
 // Makes volumes, as the cluster lists them in a description. Those that exist are only enlarged.
 int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progress,
                  struct error *err);
+// For a trial start: asks the pools whether they could make these volumes, and changes nothing.
+int volumes_try(const json_t *volumes, struct error *err);
 // Removes the volumes whose names ferry has chosen for this machine, from a list of pools.
 int volumes_remove(const json_t *pools, const struct pool_removal *removal, struct error *err);
 // Prints a line for each pool of a host's facts, as soon as it is known:

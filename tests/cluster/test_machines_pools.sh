@@ -158,6 +158,8 @@ if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$grou
     check "and starts again" await machine_is db running
     check "a second disk of the machine" on 1 vm device add db --disk fast:4M
     check "is a volume, too" has_volumes "/dev/$group" db 2
+    quiet on 1 vm set db --disk fast:1G
+    check "a restart needs space for a new volume" refuses "couldn't start again.*insufficient free space" on 1 restart db
     check "it is deleted with its volumes" on 1 vm delete db --wait
     check "which frees their space" await has_volumes "/dev/$group" db 0
 fi

@@ -74,8 +74,8 @@ quiet on 1 vm kill web
 head -c 2M /dev/urandom 1<>"$(disk)"
 later=$(digest)
 restore_at() { # EPOCH
-    jq -n --arg disk "$(disk)" --arg uuid "$(machine_field web uuid)" --arg restore "second@$1" \
-        '{name: $uuid, uuid: $uuid, restore: $restore, kernel: "/dev/null", disks: [{path: $disk}]}' |
+    jq -n --arg disk "$(disk)" --arg uuid "$(machine_field web uuid)" --arg restore "second@$1" --arg kernel "$guest" --arg run "$work/run1" \
+        '{name: $uuid, uuid: $uuid, restore: $restore, runtime_dir: $run, kernel: $kernel, disks: [{path: $disk}]}' |
         LD_PRELOAD=$stand_in "$ferryd" __worker make
 }
 check "a request from before the last start" quiet restore_at 1
@@ -126,7 +126,7 @@ quiet on 1 set roams --any-host
 # Only h2 can look for the files of the machine.
 quiet on 1 set roams --disk near:later.img,size=1M
 check "a disk that the next start creates doesn't prevent a restart" quiet on 1 restart roams
-says "a missing disk gets a warning" 0 "*warning: *typo.img': No such file*" on 1 set roams --disk near:typo.img
+says "a missing disk gets a warning" 0 "*warning: *typo.img'*: No such file*" on 1 set roams --disk near:typo.img
 check "and prevents a restart" refuses "couldn't start again: on host 'h2': .*typo.img" on 1 restart roams
 quiet on 1 set roams --remove disk2
 mv "$work/near2/later.img" "$work/later.img"

@@ -9,8 +9,11 @@
 #include "cluster/api/ask_worker.h"
 #include "cluster/api/reach.h"
 #include "cluster/placement/placement.h"
+#include "cluster/records/facts.h"
 #include "cluster/records/machine_counts.h"
+#include "cluster/records/own_disks.h"
 #include "cluster/records/quota.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
@@ -50,21 +53,46 @@ static int restart_check_placement(struct api_call *call, const struct machine_e
     return r;
 }
 
-static void restart_try_here(struct api_call *call, const struct machine_entry *entry,
-                             struct error *obstacle)
+// Lists the volumes that a start with this description would make on this host.
+static json_t *restart_list_volumes(struct api_call *call, const char *text, uint32_t new_disks)
+{
+    const struct host_entry *host = record_view_host(&call->view, call->api->host);
+    json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    return facts_list_volumes(facts, &description.config, new_disks);
+}
+
+json_t *api_restart_describe_trial(struct api_call *call, const struct machine_entry *entry)
 {
     const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
     const char *next = machine->next ?: machine->description;
+    const bool runs = owner->stage == OWNER_STARTED;
+    const uint32_t new_disks =
+        owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
+    const struct disk_expectation expected = own_disks_expect(&call->view, entry, call->api->host);
     json_t *request = json_from_fields((struct json_field[]){
         {"next", api_worker_description(call, entry, next)},
         {"description", api_worker_description(call, entry, machine->description)},
-        {"runs", json_true()},
-        {"runs_here", json_boolean(strcmp(entry->owner.host, call->api->host) == 0)},
+        {"runs", json_boolean(runs)},
+        {"runs_here", json_boolean(runs && strcmp(owner->host, call->api->host) == 0)},
         {"has_locks", json_boolean(machine_may_migrate_live(&call->view, entry))},
-        {"restore", json_boolean(json_is_true(json_object_get(call->params, "restore")))},
-        {"new_disks", json_integer(machine_record_new_disks(machine, entry->owner.new_disks))},
+        {"expected", disk_expectation_to_json(&expected)},
+        {"next_new_disks", json_integer(new_disks)},
+        {"volumes", restart_list_volumes(call, next, new_disks)},
         {"runtime_dir", json_string(call->api->dir->path)},
         {0}});
+    if (!request && !call->err.code)
+        error_set(&call->err, ENOMEM, "out of memory");
+    return request;
+}
+
+static void restart_try_here(struct api_call *call, const struct machine_entry *entry,
+                             struct error *obstacle)
+{
+    json_t *request = api_restart_describe_trial(call, entry);
+    json_object_set(request, "restore", json_object_get(call->params, "restore"));
     json_auto_t *result =
         request ? api_ask_worker(call, "trial", request, "trying the machine's start") : NULL;
     if (!result)

@@ -14,3 +14,5 @@ struct restart_place {
 // earlier api_placement().
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
                                        const struct machine_record *record);
+// Returns a new request for cluster_trial_run() on this host, or NULL with a message in call->err.
+json_t *api_restart_describe_trial(struct api_call *call, const struct machine_entry *entry);

@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "cluster/api/ask_worker.h"
 #include "cluster/api/methods.h"
+#include "cluster/api/methods/api_restart.h"
 #include "cluster/api/reach.h"
 #include "cluster/records/own_disks.h"
 #include "vmm/config/cluster_description.h"
@@ -69,8 +70,7 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
         return -call->err.code;
     json_object_set_new(request, "action", json_string(action));
     if (json_is_true(json_object_get(call->params, "restore"))) {
-        const char *next = entry->machine.next ?: entry->machine.description;
-        if (json_object_set_new(request, "next", api_worker_description(call, entry, next)) != 0) {
+        if (json_object_update_new(request, api_restart_describe_trial(call, entry)) != 0) {
             json_decref(request);
             return -call->err.code;
         }

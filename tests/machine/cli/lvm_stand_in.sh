@@ -3,18 +3,19 @@
 # A stand-in for LVM's programs where the kernel has no device mapper: each volume is a loop device over a file in
 # $LVM_STAND_IN/GROUP, with a link in /dev/GROUP. Called by the names of LVM's programs. It knows the options that ferry
 # uses, and refuses others.
-program=${0##*/} json='' fields='' size='' name='' target='' second='' add='' delete='' activate='' refresh=''
+program=${0##*/} json='' fields='' size='' name='' target='' second='' add='' delete='' activate='' refresh='' test=''
 while [ $# -gt 0 ]; do
     case $1 in
     --yes | --quiet | --nosuffix) ;;
     --reportformat) json=$2 && shift ;;
     --options) fields=$2 && shift ;;
-    --units | --wipesignatures) shift ;;
+    --units | --wipesignatures | --zero) shift ;;
     --size) size=${2%b} && shift ;;
     --name) name=$2 && shift ;;
     --addtag) add="$add${add:+,}$2" && shift ;;
     --deltag) delete=$2 && shift ;;
     --activate) activate=$2 && shift ;;
+    --test) test=yes ;;
     --refresh) refresh=yes ;;
     -*) echo "$program: unrecognized option '$1'" >&2 && exit 3 ;;
     *) if [ -z "$target" ]; then target=$1; else second=$1; fi ;;
@@ -52,6 +53,7 @@ lvcreate)
     size=$(extents "$size")
     [ ! -e "$files/$name.img" ] || { echo "  Logical Volume \"$name\" already exists" >&2 && exit 5; }
     [ $((size + $(used))) -le "$(cat "$files/total")" ] || { echo "  Volume group \"$group\" has insufficient free space" >&2 && exit 5; }
+    [ -z "$test" ] || exit 0
     # As on a real disk, the space has the data of volumes that were removed.
     tr '\0' 'x' </dev/zero | head -c "$size" >"$files/$name.img"
     echo "$size" >"$files/$name.size"

@@ -48,6 +48,8 @@ refuses "the memory is damaged" "*memory*damaged*--disks-only*"
 says "verify finds that" 1 "*memory*damaged*" ferry snapshot verify web
 cp "$work/memory" "$memory"
 mkdir "$work/alone" && cp "$(command -v ferry)" "$work/alone"
+printf '#!/bin/sh\n[ "$3" = trial ] && exec "%s" "$@"\n' "$(command -v ferry-machine)" >"$work/alone/ferry-machine"
+chmod +x "$work/alone/ferry-machine"
 says "a restore whose machine can't start" 1 "*keeps its disks from before*" "$work/alone/ferry" restore web first --yes
 check "is undone, also for hard links" cmp "$work/hard" "$work/before"
 says "with the same contents in new files, it works" 0 web ferry restore web first --yes
