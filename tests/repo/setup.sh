@@ -22,7 +22,7 @@ unknown() { for goal in run shell intel-lab demo test lint; do scripts/setup --l
 says "each common package has names for Fedora and Arch" 1 "" unknown
 
 mkdir "$work/bin"
-for program in bash dirname grep sed tr gcc make pkg-config iasl; do ln -s "$(command -v $program)" "$work/bin"; done
+for program in bash dirname grep sed tr awk gcc make pkg-config iasl; do ln -s "$(command -v $program)" "$work/bin"; done
 setup() { PATH=$work/bin scripts/setup "$@"; }
 says "without apt, a complete system passes" 0 "" setup build
 without_libraries() { PKG_CONFIG_LIBDIR=/nowhere PATH=$work/bin scripts/setup build; }
@@ -31,7 +31,7 @@ says "and an incomplete one gets a list" 1 "*libuv.pc is missing*dnf install lib
 # A system with apt, on which no files of packages are found.
 fake() { printf '#!/bin/sh\n%s\n' "$2" >"$work/bin/$1" && chmod +x "$work/bin/$1"; }
 cp scripts/setup "$work"
-sed 's,/usr/,/nowhere/,g' scripts/packages.tsv >"$work/packages.tsv"
+sed 's,\t[^\t]*,\t/nowhere,' scripts/packages.tsv >"$work/packages.tsv"
 fake id 'echo 0'
 fake apt-get :
 fake dpkg-query 'echo "installed gcc-renamed gcc (= 1), other"'
@@ -39,4 +39,10 @@ fake apt-cache 'echo "  Candidate: 1.0"'
 says "a renamed package counts, and virtiofsd is installed" 0 "*installed make * seabios virtiofsd bzip2 *" env PATH="$work/bin" "$work/setup" test
 fake apt-cache 'echo "  Candidate: (none)"'
 says "or QEMU's, in older releases" 0 "*installed * seabios qemu-system-common bzip2 *" env PATH="$work/bin" "$work/setup" test
+
+# Other packages have the files, or are in the way.
+fake apt-get 'echo "$*" >>"${0%/*}/apt.log"; case $1 in --simulate) echo "Remv the-users-own [1.0]" ;; esac'
+says "setup removes no package" 1 "*would remove the-users-own*" env PATH="$work/bin" "$work/setup" build
+check "and installs nothing then" not grep -e ' -y ' "$work/bin/apt.log"
+says "it needs only the files, whichever package has them" 0 "" setup build
 finish
