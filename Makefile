@@ -212,6 +212,10 @@ install: all
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry packaging/share/ferry-to-qcow2.py
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry/prometheus packaging/share/prometheus/ferry.rules.yml
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/ferry/grafana packaging/share/grafana/ferry.json
+	install -D -m 755 -t $(DESTDIR)$(PREFIX)/share/ferry/apparmor packaging/apparmor/enable
+	install -m 644 packaging/apparmor/ferry $(DESTDIR)$(PREFIX)/share/ferry/apparmor
+	sed -i 's,/usr/,$(PREFIX)/,' $(DESTDIR)$(PREFIX)/share/ferry/apparmor/ferry
+	[ -n "$(DESTDIR)" ] || [ $(SYSCONF_DIR) != /etc ] || $(PREFIX)/share/ferry/apparmor/enable
 	[ -e $(DESTDIR)$(SYSCONF_DIR)/ferry/ferryd.conf ] || \
 	    install -m 644 packaging/ferryd.conf $(DESTDIR)$(SYSCONF_DIR)/ferry
 	install -m 644 packaging/completion/ferry.bash $(DESTDIR)$(BASH_DIR)/ferry

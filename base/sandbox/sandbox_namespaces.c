@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 
 // Declarations from <sys/mount.h>. Older C libraries cannot include it together with
 // <linux/mount.h>.
@@ -67,24 +68,40 @@ static int map_ids(uid_t user, gid_t group, uid_t inside)
     return r == 0 ? write_map("/proc/self/gid_map", groups) : r;
 }
 
+static bool sandbox_namespaces_try_rights(void)
+{
+    const uid_t user = geteuid();
+    const gid_t group = getegid();
+    const struct mount_attr apart = {.propagation = MS_PRIVATE};
+    if (unshare(CLONE_NEWUSER | CLONE_NEWNS) != 0 || map_ids(user, group, 0) != 0)
+        return false;
+    return syscall(SYS_mount_setattr, AT_FDCWD, "/", AT_RECURSIVE, &apart, sizeof(apart)) == 0;
+}
+
 // Ubuntu's AppArmor lets ordinary users create a user namespace, but gives them no capabilities in
-// it. Such a namespace is useless, and a process cannot leave it again.
+// it, unless the program's profile allows that. Such a namespace is useless, and a process cannot
+// leave it again. So a child tries it first. Hosts without that restriction save the child's time.
 static bool is_powerless(void)
 {
-    char value = '0';
-    int fd = open("/proc/sys/kernel/apparmor_restrict_unprivileged_userns", O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
+    char value[8];
+    int status = -1;
+    bounded_read_file(value, sizeof(value),
+                      "/proc/sys/kernel/apparmor_restrict_unprivileged_userns");
+    if (!*value || *value == '0' || geteuid() == 0)
         return false;
-    bool restricted = read(fd, &value, 1) == 1 && value != '0';
-    close(fd);
-    return restricted && geteuid() != 0;
+    const pid_t child = _Fork();
+    if (child == 0)
+        _exit(sandbox_namespaces_try_rights() ? EXIT_SUCCESS : EXIT_FAILURE);
+    while (child > 0 && waitpid(child, &status, 0) < 0 && errno == EINTR)
+        continue;
+    return status != 0;
 }
 
 static int powerless_error(struct error *err)
 {
     return error_set(err, EPERM,
-                     "AppArmor gives user namespaces no rights "
-                     "(kernel.apparmor_restrict_unprivileged_userns)");
+                     "AppArmor gives this program's user namespaces no rights: install ferry's "
+                     "profile with `sudo make install`, or with its package");
 }
 
 int sandbox_enter_user_namespace(uid_t inside, struct error *err)

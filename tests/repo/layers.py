@@ -140,7 +140,7 @@ FORKS = {
     "base/sandbox/confined_program.c": (1, "enters a sandbox, and executes a program"),
     "base/sandbox/confined_spawn.c": (1, "enters a sandbox, and executes a program"),
     "base/sandbox/sandbox_loop.c": (1, "makes an event loop, and ends"),
-    "base/sandbox/sandbox_namespaces.c": (1, "tries namespaces, and ends"),
+    "base/sandbox/sandbox_namespaces.c": (2, "tries namespaces, and ends"),
     "programs/ferry/clone.c": (1, "the command itself, for one clone"),
     "programs/ferry/guest/background.c": (1, "the command continues in the background"),
     "programs/ferry/host/image_trial.c": (1, "the command itself, for one step of `ferry image check`"),
