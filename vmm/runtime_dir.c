@@ -18,6 +18,7 @@
 #include "base/json_fields.h"
 #include "base/process/fatal_signal.h"
 #include "base/retry.h"
+#include "base/text/printable.h"
 #include "vmm/recorded_process.h"
 
 // A machine under an attacker's control can write what it likes to exit.json.
@@ -204,12 +205,14 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
 
 // ---- a machine's directory ----
 
+#define START_ERROR "start-error"
+
 // All files that ferry creates in a machine's directory. ferry removes no other files, and keeps
 // the directory if there are any.
 static const char *const machine_files[] = {
-    "control.sock",         "console.sock",      "lease.sock",      "ssh-answer", "exit.json",
-    "exit.json.new",        "console.log",       "console.earlier", "log",        "stop-request",
-    RUNTIME_COMMAND_RECORD, RUNTIME_COMMAND_LOG, "restart",         "lock",
+    "control.sock",  "console.sock",         "lease.sock",        "ssh-answer", "exit.json",
+    "exit.json.new", "console.log",          "console.earlier",   "log",        "stop-request",
+    START_ERROR,     RUNTIME_COMMAND_RECORD, RUNTIME_COMMAND_LOG, "restart",    "lock",
 };
 // The last two are locks. A start leaves them. The two before them belong to a command.
 enum {
@@ -605,6 +608,35 @@ json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name)
         return status;
     json_decref(status);
     return NULL;
+}
+
+void runtime_dir_note_start_error(const struct runtime_dir *dir, const char *name,
+                                  const char *message)
+{
+    if (!name_is_valid(name) || runtime_dir_is_alive(dir, name) == 1)
+        return;
+    auto_close int lock = list_lock(dir, NULL); // others remove empty directories
+    mkdirat(dir->fd, name, 0700);
+    auto_close int machine = open_machine_dir(dir, name);
+    if (machine < 0)
+        return;
+    unlinkat(machine, START_ERROR, 0);
+    auto_close int fd = openat(machine, START_ERROR, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd >= 0)
+        (void)!write(fd, message, strlen(message));
+}
+
+bool runtime_dir_read_start_error(const struct runtime_dir *dir, const char *name, char *out,
+                                  size_t size)
+{
+    auto_close int machine = open_machine_dir(dir, name);
+    auto_close int fd = machine < 0 ? -1 : regular_file_open(machine, START_ERROR);
+    const ssize_t length = fd < 0 ? 0 : read(fd, out, size - 1);
+    if (length <= 0)
+        return false;
+    out[length] = 0;
+    printable_make(out, (size_t)length, false); // the machine's process can write here
+    return true;
 }
 
 void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *name)

@@ -108,6 +108,13 @@ int runtime_dir_path(const struct runtime_dir *dir, const char *name, const char
 // Returns the contents of exit.json as a new object, or NULL if it does not exist or cannot be
 // read.
 json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name);
+// Notes why a start that no user has waited for has failed, unless the machine runs. The note lasts
+// until the next start.
+void runtime_dir_note_start_error(const struct runtime_dir *dir, const char *name,
+                                  const char *message);
+// Reads that note into `out`, which has `size` bytes. Returns false if there is none.
+bool runtime_dir_read_start_error(const struct runtime_dir *dir, const char *name, char *out,
+                                  size_t size);
 // Notes that the cluster is about to press the machine's power button. The note lasts until the
 // next start.
 void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *name);

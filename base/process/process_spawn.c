@@ -58,7 +58,7 @@ static void process_reset_signals(void)
 // Calls only functions that are safe after a fork of a program with threads.
 static void process_prepare_child(const struct process_spawn *spawn, pid_t parent)
 {
-    sigset_t none;
+    sigset_t blocked;
     if (!process_arrange_fds(spawn))
         _exit(process_is_child(spawn) ? NOT_EXECUTED : errno);
     if (!process_is_child(spawn)) { // init becomes the parent, and reaps the process
@@ -71,8 +71,13 @@ static void process_prepare_child(const struct process_spawn *spawn, pid_t paren
     }
     setsid();
     process_reset_signals();
-    sigemptyset(&none);
-    sigprocmask(SIG_SETMASK, &none, NULL);
+    sigemptyset(&blocked);
+    if (spawn->blocks_stop_signals) {
+        sigaddset(&blocked, SIGHUP);
+        sigaddset(&blocked, SIGINT);
+        sigaddset(&blocked, SIGTERM);
+    }
+    sigprocmask(SIG_SETMASK, &blocked, NULL);
 }
 
 pid_t process_fork(const struct process_spawn *spawn)

@@ -16,6 +16,9 @@ struct process_spawn {
     // unless `stays_child` says so.
     int death_signal;
     bool stays_child; // the caller reaps the process, which may outlive the caller
+    // It serves a machine, so it must survive SIGHUP, SIGINT and SIGTERM as the machine does. They
+    // are blocked, because a program's own handlers would replace SIG_IGN.
+    bool blocks_stop_signals;
     // For process_fork(): the new process may call malloc(), although the caller has threads.
     bool allocates;
 };

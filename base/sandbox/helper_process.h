@@ -89,6 +89,8 @@ int helper_send(int socket, const void *message, size_t length, int fd);
 // message.
 int helper_enter_sandbox(const struct sandbox_access *allowed, struct error *err);
 // Ignores the signals that a machine survives. If they ended its helpers, it would lose devices.
+// That includes SIGTERM, which systemd sends to all processes of a unit while the guest still has
+// to shut down. So a helper is ended by closing its socket, or by SIGKILL.
 void helper_ignore_signals(void);
 // For helpers that last as long as a machine: the user must be able to unmount the directory in
 // which the command ran. Stays there only if `path`, which the helper opens later, is relative. May

@@ -7,15 +7,18 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/signalfd.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/process/run_program.h"
 #include "host/diagnose/self_test_guest.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
 #include "vmm/control/migration_sockets.h"
+#include "vmm/helpers/helper.h"
 
 enum { TOTAL_SECONDS = 55, STEP_SECONDS = 25, RESULT_SIZE = 200 };
 enum { CLOCK_TOLERANCE_MS = 100, CLOCK_READINGS = 8 };
@@ -94,6 +97,8 @@ static int self_test_check_memory(struct self_test_guest *guest, struct error *e
 
 // ---- the steps: each writes what it has measured to `result`, of RESULT_SIZE bytes ----
 
+enum { NOT_INSTALLED = 1 }; // a result besides 0 and -errno, with a message
+
 static int self_test_boot(const struct self_test_host *host, char *result, struct error *err)
 {
     auto_end_guest struct self_test_guest guest = {
@@ -159,6 +164,51 @@ static int self_test_network(const struct self_test_host *host, char *result, st
         result, RESULT_SIZE, "%" PRIu64 " round trips between two guests, median %" PRIu64 " us",
         self_test_guest_number(&client, " count="), self_test_guest_number(&client, " p50_us="));
     return r;
+}
+
+// The default network's helper answers the guest's DHCP request.
+static int self_test_default_network(const struct self_test_host *host, char *result,
+                                     struct error *err)
+{
+    auto_end_guest struct self_test_guest guest = {.host = host,
+                                                   .name = "dhcp",
+                                                   .append =
+                                                       "test=net mode=echo ip=dhcp seconds=60",
+                                                   .cpus = 1,
+                                                   .net = "user"};
+    snprintf(result, RESULT_SIZE, "a guest gets its address by DHCP");
+    return self_test_run_until(&guest, "net ready", err);
+}
+
+static int self_test_qcow2(const struct self_test_host *host, char *result, struct error *err)
+{
+    auto_end_guest struct self_test_guest guest = {.host = host,
+                                                   .name = "qcow2",
+                                                   .append = "test=blk mode=verify size=64K",
+                                                   .cpus = 1,
+                                                   .disk = "disk.qcow2"};
+    char path[PATH_MAX + 16];
+    snprintf(path, sizeof(path), "%s/%s", host->dir.path, guest.disk);
+    const char *const create[] = {"qemu-img", "create", "-f", "qcow2", path, "1M", NULL};
+    const int r = run_program(create, "qemu-utils", err);
+    if (r)
+        return r == -ENOENT ? NOT_INSTALLED : r;
+    snprintf(result, RESULT_SIZE, "a guest writes and reads through qemu-nbd");
+    return self_test_run_until(&guest, PASSED, err);
+}
+
+// The test guest has no driver for it, but the machine starts only if virtiofsd answers.
+static int self_test_share(const struct self_test_host *host, char *result, struct error *err)
+{
+    auto_end_guest struct self_test_guest guest = {
+        .host = host, .name = "share", .append = "test=hello", .cpus = 1, .share = "folder"};
+    if (helper_share_check(err) != 0)
+        return NOT_INSTALLED;
+    if (mkdirat(host->dir.fd, guest.share, 0700) != 0)
+        return error_set_errno(err, errno, "creating a folder");
+    snprintf(result, RESULT_SIZE, "virtiofsd serves a machine");
+    const int r = self_test_run_until(&guest, PASSED, err);
+    return r ? error_prefix(err, "trying virtiofsd") : 0;
 }
 
 static int self_test_save(const struct self_test_guest *guest, struct error *err)
@@ -279,20 +329,30 @@ static int self_test_migration(const struct self_test_host *host, char *result, 
 static const struct self_test_step {
     const char *name;
     int (*run)(const struct self_test_host *host, char *result, struct error *err);
+    bool tries_helper;
 } steps[] = {
-    {"boot", self_test_boot},         {"time", self_test_time},
-    {"disk", self_test_disk},         {"network", self_test_network},
-    {"snapshot", self_test_snapshot}, {"migration", self_test_migration},
+    {.name = "boot", .run = self_test_boot},
+    {.name = "time", .run = self_test_time},
+    {.name = "disk", .run = self_test_disk},
+    {.name = "network", .run = self_test_network},
+    {.name = "default network", .run = self_test_default_network, .tries_helper = true},
+    {.name = "qcow2 disks", .run = self_test_qcow2, .tries_helper = true},
+    {.name = "shared folders", .run = self_test_share, .tries_helper = true},
+    {.name = "snapshot", .run = self_test_snapshot},
+    {.name = "migration", .run = self_test_migration},
 };
 
 // ---- the run ----
 
 // Returns the number of failures.
-static int self_test_run_steps(struct self_test_host *host, self_test_report *report, void *opaque)
+static int self_test_run_steps(struct self_test_host *host, enum self_test_extent extent,
+                               self_test_report *report, void *opaque)
 {
     const uint64_t end = clock_monotonic_ns() + TOTAL_SECONDS * NSEC_PER_SEC;
     int failures = 0;
     for (size_t i = 0; i < sizeof(steps) / sizeof(steps[0]); i++) {
+        if (extent == SELF_TEST_HELPERS && !steps[i].tries_helper)
+            continue;
         char result[RESULT_SIZE];
         struct error err = {0};
         uint64_t now = clock_monotonic_ns(), limit = now + STEP_SECONDS * NSEC_PER_SEC;
@@ -300,16 +360,20 @@ static int self_test_run_steps(struct self_test_host *host, self_test_report *re
         int r = now < end
                     ? steps[i].run(host, result, &err)
                     : error_set(&err, ETIMEDOUT, "not tried: earlier steps have used up the time");
-        report(opaque, steps[i].name, r == 0, r ? err.message : result);
-        failures += r != 0;
+        if (r)
+            report(opaque, steps[i].name, r < 0 ? SELF_TEST_FAILED : SELF_TEST_SKIPPED,
+                   err.message);
+        else
+            report(opaque, steps[i].name, SELF_TEST_PASSED, result);
+        failures += r < 0;
         if (r == -EINTR || (r && steps[i].run == self_test_boot))
             break;
     }
     return failures;
 }
 
-static int self_test_run_in_directory(int interrupt_fd, self_test_report *report, void *opaque,
-                                      struct error *err)
+static int self_test_run_in_directory(int interrupt_fd, enum self_test_extent extent,
+                                      self_test_report *report, void *opaque, struct error *err)
 {
     // /var/tmp is on a real disk. TMPDIR may contain the user's name, or be too long for sockets.
     char path[] = "/var/tmp/ferry-self-test.XXXXXX";
@@ -320,13 +384,14 @@ static int self_test_run_in_directory(int interrupt_fd, self_test_report *report
     if (!r)
         r = self_test_guest_install(&host, err);
     if (!r)
-        r = self_test_run_steps(&host, report, opaque);
+        r = self_test_run_steps(&host, extent, report, opaque);
     runtime_dir_close(&host.dir);
     image_remove_tree(AT_FDCWD, path);
     return r;
 }
 
-int self_test_run(self_test_report *report, void *opaque, struct error *err)
+int self_test_run(enum self_test_extent extent, self_test_report *report, void *opaque,
+                  struct error *err)
 {
     sigset_t signals, before;
     sigemptyset(&signals);
@@ -339,7 +404,7 @@ int self_test_run(self_test_report *report, void *opaque, struct error *err)
         return error_set_errno(err, errno, "preparing for signals");
     // A signal stays pending, and ends the process after the cleanup.
     sigprocmask(SIG_BLOCK, &signals, &before);
-    int r = self_test_run_in_directory(interrupt_fd, report, opaque, err);
+    int r = self_test_run_in_directory(interrupt_fd, extent, report, opaque, err);
     sigprocmask(SIG_SETMASK, &before, NULL);
     return r;
 }

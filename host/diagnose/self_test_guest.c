@@ -48,6 +48,8 @@ static int self_test_guest_describe(const struct self_test_guest *guest,
         r = machine_option_add_disk(config, guest->disk, err);
     if (!r && guest->net)
         r = machine_option_add_net(config, guest->net, err);
+    if (!r && guest->share)
+        r = machine_config_add_share(config, guest->share, err);
     if (!r)
         r = machine_options_make_absolute(config, err);
     return r ? r : machine_config_check(config, err);

@@ -21,11 +21,11 @@ struct self_test_guest {
     const struct self_test_host *host;
     const char *name;
     // Set one of the next three members, to boot, restore or receive the machine.
-    const char *append;     // the test guest's command line
-    const char *snapshot;   // the snapshot file to restore
-    bool receives;          // wait for a migration; prints "listening at ADDRESS" and "token TOKEN"
-    const char *disk, *net; // with `append`: as for --disk and --net, or NULL
-    unsigned cpus;          // with `append`
+    const char *append;   // the test guest's command line
+    const char *snapshot; // the snapshot file to restore
+    bool receives;        // wait for a migration; prints "listening at ADDRESS" and "token TOKEN"
+    const char *disk, *net, *share; // with `append`: as for --disk, --net and --share, or NULL
+    unsigned cpus;                  // with `append`
 
     pid_t pid; // 0: not started
     int output;

@@ -10,6 +10,7 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "base/wait_ready.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/run_record.h"
 
 static bool machine_client_describe_migration(const json_t *end, const char *name,
@@ -142,6 +143,25 @@ bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name
     return machine_client_describe_migration(end, name, note);
 }
 
+// `changed` is the machine's answer to a change of its settings.
+static int machine_client_update_scope(struct control_client *client, const json_t *changed,
+                                       struct error *err)
+{
+    struct cpu_settings settings = {0};
+    json_auto_t *stats = NULL;
+    int r = cpu_settings_from_json(&settings, changed, err);
+    if (!r)
+        r = control_client_call(client, "stats", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &stats, err);
+    if (r)
+        return r;
+    const char *backend = json_field_text(json_object_get(stats, "cpu"), "backend");
+    const size_t vcpus = json_array_size(json_object_get(stats, "vcpus"));
+    if (strncmp(backend, "cgroup", strlen("cgroup")) != 0 || vcpus > CPU_SETTINGS_VCPUS)
+        return 0;
+    return machine_scope_update_weight(control_client_peer_pid(client), &settings, (unsigned)vcpus,
+                                       err);
+}
+
 int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,
                        json_t *changes, json_t **result, struct error *err)
 {
@@ -152,7 +172,12 @@ int machine_client_cpu(const struct runtime_dir *dir, struct control_client *cli
     if (fd < 0)
         return fd;
     json_t *params = json_pack("{s:O, s:{s:i}}", "cpu_time", changes, "run_queue", "fd", 0);
-    int r = run_record_call(client, "cpu", params, &fd, 1, ACCESS_TIMEOUT_MS, result, err);
+    json_auto_t *changed = NULL;
+    int r = run_record_call(client, "cpu", params, &fd, 1, ACCESS_TIMEOUT_MS, &changed, err);
     close(fd);
+    if (!r && machine_scope_is_found(control_client_peer_pid(client)))
+        r = machine_client_update_scope(client, changed, err);
+    if (!r && result)
+        *result = json_incref(changed);
     return r;
 }

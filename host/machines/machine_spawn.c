@@ -15,8 +15,8 @@
 #include "base/json_fields.h"
 #include "base/process/environment.h"
 #include "base/process/run_program.h"
-#include "host/machines/logout.h"
 #include "host/machines/machine_program.h"
+#include "host/machines/machine_scope.h"
 
 enum { COMMAND_LINE_LIMIT = 8 << 20 };
 enum { OWN_ARGUMENTS = 3 }; // the program, MACHINE_REQUEST_OPTION and its value
@@ -252,13 +252,14 @@ static int spawn_in_background(const struct spawn_call *call, const struct start
     return status;
 }
 
-// Protects the machine from the user's logout. A failure is only a warning, which the user can act
-// on. Over SSH it is an error, because the logout follows at once.
-static void spawn_prepare_for_logout(struct spawn_document *d, const struct start_request *request)
+// That the user's logout will end the machine is only a warning, which the user can act on. Over
+// SSH it is an error, because the logout follows at once. Commands that start clones, or wait for
+// the machine, check this themselves.
+static void spawn_check_logout(struct spawn_document *d, const struct start_request *request)
 {
     struct error why = {0};
-    if (d->err.code || request->foreground || request->offline ||
-        logout_protect(request->runtime_dir, &why) == 0)
+    if (d->err.code || request->foreground || request->offline || request->is_clone ||
+        request->awaits_client || machine_scope_check_logout(request->runtime_dir, &why) == 0)
         return;
     if (d->by_ssh)
         d->err = why;
@@ -272,7 +273,7 @@ static int spawn_send(struct spawn_document *d, const struct start_request *requ
 {
     struct spawn_call call = {0};
     int status = d->failure;
-    spawn_prepare_for_logout(d, request);
+    spawn_check_logout(d, request);
     // The new program inherits this copy.
     auto_close int record = request->record ? fcntl(request->record, F_DUPFD, 3) : -1;
     if (request->record && record < 0)

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
@@ -24,6 +25,18 @@ int running_machine_ask(struct control_client *machine, struct machine_offer *of
     if (!r && machine_offer_read(offer, answer, ORIGIN_PROCESS, err) != 0)
         return error_prefix(err, "the machine's process reports an invalid description");
     return r;
+}
+
+bool running_machine_is_outdated(const json_t *summary)
+{
+    static const char deleted[] = " (deleted)";
+    char link[40], program[PATH_MAX];
+    if (strcmp(json_field_text(summary, "version"), FERRY_VERSION) != 0)
+        return true;
+    snprintf(link, sizeof(link), "/proc/%d/exe", (int)json_field_number(summary, "pid"));
+    const ssize_t length = readlink(link, program, sizeof(program));
+    const ssize_t suffix = (ssize_t)strlen(deleted);
+    return length > suffix && memcmp(program + length - suffix, deleted, strlen(deleted)) == 0;
 }
 
 int running_machine_query(struct control_client *machine, const char *name, int timeout_ms,

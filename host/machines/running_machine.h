@@ -16,6 +16,10 @@ int running_machine_ask(struct control_client *machine, struct machine_offer *of
 int running_machine_query(struct control_client *machine, const char *name, int timeout_ms,
                           json_t **summary, struct error *err);
 
+// Whether the machine with this summary runs another program than a restart would give it: one of
+// another version, or one whose file has been replaced.
+bool running_machine_is_outdated(const json_t *summary);
+
 // Devices that the process reports, and of which this host has no evidence.
 struct unknown_devices {
     struct error disk, card; // each holds an error if such a device was left out

@@ -510,7 +510,7 @@ bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
         return false;
     bool restarts = saved_machine_exists(runtime_dir, name) &&
                     saved_machine_read(runtime_dir, name, &config, NULL) == 0 &&
-                    restart_policy_follows_end(config.restart);
+                    config.restart != RESTART_NO;
     machine_config_free(&config);
     // The lock excludes the machine's process, which could record a migration at the same moment.
     auto_close int fd = restarts ? saved_migration_open(runtime_dir, name, false, NULL) : -1;

@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <poll.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -78,7 +79,8 @@ static int supervisor_request_start(const char *program, const struct supervisor
     return error_set(err, EIO, "%s has ended without an answer", program);
 }
 
-// Starts the machine with the version that is installed now. An error goes to the system's log.
+// Starts the machine with the version that is installed now. An error goes to the system's log,
+// and to `ferry ps`.
 static int supervisor_start_again(const struct supervisor_task *task)
 {
     char path[PATH_MAX];
@@ -86,8 +88,10 @@ static int supervisor_start_again(const struct supervisor_task *task)
     int r = machine_program_find(path, &err);
     if (!r)
         r = supervisor_request_start(path, task, &err);
-    if (r)
-        syslog(LOG_DAEMON | LOG_ERR, "starting '%s' again: %s", task->config->name, err.message);
+    if (!r)
+        return 0;
+    syslog(LOG_DAEMON | LOG_ERR, "starting '%s' again: %s", task->config->name, err.message);
+    supervisor_announce_restart(task->runtime_dir, task->config->name, &err);
     return r;
 }
 
@@ -109,30 +113,33 @@ static void wait_ms(uint64_t ms)
         continue;
 }
 
-// A user may have started, stopped or removed the machine meanwhile.
-static bool is_still_ended(const struct supervisor_task *task)
+bool supervisor_may_restart(const char *runtime_dir, const char *name)
 {
     struct runtime_dir dir;
-    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
+    if (runtime_dir_open(&dir, runtime_dir, NULL) != 0)
         return false;
-    bool alive = runtime_dir_is_alive(&dir, task->config->name) == 1;
+    bool alive = runtime_dir_is_alive(&dir, name) == 1;
     runtime_dir_close(&dir);
-    return !alive && saved_machine_exists(task->runtime_dir, task->config->name) &&
-           saved_migration_read(task->runtime_dir, task->config->name) == SAVED_AT_HOME;
+    return !alive && saved_machine_exists(runtime_dir, name) &&
+           saved_migration_read(runtime_dir, name) == SAVED_AT_HOME;
 }
 
-// Holds a lock until this process ends. The lock shows other processes that a restart is pending.
-static void lock_restart(const struct supervisor_task *task)
+void supervisor_announce_restart(const char *runtime_dir, const char *name,
+                                 const struct error *failure)
 {
+    static int lock = -1; // held until this process ends
     struct runtime_dir dir;
     char path[PATH_MAX];
-    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
+    if (!saved_machine_exists(runtime_dir, name) || runtime_dir_open(&dir, runtime_dir, NULL) != 0)
         return;
-    int fd = runtime_dir_path(&dir, task->config->name, RESTART_LOCK, path)
-                 ? -1
-                 : open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
-    if (fd >= 0)
-        flock(fd, LOCK_EX | LOCK_NB);
+    if (failure)
+        runtime_dir_note_start_error(&dir, name, failure->message);
+    // A failed start has removed the file.
+    cleanup_close(&lock);
+    if (runtime_dir_path(&dir, name, RESTART_LOCK, path) == 0)
+        lock = open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    if (lock >= 0)
+        flock(lock, LOCK_EX | LOCK_NB);
     runtime_dir_close(&dir);
 }
 
@@ -145,6 +152,17 @@ bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name)
     return fd >= 0 && flock(fd, LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK;
 }
 
+// systemd stops a machine with SIGTERM to all its processes. The supervisor still has to clean up
+// after the machine then, but must not start it again.
+static void supervisor_defer_termination(bool defers)
+{
+    sigset_t term;
+    sigemptyset(&term);
+    sigaddset(&term, SIGTERM);
+    sigprocmask(defers ? SIG_BLOCK : SIG_UNBLOCK, &term, NULL);
+    signal(SIGTERM, SIG_DFL);
+}
+
 static void restart(const struct supervisor_task *task, bool ran_long)
 {
     char text[16];
@@ -152,11 +170,12 @@ static void restart(const struct supervisor_task *task, bool ran_long)
     const char *before = getenv(SUPERVISOR_RESTARTS);
     if (before && !ran_long)
         units_parse_number(before, 1000000, &restarts);
-    lock_restart(task);
+    supervisor_announce_restart(task->runtime_dir, task->config->name, NULL);
+    supervisor_defer_termination(false);
     for (; !task->config->restart_limit || restarts < task->config->restart_limit; restarts++) {
         uint64_t pause = restarts < 10 ? (uint64_t)FIRST_PAUSE_MS << restarts : LONGEST_PAUSE_MS;
         wait_ms(pause < LONGEST_PAUSE_MS ? pause : LONGEST_PAUSE_MS);
-        if (!is_still_ended(task))
+        if (!supervisor_may_restart(task->runtime_dir, task->config->name))
             return;
         snprintf(text, sizeof(text), "%u", (unsigned)restarts + 1);
         setenv(SUPERVISOR_RESTARTS, text, 1);
@@ -373,6 +392,7 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
     if (child == 0) {
         prctl(PR_SET_NAME, "ferry-keeper");
         helper_ignore_signals();
+        supervisor_defer_termination(true);
         log_open(-1, LOG_LEVEL_ERROR);
         supervisor_run(HELPER_SOCKET, task);
         _exit(0);

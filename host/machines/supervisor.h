@@ -56,6 +56,12 @@ enum supervisor_report {
 // starts.
 #define SUPERVISOR_RESTARTS "FERRY_RESTARTS"
 
+// For a process that is going to start an ended machine again. Until that process ends,
+// supervisor_is_restarting() is true. `failure` is why its last attempt has failed, or NULL.
+void supervisor_announce_restart(const char *runtime_dir, const char *name,
+                                 const struct error *failure);
+// Returns false if a user has started, stopped or removed the machine meanwhile.
+bool supervisor_may_restart(const char *runtime_dir, const char *name);
 // Whether a supervisor is about to start this ended machine again.
 bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name);
 // Starts the supervisor if it has a task. Call this before the sandbox. *supervisor is the

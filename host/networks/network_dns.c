@@ -16,6 +16,7 @@
 #include "base/files/data_dir.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "base/process/systemd_scope.h"
 #include "base/units.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_internal.h"
@@ -50,18 +51,26 @@ static bool is_server(pid_t pid, const char *pid_file, const char *wanted)
            stat(path, &named) == 0 && own.st_dev == named.st_dev && own.st_ino == named.st_ino;
 }
 
+// Returns the process ID in the server's PID file, or 0.
+static pid_t network_dns_read_pid(const char *directory)
+{
+    char text[16];
+    uint64_t pid;
+    bounded_read_file(text, sizeof(text), "%s/dnsmasq.pid", directory);
+    text[strcspn(text, "\n")] = 0;
+    return units_parse_number(text, INT_MAX, &pid) == 0 ? (pid_t)pid : 0;
+}
+
 // Returns a pidfd of the server, or -1 if it doesn't run with this argument (NULL: with any).
 static int find_process(const char *directory, const char *wanted)
 {
-    char pid_file[PATH_MAX + 32], text[16];
-    uint64_t pid;
+    char pid_file[PATH_MAX + 32];
     snprintf(pid_file, sizeof(pid_file), "%s/dnsmasq.pid", directory);
-    bounded_read_file(text, sizeof(text), "%s/dnsmasq.pid", directory);
-    text[strcspn(text, "\n")] = 0;
-    if (units_parse_number(text, INT_MAX, &pid) != 0 || !pid)
+    const pid_t pid = network_dns_read_pid(directory);
+    if (!pid)
         return -1;
-    int process = (int)syscall(SYS_pidfd_open, (pid_t)pid, 0);
-    if (process < 0 || is_server((pid_t)pid, pid_file, wanted))
+    int process = (int)syscall(SYS_pidfd_open, pid, 0);
+    if (process < 0 || is_server(pid, pid_file, wanted))
         return process;
     close(process);
     return -1;
@@ -324,5 +333,11 @@ int network_dns_start(const struct network *network, const char *directory, stru
         r = let_others_pass(hosts, err);
     if (!r)
         r = network_find_router(network, &router, err);
-    return r ? r : networks_network_dns_start(network, router, directory, err);
+    if (!r)
+        r = networks_network_dns_start(network, router, directory, err);
+    // dnsmasq serves all machines of the network, so it must not end with the scope of the first.
+    const pid_t server = r ? 0 : network_dns_read_pid(directory);
+    if (server)
+        systemd_scope_adopt("dns", network->name, server);
+    return r;
 }

@@ -13,6 +13,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/data_dir.h"
+#include "base/process/systemd_scope.h"
 #include "base/sandbox/helper_process.h"
 #include "host/networks/netlink.h"
 #include "host/networks/network_forwarding.h"
@@ -155,14 +156,16 @@ static int watcher_run(void *arguments, struct error *err)
     // The programs that the watcher starts must not keep these two.
     fcntl(LOCK_FD, F_SETFD, FD_CLOEXEC);
     fcntl(HELPER_SOCKET, F_SETFD, FD_CLOEXEC);
+    // It serves all machines, so it must not end with the scope of the first.
+    systemd_scope_adopt("firewall", "watcher", getpid());
     if (fcntl(LOCK_FD, F_OFD_SETLKW, &whole) != 0)
         return error_set_errno(err, errno, "locking " WATCHER_LOCK);
     watcher_work();
     return 0;
 }
 
-HELPER_KIND(watcher_helper, .name = "ferry-firewall", .variables = "PATH", .calls = CALLS_PROGRAMS,
-            .capabilities = HELPER_ALL_CAPABILITIES, .run = watcher_run);
+HELPER_KIND(watcher_helper, .name = "ferry-firewall", .variables = "PATH FERRY_LOGOUT_CHECK",
+            .calls = CALLS_PROGRAMS, .capabilities = HELPER_ALL_CAPABILITIES, .run = watcher_run);
 
 // ---- for those who start it ----
 

@@ -18,6 +18,7 @@
 #include "base/options.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_loop.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/supervisor.h"
 #include "programs/ferry-machine/machine_creation.h"
 #include "programs/ferry-machine/machine_end.h"
@@ -263,6 +264,15 @@ static void process_kill_machine(void *opaque)
     machine_kill(p->machine);
 }
 
+// The host shuts down with SIGTERM, and a paused guest has unwritten data, too. machine_resume()
+// refuses if a migration or a lost lease holds the guest.
+static int process_shut_down(struct process *p, int number, struct error *err)
+{
+    if (number == SIGTERM && !p->request->offline && machine_state(p->machine) == MACHINE_PAUSED)
+        machine_resume(p->machine, false, &(struct error){0});
+    return machine_power_button(p->machine, err);
+}
+
 static void on_signal(uv_signal_t *handle, int number)
 {
     struct process *p = handle->data;
@@ -274,7 +284,7 @@ static void on_signal(uv_signal_t *handle, int number)
     } else if (p->ending) {
         // A client isn't reading its last events, and the user doesn't want to wait.
         uv_stop(&p->loop);
-    } else if (gently && !p->button_pressed && machine_power_button(p->machine, &err) == 0) {
+    } else if (gently && !p->button_pressed && process_shut_down(p, number, &err) == 0) {
         p->button_pressed = true;
         notify(p, "pressed the guest's power button; the same signal again kills the machine");
         // Programs such as timeout(1) send only one signal, and then wait.
@@ -436,6 +446,8 @@ static int create_control(struct process *p, struct error *err)
     if (r)
         return r;
     p->control_fd = -1; // `control` owns it now
+    if (p->request->offline)
+        control_set_offline(p->control);
     if (p->request->lease)
         p->way_in = runtime_machine_open(&p->runtime, "control.sock", O_PATH, NULL);
     const struct migrate_control_listener listener = {
@@ -457,10 +469,25 @@ static int start_foreground(struct process *p, struct error *err)
     return foreground_start(&p->foreground, &p->loop, p->hub, &actions, err);
 }
 
+// A cluster's machines stay in ferryd's service, and a machine with a command stays with its
+// client.
+static bool process_wants_scope(const struct process *p)
+{
+    const struct start_request *request = p->request;
+    if (request->foreground || request->offline || request->awaits_client ||
+        start_request_is_managed(request))
+        return false;
+    // A trial needs a scope only to find out whether the machine can have its control groups.
+    return !request->trial || p->config->cpu_time.backend == CPU_BACKEND_CGROUP2;
+}
+
 // The setup that new, restored and incoming machines have in common.
 static int process_prepare(struct process *p, struct error *err)
 {
+    struct machine_scope scope = {0};
     int r = machine_creation_claim(p, err);
+    if (!r && process_wants_scope(p))
+        r = machine_scope_begin(&scope, p->request->runtime_dir, p->config, err);
     if (r)
         return r;
     // The UUID, which is the name of a cluster's machine, is unique already.
@@ -476,6 +503,9 @@ static int process_prepare(struct process *p, struct error *err)
     if (r)
         return r;
     r = machine_creation_control_socket(p, err);
+    if (r)
+        return r;
+    r = machine_scope_finish(&scope, err);
     if (r)
         return r;
     r = machine_creation_machine(p, err);

@@ -9,7 +9,7 @@
 #include "base/process/run_program.h"
 #include "host/clones/clone.h"
 #include "host/machines/login.h"
-#include "host/machines/logout.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -258,9 +258,8 @@ static int clone_from_template(struct clone_batch *b, struct error *err)
             err, EINVAL,
             "--preload needs memory: clone a running machine, or a snapshot that has memory");
     // Once for all clones.
-    if (!o->no_start && logout_protect(o->common.runtime_dir, &why) != 0)
+    if (!o->no_start && machine_scope_check_logout(o->common.runtime_dir, &why) != 0)
         fprintf(stderr, "warning: %s\n", why.message);
-    setenv(LOGOUT_CHECK_VARIABLE, "off", 1);
     int r = clone_make_all(b, count, err);
     if (!r)
         clone_report(b);

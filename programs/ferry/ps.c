@@ -62,8 +62,12 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
         r = running_machine_query(client, name, ANSWER_MS, &summary, &err);
         control_client_close(client);
     }
-    if (!r)
+    if (!r) {
+        json_object_set_new(summary, "outdated",
+                            json_boolean(running_machine_is_outdated(summary)));
+        json_object_del(summary, "start_error"); // a machine could claim this
         return summary;
+    }
     if (runtime_dir_is_alive(dir, name) != 1)
         return NULL;
     return json_pack("{s:s, s:s}", "name", name, "state",
@@ -92,6 +96,16 @@ static json_t *describe_dead(const struct runtime_dir *dir, const char *name)
     return summary;
 }
 
+static void ps_add_start_error(const struct runtime_dir *dir, const char *name, json_t *summary)
+{
+    struct error why;
+    if (!runtime_dir_read_start_error(dir, name, why.message, sizeof(why.message)))
+        return;
+    json_object_set_new(summary, "start_error", json_string(why.message));
+    json_object_set_new(summary, "reason", json_string("start failed"));
+    json_object_del(summary, "death");
+}
+
 static int ps_visit(const char *name, bool alive, void *opaque)
 {
     struct ps_options *o = opaque;
@@ -102,6 +116,8 @@ static int ps_visit(const char *name, bool alive, void *opaque)
         summary = describe_dead(o->dir, name);
     if (!summary)
         return 0;
+    if (!alive)
+        ps_add_start_error(o->dir, name, summary);
     auto_close int command = command_record_open(o->dir, name);
     command_record_describe(command, summary);
     json_array_append_new(o->list, summary);
@@ -221,6 +237,7 @@ static const struct table_column columns[] = {
     {.title = "MEMORY", .right = true},
     {.title = "UPTIME", .right = true},
     {.title = "PID", .right = true},
+    {.title = "VERSION", .optional = true},              // only if it isn't the installed one
     {.title = "ADDRESS", .optional = true, .least = 15}, // only guests with an agent have one
     {.title = "BACKUP", .optional = true, .right = true},
     {.title = "FORWARDING", .optional = true, .least = 24},
@@ -278,6 +295,10 @@ static void ps_add_row(struct table *table, const json_t *machine)
     table_add(table, "%s", memory);
     table_add(table, "%s", uptime);
     table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "pid"));
+    if (json_is_true(json_object_get(machine, "outdated")))
+        table_add(table, "%.20s (old)", output_text_of(machine, "version"));
+    else
+        table_add(table, "%s", "");
     table_add(table, "%s", address_of(machine));
     const json_t *age = json_object_get(machine, "backup_age_ms");
     if (json_object_get(machine, "backup_damaged"))
@@ -288,6 +309,17 @@ static void ps_add_row(struct table *table, const json_t *machine)
     table_add(table, "%s", forwarding_text_format(json_object_get(machine, "forwarding"), carried));
     ps_add_command(table, json_object_get(machine, "command"));
     table_add(table, "%s", output_text_of(machine, "uuid"));
+}
+
+static void ps_print_start_errors(const json_t *list)
+{
+    const json_t *machine;
+    size_t i;
+    json_array_foreach (list, i, machine) {
+        if (json_object_get(machine, "start_error"))
+            printf("\n%s hasn't started: %s\n", ps_name_of(machine),
+                   output_text_of(machine, "start_error"));
+    }
 }
 
 // People may look for a machine that is on another host. Scripts list those with `ferry vm ls`.
@@ -360,8 +392,10 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
         ps_print_names(o->list);
     else if (!r)
         output_list(o->list, &o->common, columns, ps_add_row);
-    if (!r && o->common.format != OUTPUT_JSON && !o->quiet)
+    if (!r && o->common.format != OUTPUT_JSON && !o->quiet) {
+        ps_print_start_errors(o->list);
         mention_cluster(&o->common, o->list);
+    }
     if (!r && o->common.format != OUTPUT_JSON && !o->quiet && o->all && !json_array_size(o->list))
         ps_mention_other_host();
     json_decref(o->list);

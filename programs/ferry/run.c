@@ -13,6 +13,7 @@
 #include "host/machines/host_path.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_options.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/ssh_server.h"
@@ -493,6 +494,18 @@ static int run_log_in(const struct run_options *o)
     return r ? command_fail(&command_run, &err) : STATUS_OK;
 }
 
+// With --detach, this process stays to collect the command's output, and shares the machine's
+// scope.
+static int run_enter_scope(const struct run_options *o, struct error *err)
+{
+    struct machine_scope scope;
+    struct error why = {0};
+    if (machine_scope_check_logout(o->common.runtime_dir, &why) != 0)
+        fprintf(stderr, "warning: %s\n", why.message);
+    const int r = machine_scope_begin(&scope, o->common.runtime_dir, &o->config, err);
+    return r ? r : machine_scope_finish(&scope, err);
+}
+
 static int run_with_command(struct run_options *o)
 {
     struct error err = {0};
@@ -507,7 +520,8 @@ static int run_with_command(struct run_options *o)
         return err.code ? command_session_fail(&command_run, NULL, &err) : status;
     }
     status = STATUS_OK;
-    if (stop_signals_begin(o->command.options.timeout_ns, &err) != 0 ||
+    if ((o->detach && run_enter_scope(o, &err) != 0) ||
+        stop_signals_begin(o->command.options.timeout_ns, &err) != 0 ||
         (!o->command.no_cache &&
          boot_cache_look_up(&o->cache, &o->new_machine, &o->config, &err) != 0) ||
         new_machine_create(&o->new_machine, &o->config, &err) != 0 || stop_signals_status())

@@ -9,6 +9,7 @@
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/start.h"
+#include "programs/ferry/start_at_boot.h"
 #include "programs/ferry/text/output.h"
 
 struct start_options {
@@ -25,10 +26,10 @@ static const struct option_spec options[] = {
                 "start the machine even if it was migrated to another host; make sure that it is "
                 "gone there. In a cluster: even if its disks are older than, or different from, "
                 "those it last used"),
-    FLAG_OPTION(
-        "at-boot", struct start_options, at_boot,
-        "start all machines whose --restart policy says so: for a service that runs at boot",
-        .scope = OPTION_HERE),
+    FLAG_OPTION("at-boot", struct start_options, at_boot,
+                "start all machines whose --restart policy says so, and keep trying for an hour in "
+                "the background: for a service that runs at boot",
+                .scope = OPTION_HERE),
     OPTION_USE_ROOM(struct start_options, vm.use_room),
     OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
     VM_OPTION_WAIT,
@@ -88,59 +89,9 @@ int start_machine(const struct common_options *common, const char *name, struct 
 
 // ---- at boot ----
 
-struct boot {
-    const struct start_options *options;
-    struct runtime_dir dir;
-    int status;
-};
-
-// Starts the machine if its policy says so. A temporary machine, whose process ended when the host
-// went down, is removed.
-static int act_at_boot(const struct boot *boot, const char *name,
-                       const struct machine_config *config, struct error *err)
+static int start_one_at_boot(const void *opaque, const char *name, struct error *err)
 {
-    const char *runtime_dir = boot->options->vm.common.runtime_dir;
-    int migration = saved_migration_read(runtime_dir, name);
-    bool stopped = migration == SAVED_STOPPED;
-    if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING)
-        return 0;
-    if (config->temporary && (stopped || migration == SAVED_AT_HOME))
-        return saved_machine_remove_whole(&boot->dir, runtime_dir, name, err);
-    if (!restart_policy_follows_boot(config->restart) ||
-        (config->restart == RESTART_UNLESS_STOPPED && stopped))
-        return 0;
-    return start_one(boot->options, name, &command_start) == STATUS_OK ? 0 : -EIO;
-}
-
-static int visit_at_boot(const char *name, void *opaque)
-{
-    struct boot *boot = opaque;
-    const char *runtime_dir = boot->options->vm.common.runtime_dir;
-    struct machine_config config;
-    struct error err = {0};
-    if (runtime_dir_is_alive(&boot->dir, name) == 1 || !saved_machine_exists(runtime_dir, name) ||
-        machine_config_init(&config) != 0)
-        return 0;
-    int r = saved_machine_read(runtime_dir, name, &config, &err);
-    if (!r)
-        r = act_at_boot(boot, name, &config, &err);
-    if (err.code)
-        command_fail(&command_start, &err);
-    if (r)
-        boot->status = STATUS_FAILED;
-    machine_config_free(&config);
-    return 0; // still start the other machines
-}
-
-static int start_all_at_boot(const struct start_options *o, struct error *err)
-{
-    struct boot boot = {.options = o, .status = STATUS_OK};
-    int r = runtime_dir_open(&boot.dir, o->vm.common.runtime_dir, err);
-    if (r)
-        return r;
-    r = saved_machine_list(o->vm.common.runtime_dir, visit_at_boot, &boot, err);
-    runtime_dir_close(&boot.dir);
-    return r ? r : boot.status;
+    return start_saved(opaque, name, err);
 }
 
 void start_note_boot(enum restart_policy policy)
@@ -169,7 +120,10 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
                                          "at-boot sandbox wait format runtime-dir") != OPTIONS_GO)
         return STATUS_USAGE;
     if (o->at_boot)
-        return start_all_at_boot(o, err);
+        return start_at_boot(&(struct start_at_boot){.runtime_dir = o->vm.common.runtime_dir,
+                                                     .start = start_one_at_boot,
+                                                     .opaque = o},
+                             err);
     if (o->attach && names[1])
         return options_usage_error(command, "--attach works with only one machine");
     for (; *names; names++) {

@@ -118,9 +118,12 @@ static int stop_end_all(const struct runtime_dir *dir, const struct names *names
 {
     uint64_t limit = clock_monotonic_ns() + stop_timeout(&o->vm);
     int status = STATUS_OK;
-    // First presses all buttons, so that the guests shut down at the same time.
-    for (unsigned i = 0; i < names->count; i++)
+    // First presses all buttons, so that the guests shut down at the same time. A paused guest has
+    // unwritten data, too. A machine that a migration holds refuses to resume.
+    for (unsigned i = 0; i < names->count; i++) {
+        machine_client_call(dir, names->list[i], "resume", NULL, NULL);
         machine_client_call(dir, names->list[i], "power-button", NULL, NULL);
+    }
     for (unsigned i = 0; i < names->count; i++) {
         uint64_t now = clock_monotonic_ns();
         struct error err = {0};

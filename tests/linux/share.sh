@@ -48,7 +48,7 @@ check "the guest sees new files of the host" wait_line share '^waiting'
 : >"$work/folder/go"
 wait_line share '^alive'
 # shellcheck disable=SC2046 # several numbers
-kill $(virtiofsd) # of both shares
+kill -9 $(virtiofsd) # of both shares
 check "without virtiofsd it gets errors" wait_line share 'Transport endpoint is not connected|Socket not connected'
 check "and works on" wait_line share '^all done'
 says_why() { ferry logs --vmm share | grep -q 'share0: virtiofsd'; }

@@ -77,6 +77,7 @@ STARTS_PROGRAMS = {
     "host/images/import/torrent.c": "aria2c",
     "host/images/verify/signature.c": "gpgv",
     "host/machines/supervisor.c": "MACHINE_PROGRAM",
+    "host/diagnose/self_test.c": "qemu-img",
     "host/snapshots/snapshot_export.c": "tar",
     "host/snapshots/disk_export.c": "qemu-img",
     "host/networks/network_dns.c": "dnsmasq",
@@ -87,7 +88,8 @@ STARTS_PROGRAMS = {
     "host/networks/wireguard.c": "wg",
     "host/pools/pools.c": "the programs of LVM and other storage",
     "host/backups/backup_timer.c": "systemctl",
-    "host/machines/logout.c": "busctl",
+    "host/machines/machine_scope.c": "busctl",
+    "base/process/systemd_scope.c": "busctl",
     "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
     "vmm/helpers/passt_process.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",
@@ -107,7 +109,9 @@ UNCONFINED = {
     "programs/ferry/ssh.c": SSH,
     "host/backups/backup_timer.c": "systemctl only asks the service manager",
     "host/backups/sftp_login.c": SSH,
-    "host/machines/logout.c": "busctl only asks the service manager",
+    "host/diagnose/self_test.c": "qemu-img creates an empty file, and opens no other",
+    "host/machines/machine_scope.c": "busctl only asks logind",
+    "base/process/systemd_scope.c": "busctl only asks the service manager",
     "host/networks/host_filter.c": NETWORK,
     "host/networks/network_dns.c": "dnsmasq binds low ports, and then gives up root itself",
     "host/networks/network_firewall.c": NETWORK,
@@ -147,6 +151,7 @@ FORKS = {
     "programs/ferry/host/serve_disks.c": (1, "the server itself, for one connection: it needs the only key that its parent has"),
     "programs/ferry/report/machine_report.c": (1, "the command continues beside its machine, to write the report"),
     "programs/ferry/screen.c": (1, "the command itself, for one viewer, whose bytes it only passes on"),
+    "programs/ferry/start_at_boot.c": (1, "the command itself, for one machine"),
     "programs/ferry/snapshots/snapshots.c": (1, "the command continues in the background"),
     "cluster/worker/cluster_snapshots.c": (1, "the worker continues in the background"),
     "programs/ferry-machine/machine_launch.c": (1, "becomes the machine"),
@@ -419,7 +424,7 @@ SLEEPS = [
     # Its pauses are random, so that a cluster's clients don't return at the same moment.
     "cluster/store/client/client_requests.c",
     # They wait for other programs.
-    "host/machines/logout.c", "programs/ferry-machine/machine_creation.c",
+    "programs/ferry-machine/machine_creation.c",
 ]
 # What only one place does: the subject, a pattern and an example of it, the files or folders that may, and what others use.
 ONE_WAY = [

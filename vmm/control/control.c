@@ -34,6 +34,7 @@ struct control {
     struct control_screen *screen;
     struct control_devices *devices;
     bool asked_to_end;
+    bool is_offline;
     unsigned touches;    // see control_count_touch()
     char waits_for[600]; // why the machine does not start yet; "" if it does not wait
 };
@@ -290,6 +291,9 @@ static void resume_machine(void *opaque, struct control_request *request, json_t
     bool force = json_is_true(json_object_get(params, "force"));
     struct error err = {0};
     int r = force ? control_check_epoch(control->machine, params, &err) : 0;
+    if (r == 0 && control->is_offline && !force)
+        r = error_set(&err, EBUSY,
+                      "can't resume: the machine is stopped, and is migrating offline");
     if (r == 0)
         r = machine_resume(control->machine, force, &err);
     answer_state(control, request, r, &err);
@@ -538,6 +542,11 @@ void control_set_waiting(struct control *control, const char *reason)
     snprintf(control->waits_for, sizeof(control->waits_for), "%s", reason ? reason : "");
     if (reason)
         control_event(control, "waiting", json_pack("{s:s}", "reason", reason));
+}
+
+void control_set_offline(struct control *control)
+{
+    control->is_offline = true;
 }
 
 void control_event(struct control *control, const char *event, json_t *data)

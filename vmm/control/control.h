@@ -21,6 +21,8 @@ void control_add_service(struct control *control, struct control_service *servic
 // Sets the reason why the machine does not start yet. `query` returns it, and subscribers get an
 // event. NULL means that the machine no longer waits.
 void control_set_waiting(struct control *control, const char *reason);
+// The process only exists for an offline migration, so "resume" must not boot its guest.
+void control_set_offline(struct control *control);
 // Sends an event of another module. Takes ownership of `data`.
 void control_event(struct control *control, const char *event, json_t *data);
 // Whether an event that is sent now may reach a client.

@@ -18,6 +18,7 @@
 #include "base/library.h"
 #include "base/optional_features.h"
 #include "base/process/run_program.h"
+#include "base/process/systemd_scope.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_namespaces.h"
 #include "base/units.h"
@@ -266,7 +267,12 @@ static void examine_cpu_time(struct examination *e)
                 "shares can be enforced by %s%sferry's own scheduler (own)",
                 has_two ? "cgroup2, " : "", has_one ? "cgroup1, " : "");
     if (!has_two)
-        doctor_find(e, DOCTOR_NOTE, "cpu time", "", "not by cgroup2: %s", two.message);
+        doctor_find(
+            e, DOCTOR_NOTE, "cpu time",
+            geteuid() == 0 && systemd_scope_is_available()
+                ? "machines in the background aren't in this group: they have systemd scopes"
+                : "",
+            "not by cgroup2: %s", two.message);
     if (!has_one)
         doctor_find(e, DOCTOR_NOTE, "cpu time", "", "not by cgroup1: %s", one.message);
     int cookies = prctl(PR_SCHED_CORE, PR_SCHED_CORE_GET, 0, PR_SCHED_CORE_SCOPE_THREAD, 0);
@@ -455,10 +461,15 @@ static void examine_runtime_dir(struct examination *e)
                     units_format_size(space.available, available, sizeof(available)));
 }
 
-// The report's last line, for those who read only that.
-static void doctor_conclude(struct examination *e)
+void doctor_conclude(void (*report)(const struct doctor_finding *finding, void *opaque),
+                     void *opaque, struct doctor_summary *summary)
 {
-    if (e->summary->ring0_native && e->summary->worst != DOCTOR_BAD)
+    struct examination *e =
+        &(struct examination){.report = report, .opaque = opaque, .summary = summary};
+    if (summary->ring0_native && summary->worst != DOCTOR_BAD && summary->has_broken_helper)
+        doctor_find(e, DOCTOR_WARNING, "result", "",
+                    "some machines can't start here: see the lines marked 'warning'");
+    else if (summary->ring0_native && summary->worst != DOCTOR_BAD)
         doctor_find(e, DOCTOR_GOOD, "result", "", "Linux and other stock systems can run here");
     else if (e->summary->ring0_native)
         doctor_find(e, DOCTOR_BAD, "result", "",
@@ -489,5 +500,4 @@ void doctor_examine(const struct runtime_dir *dir,
     examine_runtime_dir(&e);
     if (doctor_noise_examine("", report, opaque) == 0)
         doctor_find(&e, DOCTOR_GOOD, "noise", "", "nothing was found that disturbs benchmarks");
-    doctor_conclude(&e);
 }

@@ -17,7 +17,7 @@ enum doctor_verdict {
 struct doctor_finding {
     enum doctor_verdict verdict;
     const char *subject;   // a short static key: "kvm", "ring 0", "huge pages"
-    char fact[200];        // what was found
+    char fact[400];        // what was found
     char consequence[240]; // what follows from it
 };
 
@@ -26,6 +26,7 @@ struct doctor_summary {
     enum doctor_verdict worst;
     bool kvm_usable;
     bool ring0_known, ring0_native;
+    bool has_broken_helper; // the caller tries them
 };
 
 // Examines the host and calls report() for each finding, in a fixed order. With `dir` NULL, no
@@ -33,6 +34,9 @@ struct doctor_summary {
 void doctor_examine(const struct runtime_dir *dir,
                     void (*report)(const struct doctor_finding *finding, void *opaque),
                     void *opaque, struct doctor_summary *summary);
+// Reports the last line, for those who read only that.
+void doctor_conclude(void (*report)(const struct doctor_finding *finding, void *opaque),
+                     void *opaque, struct doctor_summary *summary);
 const char *doctor_verdict_name(enum doctor_verdict verdict);
 
 // Finds out whether guest code at CPL 0 runs on the CPU, or in KVM's emulator. Measures the speed

@@ -207,7 +207,8 @@ static pid_t helper_share_spawn(const struct server *server, int listener, int e
                                                  .environment = (const char *const *)environ,
                                                  .fds = {-1, -1, errors, listener},
                                                  .fd_count = 4,
-                                                 .death_signal = SIGTERM});
+                                                 .death_signal = SIGKILL,
+                                                 .blocks_stop_signals = true});
 }
 
 // Keeps the last line that virtiofsd writes, until it ends. Returns false if the machine ends
@@ -269,8 +270,11 @@ static int helper_share_serve(void *arguments, struct error *err)
     helper_send(control, "c", 1, connection);
     close(connection);
     bool ended = read_last_line(control, errors[0], last_line, sizeof(last_line));
-    if (!ended)
-        kill(child, SIGTERM);
+    // virtiofsd buffers nothing. The work is done by its child, which is in its process group.
+    if (!ended) {
+        kill(child, SIGKILL);
+        kill(-child, SIGKILL);
+    }
     waitpid(child, &status, 0);
     if (ended)
         report_end(control, status, last_line);

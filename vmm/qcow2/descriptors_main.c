@@ -22,7 +22,7 @@ int open64(const char *path, int flags, unsigned mode)
 
 // The server's listener has one connection, and is shut down. qemu-nbd doesn't end after a client
 // that has left before the handshake. It would try to accept another one for ever, and keep the
-// disk's locks, if its helper has been killed, too.
+// disk's locks. Its handler of SIGTERM ends it in order, but the signal is blocked until now.
 int accept4(int listener, void *address, void *length, int flags);
 
 int accept4(int listener, void *address, void *length, int flags)
@@ -30,7 +30,10 @@ int accept4(int listener, void *address, void *length, int flags)
     const int fd = (int)syscall(SYS_accept4, listener, address, length, flags);
     if (fd >= 0 || errno != EINVAL)
         return fd;
-    if (raise(SIGTERM) != 0)
+    sigset_t term;
+    sigemptyset(&term);
+    sigaddset(&term, SIGTERM);
+    if (sigprocmask(SIG_UNBLOCK, &term, NULL) != 0 || raise(SIGTERM) != 0)
         _exit(EXIT_FAILURE);
     errno = EINVAL;
     return -1;

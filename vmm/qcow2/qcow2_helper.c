@@ -43,8 +43,7 @@ static const uint8_t descriptors_library[] = {
 struct qcow2_task {
     enum { QCOW2_SERVE, QCOW2_CONVERT, QCOW2_RESIZE, QCOW2_GROW } action;
     bool read_only, is_direct;
-    // A guest survives a killed helper, because its server only ends with its connection. But if
-    // that ends before the handshake, such a server stays.
+    // A guest survives a killed helper, because its server only ends with its connection.
     bool has_guest;
     bool is_closed; // the disk's own file isn't locked yet
     bool is_shared; // a read-only server that doesn't lock the disk's own file
@@ -86,7 +85,8 @@ static int qcow2_program_start(struct qcow2_program *program, const struct qcow2
     struct process_spawn spawn = {
         .fds = {null, null, program->errors, listener < 0 ? null : listener},
         .fd_count = FD_LAYERS + task->layers,
-        .death_signal = SIGKILL};
+        .death_signal = SIGKILL,
+        .blocks_stop_signals = true};
     for (unsigned fd = FD_LIBRARY; fd < spawn.fd_count; fd++)
         spawn.fds[fd] = (int)fd;
     program->pid = program->errors < 0 ? -errno : process_fork(&spawn);
@@ -153,10 +153,9 @@ static int qcow2_server_stop(struct qcow2_server *server, struct error *err)
 {
     if (server->connection < 0)
         return 0;
-    shutdown(server->connection, SHUT_RDWR);
+    shutdown(server->connection, SHUT_RDWR); // qemu-nbd then writes its caches, and ends
     close(server->connection);
     server->connection = -1;
-    kill(server->process.pid, SIGTERM);
     kill(server->process.pid, SIGCONT);
     // Without a time limit: a second server must never write beside the first one.
     return qcow2_program_wait(&server->process, err);

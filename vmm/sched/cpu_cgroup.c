@@ -13,14 +13,21 @@
 #include <sys/pidfd.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/xattr.h>
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
 #include "base/log.h"
 #include "base/retry.h"
 #include "vmm/sched/sched_attributes.h"
 
 enum { NAME_SIZE = 32, TEXT_SIZE = 1100, CAP_PERIOD_US = CPU_CAP_PERIOD_NS / 1000 };
+enum { WEIGHT_LIMIT = 10000 }; // of version 2
+
+// The group beside the machine's group, for ferry's other processes.
+#define HELPERS_GROUP "ferry-helpers"
 
 // One hierarchy: cpu, or cpuset where version 1 has it separately.
 struct hierarchy {
@@ -34,6 +41,7 @@ struct cpu_cgroup {
     char name[NAME_SIZE];
     struct hierarchy cpu, cpuset; // version 2 uses only the first
     bool has_cpuset;
+    int outer_weight_fd; // cpu.weight of a parent that contains nothing but this machine, or -1
 };
 
 // ---- finding the hierarchies ----
@@ -101,6 +109,10 @@ static bool find_parent(int version, const char *controller, char out[4096])
     if (!find_mount(version, controller, mount, sizeof(mount)) ||
         !find_own(version, controller, own, sizeof(own)))
         return false;
+    // A supervisor starts its machine again from there.
+    char *last = strrchr(own, '/');
+    if (last && strcmp(last + 1, HELPERS_GROUP) == 0)
+        *last = 0;
     snprintf(out, 4096, "%s%s", mount, own);
     return true;
 }
@@ -173,25 +185,78 @@ static const char *shared_group_message(const char *directory, char message[TEXT
     return message;
 }
 
-// Whether a group of version 2 has other processes than this one. Such a group cannot have a cpu
-// controller below it, unless it is the root.
-static bool has_others(int fd)
+// ---- the other processes of a group ----
+
+// Whether the process is a command, a machine or a helper of ferry.
+static bool cpu_cgroup_runs_ferry(pid_t pid)
 {
-    char text[TEXT_SIZE], line[32];
-    if (!cpu_cgroup_read_file(fd, "cgroup.type", text, sizeof(text)) ||
-        (cpu_cgroup_read_file(fd, "cgroup.subtree_control", text, sizeof(text)) &&
-         has_word(text, "cpu")))
+    char line[PATH_MAX];
+    if (bounded_read_file(line, sizeof(line), "/proc/%d/cmdline", (int)pid) <= 0)
+        return true; // it is just starting or ending
+    const char *name = basename(line);
+    return strcmp(name, "ferry") == 0 || strncmp(name, "ferry-", strlen("ferry-")) == 0;
+}
+
+static pid_t cpu_cgroup_parent_process(pid_t pid)
+{
+    char status[512];
+    bounded_read_file(status, sizeof(status), "/proc/%d/status", (int)pid);
+    const char *line = strstr(status, "\nPPid:");
+    return line ? atoi(line + strlen("\nPPid:")) : 0;
+}
+
+// Helpers start other people's programs, and virtiofsd has a child itself.
+static bool cpu_cgroup_is_own_process(pid_t pid)
+{
+    enum { GENERATIONS = 3 };
+    for (unsigned i = 0; i < GENERATIONS && pid > 0; i++) {
+        if (pid == getpid() || cpu_cgroup_runs_ferry(pid))
+            return true;
+        pid = cpu_cgroup_parent_process(pid);
+    }
+    return false;
+}
+
+// systemd can't run a service's further commands, such as ExecStop=, in a group that was divided,
+// unless it has delegated the group.
+static bool cpu_cgroup_is_plain_service(const char *directory)
+{
+    const char *suffix = strrchr(directory, '.');
+    return suffix && strcmp(suffix, ".service") == 0 &&
+           getxattr(directory, "user.delegate", NULL, 0) < 0;
+}
+
+// Returns whether the group has a process that ferry must not move. Moves the others to the group
+// `target`, unless that is -1.
+static bool cpu_cgroup_has_strangers(const char *directory, int fd, int target)
+{
+    enum { LIST_LIMIT = 1 << 20 };
+    const bool is_plain_service = cpu_cgroup_is_plain_service(directory);
+    auto_close int file = openat(fd, "cgroup.procs", O_RDONLY | O_CLOEXEC);
+    auto_free char *list = NULL;
+    char *rest;
+    if (file < 0 || bounded_read(file, LIST_LIMIT, &list, NULL) != 0)
         return false;
-    int list = openat(fd, "cgroup.procs", O_RDONLY | O_CLOEXEC);
-    FILE *file = list < 0 ? NULL : fdopen(list, "r");
-    bool others = false;
-    while (file && !others && fgets(line, sizeof(line), file))
-        others = atoi(line) != (int)getpid();
-    if (file)
-        fclose(file);
-    else if (list >= 0)
-        close(list);
-    return others;
+    for (char *line = strtok_r(list, "\n", &rest); line; line = strtok_r(NULL, "\n", &rest)) {
+        const pid_t pid = atoi(line);
+        if (pid != getpid() && (is_plain_service || !cpu_cgroup_is_own_process(pid)))
+            return true;
+        if (target >= 0)
+            cpu_cgroup_write_file(target, "cgroup.procs", line);
+    }
+    return false;
+}
+
+// A group of version 2 can enable the cpu controller for its children only while it has no
+// processes, unless it is the root (Linux Documentation/admin-guide/cgroup-v2.rst, "No Internal
+// Process Constraint").
+static bool cpu_cgroup_must_be_emptied(int fd)
+{
+    char text[TEXT_SIZE];
+    if (!cpu_cgroup_read_file(fd, "cgroup.type", text, sizeof(text)))
+        return false; // the root
+    return !cpu_cgroup_read_file(fd, "cgroup.subtree_control", text, sizeof(text)) ||
+           !has_word(text, "cpu");
 }
 
 int cpu_cgroup_usable(int version, struct error *err)
@@ -211,7 +276,8 @@ int cpu_cgroup_usable(int version, struct error *err)
         fd >= 0 &&
         cpu_cgroup_read_file(fd, "cgroup.controllers", controllers, sizeof(controllers)) &&
         has_word(controllers, "cpu");
-    bool shared = has_cpu && has_others(fd);
+    bool shared =
+        has_cpu && cpu_cgroup_must_be_emptied(fd) && cpu_cgroup_has_strangers(parents.cpu, fd, -1);
     if (fd >= 0)
         close(fd);
     if (!has_cpu)
@@ -311,6 +377,22 @@ static int open_cgroup_directory(const char *directory)
     return fd;
 }
 
+// Moves ferry's other processes out of the parent group, so that it can have the cpu controller.
+static void cpu_cgroup_take_parent(struct cpu_cgroup *g, const char *directory, int parent_fd)
+{
+    enum { ATTEMPTS = 10 }; // a helper may be starting a program
+    auto_close int helpers = make_group(parent_fd, HELPERS_GROUP);
+    for (unsigned i = 0; i < ATTEMPTS && helpers >= 0; i++) {
+        if (cpu_cgroup_has_strangers(directory, parent_fd, helpers))
+            return;
+        if (cpu_cgroup_write_file(parent_fd, "cgroup.subtree_control", "+cpu") != 0)
+            continue;
+        // Two machines in scopes of their own compete by the weights of these scopes.
+        g->outer_weight_fd = openat(parent_fd, "cpu.weight", O_WRONLY | O_CLOEXEC);
+        return;
+    }
+}
+
 static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char *directory,
                           bool cpuset, struct error *err)
 {
@@ -328,10 +410,9 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
     int r = cpuset ? inherit_cpuset(h->parent_fd, h->machine_fd) : 0;
     if (g->version == 2) {
         // Threads of one process can only be in different groups below the group of the process.
-        // The process moves first, since a group with processes in it cannot enable controllers for
-        // its children, except in the root (Linux Documentation/admin-guide/cgroup-v2.rst, "No
-        // Internal Process Constraint").
         r = write_number(h->machine_fd, "cgroup.procs", getpid());
+        if (r == 0 && cpu_cgroup_must_be_emptied(h->parent_fd))
+            cpu_cgroup_take_parent(g, directory, h->parent_fd);
         cpu_cgroup_write_file(h->parent_fd, "cgroup.subtree_control",
                               "+cpu"); // usually enabled already
         cpu_cgroup_write_file(h->parent_fd, "cgroup.subtree_control", "+cpuset");
@@ -367,6 +448,7 @@ int cpu_cgroup_create_at(struct cpu_cgroup **out, int version, unsigned vcpus,
         return error_set_errno(err, ENOMEM, "creating control groups");
     g->version = version;
     g->vcpus = vcpus;
+    g->outer_weight_fd = -1;
     memset(&g->cpu, 0xff, sizeof(g->cpu)); // all descriptors are -1
     memset(&g->cpuset, 0xff, sizeof(g->cpuset));
     snprintf(g->name, sizeof(g->name), "ferry-%d", (int)getpid());
@@ -424,6 +506,7 @@ void cpu_cgroup_destroy(struct cpu_cgroup *g)
 {
     if (!g)
         return;
+    cleanup_close(&g->outer_weight_fd);
     destroy_hierarchy(g, &g->cpu);
     destroy_hierarchy(g, &g->cpuset);
     free(g);
@@ -435,7 +518,7 @@ static int write_weight(const struct cpu_cgroup *g, int fd, unsigned weight)
 {
     unsigned shares = (unsigned)((uint64_t)weight * 1024 / SCHED_WEIGHT_DEFAULT);
     if (g->version == 2)
-        return write_number(fd, "cpu.weight", weight > 10000 ? 10000 : weight);
+        return write_number(fd, "cpu.weight", MIN(weight, WEIGHT_LIMIT));
     return write_number(fd, "cpu.shares", MIN(MAX(shares, 2), 262144));
 }
 
@@ -508,6 +591,34 @@ static int apply_vcpu(const struct cpu_cgroup *g, unsigned index, const struct s
     return 0;
 }
 
+bool cpu_cgroup_is_wanted(const struct cpu_settings *settings)
+{
+    if (settings->backend == CPU_BACKEND_AUTO)
+        return cpu_settings_any(settings);
+    return settings->backend == CPU_BACKEND_CGROUP2 || settings->backend == CPU_BACKEND_CGROUP1;
+}
+
+unsigned cpu_cgroup_outer_weight(const struct cpu_settings *settings, unsigned vcpus)
+{
+    unsigned sum = 0;
+    bool is_set = settings->machine.weight;
+    for (unsigned i = 0; i < vcpus; i++) {
+        struct sched_params params;
+        cpu_settings_resolve(settings, i, &params);
+        sum += params.weight;
+        is_set |= settings->vcpu[i].weight != 0;
+    }
+    return is_set ? MIN(sum, WEIGHT_LIMIT) : 0;
+}
+
+static int cpu_cgroup_write_outer_weight(const struct cpu_cgroup *g, unsigned weight)
+{
+    char text[16];
+    const int length = snprintf(text, sizeof(text), "%u", weight);
+    // The root group of a container belongs to the container's manager.
+    return write(g->outer_weight_fd, text, (size_t)length) < 0 && errno != EPERM ? -errno : 0;
+}
+
 int cpu_cgroup_apply(struct cpu_cgroup *g, const struct cpu_settings *settings, const pid_t *tids,
                      unsigned count, struct error *err)
 {
@@ -524,5 +635,8 @@ int cpu_cgroup_apply(struct cpu_cgroup *g, const struct cpu_settings *settings, 
     int r = write_weight(g, g->cpu.machine_fd, sum);
     if (r == 0)
         r = write_cap(g, g->cpu.machine_fd, settings->machine.cap);
+    const unsigned outer = cpu_cgroup_outer_weight(settings, count);
+    if (r == 0 && outer && g->outer_weight_fd >= 0)
+        r = cpu_cgroup_write_outer_weight(g, outer);
     return r < 0 ? error_set_errno(err, -r, "setting the machine's control group") : 0;
 }

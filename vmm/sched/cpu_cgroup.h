@@ -35,3 +35,9 @@ struct cpu_cgroup_mounts {
 };
 int cpu_cgroup_create_at(struct cpu_cgroup **cgroup, int version, unsigned vcpus,
                          const struct cpu_cgroup_mounts *parents, struct error *err);
+
+// Whether a machine with these settings uses control groups where it can.
+bool cpu_cgroup_is_wanted(const struct cpu_settings *settings);
+// The cpu.weight for a group that contains only this machine, such as its systemd scope: the sum
+// of its vCPUs' weights. Returns 0 if the settings have no weight.
+unsigned cpu_cgroup_outer_weight(const struct cpu_settings *settings, unsigned vcpus);

@@ -43,6 +43,24 @@ void cluster_await_handover(const struct common_options *common, const char *hos
     json_decref(wait.member);
 }
 
+// A guest that a user has paused has unwritten data, too. A machine that a migration or a lost
+// lease holds refuses to resume.
+static int cluster_shutdown_resume_guest(const char *name, bool alive, void *dir)
+{
+    if (alive && uuid_parse(name, &(struct uuid){0}) == 0)
+        machine_client_call(dir, name, "resume", NULL, &(struct error){0});
+    return 0;
+}
+
+static void cluster_shutdown_resume_guests(const struct common_options *common)
+{
+    struct runtime_dir dir;
+    if (runtime_dir_open(&dir, common->runtime_dir, NULL) != 0)
+        return;
+    runtime_dir_list(&dir, cluster_shutdown_resume_guest, &dir, &(struct error){0});
+    runtime_dir_close(&dir);
+}
+
 // ---- with the store ----
 
 // The machines that are still on the host, or on their way to it.
@@ -96,6 +114,7 @@ static int cluster_shutdown_with_store(const struct common_options *common, bool
     if (may_migrate && drain_ns && cluster_shutdown_leave(common, host, false, drain_ns, err))
         fprintf(stderr, "ferry: cluster shutdown: not all machines have migrated: %s\n",
                 err->message);
+    cluster_shutdown_resume_guests(common);
     r = cluster_shutdown_leave(common, host, true, STOP_LIMIT_NS, err);
     if (!r)
         cluster_await_handover(common, host);
@@ -155,6 +174,7 @@ static int cluster_shutdown_without_store(const struct common_options *common,
 {
     const uint64_t end = clock_monotonic_ns() + STOP_LIMIT_NS;
     struct guest_round round = {.dir = dir, .presses = true};
+    cluster_shutdown_resume_guests(common);
     int r = runtime_dir_list(dir, cluster_shutdown_visit_guest, &round, err);
     if (!r && !round.running && !round.others) {
         *err = *cause;

@@ -3,9 +3,12 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/json_fields.h"
 #include "base/text/wrapped_text.h"
 #include "host/diagnose/host_facts.h"
 #include "host/diagnose/self_test.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/running_machine.h"
 #include "host/networks/network_check.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/commands.h"
@@ -89,6 +92,74 @@ static void doctor_examine_networks(json_t *findings)
     }
 }
 
+static void doctor_find_helper(void *findings, const char *step, enum self_test_outcome outcome,
+                               const char *text)
+{
+    static const enum doctor_verdict verdicts[] = {[SELF_TEST_PASSED] = DOCTOR_GOOD,
+                                                   [SELF_TEST_SKIPPED] = DOCTOR_NOTE,
+                                                   [SELF_TEST_FAILED] = DOCTOR_WARNING};
+    struct doctor_finding finding = {.verdict = verdicts[outcome], .subject = step};
+    snprintf(finding.fact, sizeof(finding.fact), "%.*s", (int)sizeof(finding.fact) - 1, text);
+    if (outcome == SELF_TEST_FAILED)
+        snprintf(finding.consequence, sizeof(finding.consequence),
+                 "a test machine that needs this has failed");
+    (findings ? collect_finding : print_finding)(&finding, findings);
+}
+
+// A helper can be installed and still not work, for example under AppArmor. So machines try them.
+static void doctor_try_helpers(json_t *findings, struct doctor_summary *summary)
+{
+    struct error err = {0};
+    const int r = self_test_run(SELF_TEST_HELPERS, doctor_find_helper, findings, &err);
+    if (r < 0)
+        doctor_find_helper(findings, "helpers", SELF_TEST_SKIPPED, err.message);
+    summary->has_broken_helper = r > 0;
+}
+
+struct doctor_machines {
+    const struct runtime_dir *dir;
+    json_t *findings;
+};
+
+static int doctor_examine_machine(const char *name, bool alive, void *opaque)
+{
+    enum { ANSWER_MS = 2000 };
+    const struct doctor_machines *machines = opaque;
+    struct doctor_finding finding = {.verdict = DOCTOR_WARNING, .subject = "upgrade"};
+    struct control_client *client;
+    struct error ignored = {0};
+    json_auto_t *summary = NULL;
+    if (!alive || machine_client_connect(machines->dir, name, ANSWER_MS, &client, &ignored) != 0)
+        return 0;
+    const int r = running_machine_query(client, name, ANSWER_MS, &summary, &ignored);
+    control_client_close(client);
+    if (r || !running_machine_is_outdated(summary))
+        return 0;
+    const char *in_cluster = output_text_of(json_object_get(summary, "lease"), "name");
+    snprintf(finding.fact, sizeof(finding.fact),
+             "'%.64s' still runs the old program, of version %.20s",
+             *in_cluster ? in_cluster : name, output_text_of(summary, "version"));
+    snprintf(finding.consequence, sizeof(finding.consequence),
+             "the machine gets the installed program when it is restarted or migrated");
+    (machines->findings ? collect_finding : print_finding)(&finding, machines->findings);
+    return 0;
+}
+
+// `dir` is NULL if it can't be used.
+static void doctor_examine_host(const struct runtime_dir *dir, json_t *findings,
+                                struct doctor_summary *summary)
+{
+    doctor_examine(dir, findings ? collect_finding : print_finding, findings, summary);
+    if (summary->ring0_known)
+        doctor_try_helpers(findings, summary);
+    doctor_examine_networks(findings);
+    if (dir)
+        runtime_dir_list(dir, doctor_examine_machine,
+                         &(struct doctor_machines){.dir = dir, .findings = findings},
+                         &(struct error){0});
+    doctor_conclude(findings ? collect_finding : print_finding, findings, summary);
+}
+
 // Takes ownership of `findings`.
 static void doctor_print_json(const struct doctor_summary *summary, json_t *findings)
 {
@@ -137,9 +208,13 @@ static void doctor_report_unusual(const struct doctor_finding *finding, void *fi
         doctor_report(findings, finding->verdict, finding->subject, finding->fact);
 }
 
-static void doctor_report_step(void *findings, const char *step, bool passed, const char *text)
+static void doctor_report_step(void *findings, const char *step, enum self_test_outcome outcome,
+                               const char *text)
 {
-    doctor_report(findings, passed ? DOCTOR_GOOD : DOCTOR_BAD, step, text);
+    static const enum doctor_verdict verdicts[] = {[SELF_TEST_PASSED] = DOCTOR_GOOD,
+                                                   [SELF_TEST_SKIPPED] = DOCTOR_NOTE,
+                                                   [SELF_TEST_FAILED] = DOCTOR_BAD};
+    doctor_report(findings, verdicts[outcome], step, text);
 }
 
 // Returns whether all steps have passed.
@@ -149,8 +224,9 @@ static bool doctor_self_test(const struct runtime_dir *dir, json_t *findings,
     struct error err = {0};
     doctor_report_system(findings);
     doctor_examine(dir, doctor_report_unusual, findings, summary);
-    int r = self_test_run(doctor_report_step, findings, &err);
-    doctor_report_step(findings, "self-test", r == 0,
+    doctor_conclude(doctor_report_unusual, findings, summary);
+    int r = self_test_run(SELF_TEST_ALL, doctor_report_step, findings, &err);
+    doctor_report_step(findings, "self-test", r ? SELF_TEST_FAILED : SELF_TEST_PASSED,
                        r < 0 ? err.message
                        : r   ? "failed"
                              : "passed");
@@ -175,10 +251,7 @@ static int doctor(const struct subcommand *command, void *values, struct error *
     if (o->self_test)
         passed = doctor_self_test(have_dir ? &dir : NULL, list, &summary);
     else
-        doctor_examine(have_dir ? &dir : NULL, list ? collect_finding : print_finding, list,
-                       &summary);
-    if (!o->self_test) // whose report has no names and addresses
-        doctor_examine_networks(list);
+        doctor_examine_host(have_dir ? &dir : NULL, list, &summary);
     if (list)
         doctor_print_json(&summary, list);
     if (have_dir)

@@ -40,7 +40,7 @@ KINDS = {
     "ferry-copy": Kind(files=("/results",), capable=True),
     "ferry-digest": Kind(files=("/base", "/members/1")),
     "ferry-download": Kind(files=("/source",), variables=("http_proxy",), own_user=True),
-    "ferry-firewall": Kind(files=("/.watcher",), variables=("PATH",), capable=True),
+    "ferry-firewall": Kind(files=("/.watcher",), variables=("PATH", "FERRY_LOGOUT_CHECK"), capable=True),
     "ferry-front": Kind(2, own_user=True),
     "ferry-key": Kind(files=(".pem", ".key")),
     "ferry-lease": Kind(2, capable=True),

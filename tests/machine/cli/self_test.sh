@@ -8,7 +8,7 @@ mkdir "$own"
 cp "$build/ferry" "$build/ferry-machine" "$own"
 self_test() { env -C / PATH=/nowhere FERRY_DATA_DIR="$work/unused" "$own/ferry" doctor --self-test "$@"; }
 
-says "the self-test passes" 0 "*kernel*processor*ok *boot*ok *time*ok *disk*ok *network*ok *snapshot*ok *migration*passed" self_test
+says "the self-test passes" 0 "*kernel*processor*ok *boot*ok *time*ok *disk*ok *network* default network *qcow2 disks *shared folders *ok *snapshot*ok *migration*passed" self_test
 echo "$says_output" | sed 's/^/# /' | tee "$work/report"
 check "the report has no paths" not grep -E '/tmp|/sys|/home' "$work/report"
 check "the user's data directory is untouched" test ! -e "$work/unused"

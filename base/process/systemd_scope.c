@@ -1,0 +1,176 @@
+#include "base/process/systemd_scope.h"
+
+#include <assert.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+#include "base/process/run_program.h"
+#include "base/retry.h"
+
+enum { TIMEOUT_MS = 25000, ARGUMENTS_LIMIT = 64, BUS_SIZE = 64 };
+
+// The command line of busctl.
+struct systemd_call {
+    char text[1024]; // the words, with spaces between
+    const char *arguments[ARGUMENTS_LIMIT];
+};
+
+// The environment doesn't count, because it names another user's bus after `su`, and none in cron.
+static const char *systemd_bus_path(char path[BUS_SIZE])
+{
+    if (geteuid() == 0)
+        return "/run/dbus/system_bus_socket";
+    snprintf(path, BUS_SIZE, "/run/user/%u/bus", (unsigned)geteuid());
+    return path;
+}
+
+__attribute__((format(printf, 2, 3))) static void systemd_call_add(struct systemd_call *call,
+                                                                   const char *format, ...)
+{
+    const size_t used = strlen(call->text);
+    va_list values;
+    va_start(values, format);
+    vsnprintf(call->text + used, sizeof(call->text) - used, format, values);
+    va_end(values);
+}
+
+static void systemd_call_begin(struct systemd_call *call, const char *method)
+{
+    char bus[BUS_SIZE];
+    *call = (struct systemd_call){0};
+    systemd_call_add(call,
+                     "busctl --address=unix:path=%s call org.freedesktop.systemd1 "
+                     "/org/freedesktop/systemd1 org.freedesktop.systemd1.Manager %s",
+                     systemd_bus_path(bus), method);
+}
+
+static const char *const *systemd_call_split(struct systemd_call *call)
+{
+    char *rest = call->text;
+    for (unsigned i = 0; rest; i++) {
+        assert(i + 1 < ARGUMENTS_LIMIT);
+        call->arguments[i] = strsep(&rest, " ");
+    }
+    return call->arguments;
+}
+
+bool systemd_scope_is_enabled(void)
+{
+    const char *check = getenv("FERRY_LOGOUT_CHECK");
+    if (check && strcmp(check, "off") == 0)
+        return false;
+    return access("/run/systemd/system", F_OK) == 0;
+}
+
+bool systemd_scope_is_available(void)
+{
+    char bus[BUS_SIZE], init[32];
+    if (!systemd_scope_is_enabled() || access(systemd_bus_path(bus), W_OK) != 0)
+        return false;
+    // In another PID namespace, systemd would take our process ID for that of a stranger. With
+    // hidepid=, other users can't see process 1.
+    return bounded_read_file(init, sizeof(init), "/proc/1/comm") < 0 ||
+           strcmp(init, "systemd\n") == 0;
+}
+
+int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scope_config *config,
+                          struct error *err)
+{
+    const bool is_system = geteuid() == 0;
+    struct systemd_call call;
+    *scope = (struct systemd_scope){.pid = config->pid};
+    snprintf(scope->unit, sizeof(scope->unit), "ferry-%s-%s-%d.scope", config->kind, config->name,
+             (int)config->pid);
+    systemd_call_begin(&call, "StartTransientUnit ssa(sv)a(sa(sv))");
+    systemd_call_add(&call, " %s fail %d", scope->unit,
+                     4 + (config->cpu_weight ? 1 : 0) + (is_system ? 3 : 0));
+    systemd_call_add(&call, " PIDs au 1 %d CollectMode s inactive-or-failed TasksMax t %ju",
+                     (int)config->pid, (uintmax_t)UINT64_MAX);
+    // systemd also doesn't stop a delegated scope when one of its processes runs out of memory.
+    systemd_call_add(&call, " DelegateControllers as %s",
+                     config->delegates_cpu ? "2 cpu cpuset" : "0");
+    if (config->cpu_weight)
+        systemd_call_add(&call, " CPUWeight t %u", config->cpu_weight);
+    if (is_system)
+        systemd_call_add(&call, " Slice s machine.slice Before as 1 ferry-machines.service"
+                                " After as 2 network.target remote-fs.target");
+    systemd_call_add(&call, " 0");
+    scope->errors = memfd_create("errors", MFD_CLOEXEC);
+    if (scope->errors < 0)
+        return error_set_errno(err, errno, "starting busctl");
+    const int r = program_start(systemd_call_split(&call), -1, -1, scope->errors, &scope->busctl);
+    if (!r)
+        return 0;
+    scope->busctl = 0;
+    close(scope->errors);
+    return error_set_errno(err, -r, "starting busctl");
+}
+
+static bool systemd_scope_has_process(const struct systemd_scope *scope)
+{
+    char groups[4096];
+    bounded_read_file(groups, sizeof(groups), "/proc/%d/cgroup", (int)scope->pid);
+    return strstr(groups, scope->unit);
+}
+
+int systemd_scope_await(struct systemd_scope *scope, struct error *err)
+{
+    struct retry retry = retry_begin(TIMEOUT_MS, 1);
+    char reason[300];
+    int status = 0;
+    if (!scope->busctl)
+        return 0;
+    auto_close int errors = scope->errors;
+    const int r = program_wait_within(scope->busctl, TIMEOUT_MS, &status);
+    scope->busctl = 0;
+    if (r)
+        return error_set_errno(err, -r, "asking systemd for a scope");
+    if (status) {
+        program_read_reason(errors, reason, sizeof(reason));
+        return error_set(err, EIO, "asking systemd for a scope: %s", reason);
+    }
+    // systemd has only queued a job so far.
+    while (!systemd_scope_has_process(scope)) {
+        if (!retry_pause(&retry))
+            return error_set(err, ETIMEDOUT, "systemd hasn't started %s", scope->unit);
+    }
+    return 0;
+}
+
+void systemd_scope_adopt(const char *kind, const char *name, pid_t pid)
+{
+    const struct systemd_scope_config config = {.kind = kind, .name = name, .pid = pid};
+    struct systemd_scope scope;
+    struct error ignored = {0};
+    if (geteuid() == 0 && systemd_scope_is_available() &&
+        systemd_scope_request(&scope, &config, &ignored) == 0)
+        systemd_scope_await(&scope, &ignored);
+}
+
+bool systemd_scope_find(const char *kind, pid_t pid, char unit[SYSTEMD_UNIT_SIZE])
+{
+    char groups[4096], prefix[SYSTEMD_UNIT_SIZE];
+    bounded_read_file(groups, sizeof(groups), "/proc/%d/cgroup", (int)pid);
+    snprintf(prefix, sizeof(prefix), ".slice/ferry-%s-", kind);
+    const char *found = strstr(groups, prefix);
+    if (!found)
+        return false;
+    found += strlen(".slice/");
+    snprintf(unit, SYSTEMD_UNIT_SIZE, "%.*s", (int)strcspn(found, "/\n "), found);
+    return true;
+}
+
+int systemd_scope_set_cpu_weight(const char *unit, unsigned weight, struct error *err)
+{
+    struct systemd_call call;
+    auto_free char *answer = NULL;
+    systemd_call_begin(&call, "SetUnitProperties sba(sv)");
+    systemd_call_add(&call, " %s true 1 CPUWeight t %u", unit, weight);
+    return run_program_within(systemd_call_split(&call), "systemd", TIMEOUT_MS, &answer, err);
+}

@@ -1,0 +1,89 @@
+#!/bin/sh
+# test: quick kvm network
+# shellcheck disable=SC2046,SC2086 # lists of process IDs
+# What a host's shutdown and boot do to machines, without systemd. tests/linux/ordinary_host.sh has the real thing.
+. tests/lib/machine.sh
+pid_of() { ferry ps --format json | jq --arg name "$1" '.[] | select(.name == $name) | .pid'; }
+has_logged() { ferry logs "$1" | grep -q "$2"; }
+# Helpers name their machine, and other people's programs are their descendants.
+family() { for member; do echo "$member"; family $(pgrep -P "$member"); done; }
+helpers_of() { family $(pgrep -f -- "--helper-of $1\$"); }
+is_alive() { grep -qs '^State:.[^Z]' "/proc/$1/status"; }
+all_alive() { for process; do is_alive "$process" || return; done; }
+none_alive() { for process; do ! is_alive "$process" || return; done; }
+
+# ---- SIGTERM for all processes of a machine ----
+ip link set lo up
+qemu-img create -q -f qcow2 "$work/disk.qcow2" 8M
+mkdir "$work/folder"
+require "a guest that ignores its power button" run slow "blk mode=loop seconds=0" --disk "$work/disk.qcow2" --net user \
+    --share "$work/folder"
+rounds() { ferry logs slow | grep -c 'blk loop requests='; }
+has_rounds() { [ "$(rounds)" -ge "$1" ]; }
+check "writes" await has_rounds 1
+machine=$(pid_of slow) helpers=$(helpers_of "$(pid_of slow)")
+says "with helpers" 0 "*qemu-nbd*" ps -o comm= -p "$(echo $helpers | tr ' ' ,)"
+kill -TERM "$machine" $helpers
+kill -HUP "$machine" $helpers
+kill -INT $helpers
+check "it still writes after the signals" await has_rounds $(($(rounds) + 2))
+check "all helpers have survived" all_alive $helpers
+kill -KILL "$machine"
+check "they end with the machine" await none_alive $helpers
+
+require "a machine with a restart policy" run always power --restart always
+check "waits for its power button" await has_logged always "power ready"
+supervisor=$(for process in $(pgrep -x ferry-keeper); do grep -qs "$work" "/proc/$process/environ" && echo "$process"; done)
+ferry pause always >/dev/null
+kill -TERM $supervisor "$(pid_of always)"
+check "SIGTERM ends its supervisor" await none_alive $supervisor
+check "after the paused guest has shut down" has_logged always "power presses=1"
+check "which isn't restarted" is_state always ended
+ferry rm always slow >/dev/null
+
+# ---- the service ----
+mkdir "$work/storage"
+for name in absent late; do
+    require "a machine on other storage" run $name power --restart on-boot --disk "$work/storage/$name,size=1M"
+done
+require "and another one" run prompt power --restart on-boot
+for name in absent late prompt; do await has_logged $name "power ready"; done
+ferry pause prompt >/dev/null
+check "the host shuts down" ferry stop --at-shutdown
+check "a paused guest has shut down, too" has_logged prompt "power presses=1"
+mv "$work/storage" "$work/unmounted"
+says "at boot, two machines can't start" 1 "*keeps trying to start 'late'*" ferry start --at-boot
+check "they don't hold up the third" is_state prompt running
+explains() { ferry ps -a | grep "late hasn't started: .*storage/late"; }
+check "ps says why" await explains
+check "the user gives one up" await ferry stop absent
+mv "$work/unmounted" "$work/storage"
+check "the other starts when its storage has come" await is_state late running
+no_attempts() { for process in $(pgrep -f "start --at-boot"); do
+    ! grep -qs "$work" "/proc/$process/environ" || grep -q ferry-machine "/proc/$process/cmdline" || return
+done; }
+check "the attempts end" await no_attempts
+check "without the machine that was given up" is_state absent ended
+
+# ---- doctor ----
+mkdir "$work/old"
+cp "$build/ferry" "$build/ferry-machine" "$work/old"
+require "a machine" "$work/old/ferry" run "$GUEST" --name old --detach --append test=power --memory 32M
+rm "$work/old/ferry-machine"
+says "whose program was replaced is marked, unlike the others" 0 '\["old"]' \
+    sh -c 'ferry ps --format json | jq -c "map(select(.outdated).name)"'
+says "doctor names it, and tries the helpers" 0 "*ok *default network*ok *qcow2 disks*ok *shared folders*'old' still runs*" \
+    ferry doctor
+for program in /usr/bin/qemu-nbd /usr/libexec/virtiofsd /usr/lib/virtiofsd /usr/lib/qemu/virtiofsd; do
+    [ ! -e $program ] || mount --bind /bin/false $program
+done
+says "and notices those that don't work" 0 "*warning *qcow2 disks *qemu-nbd*warning *shared folders *virtiofsd*" ferry doctor
+
+# ---- AppArmor restricts user namespaces, but has exempted ferry ----
+mkdir -p "$work/kernel/random"
+for file in random/boot_id cap_last_cap osrelease; do cat /proc/sys/kernel/$file >"$work/kernel/$file"; done
+echo 1 >"$work/kernel/apparmor_restrict_unprivileged_userns"
+mount --bind "$work/kernel" /proc/sys/kernel
+namespaces() { unshare --map-user 1000 --map-group 1000 ferry doctor --runtime-dir "$work/user" | grep namespaces; }
+says "a user gets namespaces" 0 "ok *" namespaces
+finish
