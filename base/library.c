@@ -33,6 +33,7 @@ static const struct library_entry {
     [LIBRARY_PNG] = {"libpng16.so.16", "libpng16-16", .need = "PNG files need"},
     [LIBRARY_RBD] = {"librbd.so.1", "librbd1", .need = "Ceph disks need"},
     [LIBRARY_SANLOCK] = {"libsanlock_client.so.1", "sanlock", .need = "shared disks need"},
+    [LIBRARY_SLIRP] = {"libslirp.so.0", "libslirp0", .need = "network 'user' needs"},
     [LIBRARY_VNC] = {"libvncserver.so.1", "libvncserver1", .need = "VNC needs"},
     [LIBRARY_ZSTD] = {"libzstd.so.1", "libzstd1", .need = "compression needs",
                       .is_tried_once = true},

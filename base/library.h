@@ -23,6 +23,7 @@ enum library {
     LIBRARY_PNG,
     LIBRARY_RBD, // with librados, on which it depends
     LIBRARY_SANLOCK,
+    LIBRARY_SLIRP,
     LIBRARY_VNC,
     LIBRARY_ZSTD,
     LIBRARY_COUNT,

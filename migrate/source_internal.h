@@ -62,7 +62,7 @@ struct migration_source {
     uint64_t round_trip_ns;  // the shortest one so far
     struct channel data[MIGRATE_STREAMS_LIMIT];
     struct channel network;                                   // until a relay has it
-    unsigned user_cards[MACHINE_NETS_LIMIT], user_card_count; // numbers of those with passt
+    unsigned user_cards[MACHINE_NETS_LIMIT], user_card_count; // numbers of those with `user`
     unsigned tap_cards[MACHINE_NETS_LIMIT], tap_card_count;   // and of those with a tap
     atomic_uint broken_cards; // one bit for each of these whose connections break
     struct send_rate snapshot_rate;

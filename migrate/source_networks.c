@@ -120,7 +120,7 @@ void source_networks_link(struct migration_source *s)
                  source_networks_connect(s, s->user_cards[i]) != 0 ||
                  source_networks_await(s, s->user_cards[i], deadline) != 0)
             source_networks_give_up(
-                s, i, "the card's passt doesn't run on both hosts, or its relay doesn't answer");
+                s, i, "the card's network doesn't run on both hosts, or its relay doesn't answer");
     }
 }
 

@@ -483,7 +483,7 @@ void machine_report_connections(struct machine *m)
         struct connection_state *state = find_connection(m, d);
         if (!state || !connection_state_take(state, &connected, reason))
             continue;
-        // A new passt can't reach the guest before it has seen the guest's MAC address, and a
+        // A new relay can't reach the guest before it has seen the guest's MAC address, and a
         // restored guest has no reason to send anything. But a switch behind a socket must not hear
         // from the target of a migration while the guest still runs on the source.
         const int net = connected ? find_net(m, d->id) : -1;

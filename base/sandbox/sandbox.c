@@ -6,6 +6,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/fsuid.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
@@ -257,6 +258,8 @@ int sandbox_shut(const struct sandbox_access *allowed, struct error *err)
     }
     if (has.landlock)
         r = shut_paths(allowed, has.landlock, err);
+    if (allowed->file_user) // has no effect for other users, and in containers without that user
+        setfsuid(allowed->file_user);
     if (r == 0)
         r = sandbox_drop_capabilities(allowed->capabilities, err);
     if (r < 0)

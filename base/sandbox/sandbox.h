@@ -39,8 +39,10 @@ struct sandbox_access {
     bool is_peer;
     // The only TCP ports to which it may connect, and a last 0 (since Linux 6.7). NULL: all.
     const uint16_t *tcp_ports;
-    bool *has_own_root;    // result: whether its namespaces hide all other files. May be NULL
-    uid_t user;            // the user that the process becomes; 0 if it keeps its own
+    bool *has_own_root; // result: whether its namespaces hide all other files. May be NULL
+    uid_t user;         // the user that the process becomes; 0 if it keeps its own
+    // For root's processes: the user to whom new sockets and files belong, if not `user`; else 0.
+    uid_t file_user;
     uint64_t capabilities; // those that it keeps if it has them: 1 << CAP_...
     // The machine's control groups, whose files are written, and the parent directories from which
     // the groups are removed.

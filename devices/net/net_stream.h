@@ -1,5 +1,5 @@
-// Sends frames through a stream socket, each after its length (4 bytes, big-endian). passt, QEMU
-// and other machines use the same format.
+// Sends frames through a stream socket, each after its length (4 bytes, big-endian). The relay of
+// a `user` network, QEMU and other machines use the same format.
 //
 // A helper process makes the connections and sends them over a control socket (SOCK_SEQPACKET). A
 // message with a descriptor is a new connection, which replaces the last one. A message without a

@@ -590,7 +590,7 @@ static void net_announce_for_guest(void *opaque)
     // hypervisors. It contains no IP address, which only the guest may know.
     net_send_arp(net, ETH_P_RARP, 0, 0);
     // This host's bridge may have another MAC address than the guest remembers. The gateway's
-    // answer corrects the guest's ARP cache. passt has the same address on all hosts.
+    // answer corrects the guest's ARP cache. A `user` network has the same address on all hosts.
     if (net_addressing_has_subnet(&net->addressing) && !net->backend->connection)
         net_send_arp(net, ETH_P_ARP, net->addressing.address, net->addressing.gateway);
 }

@@ -61,7 +61,7 @@ static bool net_receive_refill(struct net_receiver *r)
 {
     struct virtqueue *ring = &queue_of(r)->ring;
     struct virtqueue_chain *chain = &r->net->chain;
-    // A held frame can be larger than expected: passt offers the guest an MTU of 65520 by DHCP.
+    // A held frame can be larger than expected: a `user` network offers an MTU of 65520 by DHCP.
     size_t wanted = MAX(largest_frame(r), r->held);
     while (r->bytes < wanted && r->buffer_count < NET_RECEIVE_BUFFERS &&
            r->segment_count + VIRTQUEUE_CHAIN_LIMIT <= NET_RECEIVE_SEGMENTS) {

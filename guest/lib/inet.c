@@ -179,7 +179,7 @@ static void tcp_mirror(struct inet *inet, const uint8_t *request, uint32_t size)
     put16(tcp + 16, 0);
     uint32_t sum = checksum_add(INET_TCP + size - AT_INNER, frame + AT_IPV4 + 12, 8);
     put16(tcp + 16, (uint16_t)~checksum_fold(checksum_add(sum, tcp, size - AT_INNER)));
-    net_send(inet->net, frame, size, 0); // without padding, which older versions of passt refuse
+    net_send(inet->net, frame, size, 0);
     inet->sent++;
     net_kick(inet->net);
 }
@@ -188,7 +188,7 @@ static void ipv4_handle(struct inet *inet, const struct net_frame *frame)
 {
     const uint8_t *ip = frame->bytes + AT_IPV4, *inner = frame->bytes + AT_INNER;
     uint32_t length = get16(ip + 2), to = get32(ip + 16);
-    // Without an address, only DHCP servers send to this guest: to everyone or, like passt, to the
+    // Without an address, only DHCP servers send to this guest: to everyone, or to the
     // address that they offer.
     const bool is_for_guest = inet->address ? to == inet->address : ip[9] == INET_UDP;
     if (ip[0] != 0x45 || !is_for_guest || length < IPV4_HEADER + 8)

@@ -16,7 +16,7 @@
 #include "base/files/directory_names.h"
 #include "base/json_fields.h"
 #include "base/wait_ready.h"
-#include "vmm/helpers/helper_passt.h"
+#include "vmm/helpers/helper_user_net.h"
 
 enum { ANSWER_SECONDS = 5 };
 

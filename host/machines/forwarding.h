@@ -40,7 +40,7 @@ bool forwarding_holds(const char *directory, const struct machine_config *config
 // Whether the machine needs a published port of a forwarding that it can't take back.
 bool forwarding_must_end(const char *directory, const struct machine_config *config);
 // Reconnects a card to the helper of the machine's last process here, and returns a socket like
-// that of helper_passt_start(). A helper that forwards to another host counts only with
+// that of helper_user_net_start(). A helper that forwards to another host counts only with
 // `may_return`, which is for a guest that keeps its connections. Returns -1 if no helper has the
 // same ports and `allow` rule. In that case, ends the machine's helpers that it can't use and that
 // wait for it or may have the card's ports. `machine_path` is DIRECTORY/NAME.

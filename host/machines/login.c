@@ -284,7 +284,7 @@ unsigned login_list_networks(const struct machine_config *config, struct seed_ne
     for (unsigned i = 0; i < config->net_count; i++) {
         if (config->nets[i].kind == NET_NONE)
             continue;
-        // Networks other than passt's may have no DHCP server.
+        // Networks other than `user` may have no DHCP server.
         networks[count].optional = config->nets[i].kind != NET_USER;
         machine_config_net_mac(config, i, networks[count++].mac);
     }

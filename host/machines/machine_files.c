@@ -27,7 +27,7 @@
 #include "vmm/cpu/kvm_device.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/helpers/helper.h"
-#include "vmm/helpers/helper_passt.h"
+#include "vmm/helpers/helper_user_net.h"
 #include "vmm/machine.h"
 #include "vmm/qcow2/qcow2_helper.h"
 
@@ -48,7 +48,7 @@ static int machine_files_check_net(const struct net_config *net, struct error *e
 {
     json_auto_t *network = NULL;
     if (net->kind == NET_USER)
-        return helper_passt_check(err);
+        return helper_user_net_check(err);
     if (net->kind == NET_MACVTAP)
         return macvtap_check(net->interface, err);
     return net->kind == NET_NAMED ? network_inspect(net->interface, &network, err) : 0;
@@ -242,8 +242,8 @@ int machine_files_open_net(const struct net_config *net, const char *machine_pat
     case NET_USER:
         if (network_check_unpublished(net->forwards, "", err))
             return -EADDRINUSE;
-        return helper_passt_start(
-            &(struct helper_passt_options){net->forwards, net->allow, machine_path, at_once},
+        return helper_user_net_start(
+            &(struct helper_user_net_options){net->forwards, net->allow, machine_path, at_once},
             &fds[0], err);
     case NET_SOCKET:
         return helper_stream_start(net->interface, net->listens, &fds[0], err);

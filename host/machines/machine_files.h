@@ -21,8 +21,8 @@ int machine_files_check_macs(const struct machine_config *config, struct error *
 int machine_files_check_card(const struct machine_config *config, unsigned index,
                              struct error *err);
 // Checks what machine_files_open() will need from this host: KVM, firmware, disks, networks,
-// folders, passt and virtiofsd. For callers that are about to start a long download. Returns 0 or
-// -errno with a message.
+// folders, libslirp and virtiofsd. For callers that are about to start a long download. Returns 0
+// or -errno with a message.
 int machine_files_check_host(const struct machine_config *config, struct error *err);
 // The same for the disks, networks and shared folders alone.
 int machine_files_check_devices(const struct machine_config *config, struct error *err);

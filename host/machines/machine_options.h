@@ -65,7 +65,7 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
             "net", "KIND[,...][,LIMIT]...", add_net, type, config,                                 \
             "a network card: NAME[,queues=N], a network that `ferry net create` has made; "        \
             "macvtap=CARD, the LAN at a card of the host, which itself can't reach the guest; "    \
-            "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] through passt, "  \
+            "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] without rights, " \
             "without privileges; socket=PATH[,listen] to another machine; or none. Each may have " \
             "mac=ADDRESS, and LIMIT as for disks, for each direction; can be repeated (none; "     \
             "with an image: user)",                                                                \

@@ -77,17 +77,16 @@ static int connect_once(const struct sockaddr_in *server, uint64_t end)
     return -EAGAIN;
 }
 
-// Whether the server sends its greeting (RFC 4253, 4.2). passt accepts connections before the guest
-// has a server, and closes them again. The passt of Debian 12 completes a connection to the guest
-// only when the client has sent something.
+// Whether the server sends its greeting (RFC 4253, 4.2). A published port accepts connections
+// before the guest has a server, and closes them again. The network of a machine of 0.3.0 completes
+// a connection to the guest only when the client has sent something.
 static bool greets(const struct sockaddr_in *server, uint64_t end)
 {
     char greeting[4];
     auto_close int fd = connect_once(server, end);
     if (fd < 0)
         return false;
-    // Closing resets the connection. After a normal close, passt would use a whole CPU until the
-    // guest answers.
+    // Closing resets the connection. After a normal close, the guest would still get it.
     setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
     return send(fd, SSH_GREETING, strlen(SSH_GREETING), MSG_NOSIGNAL) > 0 &&
            wait_ready(fd, POLLIN, end) == 0 &&

@@ -362,7 +362,8 @@ static void rules_note_probes(FILE *out, const struct network *network)
     fputs("chain note_probe {\nupdate @probes { udp sport }\ndrop\n}\n", out);
 }
 
-// The packets of all guests with --net user come from the host itself: from passt, as `nobody`.
+// The packets of all guests with --net user come from the host itself: from the relay, whose
+// sockets belong to `nobody` (vmm/helpers/helper_user_net.c).
 static void rules_exclude_user_nets(FILE *out, const struct network *network)
 {
     rules_begin_hook(out, "from_host", "filter", "output", "filter");

@@ -83,8 +83,8 @@ static int imported_apply_settings(struct new_machine *machine, struct machine_c
     return guest_hardware_apply(hardware, open, config, err);
 }
 
-// Keeps the imported MAC addresses. Duplicates are harmless, because each card has its own passt. A
-// guest that had no network stays without one.
+// Keeps the imported MAC addresses. Duplicates are harmless, because each card has its own network.
+// A guest that had no network stays without one.
 static int imported_add_cards(const struct new_machine *machine, struct machine_config *config,
                               const struct guest_hardware *hardware, struct error *err)
 {

@@ -393,7 +393,7 @@ static int create_incoming(struct process *p, struct error *err)
     return r;
 }
 
-// The passt of a machine that has just been stopped keeps its ports for a moment.
+// The relay of a machine that has just been stopped keeps its ports for a moment.
 static int machine_creation_await_ports(const struct process *p, struct error *err)
 {
     enum { ATTEMPTS = 60, PAUSE_MS = 50 };

@@ -5,10 +5,8 @@
 security=
 . tests/lib/hosts.sh
 sshd=$("$root/scripts/debian-package" openssh-server 2>/dev/null)/usr/sbin/sshd || skip_all "logging in" "needs openssh-server's files"
-command -v passt >/dev/null || skip_all "logging in" "needs passt"
 
 check "two hosts form a cluster" hosts_start 2 1
-ip netns exec "$net-2" ip route add default via 10.77.0.254 # passt wants one
 # A login must not lead to the port that the description names: another service of the host could have it.
 on 1 vm create web --kernel "$guest" --append test=idle --memory 64M --net user,tcp=127.0.0.1/5432:22 --host h2 --wait >/dev/null || exit 1
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
@@ -27,11 +25,11 @@ cat /etc/passwd - >"$work/passwd" <<END
 sshd:x:64123:65534::/run/sshd:/usr/sbin/nologin
 END
 
-ssh_port() { # HOST: the port that passt forwards there
+ssh_port() { # HOST: the port that is published there
     "$ferry" inspect "$(machine_field web uuid)" --runtime-dir "$work/run$1" 2>/dev/null |
         jq -r '.nets[0].forward[1]' | sed -n 's,.*/\([0-9]*\):22$,\1,p'
 }
-# The server takes the port as soon as the machine's passt is gone.
+# The server takes the port as soon as the machine's relay is gone.
 start_server() { # HOST
     # shellcheck disable=SC2016 # for the inner shell
     ip netns exec "$net-$1" unshare --mount sh -c '
@@ -45,8 +43,8 @@ start_server() { # HOST
 serve() { # HOST
     port=$(ssh_port "$1")
     start_server "$1"
-    passt=$(ip netns exec "$net-$1" ss -ltnpH "sport = :$port" | sed -n 's/.*pid=\([0-9]*\).*/\1/p')
-    kill "$passt"
+    relay=$(ip netns exec "$net-$1" ss -ltnpH "sport = :$port" | sed -n 's/.*pid=\([0-9]*\).*/\1/p')
+    kill -KILL "$relay"
     check "a server takes its place" await grep -q "listening" "$work/sshd.log"
 }
 copy() { # SOURCE TARGET

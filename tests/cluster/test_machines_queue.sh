@@ -62,9 +62,8 @@ fi
 cannot_run no-kernel "kernel '/gone': No such file" --kernel /gone
 cannot_run no-disk "disk image '/gone.img' can't be opened: No such file" --disk /gone.img
 cannot_run no-memory "lacks memory" --memory 100G
-if command -v passt >/dev/null; then # ferryd has that port
-    cannot_run no-port "TCP port 7001 of this host is already in use" --net user,tcp=7001:80
-fi
+# ferryd has that port
+cannot_run no-port "TCP port 7001 of this host is already in use" --net user,tcp=7001:80
 for name in $reasons; do
     check "the list says why a machine doesn't run: $name" await lists_reason "$name"
 done

@@ -99,7 +99,7 @@ says "a tenant's guest learns no address of its host, and can't lower its MTU" 0
 says "as an operator's could" 0 "arp mtu" lies shop_db shop
 sends_as() { inside 1 setpriv --reuid "$1" bash -c "echo >/dev/udp/$(address_of acme/app)/9"; }
 check "the host reaches the tenant's guest" sends_as 0
-check "the passt of other guests doesn't" not sends_as nobody
+check "the relay of other guests doesn't" not sends_as nobody
 says "a subnet can't hide a host's gateway, or its LAN" 1 "*'h1' refuses*10.77.0.254/32*'h2' refuses*10.77.0.0/24*" create hiding --subnet 10.77.0.128/25
 says "or be reserved" 1 "*is reserved*" create loop --subnet 127.0.0.0/24
 

@@ -48,30 +48,28 @@ check "a deleted machine frees only the name of its own tenant" test "$(machine_
 check "and then its tenant can go" await quiet on 1 cluster tenant remove acme
 
 # ---- what guests reach ----
-if command -v passt >/dev/null; then
-    on 1 cluster tenant set apart --networks internet,10.1.0.0/16 >/dev/null
-    check "its machine starts" quiet on 1 vm create reach --kernel "$guest" --append test=idle --memory 32M --tenant apart \
-        --net user --wait
-    reaches() { # NUMBER: the rule of this card
-        "$ferry" inspect "$(machine_field apart/reach uuid)" >"$work/output" \
-            --runtime-dir "$work/run$(machine_field apart/reach host | tr -d h)" &&
-            [ "$(jq -c ".nets[$1].allow" "$work/output")" = '["internet","10.1.0.0/16"]' ]
-    }
-    check "and obeys, also if its description says nothing" reaches 0
-    check "it gets another card" quiet on 1 vm device add apart/reach --net user
-    check "which obeys, too" reaches 1
-    on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
-    too_large() {
-        refuses "couldn't start again with this change: no host fits$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
-    }
-    check "a tenant doesn't learn what hosts lack for its machine" too_large
-    check "its change of a built-in device may store the cards' slots" \
-        quiet hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --balloon
-    check "which keeps them where they are" test "$(machine_field apart/reach 'next.nets[0].slot')" != null
-    quiet on 1 vm delete apart/reach --wait
-    quiet on 1 cluster client-revoke tess
-    quiet on 1 cluster tenant remove apart
-fi
+on 1 cluster tenant set apart --networks internet,10.1.0.0/16 >/dev/null
+check "its machine starts" quiet on 1 vm create reach --kernel "$guest" --append test=idle --memory 32M --tenant apart \
+    --net user --wait
+reaches() { # NUMBER: the rule of this card
+    "$ferry" inspect "$(machine_field apart/reach uuid)" >"$work/output" \
+        --runtime-dir "$work/run$(machine_field apart/reach host | tr -d h)" &&
+        [ "$(jq -c ".nets[$1].allow" "$work/output")" = '["internet","10.1.0.0/16"]' ]
+}
+check "and obeys, also if its description says nothing" reaches 0
+check "it gets another card" quiet on 1 vm device add apart/reach --net user
+check "which obeys, too" reaches 1
+on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
+too_large() {
+    refuses "couldn't start again with this change: no host fits$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
+}
+check "a tenant doesn't learn what hosts lack for its machine" too_large
+check "its change of a built-in device may store the cards' slots" \
+    quiet hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --balloon
+check "which keeps them where they are" test "$(machine_field apart/reach 'next.nets[0].slot')" != null
+quiet on 1 vm delete apart/reach --wait
+quiet on 1 cluster client-revoke tess
+quiet on 1 cluster tenant remove apart
 
 # ---- limits ----
 on 1 cluster tenant set acme --machines 6 --cpus 4 --memory 1G --disk 3G --label license:sql=1 >/dev/null

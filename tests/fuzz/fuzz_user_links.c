@@ -1,6 +1,6 @@
-// A relay between a hostile guest, hostile former and later hosts, and passt, in any order of their
-// messages and of migrations. The guest's rule is `none`, so passt must get no TCP or UDP packet
-// before it has sent one.
+// A relay between a hostile guest, hostile former and later hosts, and a hostile engine, in any
+// order of their messages and of migrations. The guest's rule is `none`, so the engine must get no
+// TCP or UDP packet before it has sent one.
 //
 // The input is a list of steps: u8 who, u8 length, bytes. For a link, the bytes are a message's
 // type, one byte that chooses the origin, and the contents.
@@ -13,7 +13,7 @@
 #include "devices/net/net_backend.h"
 #include "devices/net/user/user_relay_internal.h"
 
-enum { MACHINE, PASST, HELPER, SOURCE, ACCEPTED, TARGET, DIRECT, PEERS, DEPART = PEERS, STEPS };
+enum { MACHINE, ENGINE, HELPER, SOURCE, ACCEPTED, TARGET, DIRECT, PEERS, DEPART = PEERS, STEPS };
 
 // Returns the relay's end.
 static int connect_peer(struct user_stream *peer, int type)
@@ -64,13 +64,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     struct user_stream peers[PEERS];
     struct byte_reader input;
-    bool has_passt_sent = false;
+    bool has_engine_sent = false;
     for (unsigned i = 0; i < PEERS; i++)
         peers[i] = (struct user_stream){.fd = -1};
     struct user_stream helper = {.fd = connect_peer(&peers[HELPER], SOCK_SEQPACKET)};
     const struct user_relay_options options = {.machine =
                                                    connect_peer(&peers[MACHINE], SOCK_STREAM),
-                                               .passt = connect_peer(&peers[PASST], SOCK_STREAM),
+                                               .engine = connect_peer(&peers[ENGINE], SOCK_STREAM),
                                                .helper = helper.fd,
                                                .publishes_ports = size % 4};
     struct user_relay *relay = user_relay_create(&options);
@@ -82,13 +82,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         const uint8_t *bytes = byte_reader_view(&input, length);
         if (input.failed)
             break;
-        has_passt_sent |= who == PASST;
+        has_engine_sent |= who == ENGINE;
         step(relay, peers, who, bytes, length);
         runs = user_relay_serve(relay, false) && (who != DEPART || user_relay_serve(relay, false));
-        user_stream_fill(&peers[PASST]);
-        while ((bytes = user_stream_next(&peers[PASST], &length))) {
+        user_stream_fill(&peers[ENGINE]);
+        while ((bytes = user_stream_next(&peers[ENGINE], &length))) {
             const struct user_frame f = user_frame_read(bytes, length, true);
-            assert(has_passt_sent || f.kind == USER_FRAME_PASST || !f.protocol);
+            assert(has_engine_sent || f.kind == USER_FRAME_LINK || !f.protocol);
         }
     }
     user_relay_free(relay);

@@ -35,7 +35,7 @@ if [ "$1" = kernels ]; then
 fi
 name=$1
 set --
-for program in ssh-keygen passt gnuplot /usr/bin/python3; do
+for program in ssh-keygen gnuplot /usr/bin/python3; do
     set -- "$@" --file "$(readlink -f "$(command -v $program)"):$(command -v $program)"
 done
 if [ "$name" = matrix ]; then

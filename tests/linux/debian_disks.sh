@@ -12,7 +12,7 @@ mkfs.ext4 -q "$work/lab2" || exit
 sshd=$(scripts/debian-package openssh-server)/usr/sbin/sshd || exit
 ssh-keygen -q -t ed25519 -N '' -f "$work/key"
 set -- --file "$sshd:/usr/sbin/sshd" --file "$work/key:/root/.ssh/id_ed25519" --file "$work/key.pub:/root/.ssh/authorized_keys"
-for program in ssh ssh-keygen passt; do
+for program in ssh ssh-keygen; do
     set -- "$@" --file "$(command -v $program)"
 done
 for host in lab1 lab2; do

@@ -13,7 +13,7 @@ test=$1 suite=$2
 shift
 tests/linux/debian_store "$disk" "$@" || exit 1
 set --
-for program in ssh scp ssh-keygen passt dnsmasq curl; do # curl brings its library
+for program in ssh scp ssh-keygen dnsmasq curl; do # curl brings its library
     set -- "$@" --file "$(command -v $program)"
 done
 subtests scripts/lab ${LAB_VERBOSE:+--verbose --env VERBOSE=1} --timeout 5000 --memory 5G --qemu=-drive --qemu="file=$disk,format=raw,if=virtio,snapshot=on" \

@@ -19,7 +19,7 @@ if [ "$1" != inside ]; then
         grep ^ssh- >$files/root/root/.ssh/authorized_keys
     chmod -R go-w $files/root
     (cd $files/root && find . | cpio --create --format=newc --owner=0:0 --quiet) >$files/ssh.cpio
-    exec scripts/lab --cpus 1 --timeout 850 --file $files/ssh.cpio --file "$(command -v passt)" -- "$0" inside
+    exec scripts/lab --cpus 1 --timeout 850 --file $files/ssh.cpio -- "$0" inside
 fi
 
 . tests/lib/separate_hosts.sh
@@ -67,8 +67,7 @@ download=$!
 size_of() { wc -c <"$work/$1"; }
 exceeds() { [ "$(size_of down)" -gt "$1" ]; }
 require "a download begins" await test -s "$work/down"
-# Older versions of passt reset a connection whose SYN is repeated, which happens in a slow lab.
-connect() { echo "rm -f $2; until [ -s $2 ]; do nc 10.9.0.254 $1 -e sh -c '$3 >$2'; done"; } # PORT FILE COMMAND
+connect() { echo "rm -f $2; nc 10.9.0.254 $1 -e sh -c '$3 >$2'"; } # PORT FILE COMMAND
 echo "{ $(connect 9000 /tmp/up 'echo get; cat'); touch /tmp/uploaded; } &" >&7
 require "an upload begins" prints "" "until [ -s /tmp/up ]; do sleep 1; done"
 

@@ -17,7 +17,7 @@
 # guide_lab.sh PAGE.md: runs the commands of this page in the lab.
 [ "$1" != README.md ] || exec scripts/shell --lab tests/linux/guide.sh README.md
 set -- "$1" --file "$1"
-for program in cp curl passt dnsmasq; do
+for program in cp curl dnsmasq; do
     set -- "$@" --file "$(command -v $program)"
 done
 case $1 in */backup* | */bad-day*) set -- "$@" --file "$(command -v restic)" ;; esac

@@ -28,9 +28,9 @@ cpu_ns() { # PATTERN
 }
 kill -STOP "$(cat "$work/stream.client.pid")"
 sleep 12 # the port for direct links closes
-own=$(cpu_ns 'ferry-relay|ferry-passt') passt=$(cpu_ns 'passt.*')
+own=$(cpu_ns 'ferry-relay|ferry-user-net') engine=$(cpu_ns ferry-slirp)
 sleep 10
-echo "# idle for 10 s on three hosts: ferry's helpers $(($(cpu_ns 'ferry-relay|ferry-passt') - own)) ns, passt $(($(cpu_ns 'passt.*') - passt)) ns"
+echo "# idle for 10 s on three hosts: ferry's helpers $(($(cpu_ns 'ferry-relay|ferry-user-net') - own)) ns, libslirp $(($(cpu_ns ferry-slirp) - engine)) ns"
 kill -CONT "$(cat "$work/stream.client.pid")"
 invariant "the connection has survived" streams_work client
 finish

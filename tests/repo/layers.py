@@ -91,7 +91,6 @@ STARTS_PROGRAMS = {
     "host/machines/machine_scope.c": "busctl",
     "base/process/systemd_scope.c": "busctl",
     "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
-    "vmm/helpers/passt_process.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",
     "programs/libvirt/storage/volume_changes.c": "qemu-img",
     "vmm/qcow2/qcow2_helper.c": "qemu-nbd qemu-img",
@@ -123,7 +122,6 @@ UNCONFINED = {
     "host/snapshots/snapshot_export.c": "tar only packs files that ferry has named",
     "programs/libvirt/storage/volume_changes.c": "qemu-img creates an empty file, and opens no other",
     "vmm/helpers/helper_share.c": "virtiofsd makes a sandbox of its own",
-    "vmm/helpers/passt_process.c": "passt makes a sandbox of its own",
     "vmm/qcow2/qcow2_helper.c": "the programs inherit the helper's sandbox, and get a stricter filter",
 }
 # These files find ferry's own program, and don't start it.
@@ -212,7 +210,7 @@ REMOVES_FILES = {
     "host/snapshots/snapshots.c": "unfinished snapshots and copies",
     "programs/libvirt/domains/variables.c": "the UEFI variables of undefined domains",
     "cluster/store/wal/": "the store's log",
-    "vmm/helpers/helper_passt.c": "a socket",
+    "vmm/helpers/helper_user_net.c": "a socket",
     "vmm/runtime_dir.c": "sockets, locks and logs",
     "vmm/sched/cpu_cgroup.c": "control groups",
 }

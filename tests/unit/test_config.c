@@ -191,7 +191,7 @@ START_TEST(numbers_out_of_range)
 }
 END_TEST
 
-// As many as passt is given; more are refused, not forgotten.
+// As many as a network can have; more are refused, not forgotten.
 START_TEST(too_many_forwards)
 {
     char text[2000] = "user";

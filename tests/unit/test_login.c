@@ -109,7 +109,7 @@ START_TEST(openssh_accepts_the_keys)
 }
 END_TEST
 
-START_TEST(no_port_without_passt)
+START_TEST(no_port_without_user_net)
 {
     ck_assert_int_eq(machine_config_add_net(&config, "tap=x", &err), 0);
     create();
@@ -246,7 +246,7 @@ int main(void)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, files_for_ssh);
     tcase_add_test(tests, credentials_for_root);
-    tcase_add_test(tests, no_port_without_passt);
+    tcase_add_test(tests, no_port_without_user_net);
     tcase_add_test(tests, openssh_accepts_the_keys);
     tcase_add_test(tests, port_is_renewed);
     tcase_add_test(tests, keys);

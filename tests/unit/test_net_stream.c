@@ -127,7 +127,7 @@ static void expect_state(bool connected, const char *reason, unsigned changes)
 // The machine's state shows that it has no network, and why.
 START_TEST(lost_connections_have_a_reason)
 {
-    static const char reason[] = "passt was ended by signal 9";
+    static const char reason[] = "ferry-slirp was ended by signal 9";
     char text[CONNECTION_REASON];
     bool now;
     reported = 0;

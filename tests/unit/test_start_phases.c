@@ -117,8 +117,7 @@ static void *greet_second(void *listener)
     return reset ? NULL : listener;
 }
 
-// A connection that ends in the usual way would keep passt busy, which takes CPU time from the
-// guest.
+// A connection that ends in the usual way would still reach the guest, and take its CPU time.
 START_TEST(connections)
 {
     struct runtime_machine machine;

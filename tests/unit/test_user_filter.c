@@ -7,6 +7,7 @@
 #include <sys/socket.h>
 
 #include "devices/net/net_backend.h"
+#include "devices/net/user/user_engine.h"
 #include "devices/net/user/user_relay_internal.h"
 #include "tests/unit/run_suite.h"
 
@@ -25,8 +26,9 @@ typedef unsigned __int128 address_t; // IPv4 addresses are mapped
 #define NAT64    "64:ff9b::/96"
 #define OWN      "203.0.113.7/32,10.9.9.9/32,2001:db8::7/128" // the host's
 #define NAMED    "10.1.2.128/25,8.8.8.8/32,169.254.169.254/32,2001:db8:8000::/33"
-#define RESOLVER USER_DNS_IPV4 "/32," USER_DNS_IPV6 "/128"
-#define DHCP     "255.255.255.255/32,ff02::1:2/128"
+#define RESOLVER "169.254.0.53/32,fd66:6572:7279::53/128"
+#define DHCP     "255.255.255.255/32,10.0.2.2/32"
+#define INNER    "10.0.2.0/24,fd66:6572:7279:2::/64," RESOLVER
 #define MAPPED   ((address_t)0xffff << 32)
 
 static const struct rule {
@@ -100,13 +102,13 @@ static bool model_names(const struct rule *rule, address_t address)
     return is_in(address, PRIVATE) ? rule->private : rule->internet;
 }
 
-static address_t addresses[400];
+static address_t addresses[500];
 static unsigned address_count;
 
 static void generate_addresses(void)
 {
-    const char *list = NEVER "," SPECIAL "," PRIVATE "," RESERVED "," NAT64 "," OWN "," NAMED
-                             "," RESOLVER "," DHCP;
+    const char *list =
+        NEVER "," SPECIAL "," PRIVATE "," RESERVED "," NAT64 "," OWN "," NAMED "," INNER "," DHCP;
     for (struct network each; next_network(&list, &each);) {
         const address_t edges[] = {each.first - 1, each.first, each.last, each.last + 1};
         for (unsigned i = 0; i < COUNT(edges); i++) {
@@ -141,7 +143,7 @@ static address_t address_of(const uint8_t *bytes)
 
 // ---- packets ----
 
-enum { SYN = 2, ACK = 16, SIZE = 100, TAG_AT = 11, GUEST_PORT = 4000 };
+enum { SYN = 2, ACK = 16, URG = 32, SIZE = 100, GUEST_PORT = 4000 };
 enum oddity { PLAIN, OPTIONS, FRAGMENT, LATER_FRAGMENT, VLAN, OTHER_VERSION, CUT, DISGUISED };
 
 static const struct shape {
@@ -150,18 +152,20 @@ static const struct shape {
     uint8_t flags;
     enum oddity oddity; // IPv6 has an extension header for options and fragments
 } shapes[] = {
-    {IPPROTO_TCP, 80, SYN, PLAIN},   {IPPROTO_TCP, 80, ACK, PLAIN},
-    {IPPROTO_TCP, 53, SYN, PLAIN},   {IPPROTO_TCP, 67, SYN, PLAIN},
-    {IPPROTO_TCP, 547, SYN, PLAIN},  {IPPROTO_UDP, 80, 0, PLAIN},
-    {IPPROTO_UDP, 53, 0, PLAIN},     {IPPROTO_UDP, 67, 0, PLAIN},
-    {IPPROTO_UDP, 547, 0, PLAIN},    {IPPROTO_UDP, 53, 0, OPTIONS},
-    {IPPROTO_UDP, 67, 0, FRAGMENT},  {IPPROTO_UDP, 67, 0, LATER_FRAGMENT},
-    {IPPROTO_UDP, 80, 0, VLAN},      {IPPROTO_UDP, 80, 0, OTHER_VERSION},
-    {IPPROTO_UDP, 80, 0, CUT},       {IPPROTO_UDP, 80, 0, DISGUISED},
-    {IPPROTO_SCTP, 53, 0, PLAIN},    {IPPROTO_SCTP, 135, 0, PLAIN},
-    {IPPROTO_ICMPV6, 128, 0, PLAIN}, {IPPROTO_ICMPV6, 132, 0, PLAIN},
-    {IPPROTO_ICMPV6, 133, 0, PLAIN}, {IPPROTO_ICMPV6, 136, 0, PLAIN},
-    {IPPROTO_ICMPV6, 137, 0, PLAIN}, {IPPROTO_ICMPV6, 135, 0, OPTIONS},
+    {IPPROTO_TCP, 80, SYN, PLAIN},    {IPPROTO_TCP, 80, ACK, PLAIN},
+    {IPPROTO_TCP, 53, SYN, PLAIN},    {IPPROTO_TCP, 67, SYN, PLAIN},
+    {IPPROTO_TCP, 547, SYN, PLAIN},   {IPPROTO_UDP, 80, 0, PLAIN},
+    {IPPROTO_UDP, 53, 0, PLAIN},      {IPPROTO_UDP, 67, 0, PLAIN},
+    {IPPROTO_UDP, 547, 0, PLAIN},     {IPPROTO_UDP, 53, 0, OPTIONS},
+    {IPPROTO_UDP, 69, 0, PLAIN},      {IPPROTO_TCP, 80, SYN, OPTIONS},
+    {IPPROTO_TCP, 80, SYN, FRAGMENT}, {IPPROTO_TCP, 80, ACK | URG, PLAIN},
+    {IPPROTO_UDP, 67, 0, FRAGMENT},   {IPPROTO_UDP, 67, 0, LATER_FRAGMENT},
+    {IPPROTO_UDP, 80, 0, VLAN},       {IPPROTO_UDP, 80, 0, OTHER_VERSION},
+    {IPPROTO_UDP, 80, 0, CUT},        {IPPROTO_UDP, 80, 0, DISGUISED},
+    {IPPROTO_SCTP, 53, 0, PLAIN},     {IPPROTO_SCTP, 135, 0, PLAIN},
+    {IPPROTO_ICMPV6, 128, 0, PLAIN},  {IPPROTO_ICMPV6, 132, 0, PLAIN},
+    {IPPROTO_ICMPV6, 133, 0, PLAIN},  {IPPROTO_ICMPV6, 136, 0, PLAIN},
+    {IPPROTO_ICMPV6, 137, 0, PLAIN},  {IPPROTO_ICMPV6, 135, 0, OPTIONS},
 };
 
 static void put_u16(uint8_t *at, uint16_t value)
@@ -176,6 +180,7 @@ static size_t write_ipv4(uint8_t *ip, const struct shape *shape, address_t remot
     ip[0] = shape->oddity == OPTIONS ? 0x46 : 0x45;
     ip[6] = shape->oddity == FRAGMENT ? 0x20 : 0;
     ip[7] = shape->oddity == LATER_FRAGMENT;
+    ip[3] = SIZE - ETH_HLEN;
     ip[9] = shape->protocol;
     memcpy(ip + (from_guest ? 16 : 12), bytes_of(remote) + 12, 4);
     return (ip[0] & 15) * 4U;
@@ -185,6 +190,7 @@ static size_t write_ipv6(uint8_t *ip, const struct shape *shape, address_t remot
 {
     const bool is_extended = shape->oddity >= OPTIONS && shape->oddity <= LATER_FRAGMENT;
     ip[0] = 0x60;
+    ip[5] = SIZE - ETH_HLEN - 40;
     ip[6] = is_extended ? IPPROTO_DSTOPTS : shape->protocol;
     memcpy(ip + (from_guest ? 24 : 8), bytes_of(remote), 16);
     return is_extended ? 48 : 40;
@@ -192,17 +198,19 @@ static size_t write_ipv6(uint8_t *ip, const struct shape *shape, address_t remot
 
 static struct user_relay_options options;
 static struct user_relay *relay;
-static struct user_stream guest, passt, helper;
+static struct user_stream guest, engine, helper, calls;
 
 static void queue(struct user_stream *from, const struct shape *shape, address_t remote,
-                  uint16_t guest_port, uint8_t tag)
+                  uint16_t guest_port)
 {
-    uint8_t frame[SIZE] = {[TAG_AT] = tag}, *ip = frame + ETH_HLEN;
+    uint8_t frame[SIZE] = {0}, *ip = frame + ETH_HLEN;
     const bool from_guest = from == &guest, is_old = is_ipv4(remote) && shape->oddity != DISGUISED;
     uint8_t *inner = ip + (is_old ? write_ipv4 : write_ipv6)(ip, shape, remote, from_guest);
     put_u16(ip - 2, is_old ? ETH_P_IP : ETH_P_IPV6);
     put_u16(inner + (from_guest ? 0 : 2), guest_port);
     put_u16(inner + (from_guest ? 2 : 0), shape->port);
+    inner[5] = 20; // the length of UDP
+    inner[12] = 5 << 4;
     inner[13] = shape->flags;
     if (shape->protocol != IPPROTO_TCP && shape->protocol != IPPROTO_UDP)
         inner[0] = (uint8_t)shape->port;
@@ -213,39 +221,33 @@ static void queue(struct user_stream *from, const struct shape *shape, address_t
     user_stream_put(from, frame, shape->oddity == CUT ? (size_t)(inner - frame - 1) : SIZE);
 }
 
-enum outcome { DROPPED, TO_PASST, TO_RESOLVER };
-
-// The outcome for an intact packet that the relay or passt answers itself, or else DROPPED.
-static enum outcome model_serves(const struct rule *rule, const struct shape *shape, address_t to)
-{
-    const bool has_ports =
-        shape->oddity == PLAIN || shape->oddity == (is_ipv4(to) ? OPTIONS : DISGUISED);
-    if (!has_ports)
-        return DROPPED;
-    if (shape->protocol == IPPROTO_ICMPV6 && !is_ipv4(to))
-        return shape->port >= 133 && shape->port <= 136 ? TO_PASST : DROPPED;
-    if (shape->protocol != IPPROTO_UDP)
-        return DROPPED;
-    if (shape->port == (is_ipv4(to) ? 67 : 547) && is_in(to, DHCP))
-        return TO_PASST;
-    const bool resolves = strcmp(rule->text, "none") != 0;
-    return resolves && shape->port == 53 && is_in(to, RESOLVER) ? TO_RESOLVER : DROPPED;
-}
+enum outcome { DROPPED, TO_ENGINE, TO_RESOLVER, TO_SOCKET };
 
 static enum outcome model_decides(const struct rule *rule, const struct shape *shape, address_t to,
                                   bool may_reach)
 {
-    if (shape->oddity >= VLAN && (shape->oddity != DISGUISED || is_ipv4(to)))
+    const bool resolves =
+        strcmp(rule->text, "none") != 0 && shape->port == 53 && is_in(to, RESOLVER);
+    if (shape->oddity != PLAIN && (shape->oddity != DISGUISED || is_ipv4(to)))
         return DROPPED;
-    const enum outcome served = model_serves(rule, shape, to);
-    if (served != DROPPED)
-        return served;
-    return may_reach ? TO_PASST : DROPPED;
+    if (shape->protocol == IPPROTO_TCP)
+        return may_reach || resolves ? TO_ENGINE : DROPPED;
+    if (shape->protocol == IPPROTO_ICMPV6 && !is_ipv4(to) && shape->port == 128)
+        return may_reach ? TO_SOCKET : DROPPED;
+    if (shape->protocol == IPPROTO_ICMPV6 && !is_ipv4(to))
+        return shape->port >= 133 && shape->port <= 136 ? TO_ENGINE : DROPPED;
+    if (shape->protocol != IPPROTO_UDP)
+        return DROPPED;
+    if (shape->port == 67 && is_in(to, DHCP))
+        return TO_ENGINE;
+    if (resolves)
+        return TO_RESOLVER;
+    return may_reach ? TO_SOCKET : DROPPED;
 }
 
 // ---- the relay ----
 
-static enum outcome outcomes[COUNT(shapes)]; // by tag
+static enum outcome outcome; // of the last turn
 
 bool __wrap_host_addresses_have(struct host_addresses *host, const uint8_t *address);
 bool __wrap_host_addresses_have(struct host_addresses *host, const uint8_t *address)
@@ -253,12 +255,19 @@ bool __wrap_host_addresses_have(struct host_addresses *host, const uint8_t *addr
     return is_in(address_of(address), OWN);
 }
 
-void __wrap_user_dns_ask(struct user_dns *dns, const struct user_frame *f, const uint8_t *frame,
+void __wrap_user_dns_ask(struct user_relay *r, const struct user_ends *ends, const uint8_t *message,
                          size_t length);
-void __wrap_user_dns_ask(struct user_dns *dns, const struct user_frame *f, const uint8_t *frame,
+void __wrap_user_dns_ask(struct user_relay *r, const struct user_ends *ends, const uint8_t *message,
                          size_t length)
 {
-    outcomes[frame[TAG_AT]] = TO_RESOLVER;
+    outcome = TO_RESOLVER;
+}
+
+int __wrap_user_socket_connect(const union user_address *to, int protocol);
+int __wrap_user_socket_connect(const union user_address *to, int protocol)
+{
+    outcome = TO_SOCKET;
+    return -EPERM;
 }
 
 static int connect_peer(struct user_stream *peer, int type)
@@ -272,27 +281,48 @@ static int connect_peer(struct user_stream *peer, int type)
 static void start(const char *rule)
 {
     options = (struct user_relay_options){.machine = connect_peer(&guest, SOCK_STREAM),
-                                          .passt = connect_peer(&passt, SOCK_STREAM),
+                                          .engine = connect_peer(&engine, SOCK_STREAM),
                                           .helper = connect_peer(&helper, SOCK_SEQPACKET)};
     ck_assert_int_eq(net_reach_parse(&options.reach, rule, NULL), 0);
     relay = user_relay_create(&options);
+    relay->calls = connect_peer(&calls, SOCK_SEQPACKET);
 }
 
-// Lets the relay handle the queued frames, and fills `outcomes`.
+// Lets the relay handle the queued frames, and sets `outcome`.
 static void serve(void)
 {
     size_t length;
-    memset(outcomes, 0, sizeof(outcomes));
+    outcome = DROPPED;
     user_stream_flush(&guest);
-    user_stream_flush(&passt);
+    user_stream_flush(&engine);
     ck_assert(user_relay_serve(relay, false));
     user_stream_fill(&guest);
     while (user_stream_next(&guest, &length))
         continue;
-    user_stream_fill(&passt);
-    for (const uint8_t *frame = user_stream_next(&passt, &length); frame;
-         frame = user_stream_next(&passt, &length))
-        outcomes[frame[TAG_AT]] = TO_PASST;
+    user_stream_fill(&engine);
+    for (const uint8_t *frame; (frame = user_stream_next(&engine, &length));) {
+        const struct user_frame f = user_frame_read(frame, length, true);
+        ck_assert(f.protocol != IPPROTO_TCP || !(frame[f.header + 13] & URG));
+        outcome = TO_ENGINE;
+    }
+}
+
+static enum outcome outcome_of(const struct shape *shape, address_t to, uint16_t guest_port)
+{
+    queue(&guest, shape, to, guest_port);
+    serve();
+    return outcome;
+}
+
+// An engine that has fallen to its guest may ask for any connection.
+static bool engine_gets_socket(address_t to, uint16_t port)
+{
+    struct user_call call = {.kind = USER_CALL_CONNECT, .ends.remote_port = port};
+    memcpy(call.ends.remote, bytes_of(to), NET_ADDRESS_SIZE);
+    ck_assert_int_eq(send(calls.fd, &call, sizeof(call), 0), sizeof(call));
+    serve();
+    ck_assert_int_eq(recv(calls.fd, &call, sizeof(call), 0), sizeof(call));
+    return outcome == TO_SOCKET;
 }
 
 START_TEST(packets_go_where_the_model_says)
@@ -301,35 +331,32 @@ START_TEST(packets_go_where_the_model_says)
     start(rule->text);
     for (unsigned a = 0; a < address_count; a++) {
         const address_t to = addresses[a];
-        const bool may_reach =
-            model_names(rule, to) && (rule->host || !is_in(untranslate(to), OWN));
+        const bool may_reach = model_names(rule, to) && !is_in(to, INNER) &&
+                               (rule->host || !is_in(untranslate(to), OWN));
         for (unsigned s = 0; s < COUNT(shapes); s++)
-            queue(&guest, &shapes[s], to, GUEST_PORT, (uint8_t)s);
-        serve();
-        for (unsigned s = 0; s < COUNT(shapes); s++)
-            if (outcomes[s] != model_decides(rule, &shapes[s], to, may_reach))
+            if (outcome_of(&shapes[s], to, GUEST_PORT) !=
+                model_decides(rule, &shapes[s], to, may_reach))
                 ck_abort_msg("allow=%s: shape %u to %s has the outcome %d", rule->text, s,
-                             text_of(to), outcomes[s]);
+                             text_of(to), outcome);
+        ck_assert_int_eq(engine_gets_socket(to, 80), may_reach);
     }
 }
 END_TEST
 
 static bool passes(struct shape shape, address_t to, uint16_t guest_port)
 {
-    queue(&guest, &shape, to, guest_port, 0);
-    serve();
-    return outcomes[0] == TO_PASST;
+    return outcome_of(&shape, to, guest_port) == TO_ENGINE;
 }
 
 // So many neighbours of the flow are tried that some have its place in the hash table.
 START_TEST(an_incoming_packet_allows_only_its_answers)
 {
-    const uint8_t protocol = _i % 2 ? IPPROTO_TCP : IPPROTO_UDP;
-    const address_t client = _i / 2 ? MAPPED | 0x7f000001 : (address_t)0xfe80 << 112;
+    const uint8_t protocol = IPPROTO_TCP;
+    const address_t client = _i ? MAPPED | 0x7f000001 : (address_t)0xfe80 << 112;
     const struct shape answer = {protocol, 80, SYN | ACK, PLAIN};
     start("none");
     ck_assert(!passes(answer, client, GUEST_PORT));
-    queue(&passt, &(struct shape){protocol, 80, SYN, PLAIN}, client, GUEST_PORT, 0);
+    queue(&engine, &(struct shape){protocol, 80, SYN, PLAIN}, client, GUEST_PORT);
     serve();
     ck_assert(passes(answer, client, GUEST_PORT));
     for (uint16_t i = 1; i < 200; i++) {
@@ -337,13 +364,14 @@ START_TEST(an_incoming_packet_allows_only_its_answers)
         ck_assert(!passes(answer, client, GUEST_PORT + i));
         ck_assert(!passes((struct shape){protocol, 80 + i, ACK, PLAIN}, client, GUEST_PORT));
     }
-    const uint8_t other = IPPROTO_TCP + IPPROTO_UDP - protocol;
-    ck_assert(!passes((struct shape){other, 80, ACK, PLAIN}, client, GUEST_PORT));
+    ck_assert_int_eq(outcome_of(&(struct shape){IPPROTO_UDP, 80, 0, PLAIN}, client, GUEST_PORT),
+                     DROPPED);
+    ck_assert(!engine_gets_socket(client, 80));
     ck_assert(!passes((struct shape){protocol, 80, ACK, FRAGMENT}, client, GUEST_PORT));
     ck_assert(!passes((struct shape){IPPROTO_TCP, 80, SYN, PLAIN}, client, GUEST_PORT));
     for (size_t i = 0; i < relay->flows.count; i++)
         relay->flows.entries[i].seconds -= USER_FLOW_UDP_SECONDS;
-    ck_assert_int_eq(passes(answer, client, GUEST_PORT), protocol == IPPROTO_TCP);
+    ck_assert(passes(answer, client, GUEST_PORT));
 }
 END_TEST
 
@@ -353,11 +381,11 @@ START_TEST(only_arp_needs_no_address)
     start("internet,private,host");
     for (unsigned i = 0; i < COUNT(types); i++) {
         // As an IP packet, this has an impossibly short header.
-        uint8_t frame[SIZE] = {[TAG_AT] = (uint8_t)i, [ETH_HLEN] = 0x44, [ETH_HLEN + 16] = 8};
+        uint8_t frame[SIZE] = {[ETH_HLEN] = 0x44, [ETH_HLEN + 16] = 8};
         put_u16(frame + ETH_HLEN - 2, types[i]);
         user_stream_put(&guest, frame, SIZE);
         serve();
-        ck_assert_int_eq(outcomes[i], i < 2 ? TO_PASST : DROPPED);
+        ck_assert_int_eq(outcome, i < 2 ? TO_ENGINE : DROPPED);
     }
 }
 END_TEST
@@ -433,8 +461,9 @@ static void tear_down(void)
         return;
     user_relay_free(relay);
     user_stream_close(&guest);
-    user_stream_close(&passt);
+    user_stream_close(&engine);
     user_stream_close(&helper);
+    user_stream_close(&calls);
 }
 
 int main(void)
@@ -444,7 +473,7 @@ int main(void)
     generate_addresses();
     tcase_add_checked_fixture(tests, NULL, tear_down);
     tcase_add_loop_test(tests, packets_go_where_the_model_says, 0, COUNT(rules));
-    tcase_add_loop_test(tests, an_incoming_packet_allows_only_its_answers, 0, 4);
+    tcase_add_loop_test(tests, an_incoming_packet_allows_only_its_answers, 0, 2);
     tcase_add_loop_test(tests, the_filter_of_a_tenants_network_has_the_same_rule, 0, COUNT(rules));
     tcase_add_test(tests, a_usual_rule_opens_no_special_address);
     tcase_add_test(tests, only_arp_needs_no_address);

@@ -1,4 +1,4 @@
-// One relay, with the test as its guest, its passt, and the relay of another host, which may lie.
+// One relay, with the test as its guest, its engine, and the relay of another host, which may lie.
 // tests/machine/migrate/forwarding.sh has real migrations.
 #include <check.h>
 #include <netinet/in.h>
@@ -14,8 +14,18 @@ enum { OTHER = 77, SYN = 2, RST = 4, ACK = 16, DATAGRAM = 0, SIZE = 54, FLAGS = 
 
 static struct user_relay_options options;
 static struct user_relay *relay;
-static struct user_stream guest, passt, helper;
+static struct user_stream guest, engine, helper;
 static struct user_link other;
+
+static unsigned datagrams_sent; // from this host
+
+int __real_user_socket_connect(const union user_address *to, int protocol);
+int __wrap_user_socket_connect(const union user_address *to, int protocol);
+int __wrap_user_socket_connect(const union user_address *to, int protocol)
+{
+    datagrams_sent += protocol == IPPROTO_UDP;
+    return protocol == IPPROTO_UDP ? -EPERM : __real_user_socket_connect(to, protocol);
+}
 
 static int connect_peer(struct user_stream *peer, int type)
 {
@@ -28,7 +38,7 @@ static int connect_peer(struct user_stream *peer, int type)
 static void serve(void)
 {
     user_stream_flush(&guest);
-    user_stream_flush(&passt);
+    user_stream_flush(&engine);
     user_stream_flush(&other.stream);
     ck_assert(user_relay_serve(relay, false));
 }
@@ -42,7 +52,7 @@ static void tell(enum user_link_type type, uint64_t origin, const void *contents
 static void start(const char *rule, enum user_link_role role)
 {
     options = (struct user_relay_options){.machine = connect_peer(&guest, SOCK_STREAM),
-                                          .passt = connect_peer(&passt, SOCK_STREAM),
+                                          .engine = connect_peer(&engine, SOCK_STREAM),
                                           .helper = connect_peer(&helper, SOCK_SEQPACKET)};
     ck_assert_int_eq(net_reach_parse(&options.reach, rule, NULL), 0);
     relay = user_relay_create(&options);
@@ -54,8 +64,12 @@ static void start(const char *rule, enum user_link_role role)
 static const uint8_t *packet(bool from_guest, uint8_t port, uint8_t flags)
 {
     static uint8_t frame[SIZE];
-    memcpy(frame, (uint8_t[SIZE]){[12] = 8, [14] = 0x45, [45] = 99, [FLAGS] = flags}, SIZE);
+    memcpy(frame,
+           (uint8_t[SIZE]){
+               [12] = 8, [14] = 0x45, [17] = 40, [45] = 99, [46] = 5 << 4, [FLAGS] = flags},
+           SIZE);
     frame[23] = flags == DATAGRAM ? IPPROTO_UDP : IPPROTO_TCP;
+    frame[39] = flags == DATAGRAM ? 20 : 0; // its length
     memcpy(frame + (from_guest ? 30 : 26), (uint8_t[]){203, 0, 113, 5}, 4);
     frame[from_guest ? 35 : 37] = port;
     frame[from_guest ? 37 : 35] = 80;
@@ -78,13 +92,24 @@ static const uint8_t *receive(struct user_stream *peer)
 START_TEST(a_later_host_only_continues_flows)
 {
     start("internet", USER_LINK_UP);
-    send_from(&passt, 1, SYN);
+    send_from(&engine, 1, SYN);
     tell(USER_LINK_FRAME, relay->id, packet(true, 1, SYN), SIZE);
     tell(USER_LINK_FRAME, relay->id, packet(true, 2, ACK), SIZE);
     tell(USER_LINK_FRAME, relay->id, packet(true, 1, DATAGRAM), SIZE);
-    ck_assert(!receive(&passt));
+    ck_assert(!receive(&engine) && !datagrams_sent);
     tell(USER_LINK_FRAME, relay->id, packet(true, 1, SYN | ACK), SIZE);
-    ck_assert(receive(&passt));
+    ck_assert(receive(&engine));
+}
+END_TEST
+
+// An engine that has fallen to its guest can claim any flow, but has no socket for it.
+START_TEST(the_engine_opens_no_way_for_datagrams)
+{
+    start("none", USER_LINK_UP);
+    send_from(&engine, 1, DATAGRAM);
+    tell(USER_LINK_FRAME, relay->id, packet(true, 1, DATAGRAM), SIZE);
+    send_from(&guest, 1, DATAGRAM);
+    ck_assert_uint_eq(datagrams_sent, 0);
 }
 END_TEST
 
@@ -109,15 +134,15 @@ START_TEST(a_former_host_gets_only_its_own_connections)
     tell(USER_LINK_FRAME, OTHER, packet(false, 1, ACK), SIZE);
     ck_assert(receive(&guest));
     send_from(&guest, 1, ACK);
-    ck_assert(receive(&other.stream) && !receive(&passt));
+    ck_assert(receive(&other.stream) && !receive(&engine));
     send_from(&guest, 1, SYN);
-    ck_assert(receive(&passt));
+    ck_assert(receive(&engine));
     tell(USER_LINK_FRAME, OTHER, packet(false, 1, SYN | ACK), SIZE);
     tell(USER_LINK_FRAME, OTHER, packet(false, 68, DATAGRAM), SIZE);
     tell(USER_LINK_FRAME, OTHER, (uint8_t[SIZE]){[12] = 8, 6}, SIZE);
     ck_assert(!receive(&guest));
     send_from(&guest, 1, ACK);
-    ck_assert(receive(&passt) && !receive(&other.stream));
+    ck_assert(receive(&engine) && !receive(&other.stream));
 }
 END_TEST
 
@@ -128,7 +153,7 @@ START_TEST(a_former_host_opens_no_way_through_this_one)
     user_stream_close(&other.stream);
     serve();
     send_from(&guest, 1, DATAGRAM);
-    ck_assert(!receive(&passt));
+    ck_assert_uint_eq(datagrams_sent, 0);
 }
 END_TEST
 
@@ -142,9 +167,9 @@ START_TEST(connections_of_a_lost_host_are_reset)
     serve();
     send_from(&guest, 1, ACK);
     const uint8_t *reset = receive(&guest);
-    ck_assert(reset && reset[FLAGS] == RST && reset[41] == 99 && !receive(&passt));
+    ck_assert(reset && reset[FLAGS] & RST && reset[41] == 99 && !receive(&engine));
     send_from(&guest, 1, DATAGRAM);
-    ck_assert(receive(&passt));
+    ck_assert_uint_eq(datagrams_sent, 1);
 }
 END_TEST
 
@@ -159,7 +184,7 @@ START_TEST(a_host_that_reads_nothing_delays_nothing)
         serve();
     }
     send_from(&guest, 2, SYN);
-    ck_assert(receive(&passt) && user_links_route(&relay->links, OTHER));
+    ck_assert(receive(&engine) && user_links_route(&relay->links, OTHER));
 }
 END_TEST
 
@@ -187,14 +212,14 @@ START_TEST(a_slow_link_is_shared_and_carries_no_repetitions)
     unsigned counts[4] = {0};
     start("internet", USER_LINK_UP);
     memcpy(segment, packet(false, 1, ACK), SIZE);
-    segment[46] = 5 << 4;
-    for (unsigned i = 0; i < 3 * SEGMENTS; i++) { // passt sends its window three times
+    memcpy(segment + 16, &(uint16_t){htons(40 + DATA)}, 2);
+    for (unsigned i = 0; i < 3 * SEGMENTS; i++) { // the engine sends its window three times
         const uint32_t sequence = htonl((i % SEGMENTS - SEGMENTS / 2) * DATA);
         memcpy(segment + 38, &sequence, sizeof(sequence));
-        user_stream_put(&passt, segment, sizeof(segment));
+        user_stream_put(&engine, segment, sizeof(segment));
         serve();
     }
-    send_from(&passt, 2, ACK);
+    send_from(&engine, 2, ACK);
     while (!counts[2])
         take_window(counts);
     ck_assert_uint_lt(counts[1], SEGMENTS / 4);
@@ -204,15 +229,12 @@ START_TEST(a_slow_link_is_shared_and_carries_no_repetitions)
 }
 END_TEST
 
-START_TEST(passt_learns_the_addresses_of_a_silent_guest)
+START_TEST(the_relay_learns_the_addresses_of_a_silent_guest)
 {
     const struct user_guest sent = {{2, 3}, {192, 168, 1, 9}, {{0xfd, 1}, {0xfe, 0x80, 7}}};
-    struct user_guest learned = {0};
     start("none", USER_LINK_FROM_SOURCE);
     tell(USER_LINK_GUEST, OTHER, &sent, sizeof(sent));
-    for (const uint8_t *frame; (frame = receive(&passt));)
-        user_guest_learn(&learned, frame);
-    ck_assert_mem_eq(&learned, &sent, sizeof(sent));
+    ck_assert_mem_eq(&relay->guest, &sent, sizeof(sent));
 }
 END_TEST
 
@@ -221,17 +243,17 @@ START_TEST(a_link_needs_the_key_and_hides_the_frames)
     const uint8_t keys[2][USER_STREAM_KEY_SIZE] = {{1}, {2}};
     char wire[4096];
     bool has_arrived = false;
-    user_stream_open(&passt, connect_peer(&guest, SOCK_STREAM), NET_FRAME_LIMIT);
-    user_stream_secure(&passt, keys[0], true);
+    user_stream_open(&engine, connect_peer(&guest, SOCK_STREAM), NET_FRAME_LIMIT);
+    user_stream_secure(&engine, keys[0], true);
     user_stream_secure(&guest, keys[_i], false);
     user_stream_put(&guest, "plain text", 10);
     for (unsigned turn = 0; turn < 5; turn++) {
         user_stream_flush(&guest);
-        ssize_t n = recv(passt.fd, wire, sizeof(wire), MSG_PEEK);
+        ssize_t n = recv(engine.fd, wire, sizeof(wire), MSG_PEEK);
         ck_assert(n < 0 || !memmem(wire, (size_t)n, "plain text", 10));
-        has_arrived |= receive(&passt) != NULL;
+        has_arrived |= receive(&engine) != NULL;
     }
-    ck_assert(has_arrived == !_i && passt.is_broken == _i);
+    ck_assert(has_arrived == !_i && engine.is_broken == _i);
 }
 END_TEST
 
@@ -244,12 +266,12 @@ START_TEST(idle_connections_outlast_a_flood)
     for (unsigned i = 0; i < 200000; i++)
         user_flows_add(&flows,
                        &(struct user_frame){.protocol = i < OPEN ? IPPROTO_TCP : IPPROTO_UDP,
-                                            .remote_port = (uint16_t)i,
-                                            .guest_port = i >> 16},
+                                            .ends.remote_port = (uint16_t)i,
+                                            .ends.guest_port = i >> 16},
                        i < OPEN ? 1 : 1000);
     for (unsigned i = 0; i < OPEN; i++)
-        found += !!user_flows_find(&flows,
-                                   &(struct user_frame){.protocol = IPPROTO_TCP, .remote_port = i});
+        found += !!user_flows_find(
+            &flows, &(struct user_frame){.protocol = IPPROTO_TCP, .ends.remote_port = i});
     ck_assert_uint_eq(found, OPEN);
     free(flows.entries);
 }
@@ -260,7 +282,8 @@ static void stop(void)
     if (relay)
         user_relay_free(relay);
     relay = NULL;
-    struct user_stream *all[] = {&guest, &passt, &helper, &other.stream};
+    datagrams_sent = 0;
+    struct user_stream *all[] = {&guest, &engine, &helper, &other.stream};
     for (unsigned i = 0; i < 4; i++)
         if (all[i]->in)
             user_stream_close(all[i]);
@@ -273,13 +296,14 @@ int main(void)
     tcase_set_timeout(tests, 120);
     tcase_add_checked_fixture(tests, NULL, stop);
     tcase_add_test(tests, a_later_host_only_continues_flows);
+    tcase_add_test(tests, the_engine_opens_no_way_for_datagrams);
     tcase_add_test(tests, an_invitation_leads_only_where_the_guest_may_go);
     tcase_add_test(tests, a_former_host_gets_only_its_own_connections);
     tcase_add_loop_test(tests, a_former_host_opens_no_way_through_this_one, 0, 2);
     tcase_add_test(tests, connections_of_a_lost_host_are_reset);
     tcase_add_test(tests, a_host_that_reads_nothing_delays_nothing);
     tcase_add_test(tests, a_slow_link_is_shared_and_carries_no_repetitions);
-    tcase_add_test(tests, passt_learns_the_addresses_of_a_silent_guest);
+    tcase_add_test(tests, the_relay_learns_the_addresses_of_a_silent_guest);
     tcase_add_loop_test(tests, a_link_needs_the_key_and_hides_the_frames, 0, 2);
     tcase_add_test(tests, idle_connections_outlast_a_flood);
     suite_add_tcase(suite, tests);

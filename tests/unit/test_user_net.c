@@ -1,5 +1,5 @@
 // What a guest may reach through `--net user`: the rule, and the frames.
-// tests/machine/devices/user_net.sh tries the same with passt.
+// tests/machine/devices/user_net.sh tries the same with real sockets.
 #include <arpa/inet.h>
 #include <check.h>
 #include <stdlib.h>
@@ -116,19 +116,18 @@ START_TEST(frames_are_read)
     uint8_t frame[sizeof(query)];
     struct user_frame f = user_frame_read(query, sizeof(query), true);
     ck_assert_int_eq(f.kind, USER_FRAME_PACKET);
-    ck_assert_int_eq(f.remote_port, 53);
-    ck_assert_int_eq(f.guest_port, 1234);
-    ck_assert_mem_eq(query + f.payload, "ask?", 4);
+    ck_assert_int_eq(f.ends.remote_port, 53);
+    ck_assert_int_eq(f.ends.guest_port, 1234);
+    ck_assert_mem_eq(query + f.header + 8, "ask?", 4);
     f = user_frame_read(query, sizeof(query), false);
-    ck_assert_int_eq(f.guest_port, 53);
-    ck_assert_int_eq(f.remote[15], 2);
-    for (size_t length = 0; length < 34; length++)
+    ck_assert_int_eq(f.ends.guest_port, 53);
+    ck_assert_int_eq(f.ends.remote[15], 2);
+    for (size_t length = 0; length < sizeof(query); length++)
         ck_assert_int_eq(user_frame_read(query, length, true).kind, USER_FRAME_OTHER);
     memcpy(frame, query, sizeof(query));
     frame[20] = 0x20; // more fragments: the ports may come later
-    f = user_frame_read(frame, sizeof(frame), true);
-    ck_assert_int_eq(f.kind, USER_FRAME_PACKET);
-    ck_assert_int_eq(f.protocol, 0);
+    ck_assert_int_eq(user_frame_read(frame, sizeof(frame), true).kind, USER_FRAME_OTHER);
+    frame[20] = 0;
     frame[12] = 0x81; // a VLAN tag
     ck_assert_int_eq(user_frame_read(frame, sizeof(frame), true).kind, USER_FRAME_OTHER);
 }
@@ -136,17 +135,15 @@ END_TEST
 
 START_TEST(answers_return)
 {
-    uint8_t head[USER_FRAME_HEAD] = {0}, answer[USER_FRAME_REFUSAL];
-    memcpy(head, query, sizeof(query));
-    size_t length = user_frame_answer(head, "yes", 3, answer, sizeof(answer));
+    uint8_t answer[USER_FRAME_SMALL];
+    struct user_frame f = user_frame_read(query, sizeof(query), true);
+    const size_t length = user_frame_write_datagram(&f.ends, "yes", 3, answer);
     ck_assert_uint_eq(length, 14 + 20 + 8 + 3);
-    ck_assert_mem_eq(answer, query + 6, 6);
-    struct user_frame f = user_frame_read(answer, length, false);
-    ck_assert_int_eq(f.remote_port, 53);
-    ck_assert_int_eq(f.guest_port, 1234);
-    ck_assert_int_eq(f.remote[15], 1);
-    ck_assert_uint_eq(user_frame_answer(head, "yes", 3, answer, 40), 0);
-    uint8_t refusal[USER_FRAME_REFUSAL];
+    f = user_frame_read(answer, length, false);
+    ck_assert_int_eq(f.ends.remote_port, 53);
+    ck_assert_int_eq(f.ends.guest_port, 1234);
+    ck_assert_int_eq(f.ends.remote[15], 1);
+    uint8_t refusal[USER_FRAME_SMALL];
     ck_assert_uint_eq(user_frame_refuse(query, sizeof(query), refusal), 14 + 20 + 8 + 32);
     ck_assert_int_eq(refusal[23], IPPROTO_ICMP);
     ck_assert_uint_eq(user_frame_refuse(refusal, 14 + 20 + 8 + 32, answer), 0); // no answer to it

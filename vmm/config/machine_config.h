@@ -69,7 +69,7 @@ struct disk_config {
     struct reconnect_delay reconnect_delay; // of an NBD disk
 };
 
-// NET_NONE: no network; must be the only entry. NET_USER: through passt, without privileges.
+// NET_NONE: no network; must be the only entry. NET_USER: through the relay, without privileges.
 // NET_SOCKET: to another machine, or to any program that speaks its format. NET_NAMED: a network
 // that `ferry net create` has made (host/networks/network.h). NET_MACVTAP: the LAN at a card of the
 // host (host/networks/macvtap.h).

@@ -34,7 +34,7 @@ void config_free_net(struct net_config *net);
 // number DEVICE_NUMBER_ANY by the lowest free one.
 int config_add_disk(struct machine_config *config, struct disk_config *disk, struct error *err);
 int config_add_net(struct machine_config *config, struct net_config *net, struct error *err);
-// Appends a port forward for passt; `protocol` is "tcp" or "udp".
+// Appends a port forward; `protocol` is "tcp" or "udp".
 int config_add_forward(struct net_config *net, const char *protocol, const char *spec,
                        struct error *err);
 // Appends what the guest may reach (base/net/net_reach.h).

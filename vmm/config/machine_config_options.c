@@ -383,13 +383,13 @@ static struct net_config *config_find_publishing_net(struct machine_config *conf
     return NULL;
 }
 
-// A --publish option in the notation of passt. The pointers lead into `text`.
+// A --publish option in the notation of tcp=. The pointers lead into `text`.
 struct published_port {
     char text[PORT_FORWARD_SIZE + 8];
     const char *protocol, *spec;
 };
 
-// passt separates the address from the port with a slash. The last two colons, or the only one,
+// tcp= separates the address from the port with a slash. The last two colons, or the only one,
 // belong to ports, and IPv6 addresses have brackets.
 static int config_parse_port(struct published_port *port, const char *text, struct error *err)
 {

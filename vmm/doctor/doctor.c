@@ -390,19 +390,19 @@ static void examine_firmware(struct examination *e)
 // Programs that machines from images need besides.
 static void examine_images(struct examination *e)
 {
-    static const char *const programs[][2] = {{"qemu-img", "qemu-utils"},
-                                              {"ssh", "openssh-client"},
-                                              {"passt", "passt"},
-                                              {"gpgv", "gpgv"}};
+    static const char *const programs[][2] = {
+        {"qemu-img", "qemu-utils"}, {"ssh", "openssh-client"}, {"gpgv", "gpgv"}};
+    struct error why = {0};
     bool missing = false;
     for (size_t i = 0; i < sizeof(programs) / sizeof(programs[0]); i++) {
-        struct error why = {0};
         if (program_check_installed(programs[i][0], programs[i][1], &why) == 0)
             continue;
         missing = true;
         doctor_find(e, DOCTOR_NOTE, "images", "machines from images need it", "%s", why.message);
     }
-    if (!missing)
+    if (library_load(LIBRARY_SLIRP, "", NULL, &why) != 0)
+        doctor_find(e, DOCTOR_NOTE, "images", "machines from images need it", "%s", why.message);
+    else if (!missing)
         doctor_find(e, DOCTOR_GOOD, "images", "", "the programs for images are installed");
 }
 

@@ -26,7 +26,7 @@ int helper_provide(int control, int fd);
 int helper_vsock_start(const char *path, int *socket, struct error *err);
 
 // The helpers below serve networks over a stream (devices/net/net_stream.h). Each provides a
-// connection and, when that has ended, the next one. So does helper_passt.h.
+// connection and, when that has ended, the next one. So does helper_user_net.h.
 //
 // Uses a Unix socket. Connects to it and tries again until there is a listener, or listens itself.
 int helper_stream_start(const char *path, bool listens, int *socket, struct error *err);

@@ -53,6 +53,9 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
             inet_pton(AF_INET6, forward->address, &address) != 1)
             return error_set(err, EINVAL, "'%s': '%s' is not an IP address", text,
                              forward->address);
+        if (text[length] == '%')
+            snprintf(forward->interface, sizeof(forward->interface), "%.*s",
+                     (int)(slash - text - length - 1), text + length + 1);
         at = slash + 1;
     }
     if (strcmp(at, "all") == 0 || strcmp(at, "auto") == 0 || strcmp(at, "none") == 0)
@@ -79,45 +82,124 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
     return 0;
 }
 
-// Returns 0 or the errno of bind(). A link-local address lacks its interface here, and isn't tried.
-static int port_forward_try_bind(const char *host, uint16_t port, bool tcp)
+// Returns a bound socket, or -errno. `host` is an IP address; "" is 0.0.0.0.
+static int port_forward_bind(const char *host, const char *interface, uint16_t port, bool tcp)
 {
     struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons(port)};
     struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = htons(port)};
     const bool is_v6 = inet_pton(AF_INET6, host, &v6.sin6_addr) == 1;
-    const int on = 1;
-    auto_close int fd =
-        socket(is_v6 ? AF_INET6 : AF_INET, (tcp ? SOCK_STREAM : SOCK_DGRAM) | SOCK_CLOEXEC, 0);
-    if (fd < 0 || IN6_IS_ADDR_LINKLOCAL(&v6.sin6_addr))
-        return 0;
+    const int on = 1, type = (tcp ? SOCK_STREAM : SOCK_DGRAM) | SOCK_CLOEXEC | SOCK_NONBLOCK;
+    const int fd = socket(is_v6 ? AF_INET6 : AF_INET, type, 0);
+    if (fd < 0)
+        return -errno;
     if (is_v6)
         setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &on, sizeof(on));
     else
         inet_pton(AF_INET, host, &v4.sin_addr);
     if (tcp) // connections that have ended do not block the port
         setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
-    int r = is_v6 ? bind(fd, (struct sockaddr *)&v6, sizeof(v6))
+    else // answers must come from the address that was asked
+        setsockopt(fd, is_v6 ? IPPROTO_IPV6 : IPPROTO_IP, is_v6 ? IPV6_RECVPKTINFO : IP_PKTINFO,
+                   &on, sizeof(on));
+    int r = *interface ? setsockopt(fd, SOL_SOCKET, SO_BINDTODEVICE, interface,
+                                    (socklen_t)strlen(interface))
+                       : 0;
+    if (r == 0)
+        r = is_v6 ? bind(fd, (struct sockaddr *)&v6, sizeof(v6))
                   : bind(fd, (struct sockaddr *)&v4, sizeof(v4));
-    return r < 0 ? errno : 0;
+    if (r == 0)
+        return fd;
+    r = -errno;
+    close(fd);
+    return r;
+}
+
+// Returns 0 or the errno of bind().
+static int port_forward_try_bind(const struct port_forward *forward, uint16_t port, bool tcp)
+{
+    auto_close int fd = port_forward_bind(forward->address, forward->interface, port, tcp);
+    return fd < 0 ? -fd : 0;
+}
+
+static int port_forward_explain(const struct port_forward *forward, unsigned port, bool tcp,
+                                int code, struct error *err)
+{
+    const char *protocol = tcp ? "TCP" : "UDP";
+    if (code == EADDRINUSE)
+        return error_set(err, code, "%s port %u of this host is already in use", protocol, port);
+    if (code == EADDRNOTAVAIL)
+        return error_set(err, code, "port %u is published at %s, which is no address of this host",
+                         port, forward->address);
+    if (code == EACCES)
+        return error_set(err, code, "only root may publish port %u", port);
+    return error_set_errno(err, code, "publishing %s port %u", protocol, port);
+}
+
+// Opens one port at one address. Returns 0 or -errno.
+static int port_forward_open_at(const struct port_forward *forward, const char *host, uint16_t port,
+                                bool tcp, port_forward_taker *take, void *opaque)
+{
+    auto_close int fd = port_forward_bind(host, forward->interface, port, tcp);
+    if (fd < 0)
+        return fd;
+    if (tcp && listen(fd, SOMAXCONN) != 0)
+        return -errno;
+    return take(opaque, fd, tcp, (uint16_t)(forward->guest_first + port - forward->first));
+}
+
+static int port_forward_open(const struct port_forward *forward, bool tcp, port_forward_taker *take,
+                             void *opaque, struct error *err)
+{
+    for (unsigned port = forward->first; port <= forward->last; port++) {
+        int r = port_forward_open_at(forward, forward->address, (uint16_t)port, tcp, take, opaque);
+        if (!r && !*forward->address) {
+            r = port_forward_open_at(forward, "::", (uint16_t)port, tcp, take, opaque);
+            if (r == -EAFNOSUPPORT || r == -EADDRNOTAVAIL) // the host has no IPv6
+                r = 0;
+        }
+        if (r)
+            return port_forward_explain(forward, port, tcp, -r, err);
+    }
+    return 0;
+}
+
+int port_forwards_open(const char *forwards, port_forward_taker *take, void *opaque,
+                       struct error *err)
+{
+    auto_free char *entries = strdup(forwards);
+    if (!entries)
+        return error_set_errno(err, ENOMEM, "publishing ports");
+    for (char *rest = entries, *entry; (entry = strsep(&rest, ","));) {
+        struct port_forward forward;
+        if (strlen(entry) <= 4 || strcmp(entry + 4, "none") == 0)
+            continue;
+        int r = port_forward_parse(entry + 4, &forward, err);
+        if (r)
+            return r;
+        if (!forward.first)
+            return error_set(err, EINVAL, "'%s' can't be published: name the ports, or a range",
+                             entry);
+        r = port_forward_open(&forward, *entry == 't', take, opaque, err);
+        if (r)
+            return r;
+    }
+    return 0;
 }
 
 int port_forward_check_free(const struct port_forward *forward, bool tcp, struct error *err)
 {
     for (unsigned port = forward->first; port && port <= forward->last; port++)
-        if (port_forward_try_bind(forward->address, (uint16_t)port, tcp) == EADDRINUSE)
-            return error_set(err, EADDRINUSE, "%s port %u of this host is already in use",
-                             tcp ? "TCP" : "UDP", port);
+        if (port_forward_try_bind(forward, (uint16_t)port, tcp) == EADDRINUSE)
+            return port_forward_explain(forward, port, tcp, EADDRINUSE, err);
     return 0;
 }
 
 int port_forward_check_allowed(const struct port_forward *forward, bool tcp, struct error *err)
 {
-    int code = port_forward_try_bind(forward->address, forward->first, tcp);
-    if (code == EADDRNOTAVAIL)
-        return error_set(err, code, "port %u is published at %s, which is no address of this host",
-                         forward->first, forward->address);
-    return code == EACCES ? error_set(err, code, "only root may publish port %u", forward->first)
-                          : 0;
+    const int code = port_forward_try_bind(forward, forward->first, tcp);
+    if (code != EADDRNOTAVAIL && code != EACCES)
+        return 0;
+    return port_forward_explain(forward, forward->first, tcp, code, err);
 }
 
 int port_forwards_check_free(const char *forwards, struct error *err)

@@ -1,5 +1,6 @@
-// Port forwards, in the notation of passt: [ADDRESS[%INTERFACE]/]PORT[-PORT][:PORT[-PORT]], with
-// the host's ports first. ~PORT[-PORT] excludes ports. "all", "auto" and "none" are also allowed.
+// Port forwards: [ADDRESS[%INTERFACE]/]PORT[-PORT][:PORT[-PORT]], with the host's ports first.
+// Descriptions of 0.3.0 may also have ~PORT[-PORT], "all", "auto" and "none". These are parsed, so
+// that such a machine can be changed, but only "none" can be opened.
 #pragma once
 
 #include <stdbool.h>
@@ -24,6 +25,7 @@ static inline bool port_is_for_login(uint16_t port)
 
 struct port_forward {
     char address[64];     // address of the host, "" for all
+    char interface[32];   // of the host, "" for all
     uint16_t first, last; // ports of the host; 0 if they are not given as numbers
     uint16_t guest_first; // the guest's port for `first`
 };
@@ -35,6 +37,13 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
 int port_forward_check_free(const struct port_forward *forward, bool tcp, struct error *err);
 // Does both for a list such as "tcp=8080:80,udp=53". NULL is an empty list.
 int port_forwards_check_free(const char *forwards, struct error *err);
+// Gets a non-blocking socket, which listens or has IP_PKTINFO, and which is closed afterwards.
+// Returns 0 or -errno.
+typedef int port_forward_taker(void *opaque, int fd, bool tcp, uint16_t guest_port);
+// Binds the ports of such a list. Without an address, a port is bound for IPv4 and for IPv6.
+// Returns 0, or -errno with a message for the first port that fails.
+int port_forwards_open(const char *forwards, port_forward_taker *take, void *opaque,
+                       struct error *err);
 // Checks that the host has the address, and that this user may listen at the ports. Returns 0 or
 // -errno with a message.
 int port_forward_check_allowed(const struct port_forward *forward, bool tcp, struct error *err);

@@ -68,8 +68,9 @@ size_t user_backlog_bytes(const struct user_backlog *b)
 static uint32_t user_backlog_hash(const struct user_frame *f)
 {
     const bool only_acknowledges = !f->data_length && !f->finishes && !f->resets;
-    const uint16_t rest[] = {f->remote_port, f->guest_port, f->protocol, only_acknowledges};
-    return crc32c(crc32c(0, f->remote, sizeof(f->remote)), rest, sizeof(rest)) | 1u << 31;
+    const uint16_t rest[] = {f->ends.remote_port, f->ends.guest_port, f->protocol,
+                             only_acknowledges};
+    return crc32c(crc32c(0, f->ends.remote, sizeof(f->ends.remote)), rest, sizeof(rest)) | 1u << 31;
 }
 
 // Whether the same data, or later data of that connection, is waiting. Sequence numbers wrap

@@ -2,7 +2,7 @@
 // queues take turns (deficit round robin). So a login doesn't wait behind uploads, and each
 // connection makes progress before its sender's timeout.
 //
-// passt has no congestion control, and repeats whole windows after two seconds. A link loses
+// A sender repeats its segments if they wait for longer than its timeout. A link loses
 // nothing, so the backlog drops a repeated TCP segment while newer data of its connection waits. If
 // the segment was lost elsewhere, the connection stalls, its queue empties, and the next repetition
 // passes.

@@ -1,131 +1,293 @@
 #include "devices/net/user/user_dns.h"
 
-#include <arpa/inet.h>
-#include <ctype.h>
-#include <netinet/in.h>
+#include <errno.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
-#include <unistd.h>
+#include <sys/epoll.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/net/resolve.h"
+#include "devices/net/user/user_relay_internal.h"
 
 enum {
     DNS_PORT = 53,
     DNS_HEADER = 12,
-    DNS_KIND = 2,      // offset of the bit for answers, and the operation: 0 is a query
-    SILENCE_MS = 2000, // shorter than the time after which guests repeat a query
-    ANSWER_SIZE = UINT16_MAX - 100,
+    PREFIX = 2,  // in TCP, each message follows its length
+    SERVERS = 3, // as many as the C library uses
+    QUERY_LIMIT = 1232,
+    // Guests repeat a query after five seconds, so all servers must have had their turn by then.
+    NEXT_SERVER_MS = 2000,
+    PATIENCE_MS = 4500,
+    LIFETIME_MS = 15000, // of a query, and of a silent TCP connection
+    NAME_ERROR = 3,      // the response code for a name that doesn't exist
 };
 
-void user_dns_init(struct user_dns *dns, const char *configuration)
+// The sockets are edge-triggered, so a message can stay in its socket until it is complete.
+struct user_query {
+    int client;            // the TCP connection; -1 for UDP
+    struct user_ends ends; // for UDP
+    uint64_t began_ms;
+    size_t length; // of the message; 0 while a TCP connection waits for its next query
+    uint8_t message[PREFIX + QUERY_LIMIT];
+    unsigned server_count, asked;
+    struct {
+        union user_address address;
+        int fd; // -1 once the server has failed
+        bool has_query;
+    } servers[SERVERS];
+};
+
+bool user_dns_is_server(const struct user_ends *ends)
 {
-    *dns = (struct user_dns){.configuration = configuration};
-    for (unsigned i = 0; i < USER_DNS_QUERIES; i++)
-        dns->queries[i].fd = -1;
+    return ends->remote_port == DNS_PORT && (user_address_equals(ends->remote, USER_DNS_IPV4) ||
+                                             user_address_equals(ends->remote, USER_DNS_IPV6));
 }
 
-bool user_dns_takes(const struct user_frame *frame)
+static uint64_t user_dns_now_ms(void)
 {
-    uint8_t own[NET_ADDRESS_SIZE];
-    if (frame->protocol != IPPROTO_UDP || frame->remote_port != DNS_PORT)
+    return clock_monotonic_ns() / NSEC_PER_MSEC;
+}
+
+// Whether this is a standard query with one question, which isn't for a zone transfer.
+static bool user_dns_is_query(const uint8_t *message, size_t length)
+{
+    enum { LONGEST_LABEL = 63, IXFR = 251, AXFR = 252 };
+    size_t at = DNS_HEADER;
+    if (length < DNS_HEADER || length > QUERY_LIMIT || message[2] & 0xf8)
         return false;
-    if (!net_address_is_ipv4(frame->remote))
-        return inet_pton(AF_INET6, USER_DNS_IPV6, own) == 1 &&
-               memcmp(own, frame->remote, sizeof(own)) == 0;
-    return inet_pton(AF_INET, USER_DNS_IPV4, own) == 1 && memcmp(own, frame->remote + 12, 4) == 0;
+    if (message[4] != 0 || message[5] != 1)
+        return false;
+    while (at < length && message[at] && message[at] <= LONGEST_LABEL)
+        at += 1 + message[at];
+    if (at + 5 > length || message[at])
+        return false;
+    const unsigned type = (unsigned)message[at + 1] << 8 | message[at + 2];
+    return type != IXFR && type != AXFR;
 }
 
-unsigned user_dns_read_servers(const char *configuration,
-                               char servers[USER_DNS_SERVERS][NET_REACH_TEXT])
+static bool user_dns_parse_server(const char *text, union user_address *server)
 {
-    char line[256];
-    unsigned count = 0;
-    FILE *file = fopen(configuration, "re");
-    while (file && count < USER_DNS_SERVERS && fgets(line, sizeof(line), file))
-        count += sscanf(line, "nameserver %63s", servers[count]) == 1;
+    struct resolved found;
+    if (!resolve_host(text, "53", RESOLVE_NUMERIC, &found))
+        return false;
+    memcpy(server, &found.addresses[0].any, found.addresses[0].length);
+    return true;
+}
+
+static void user_dns_read_servers(struct user_query *q, const char *configuration)
+{
+    char line[256], text[NET_REACH_TEXT];
+    FILE *file = configuration ? fopen(configuration, "re") : NULL;
+    q->server_count = 0;
+    while (file && q->server_count < SERVERS && fgets(line, sizeof(line), file))
+        if (sscanf(line, "nameserver %63s", text) == 1)
+            q->server_count += user_dns_parse_server(text, &q->servers[q->server_count].address);
     if (file)
         fclose(file);
-    return count;
+    if (!q->server_count) // the C library then asks the host itself
+        q->servers[q->server_count++].address =
+            user_address_make(USER_IPV4(127, 0, 0, 1), DNS_PORT);
 }
 
-// Connects to the server whose turn it is. Returns the socket, or -1.
-static int user_dns_connect_server(const struct user_dns *dns)
+static void user_dns_watch(struct user_dns *dns, int fd, uint32_t events)
 {
-    // Without a server in its configuration, the C library asks the host itself.
-    char servers[USER_DNS_SERVERS][NET_REACH_TEXT] = {"127.0.0.1"};
-    unsigned count = user_dns_read_servers(dns->configuration, servers);
-    struct resolved found;
-    if (!resolve_host(servers[count ? dns->server % count : 0], "53", RESOLVE_NUMERIC, &found))
-        return -1;
-    const struct resolved_address *server = &found.addresses[0];
-    int fd = socket(server->any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd >= 0 && connect(fd, &server->any, server->length) < 0) {
-        close(fd);
-        fd = -1;
+    epoll_ctl(dns->epoll, EPOLL_CTL_ADD, fd, &(struct epoll_event){.events = events | EPOLLET});
+}
+
+// Makes the query wait for its next message.
+static void user_query_reset(struct user_query *q)
+{
+    while (q->asked)
+        cleanup_close(&q->servers[--q->asked].fd);
+    q->length = 0;
+    q->began_ms = user_dns_now_ms();
+}
+
+static void user_dns_remove(struct user_dns *dns, unsigned index)
+{
+    struct user_query *q = dns->queries[index];
+    user_query_reset(q);
+    cleanup_close(&q->client);
+    free(q);
+    for (dns->count--; index < dns->count; index++)
+        dns->queries[index] = dns->queries[index + 1];
+}
+
+// Returns NULL without memory.
+static struct user_query *user_dns_add(struct user_dns *dns)
+{
+    struct user_query *q = calloc(1, sizeof(*q));
+    if (!q)
+        return NULL;
+    if (dns->count == USER_DNS_QUERIES)
+        user_dns_remove(dns, 0);
+    q->client = -1;
+    dns->queries[dns->count++] = q;
+    return q;
+}
+
+static bool user_query_begin(struct user_relay *r, struct user_query *q, const uint8_t *message,
+                             size_t length)
+{
+    if (!user_dns_is_query(message, length))
+        return false;
+    q->message[0] = (uint8_t)(length >> 8);
+    q->message[1] = (uint8_t)length;
+    memcpy(q->message + PREFIX, message, length);
+    q->length = length;
+    q->began_ms = user_dns_now_ms();
+    user_dns_read_servers(q, r->options->resolver_configuration);
+    return true;
+}
+
+// Copies the next message to `buffer` + PREFIX, and leaves it in the socket. Returns its length, 0
+// if it is still to come, or -1 if the socket has failed.
+static ssize_t user_dns_peek(int fd, bool is_tcp, uint8_t buffer[PREFIX + UINT16_MAX])
+{
+    const size_t skipped = is_tcp ? 0 : PREFIX;
+    ssize_t n = recv(fd, buffer + skipped, PREFIX + UINT16_MAX - skipped, MSG_PEEK);
+    if (n <= 0)
+        return n < 0 && errno == EAGAIN ? 0 : -1;
+    if (is_tcp) {
+        if (n < PREFIX || n - PREFIX < (buffer[0] << 8 | buffer[1]))
+            return 0;
+        n = buffer[0] << 8 | buffer[1];
     }
-    return fd;
+    return n < DNS_HEADER ? -1 : n;
 }
 
-static void end_query(struct user_dns *dns, unsigned query)
+// Sends the query to a server if that is still to do, and then returns as user_dns_peek() does.
+static ssize_t user_query_poll_server(struct user_query *q, unsigned index, uint8_t *buffer)
 {
-    if (dns->queries[query].fd >= 0)
-        close(dns->queries[query].fd);
-    dns->queries[query].fd = -1;
+    const bool is_tcp = q->client >= 0;
+    const size_t skipped = is_tcp ? 0 : PREFIX, size = PREFIX + q->length - skipped;
+    const int fd = q->servers[index].fd;
+    if (!q->servers[index].has_query) {
+        const ssize_t n = send(fd, q->message + skipped, size, MSG_NOSIGNAL);
+        if (n != (ssize_t)size)
+            return n < 0 && errno == EAGAIN ? 0 : -1;
+        q->servers[index].has_query = true;
+    }
+    return user_dns_peek(fd, is_tcp, buffer);
 }
 
-// Returns a free place, or that of the oldest query. Queries that have waited for long mean that
-// the next server is asked from now on.
-static unsigned user_dns_find_slot(struct user_dns *dns, uint64_t now)
+static void user_query_ask_next(struct user_dns *dns, struct user_query *q)
 {
-    bool silent = false;
-    unsigned position = 0;
-    for (unsigned i = 0; i < USER_DNS_QUERIES; i++) {
-        typeof(dns->queries[0]) *q = &dns->queries[i];
-        if (q->fd >= 0 && q->since && now - q->since > SILENCE_MS * NSEC_PER_MSEC) {
-            silent = true;
-            q->since = 0;
+    const bool is_tcp = q->client >= 0;
+    const int fd =
+        user_socket_connect(&q->servers[q->asked].address, is_tcp ? IPPROTO_TCP : IPPROTO_UDP);
+    if (fd >= 0)
+        user_dns_watch(dns, fd, is_tcp ? EPOLLIN | EPOLLOUT : EPOLLIN);
+    q->servers[q->asked].fd = fd;
+    q->servers[q->asked++].has_query = false;
+}
+
+// Asks the servers in turn. Returns as user_dns_peek() does.
+static ssize_t user_query_find_answer(struct user_dns *dns, struct user_query *q, uint8_t *buffer)
+{
+    const uint64_t age_ms = user_dns_now_ms() - q->began_ms;
+    bool is_waiting = false; // for an earlier server
+    for (unsigned i = 0; i < q->server_count; i++) {
+        if (i == q->asked && is_waiting && age_ms < (uint64_t)i * NEXT_SERVER_MS)
+            break;
+        if (i == q->asked)
+            user_query_ask_next(dns, q);
+        const ssize_t n = q->servers[i].fd < 0 ? -1 : user_query_poll_server(q, i, buffer);
+        const unsigned code = n > 0 ? buffer[PREFIX + 3] & 15 : 0;
+        const bool has_failed = code && code != NAME_ERROR && i + 1 < q->server_count;
+        if (n < 0 || has_failed) {
+            cleanup_close(&q->servers[i].fd);
+            q->servers[i].fd = -1;
+        } else if (n == 0) {
+            is_waiting = true;
+        } else if (!code || !is_waiting || age_ms >= PATIENCE_MS) {
+            return n;
+        } else {
+            break; // a slow first server may know an internal name that this server doesn't
         }
     }
-    dns->server += silent;
-    for (unsigned i = 0; i < USER_DNS_QUERIES; i++) {
-        if (dns->queries[i].fd < 0)
-            return i;
-        if (dns->queries[i].since < dns->queries[position].since)
-            position = i;
-    }
-    end_query(dns, position);
-    return position;
+    return is_waiting ? 0 : -1;
 }
 
-void user_dns_ask(struct user_dns *dns, const struct user_frame *f, const uint8_t *frame,
+// Does all that is possible without waiting. Returns false if the query has ended.
+static bool user_query_advance(struct user_relay *r, struct user_query *q)
+{
+    enum { IS_ANSWER = 0x80, SERVER_FAILURE = 2 };
+    uint8_t buffer[PREFIX + UINT16_MAX];
+    while (user_dns_now_ms() - q->began_ms < LIFETIME_MS) {
+        if (!q->length) {
+            const ssize_t n = user_dns_peek(q->client, true, buffer);
+            if (n <= 0)
+                return n == 0;
+            if (recv(q->client, buffer, PREFIX + (size_t)n, 0) != PREFIX + n ||
+                !user_query_begin(r, q, buffer + PREFIX, (size_t)n))
+                return false;
+        }
+        ssize_t n = user_query_find_answer(&r->dns, q, buffer);
+        if (n == 0)
+            return true;
+        if (n < 0) { // so that the guest doesn't wait for its timeout
+            n = (ssize_t)q->length;
+            memcpy(buffer, q->message, PREFIX + q->length);
+            buffer[PREFIX + 2] |= IS_ANSWER;
+            buffer[PREFIX + 3] = SERVER_FAILURE;
+        }
+        if (q->client < 0) {
+            user_relay_send_datagram(r, &q->ends, buffer + PREFIX, (size_t)n);
+            return false;
+        }
+        if (send(q->client, buffer, PREFIX + (size_t)n, MSG_NOSIGNAL) != PREFIX + n)
+            return false;
+        user_query_reset(q);
+    }
+    return false;
+}
+
+void user_dns_ask(struct user_relay *r, const struct user_ends *ends, const uint8_t *message,
                   size_t length)
 {
-    // Servers often allow their own host more than queries, such as updates of their names.
-    if (f->payload + DNS_HEADER > length || frame[f->payload + DNS_KIND] & 0xf8)
+    struct user_query *q = user_dns_add(&r->dns);
+    if (!q)
         return;
-    uint64_t now = clock_monotonic_ns();
-    unsigned position = user_dns_find_slot(dns, now);
-    int fd = user_dns_connect_server(dns);
-    if (fd < 0 || send(fd, frame + f->payload, length - f->payload, 0) < 0) {
-        if (fd >= 0)
-            close(fd);
-        dns->server++;
-        return;
-    }
-    dns->queries[position].fd = fd;
-    dns->queries[position].since = now;
-    memset(dns->queries[position].head, 0, USER_FRAME_HEAD);
-    memcpy(dns->queries[position].head, frame, length < USER_FRAME_HEAD ? length : USER_FRAME_HEAD);
+    q->ends = *ends;
+    if (!user_query_begin(r, q, message, length) || !user_query_advance(r, q))
+        user_dns_remove(&r->dns, r->dns.count - 1);
 }
 
-size_t user_dns_answer(struct user_dns *dns, unsigned query, uint8_t *out, size_t size)
+int user_dns_connect(struct user_relay *r)
 {
-    uint8_t answer[ANSWER_SIZE];
-    ssize_t n = recv(dns->queries[query].fd, answer, sizeof(answer), 0);
-    if (n < 0)
-        dns->server++; // nothing listens there
-    end_query(dns, query);
-    return n > 0 ? user_frame_answer(dns->queries[query].head, answer, (size_t)n, out, size) : 0;
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, ends) != 0)
+        return -errno;
+    struct user_query *q = user_dns_add(&r->dns);
+    if (!q) {
+        close(ends[0]);
+        close(ends[1]);
+        return -ENOMEM;
+    }
+    q->client = ends[0];
+    user_query_reset(q);
+    user_dns_watch(&r->dns, q->client, EPOLLIN);
+    return ends[1];
+}
+
+void user_dns_serve(struct user_relay *r)
+{
+    struct epoll_event ignored[USER_DNS_QUERIES];
+    epoll_wait(r->dns.epoll, ignored, USER_DNS_QUERIES, 0);
+    r->dns.next_tick_ns = clock_monotonic_ns() + USER_DNS_TICK_MS * NSEC_PER_MSEC;
+    for (unsigned i = 0; i < r->dns.count;) {
+        if (user_query_advance(r, r->dns.queries[i]))
+            i++;
+        else
+            user_dns_remove(&r->dns, i);
+    }
+}
+
+void user_dns_clear(struct user_dns *dns)
+{
+    while (dns->count)
+        user_dns_remove(dns, dns->count - 1);
 }

@@ -1,41 +1,34 @@
-// The DNS server of guests with `--net user`: passes queries to the servers that this host has at
-// that moment. So the guest keeps its server's address when the host changes networks, and also
-// reaches a resolver that listens only at the host's loopback address.
+// The DNS server of guests with `--net user`, for UDP and TCP. It passes each query to the servers
+// that this host has at that moment, beginning with the first one. So the guest keeps its server's
+// address when the host changes networks, and also reaches a resolver that listens only at the
+// host's loopback address.
 //
-// It answers by UDP. passt also offers the servers that the host had at its start, which guests use
-// for answers that are too long for UDP.
+// Servers often allow their own host more than queries. So updates and zone transfers don't pass.
 #pragma once
-
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 
 #include "devices/net/user/user_frame.h"
 
-// These can be no address of another computer: 169.254.0.0/24 is reserved (RFC 3927).
-#define USER_DNS_IPV4 "169.254.0.53"
-#define USER_DNS_IPV6 "fd66:6572:7279::53"
-
-enum { USER_DNS_QUERIES = 64, USER_DNS_SERVERS = 3 }; // as many servers as in the C library
-
-struct user_dns {
-    struct {
-        int fd;         // connected to the server; -1 for none
-        uint64_t since; // monotonic; 0 if its server counts as silent
-        uint8_t head[USER_FRAME_HEAD];
-    } queries[USER_DNS_QUERIES];
-    const char *configuration; // /etc/resolv.conf
-    unsigned server;           // how many servers were silent; the next one is asked
+enum {
+    USER_DNS_QUERIES = 128, // a further query replaces the oldest one
+    USER_DNS_TICK_MS = 250, // how often user_dns_serve() must run while `count` isn't 0
 };
 
-void user_dns_init(struct user_dns *dns, const char *configuration);
-// Whether a packet of the guest is for this server.
-bool user_dns_takes(const struct user_frame *frame);
-void user_dns_ask(struct user_dns *dns, const struct user_frame *f, const uint8_t *frame,
+struct user_dns {
+    int epoll; // is readable when user_dns_serve() has work
+    unsigned count;
+    uint64_t next_tick_ns;                        // monotonic
+    struct user_query *queries[USER_DNS_QUERIES]; // the oldest one first
+};
+
+struct user_relay;
+
+// Whether these are the address and port of this server.
+bool user_dns_is_server(const struct user_ends *ends);
+// Takes a query that the guest has sent by UDP.
+void user_dns_ask(struct user_relay *relay, const struct user_ends *ends, const uint8_t *message,
                   size_t length);
-// Reads the answer to a query whose socket is readable, and ends the query. Returns the length of
-// the frame for the guest, or 0 for none.
-size_t user_dns_answer(struct user_dns *dns, unsigned query, uint8_t *out, size_t size);
-// Reads the addresses of the servers that the host uses now. Returns how many there are.
-unsigned user_dns_read_servers(const char *configuration,
-                               char servers[USER_DNS_SERVERS][NET_REACH_TEXT]);
+// Returns a new stream socket that leads to this server, or -errno.
+int user_dns_connect(struct user_relay *relay);
+void user_dns_serve(struct user_relay *relay);
+// Ends all queries.
+void user_dns_clear(struct user_dns *dns);

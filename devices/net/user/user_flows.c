@@ -23,9 +23,10 @@ uint32_t user_flow_end(const struct user_flow *flow)
 
 static struct user_flow user_flows_key(const struct user_frame *f)
 {
-    struct user_flow key = {
-        .remote_port = f->remote_port, .guest_port = f->guest_port, .protocol = f->protocol};
-    memcpy(key.remote, f->remote, sizeof(key.remote));
+    struct user_flow key = {.remote_port = f->ends.remote_port,
+                            .guest_port = f->ends.guest_port,
+                            .protocol = f->protocol};
+    memcpy(key.remote, f->ends.remote, sizeof(key.remote));
     return key;
 }
 

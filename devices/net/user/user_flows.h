@@ -1,4 +1,4 @@
-// The guest's TCP connections and UDP exchanges, and whose passt carries each of them.
+// The guest's TCP connections and UDP exchanges, and which host carries each of them.
 //
 // The table grows rather than forget a live flow, up to 131,072 entries. A flow that has ended
 // stays until its entry is needed. Times are seconds of CLOCK_MONOTONIC.
@@ -19,7 +19,7 @@ struct user_flow {
     uint8_t protocol; // 0: a free entry. This is the key's last member
     uint8_t closed;   // USER_FLOW_...
     uint32_t seconds; // when the last frame came in, or the guest closed the connection
-    uint64_t origin;  // the ID of the relay whose passt carries the flow
+    uint64_t origin;  // the ID of the relay whose host carries the flow
 };
 
 struct user_flows {

@@ -26,12 +26,6 @@ struct user_message {
     size_t length;
 };
 
-union user_address {
-    struct sockaddr any;
-    struct sockaddr_in ipv4;
-    struct sockaddr_in6 ipv6;
-};
-
 struct user_link *user_links_find(struct user_links *links, enum user_link_role role)
 {
     for (unsigned i = 0; i < links->count; i++)
@@ -359,11 +353,7 @@ static void user_links_invite(struct user_relay *r, int listener)
     cleanup_close(&links->listener);
     links->listener = listener;
     links->listener_deadline = r->now + STEP_SECONDS;
-    if (own.any.sa_family == AF_INET)
-        net_address_map((const uint8_t *)&own.ipv4.sin_addr, contents);
-    else
-        memcpy(contents, &own.ipv6.sin6_addr, NET_ADDRESS_SIZE);
-    bytes_put_u16(contents + NET_ADDRESS_SIZE, ntohs(own.ipv4.sin_port)); // same place for IPv6
+    bytes_put_u16(contents + NET_ADDRESS_SIZE, user_address_read(&own, contents));
     memcpy(contents + NET_ADDRESS_SIZE + 2, links->listener_key, USER_STREAM_KEY_SIZE);
     for (const struct user_route *at = links->routes; at < links->routes + links->route_count; at++)
         if (user_links_is_detour(links, at))
@@ -373,21 +363,13 @@ static void user_links_invite(struct user_relay *r, int listener)
 // Another host chooses the address. So the relay only connects where the guest could have.
 static void user_links_follow_invitation(struct user_relay *r, const uint8_t *contents)
 {
-    const bool old = net_address_is_ipv4(contents);
-    union user_address to = {
-        .ipv6 = {.sin6_family = old ? AF_INET : AF_INET6,
-                 .sin6_port = htons(bytes_get_u16(contents + NET_ADDRESS_SIZE))}};
+    const union user_address to =
+        user_address_make(contents, bytes_get_u16(contents + NET_ADDRESS_SIZE));
     if (user_links_find(&r->links, USER_LINK_DIRECT) || !user_relay_may_reach(r, contents))
         return;
-    if (old)
-        memcpy(&to.ipv4.sin_addr, contents + 12, sizeof(to.ipv4.sin_addr));
-    else
-        memcpy(&to.ipv6.sin6_addr, contents, NET_ADDRESS_SIZE);
-    int fd = socket(to.any.sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (fd < 0 || (connect(fd, &to.any, sizeof(to)) != 0 && errno != EINPROGRESS)) {
-        cleanup_close(&fd);
+    const int fd = user_socket_connect(&to, IPPROTO_TCP);
+    if (fd < 0)
         return;
-    }
     user_links_announce_all(
         r, user_links_add_secure(r, USER_LINK_DIRECT, fd, contents + NET_ADDRESS_SIZE + 2));
 }
@@ -432,28 +414,19 @@ static void user_links_take_route(struct user_relay *r, struct user_link *link,
 static void user_links_take_flow(struct user_relay *r, const struct user_message *m)
 {
     const uint8_t *rest = m->contents + NET_ADDRESS_SIZE;
-    struct user_frame f = {.remote_port = bytes_get_u16(rest),
-                           .guest_port = bytes_get_u16(rest + 2),
+    struct user_frame f = {.ends.remote_port = bytes_get_u16(rest),
+                           .ends.guest_port = bytes_get_u16(rest + 2),
                            .protocol = rest[4],
                            .synchronizes = true};
-    memcpy(f.remote, m->contents, NET_ADDRESS_SIZE);
+    memcpy(f.ends.remote, m->contents, NET_ADDRESS_SIZE);
     user_relay_claim(r, &f, m->origin, rest[5] & USER_FLOW_CLOSED);
 }
 
-// Until passt has seen the guest's addresses, its published ports lead nowhere.
+// With the guest's addresses, published ports work before the guest has sent anything here.
 static void user_links_take_guest(struct user_relay *r, struct user_link *link,
                                   const struct user_message *m)
 {
-    uint8_t frame[USER_FRAME_REFUSAL];
-    struct user_guest guest;
-    memcpy(&guest, m->contents, sizeof(guest));
-    for (unsigned i = 0;
-         i < USER_GUEST_ADDRESSES && user_stream_queued(&r->passt) < USER_RELAY_QUEUE; i++) {
-        size_t length = user_guest_introduce(&guest, i, frame);
-        user_stream_put(&r->passt, frame, length);
-        if (length)
-            user_guest_learn(&r->guest, frame);
-    }
+    memcpy(&r->guest, m->contents, sizeof(r->guest));
     user_link_send(link, USER_LINK_READY, m->origin, NULL, 0);
 }
 
@@ -545,8 +518,8 @@ unsigned user_links_prepare_poll(struct user_relay *r, struct pollfd *fds, uint3
         *deadline = MIN(*deadline, links->listener_deadline);
     for (unsigned i = 0; i < links->count; i++) {
         const struct user_link *link = &links->all[i];
-        // Frames on a direct link must not overtake the last ones on the old path: passt drops
-        // segments that come too early.
+        // Frames on a direct link must not overtake the last ones on the old path: TCP would take
+        // that for a loss.
         fds[1 + i] = (struct pollfd){
             .fd = link->stream.fd,
             .events = user_stream_events(&link->stream, link->role != USER_LINK_DIRECT)};

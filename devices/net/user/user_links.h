@@ -1,11 +1,11 @@
 // Links between the relays of one network card on several hosts. docs/internals/forwarding.md has
 // the design.
 //
-//   passt - relay A --link--> relay B --link--> relay C - machine
-//                     passt -'          passt -'
+//   engine - relay A --link--> relay B --link--> relay C - machine
+//                     engine -'         engine -'
 //
 // "Up" is towards the machine. Each relay has a random ID, and is the *origin* of the flows that
-// its passt carries. A message has a u8 type, the u64 ID of an origin, and contents. Numbers are
+// its host carries. A message has a u8 type, the u64 ID of an origin, and contents. Numbers are
 // little-endian. Unknown types are ignored.
 #pragma once
 

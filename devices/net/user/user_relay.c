@@ -1,9 +1,11 @@
 #include <arpa/inet.h>
 #include <errno.h>
+#include <linux/if_ether.h>
 #include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/epoll.h>
 #include <sys/param.h>
 #include <sys/socket.h>
 
@@ -12,12 +14,13 @@
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "devices/net/net_backend.h"
+#include "devices/net/user/user_engine.h"
 #include "devices/net/user/user_relay_internal.h"
 
 enum {
     SOCKET_BUFFER = 1 << 20, // large enough that a burst is not dropped
     ANSWERS_QUEUE = 1 << 18, // the relay's own answers are dropped if the machine's queue is longer
-    DHCP_CLIENT = 68,
+    DATAGRAM_HEADER = 8,     // of UDP and ICMP
     DHCPV6_CLIENT = 546,
 };
 
@@ -53,14 +56,15 @@ static void user_relay_update(struct user_relay *r, struct user_flow *flow, uint
 
 static bool user_relay_is_dhcp(uint16_t guest_port)
 {
-    return guest_port == DHCP_CLIENT || guest_port == DHCPV6_CLIENT;
+    return guest_port == USER_DHCP_CLIENT || guest_port == DHCPV6_CLIENT;
 }
 
 // Only the present host configures the guest and resolves its names.
 static bool user_relay_is_forwardable(const struct user_frame *f)
 {
     return f->protocol == IPPROTO_TCP ||
-           (f->protocol == IPPROTO_UDP && !user_relay_is_dhcp(f->guest_port) && !user_dns_takes(f));
+           (f->protocol == IPPROTO_UDP && !user_relay_is_dhcp(f->ends.guest_port) &&
+            !user_dns_is_server(&f->ends));
 }
 
 bool user_relay_claim(struct user_relay *r, const struct user_frame *f, uint64_t origin,
@@ -97,31 +101,60 @@ static uint64_t user_relay_origin_of(const struct user_relay *r, const struct us
 
 // ---- frames of the guest ----
 
-// Without links, passt waits until the machine has taken everything. With links, it must neither
-// lose frames while the guest is paused, nor wait behind the frames of other hosts.
+// Without links, the engine waits until the machine has taken everything. With links, it must
+// neither lose frames while the guest is paused, nor wait behind the frames of other hosts.
 static size_t user_relay_queue_limit(const struct user_relay *r)
 {
     return r->links.count ? USER_RELAY_QUEUE + ANSWERS_QUEUE : 0;
 }
 
-static void user_relay_answer(struct user_relay *r, const uint8_t *frame, size_t length)
+bool user_relay_is_congested(struct user_relay *r)
+{
+    const struct user_link *up = user_links_find(&r->links, USER_LINK_UP);
+    return up ? user_link_queued(up) >= USER_RELAY_QUEUE - ANSWERS_QUEUE
+              : user_stream_queued(&r->machine) > user_relay_queue_limit(r);
+}
+
+// Only the relay beside the machine knows the guest's MAC address.
+static void user_relay_to_machine(struct user_relay *r, uint8_t *frame, size_t length)
+{
+    if (length < ETH_HLEN)
+        return;
+    if (!(frame[0] & 1)) // it isn't for a group
+        memcpy(frame, r->guest.mac, sizeof(r->guest.mac));
+    user_stream_put(&r->machine, frame, length);
+}
+
+static void user_relay_answer(struct user_relay *r, uint8_t *frame, size_t length)
 {
     if (user_stream_queued(&r->machine) < user_relay_queue_limit(r) + ANSWERS_QUEUE)
-        user_stream_put(&r->machine, frame, length);
+        user_relay_to_machine(r, frame, length);
+}
+
+// The code of libslirp for urgent data has had faults, so the engine gets none.
+static void user_relay_to_engine(struct user_relay *r, const struct user_frame *f,
+                                 const uint8_t *frame, size_t length)
+{
+    uint8_t *copy = user_stream_reserve(&r->engine, length);
+    if (!copy)
+        return;
+    memcpy(copy, frame, length);
+    user_frame_clear_urgent(f, copy);
+    user_ports_observe(r, f);
 }
 
 static void user_relay_refuse(struct user_relay *r, const struct user_frame *f,
                               const uint8_t *frame, size_t length)
 {
     char address[INET6_ADDRSTRLEN], text[sizeof(address) + 120];
-    uint8_t answer[USER_FRAME_REFUSAL];
+    uint8_t answer[USER_FRAME_SMALL];
     size_t size = user_frame_refuse(frame, length, answer);
     user_relay_answer(r, answer, size);
     if (!size || r->has_refused)
         return;
     r->has_refused = true;
-    bool old = net_address_is_ipv4(f->remote);
-    inet_ntop(old ? AF_INET : AF_INET6, f->remote + (old ? 12 : 0), address, sizeof(address));
+    bool old = net_address_is_ipv4(f->ends.remote);
+    inet_ntop(old ? AF_INET : AF_INET6, f->ends.remote + (old ? 12 : 0), address, sizeof(address));
     snprintf(text, sizeof(text),
              "the guest may not reach %s (--net user,allow=... changes it); later attempts are "
              "refused without a message",
@@ -133,17 +166,30 @@ bool user_relay_may_reach(struct user_relay *r, const uint8_t address[NET_ADDRES
 {
     const struct net_reach *reach = &r->options->reach;
     uint8_t translated[NET_ADDRESS_SIZE];
-    if (!net_reach_allows(reach, address))
+    if (!net_reach_allows(reach, address) || user_address_is_inner(address))
         return false;
     return reach->host || (!host_addresses_have(&r->host, address) &&
                            (!net_address_translate(address, translated) ||
                             !host_addresses_have(&r->host, translated)));
 }
 
+// A guest that may reach nothing could still send data in names.
+static bool user_relay_resolves(const struct user_relay *r, const struct user_ends *ends)
+{
+    const struct net_reach *reach = &r->options->reach;
+    return (reach->internet || reach->private || reach->host || reach->range_count) &&
+           user_dns_is_server(ends);
+}
+
+static bool user_relay_may_connect(struct user_relay *r, const struct user_ends *ends)
+{
+    return user_relay_resolves(r, ends) || user_relay_may_reach(r, ends->remote);
+}
+
 // A new connection leaves from this host, whatever a former host has claimed.
 static void user_relay_open_here(struct user_relay *r, const struct user_frame *f)
 {
-    if (!user_relay_may_reach(r, f->remote))
+    if (!user_relay_may_connect(r, &f->ends))
         return;
     struct user_flow *flow = user_flows_find(&r->flows, f);
     user_relay_update(r, flow ? flow : user_flows_add(&r->flows, f, r->now), r->id, 0);
@@ -153,7 +199,7 @@ static void user_relay_open_here(struct user_relay *r, const struct user_frame *
 static bool user_relay_to_former_host(struct user_relay *r, const struct user_frame *f,
                                       const uint8_t *frame, size_t length)
 {
-    uint8_t reset[USER_FRAME_REFUSAL];
+    uint8_t reset[USER_FRAME_SMALL];
     if (f->opens) {
         user_relay_open_here(r, f);
         return false;
@@ -173,59 +219,94 @@ static bool user_relay_to_former_host(struct user_relay *r, const struct user_fr
     return link || f->protocol == IPPROTO_TCP;
 }
 
-static void user_relay_from_machine(struct user_relay *r, const uint8_t *frame, size_t length)
+static void user_relay_answer_ping(struct user_relay *r, const struct user_frame *f,
+                                   const uint8_t *frame)
+{
+    uint8_t reply[USER_FRAME_HEADERS + UINT16_MAX];
+    user_relay_answer(r, reply,
+                      user_frame_write_echo(&f->ends, frame + f->header,
+                                            DATAGRAM_HEADER + f->data_length, reply));
+}
+
+// Returns false if the guest may not send this packet.
+static bool user_relay_send_packet(struct user_relay *r, const struct user_frame *f,
+                                   const uint8_t *frame, size_t length)
+{
+    if (f->protocol == IPPROTO_TCP) {
+        if (user_relay_origin_of(r, f) != r->id && !user_relay_may_connect(r, &f->ends))
+            return false;
+        user_relay_to_engine(r, f, frame, length);
+    } else if (f->protocol == IPPROTO_UDP && user_relay_resolves(r, &f->ends)) {
+        user_dns_ask(r, &f->ends, frame + f->header + DATAGRAM_HEADER, f->data_length);
+    } else if (f->is_ping && (user_address_equals(f->ends.remote, USER_GATEWAY_IPV4) ||
+                              user_address_equals(f->ends.remote, USER_GATEWAY_IPV6))) {
+        user_relay_answer_ping(r, f, frame);
+    } else if (f->protocol == IPPROTO_UDP || f->is_ping) {
+        return user_datagrams_send(r, f, frame, true);
+    }
+    return true;
+}
+
+static void user_relay_from_machine(struct user_relay *r, uint8_t *frame, size_t length)
 {
     const struct user_frame f = user_frame_read(frame, length, true);
     if (f.kind == USER_FRAME_OTHER)
         return;
-    user_guest_learn(&r->guest, frame);
-    user_relay_note_closing(r, &f);
-    if (r->has_former_hosts && f.kind == USER_FRAME_PACKET &&
-        user_relay_to_former_host(r, &f, frame, length))
+    user_guest_learn(&r->guest, frame, length);
+    if (f.kind == USER_FRAME_LINK) {
+        user_relay_to_engine(r, &f, frame, length);
         return;
-    // A guest that may reach nothing could still send data in names.
-    const struct net_reach *reach = &r->options->reach;
-    bool any = reach->internet || reach->private || reach->host || reach->range_count;
-    if (f.kind == USER_FRAME_PACKET && any && user_dns_takes(&f))
-        user_dns_ask(&r->dns, &f, frame, length);
-    else if (f.kind == USER_FRAME_PASST || user_relay_may_reach(r, f.remote) ||
-             user_relay_origin_of(r, &f) == r->id)
-        user_stream_put(&r->passt, frame, length);
-    else
+    }
+    user_relay_note_closing(r, &f);
+    if (r->has_former_hosts && user_relay_to_former_host(r, &f, frame, length))
+        return;
+    if (!user_relay_send_packet(r, &f, frame, length))
         user_relay_refuse(r, &f, frame, length);
 }
 
-// A later host can only continue what this host's passt has sent to the guest.
+// A later host can only continue what this host has sent to the guest.
 void user_relay_from_later_host(struct user_relay *r, const uint8_t *frame, size_t length)
 {
     const struct user_frame f = user_frame_read(frame, length, true);
-    if (r->passt.fd < 0) {
-        uint8_t reset[USER_FRAME_REFUSAL];
+    if (r->engine.fd < 0) {
+        uint8_t reset[USER_FRAME_SMALL];
         const size_t size = user_frame_reset(frame, length, reset);
         if (size)
             user_link_send(user_links_find(&r->links, USER_LINK_UP), USER_LINK_FRAME, r->id, reset,
                            size);
         return;
     }
-    if (user_relay_origin_of(r, &f) != r->id || user_stream_queued(&r->passt) > USER_RELAY_QUEUE)
+    if (user_relay_origin_of(r, &f) != r->id || user_stream_queued(&r->engine) > USER_RELAY_QUEUE)
         return;
     user_relay_note_closing(r, &f);
-    user_stream_put(&r->passt, frame, length);
+    if (f.protocol == IPPROTO_TCP)
+        user_relay_to_engine(r, &f, frame, length);
+    else
+        user_datagrams_send(r, &f, frame, false);
 }
 
 // ---- frames for the guest ----
 
-static void user_relay_from_passt(struct user_relay *r, const uint8_t *frame, size_t length)
+void user_relay_from_host(struct user_relay *r, uint8_t *frame, size_t length)
 {
     const struct user_frame f = user_frame_read(frame, length, false);
     struct user_link *up = user_links_find(&r->links, USER_LINK_UP);
-    if (f.protocol &&
+    if (f.kind == USER_FRAME_OTHER)
+        return;
+    if (user_relay_is_forwardable(&f) &&
         !user_relay_claim(r, &f, r->id, user_relay_closed_by(&f, USER_FLOW_REMOTE_CLOSED)))
         return;
     if (up)
         user_link_send(up, USER_LINK_FRAME, r->id, frame, length);
-    else
-        user_stream_put(&r->machine, frame, length);
+    else if (user_stream_queued(&r->machine) < user_relay_queue_limit(r) + 2 * ANSWERS_QUEUE)
+        user_relay_to_machine(r, frame, length);
+}
+
+void user_relay_send_datagram(struct user_relay *r, const struct user_ends *ends,
+                              const uint8_t *payload, size_t length)
+{
+    uint8_t frame[USER_FRAME_HEADERS + USER_MTU];
+    user_relay_from_host(r, frame, user_frame_write_datagram(ends, payload, length, frame));
 }
 
 void user_relay_from_former_host(struct user_relay *r, uint64_t origin, uint8_t *frame,
@@ -239,15 +320,50 @@ void user_relay_from_former_host(struct user_relay *r, uint64_t origin, uint8_t 
     if (origin != r->id &&
         !user_relay_claim(r, &f, origin, user_relay_closed_by(&f, USER_FLOW_REMOTE_CLOSED)))
         return;
-    // That passt doesn't know a guest that migrated before it had sent anything.
-    memcpy(frame, r->guest.mac, sizeof(r->guest.mac));
-    user_stream_put(&r->machine, frame, length);
+    user_relay_to_machine(r, frame, length);
 }
 
-static void user_relay_take_dns_answer(struct user_relay *r, unsigned query)
+// ---- calls of the engine, which may be hostile ----
+
+// Returns the socket, or -errno.
+static int user_relay_connect(struct user_relay *r, const struct user_ends *ends)
 {
-    uint8_t frame[NET_FRAME_LIMIT];
-    user_relay_answer(r, frame, user_dns_answer(&r->dns, query, frame, sizeof(frame)));
+    const union user_address to = user_address_make(ends->remote, ends->remote_port);
+    // A machine that has left can't open connections here, so its engine can't either.
+    if (r->machine.fd < 0 || !user_relay_may_connect(r, ends))
+        return -ECONNREFUSED;
+    return user_dns_is_server(ends) ? user_dns_connect(r) : user_socket_connect(&to, IPPROTO_TCP);
+}
+
+static void user_relay_report_limit(struct user_relay *r)
+{
+    if (!r->has_reported_limit)
+        user_relay_tell_helper(
+            r, USER_REQUEST_REPORT,
+            "the guest has reached the limit of TCP connections for --net user, "
+            "so new ones are refused or must wait; a named network has no limit");
+    r->has_reported_limit = true;
+}
+
+static void user_relay_take_call(struct user_relay *r)
+{
+    struct user_call call;
+    const ssize_t n = recv(r->calls, &call, sizeof(call), MSG_DONTWAIT);
+    if (n != sizeof(call)) {
+        r->engine.is_broken |= n >= 0 || errno != EAGAIN;
+        return;
+    }
+    if (call.kind == USER_CALL_AT_LIMIT) {
+        user_relay_report_limit(r);
+        return;
+    }
+    auto_close int fd = call.kind == USER_CALL_ACCEPT ? user_ports_accept(r, &call.ends)
+                                                      : user_relay_connect(r, &call.ends);
+    call.error = fd < 0 ? -fd : 0;
+    if (descriptor_message_send(r->calls, &call, sizeof(call), &fd, fd >= 0, MSG_DONTWAIT) > 0)
+        return;
+    call.error = ECONNREFUSED; // the user may have too many descriptors in flight
+    r->engine.is_broken |= send(r->calls, &call, sizeof(call), MSG_DONTWAIT | MSG_NOSIGNAL) < 0;
 }
 
 // ---- the machine leaves and returns ----
@@ -289,12 +405,12 @@ static void user_relay_resend(struct user_relay *r, struct user_link *up, int bu
 
 // Returns whether there was a frame.
 static bool user_relay_read(struct user_relay *r, struct user_stream *stream,
-                            void (*pass)(struct user_relay *r, const uint8_t *frame, size_t length))
+                            void (*pass)(struct user_relay *r, uint8_t *frame, size_t length))
 {
     size_t length;
     bool any = false;
     user_stream_fill(stream);
-    for (const uint8_t *frame; (frame = user_stream_next(stream, &length)); any = true)
+    for (uint8_t *frame; (frame = user_stream_next(stream, &length)); any = true)
         pass(r, frame, length);
     return any;
 }
@@ -326,12 +442,16 @@ static void user_relay_open_machine(struct user_relay *r, int fd)
 }
 
 // Takes ownership of `fd`. With -1, the relay only carries the frames of other hosts.
-static void user_relay_replace_passt(struct user_relay *r, int fd)
+static void user_relay_replace_engine(struct user_relay *r, int fd)
 {
-    user_stream_close(&r->passt);
+    user_stream_close(&r->engine);
+    cleanup_close(&r->calls);
+    r->calls = -1;
+    user_ports_clear(&r->ports);
+    user_datagrams_clear(r);
+    user_dns_clear(&r->dns);
     if (fd >= 0)
-        user_stream_open(&r->passt, fd, NET_FRAME_LIMIT);
-    r->passt.is_passt = true;
+        user_stream_open(&r->engine, fd, NET_FRAME_LIMIT);
     for (size_t i = 0; i < r->flows.count; i++)
         if (r->flows.entries[i].origin == r->id)
             r->flows.entries[i] = (struct user_flow){0};
@@ -345,8 +465,7 @@ static uint32_t user_relay_survey(struct user_relay *r, struct user_counts *coun
     *counts = (struct user_counts){.former_hosts = user_links_count_former_hosts(&r->links)};
     for (size_t i = 0; i < r->flows.count; i++) {
         const struct user_flow *flow = &r->flows.entries[i];
-        if (flow->origin != r->id ||
-            (flow->protocol == IPPROTO_UDP && user_relay_is_dhcp(flow->guest_port)))
+        if (flow->origin != r->id)
             continue;
         last = MAX(last, user_flow_end(flow));
         counts->connections += user_flow_end(flow) == UINT32_MAX;
@@ -380,8 +499,18 @@ static bool user_relay_take_request(struct user_relay *r)
         (void)!write(fd, &counts, sizeof(counts));
         cleanup_close(&fd);
         break;
-    case USER_REQUEST_PASST:
-        user_relay_replace_passt(r, fd);
+    case USER_REQUEST_ENGINE:
+        user_relay_replace_engine(r, fd);
+        break;
+    case USER_REQUEST_ENGINE_CALLS:
+        cleanup_close(&r->calls);
+        r->calls = fd;
+        break;
+    case USER_REQUEST_TCP_PORT:
+        user_ports_publish(&r->ports, fd, (uint16_t)request.guest_port);
+        break;
+    case USER_REQUEST_UDP_PORT:
+        user_datagrams_publish(r, fd, (uint16_t)request.guest_port);
         break;
     default:
         user_links_take_request(r, &request, fd);
@@ -401,52 +530,74 @@ static bool user_relay_is_needed(struct user_relay *r)
     if (!user_links_find(&r->links, USER_LINK_UP))
         return false;
     if (r->now >= r->check_at)
-        r->check_at = (r->options->publishes_ports && r->passt.fd >= 0) || r->links.route_count
+        r->check_at = (r->options->publishes_ports && r->engine.fd >= 0) || r->links.route_count
                           ? UINT32_MAX
                           : user_relay_survey(r, &counts);
     return r->now < r->check_at;
 }
 
-static bool user_relay_wants_passt(struct user_relay *r)
+// `deadline` is that of the links. Returns the timeout for poll().
+static int user_relay_timeout_ms(const struct user_relay *r, uint32_t deadline)
 {
-    const struct user_link *up = user_links_find(&r->links, USER_LINK_UP);
-    return up ? user_link_queued(up) < USER_RELAY_QUEUE - ANSWERS_QUEUE
-              : user_stream_queued(&r->machine) <= user_relay_queue_limit(r);
+    if (r->machine.fd < 0 && r->is_away)
+        deadline = MIN(deadline, r->check_at);
+    deadline = MIN(deadline, MIN(r->datagrams.expires_at, r->ports.expires_at));
+    if (deadline <= r->now)
+        return 0;
+    if (r->dns.count)
+        return USER_DNS_TICK_MS;
+    return deadline == UINT32_MAX ? -1 : (int)(deadline - r->now) * 1000;
+}
+
+static void user_relay_serve_timers(struct user_relay *r, bool has_dns_events)
+{
+    const uint64_t now_ns = clock_monotonic_ns();
+    r->now = (uint32_t)(now_ns / NSEC_PER_SEC);
+    if (r->now >= r->datagrams.expires_at)
+        user_datagrams_expire(r);
+    if (r->now >= r->ports.expires_at)
+        user_ports_expire(r);
+    if (has_dns_events || (r->dns.count && now_ns >= r->dns.next_tick_ns))
+        user_dns_serve(r);
 }
 
 bool user_relay_serve(struct user_relay *r, bool may_wait)
 {
-    enum { MACHINE, PASST, HELPER, QUERIES, LINKS = QUERIES + USER_DNS_QUERIES };
+    enum { MACHINE, ENGINE, CALLS, HELPER, DNS, DATAGRAMS, PORTS, LINKS };
+    const bool is_congested = user_relay_is_congested(r);
     struct pollfd fds[LINKS + USER_LINKS_POLLED] = {
-        {.fd = r->machine.fd,
-         .events = user_stream_events(&r->machine, !user_stream_queued(&r->passt))},
-        {.fd = r->passt.fd, .events = user_stream_events(&r->passt, user_relay_wants_passt(r))},
-        {.fd = r->options->helper, .events = POLLIN}};
-    for (unsigned i = 0; i < USER_DNS_QUERIES; i++)
-        fds[QUERIES + i] = (struct pollfd){.fd = r->dns.queries[i].fd, .events = POLLIN};
-    uint32_t deadline = r->machine.fd < 0 && r->is_away ? r->check_at : UINT32_MAX;
+        [MACHINE] = {r->machine.fd,
+                     user_stream_events(&r->machine, !user_stream_queued(&r->engine))},
+        [ENGINE] = {r->engine.fd, user_stream_events(&r->engine, !is_congested)},
+        [CALLS] = {r->calls, POLLIN},
+        [HELPER] = {r->options->helper, POLLIN},
+        [DNS] = {r->dns.count ? r->dns.epoll : -1, POLLIN},
+        [DATAGRAMS] = {is_congested ? -1 : r->datagrams.epoll, POLLIN},
+        [PORTS] = {r->ports.has_notified ? -1 : r->ports.epoll, POLLIN}};
+    uint32_t deadline = UINT32_MAX;
     const unsigned links = user_links_prepare_poll(r, fds + LINKS, &deadline);
-    const int limit_ms =
-        deadline == UINT32_MAX ? -1 : (int)(deadline - MIN(deadline, r->now)) * 1000;
-    if (poll(fds, LINKS + links, may_wait ? limit_ms : 0) < 0)
+    if (poll(fds, LINKS + links, may_wait ? user_relay_timeout_ms(r, deadline) : 0) < 0)
         return errno == EINTR;
-    r->now = (uint32_t)(clock_monotonic_ns() / NSEC_PER_SEC);
-    for (unsigned i = 0; i < USER_DNS_QUERIES; i++)
-        if (fds[QUERIES + i].revents)
-            user_relay_take_dns_answer(r, i);
+    user_relay_serve_timers(r, fds[DNS].revents);
     user_links_receive(r, fds + LINKS, links);
     if (fds[MACHINE].revents & ~POLLOUT && user_relay_read(r, &r->machine, user_relay_from_machine))
         user_links_machine_runs(r);
-    if (fds[PASST].revents & ~POLLOUT)
-        user_relay_read(r, &r->passt, user_relay_from_passt);
+    if (fds[DATAGRAMS].revents)
+        user_datagrams_serve(r);
+    if (fds[ENGINE].revents & ~POLLOUT)
+        user_relay_read(r, &r->engine, user_relay_from_host);
+    if (fds[CALLS].revents)
+        user_relay_take_call(r);
+    if (fds[PORTS].revents)
+        user_ports_notify(r);
     if (fds[HELPER].revents && !user_relay_take_request(r))
         return false;
-    user_stream_flush(&r->passt);
+    user_stream_flush(&r->engine);
     user_stream_flush(&r->machine);
     user_links_flush(r);
     if (r->machine.is_broken)
         user_stream_close(&r->machine);
-    return !r->passt.is_broken && user_relay_is_needed(r);
+    return !r->engine.is_broken && user_relay_is_needed(r);
 }
 
 struct user_relay *user_relay_create(const struct user_relay_options *options)
@@ -455,13 +606,15 @@ struct user_relay *user_relay_create(const struct user_relay_options *options)
     if (!r)
         return NULL;
     r->options = options;
-    r->machine.fd = r->unread = r->links.waiter = r->links.listener = -1;
+    r->machine.fd = r->engine.fd = r->calls = r->unread = r->links.waiter = r->links.listener = -1;
+    r->dns.epoll = epoll_create1(EPOLL_CLOEXEC);
+    r->datagrams.epoll = epoll_create1(EPOLL_CLOEXEC);
+    r->ports.epoll = epoll_create1(EPOLL_CLOEXEC);
     user_relay_open_machine(r, options->machine);
-    user_stream_open(&r->passt, options->passt, NET_FRAME_LIMIT);
-    r->passt.is_passt = true;
-    user_dns_init(&r->dns, options->resolver_configuration);
-    if (host_addresses_open(&r->host) == 0 && random_bytes(&r->id, sizeof(r->id)) == 0 &&
-        user_flows_init(&r->flows, r->id))
+    user_relay_replace_engine(r, options->engine);
+    const bool can_poll = r->dns.epoll >= 0 && r->datagrams.epoll >= 0 && r->ports.epoll >= 0;
+    if (host_addresses_open(&r->host) == 0 && can_poll &&
+        random_bytes(&r->id, sizeof(r->id)) == 0 && user_flows_init(&r->flows, r->id))
         return r;
     user_relay_free(r);
     return NULL;
@@ -471,9 +624,10 @@ void user_relay_free(struct user_relay *r)
 {
     user_links_close(&r->links);
     user_stream_close(&r->machine);
-    user_stream_close(&r->passt);
-    for (unsigned i = 0; i < USER_DNS_QUERIES; i++)
-        cleanup_close(&r->dns.queries[i].fd);
+    user_relay_replace_engine(r, -1);
+    cleanup_close(&r->dns.epoll);
+    cleanup_close(&r->datagrams.epoll);
+    cleanup_close(&r->ports.epoll);
     cleanup_close(&r->host.socket);
     cleanup_close(&r->unread);
     free(r->flows.entries);

@@ -1,5 +1,5 @@
 // The messages by which a migration hands over the connections of a `user` network. A machine sends
-// them to its card's helper (vmm/helpers/helper_passt.c), which passes them on to the relay.
+// them to its card's helper (vmm/helpers/helper_user_net.c), which passes them on to the relay.
 //
 // Both ends may be different versions of ferry. So the layout is fixed, and kinds are only added.
 #pragma once
@@ -25,19 +25,27 @@ enum user_request_kind {
     USER_REQUEST_REPORT, // `text` is for the machine's log
     USER_REQUEST_LISTEN, // asks for LISTENER
     USER_REQUEST_HOME,   // the machine has returned, and the relay no longer forwards
-    // From the helper to the relay. The connections of the relay's present passt end.
-    USER_REQUEST_PASST, // with the socket of a new passt; or without, before passt is ended
+    // From the helper to the relay.
+    // With the socket for a new engine's frames; or without, before the engine is ended. This
+    // host's connections end, and its published ports close.
+    USER_REQUEST_ENGINE,
+    USER_REQUEST_ENGINE_CALLS, // after ENGINE, with the socket for struct user_call
+    USER_REQUEST_TCP_PORT,     // with the socket of a published port, and `guest_port`
+    USER_REQUEST_UDP_PORT,
 };
 
 // What a relay carries.
 struct user_counts {
-    uint32_t connections, udp_flows; // of this host's passt
+    uint32_t connections, udp_flows; // of this host
     uint32_t former_hosts;           // that reach the machine through this relay
 };
 
 struct user_request {
     uint32_t kind;
-    uint32_t card; // its number
+    union {
+        uint32_t card; // its number
+        uint32_t guest_port;
+    };
     uint8_t key[USER_STREAM_KEY_SIZE];
     struct uuid uuid; // of the machine
     char name[80];    // of the machine in its cluster, or ""

@@ -13,8 +13,7 @@
 
 enum {
     LENGTH_SIZE = USER_STREAM_LENGTH_SIZE,
-    RECORD_SIZE = 16384,    // the most plain text in a TLS record
-    SOCKET_PIECE = 32 << 10 // a Unix socket delivers a write of this size at once
+    RECORD_SIZE = 16384, // the most plain text in a TLS record
 };
 
 // The name of the key is also the version of the messages in user_links.h.
@@ -228,32 +227,15 @@ void user_stream_put(struct user_stream *s, const void *message, size_t length)
         memcpy(to, message, length);
 }
 
-// The size of the next write. Older versions of passt lose their place in the stream if a frame
-// arrives in three pieces, or its length in two. So passt gets one large frame, or whole frames
-// that fit into one piece.
-static size_t user_stream_batch(const struct user_stream *s)
-{
-    size_t batch = s->is_passt ? 0 : user_stream_queued(s);
-    while (batch < user_stream_queued(s)) {
-        size_t next = LENGTH_SIZE + user_stream_length_at(s->out + s->out_start + batch);
-        if (batch && batch + next > SOCKET_PIECE)
-            break;
-        batch += next;
-    }
-    return batch;
-}
-
 // Both return the number of bytes that were sent.
 static size_t user_stream_send_plain(struct user_stream *s)
 {
-    if (!s->batch_left)
-        s->batch_left = user_stream_batch(s);
-    ssize_t n = send(s->fd, s->out + s->out_start, s->batch_left, MSG_DONTWAIT | MSG_NOSIGNAL);
+    ssize_t n =
+        send(s->fd, s->out + s->out_start, user_stream_queued(s), MSG_DONTWAIT | MSG_NOSIGNAL);
     if (n < 0) {
         s->is_broken = errno != EAGAIN && errno != EINTR;
         return 0;
     }
-    s->batch_left -= (size_t)n;
     return (size_t)n;
 }
 
@@ -275,7 +257,7 @@ void user_stream_flush(struct user_stream *s)
     while (user_stream_queued(s)) {
         size_t sent = s->tls ? user_stream_send_tls(s) : user_stream_send_plain(s);
         s->out_start += sent;
-        if (!sent || s->batch_left)
+        if (!sent || (!s->tls && user_stream_queued(s)))
             return;
     }
     s->out_start = s->out_end = 0;

@@ -1,4 +1,4 @@
-// One socket of the relay: messages, each after its length (4 bytes, big-endian, as passt has it),
+// One socket of the relay: messages, each after its length (4 bytes, big-endian),
 // plain or with TLS. No call waits.
 #pragma once
 
@@ -19,9 +19,7 @@ struct user_stream {
     uint8_t *in, *out;
     size_t in_start, in_end;                 // received, and not yet returned
     size_t out_start, out_end, out_capacity; // not yet sent
-    bool is_passt;                           // see user_stream_batch()
-    size_t batch_left;
-    struct user_stream_tls *tls; // NULL: plain
+    struct user_stream_tls *tls;             // NULL: plain
 };
 
 // Takes ownership of `fd`. Without memory, the stream is broken.

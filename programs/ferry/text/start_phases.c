@@ -163,8 +163,8 @@ void start_phases_print_crash(int console)
     print_last_lines(&v.phases, START_LINES);
 }
 
-// How long a connection waits for its greeting. passt asks the guest only once, so a connection
-// made before the guest has a network never succeeds. A slow guest needs a long time for a
+// How long a connection waits for its greeting. A connection that is made before the guest has a
+// network waits for seconds until it is repeated. A slow guest needs a long time for a
 // greeting, and each connection that is given up makes it slower. So the limit grows with the time
 // that the machine has run.
 static uint64_t greeting_limit(const struct view *v)
@@ -205,8 +205,7 @@ static void connect_ssh(struct view *v)
     if (!v->find(v->opaque, &address))
         return;
     v->ssh = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    // Closing resets the connection. After a normal close, passt would use a whole CPU until the
-    // guest answers.
+    // Closing resets the connection. After a normal close, the guest would still get it.
     setsockopt(v->ssh, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1},
                sizeof(struct linger));
     v->ssh_begin = clock_monotonic_ns();
@@ -218,16 +217,16 @@ static void connect_ssh(struct view *v)
     }
 }
 
-// Both sides may send their greeting first. The passt of Debian 12 completes a connection to the
-// guest only when the client has sent something.
+// Both sides may send their greeting first. The network of a machine of 0.3.0 completes a
+// connection to the guest only when the client has sent something.
 static void greet_server(struct view *v)
 {
     if (v->ssh >= 0 && !v->greeted)
         v->greeted = send(v->ssh, SSH_GREETING, strlen(SSH_GREETING), MSG_NOSIGNAL) > 0;
 }
 
-// Waits for a moment. Returns whether the SSH server has sent its greeting (RFC 4253, 4.2). passt
-// accepts connections before the guest has a server, and closes them again.
+// Waits for a moment. Returns whether the SSH server has sent its greeting (RFC 4253, 4.2). A
+// published port accepts connections before the guest has a server, and closes them again.
 static bool await_greeting(struct view *v)
 {
     char greeting[4];

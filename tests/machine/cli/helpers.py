@@ -52,15 +52,17 @@ KINDS = {
     "ferry-ports": Kind(files=("/.relays",), capable=True),
     "ferry-qcow2": Kind(files=(".qcow2", "descriptors.so (deleted)"), own_user=True),
     "ferry-rbd": Kind(variables=("HOME", "CEPH_CONF"), capable=True),
-    "ferry-relay": Kind(3, own_user=True),
+    "ferry-relay": Kind(2, own_user=True),
     "ferry-repo": Kind(files=("/memfd:blocks (deleted)", "/machine", "/repository"), capable=True),
     "ferry-repo-rest": Kind(files=("/memfd:blocks (deleted)",), own_user=True),
     "ferry-sanlock": Kind(2, variables=("SANLOCK_RUN_DIR",), capable=True),
     "ferry-share": Kind(files=("/folder",), capable=True),
+    "ferry-slirp": Kind(2, own_user=True),
     "ferry-snap-recv": Kind(variables=PLACES, capable=True),
     "ferry-snap-send": Kind(variables=PLACES, capable=True),
     "ferry-testguard": Kind(files=(".epoch",), variables=("PATH", "FERRY_DEBUG_LOCK_HELPER"), capable=True),
     "ferry-tunnel": Kind(3),
+    "ferry-user-net": Kind(capable=True),
     "ferry-vnc": Kind(3, own_user=True),
     "ferry-vnc-guard": Kind(3, capable=True),
     "ferry-vnc-login": Kind(3, own_user=True),
@@ -282,7 +284,7 @@ def use_devices():
            {"memory", "sockets", "descriptor", "variable", "filter", "capabilities"} - found)
     replace_program("ferry")
     with socket.create_connection(("127.0.0.1", 5900)):
-        await_kinds("vnc-login", "vsock", "net", "relay")
+        await_kinds("vnc-login", "vsock", "net", "relay", "slirp")
 
 
 def main():

@@ -34,7 +34,8 @@ says "a missing folder" 1 "*share '*nowhere': No such file*" ferry run two --sha
 [ "$(id -u)" = 0 ] && refusal="there is no network named 'nowhere'" || refusal="named networks need root"
 says "a missing network" 1 "*$refusal*" ferry run two --net nowhere
 check "all that without a request" [ ! -s "$web/.requests" ]
-says "a program that is missing" 1 "*needs passt, which isn't installed*" env PATH="$(dirname "$(command -v ferry)")" ferry run two
+mkdir "$work/broken" && : >"$work/broken/libslirp.so.0"
+says "a library that is missing" 1 "*needs libslirp.so.0*apt-get install libslirp0*" env LD_LIBRARY_PATH="$work/broken" ferry run two
 # ferry remembers what it has found out about this host's KVM.
 mkdir -m 700 "$work/partial"
 echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$work/partial/.fact-ring0"

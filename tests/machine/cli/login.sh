@@ -88,7 +88,7 @@ END
 }
 seed meta-data | jq -r '."public-keys"[]' >"$work/allowed"
 (umask 077 && seed vendor-data | tail -n +2 | jq -r '.[0].content | fromjson | .ssh_keys.ed25519_private' >"$work/host")
-# passt has the machine's own port. The server gets another one, and the machine's files name it.
+# The relay has the machine's own port. The server gets another one, and the machine's files name it.
 port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
 old=$(sed -n 's/ *Port //p' "$web/ssh_config")
 sed -i "s/\b$old\b/$port/" "$web/ssh_config" "$web/description.json"

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# Networks without taps: through passt, and between two machines over a socket.
+# Networks without taps: --net user, and between two machines over a socket.
 . tests/lib/machine.sh
 
 says_console() { ferry logs "$1" | tr -d '\r' | grep -q "$2"; }
@@ -65,50 +65,50 @@ says "disks have no cable" 1 "*no network 'rng0'*" ferry device set far rng0 lin
 says "a cable is in or out" 1 "*must be up or down*" ferry device set far net0 link=loose
 socat -u "UNIX:$work/wire" "CREATE:$work/frames" &
 announced() { od -An -v -tx1 "$work/frames" | tr -d ' \n' | grep -Eq 'f{12}.{12}8035'; }
-check "a new peer, such as passt after a restore, learns a silent guest's MAC address" await announced
+check "a new peer, such as a relay after a restore, learns a silent guest's MAC address" await announced
 ferry kill far >/dev/null
 
 says "no such port" 2 "*99999*" net none "mode=echo" user,tcp=99999
 says "a range that ends before it begins" 2 "*30-20*" net none "mode=echo" user,udp=30-20
-if ! command -v passt >/dev/null; then
-    says "without passt: what to do" 2 "*passt*apt-get install passt*" net none "mode=echo" user
-else
-    port=$((20000 + $$ % 20000))
-    check "a machine with a network through passt" net user "mode=echo port=$port" "user,udp=$port"
-    check "passt is connected" await says_log user "net0: connected"
-    check "the guest is ready" await says_console user "net ready"
-    says "a second machine can't have its port" 2 "*UDP port $port of this host is already in use*" net second "mode=echo" "user,udp=$port"
-    check "nor a card that is plugged in" run plugged idle
-    says "which is refused with the reason" 1 "*UDP port $port of this host is already in use*" \
-        ferry device add plugged --net "user,udp=$port"
-    ferry kill plugged >/dev/null
-    reached() { echo hello | socat -u - "UDP:127.0.0.1:$port" && says_console user "echo received=$1"; }
-    check "the host's datagrams are forwarded to it" await reached "[1-9]"
-    passt=$(pgrep -f -- "passt.* -u $port" | head -n 1)
-    ferry events user >"$work/events" &
-    listener=$!
-    check "a client follows the events" await sh -c 'ferry device set user net0 iops=0 >/dev/null && grep -q device-changed "$0"' "$work/events"
-    check "passt dies" kill -KILL "$passt"
-    check "which is an event, with the reason" await grep -q 'device-disconnected .*"net0".*passt was ended by signal 9' "$work/events"
-    check "its return too" await grep -q 'device-connected .*"net0"' "$work/events"
-    kill $listener
-    again() { [ "$(ferry logs --vmm user | grep -c "net0: connected")" -ge 2 ]; }
-    check "and is started again" await again
-    before=$(ferry logs user | tr -d '\r' | sed -n 's/.*echo received=\([0-9]*\).*/\1/p' | tail -n 1)
-    more() {
-        echo hello | socat -u - "UDP:127.0.0.1:$port"
-        [ "$(ferry logs user | tr -d '\r' | sed -n 's/.*echo received=\([0-9]*\).*/\1/p' | tail -n 1)" -gt "$before" ]
-    }
-    check "and forwards as before" await more
-    passt=$(pgrep -f -- "passt.* -u $port" | head -n 1)
-    ferry kill user >/dev/null
-    gone() { ! kill -0 "$passt" 2>/dev/null; }
-    check "with the machine passt ends" await gone
-    # What a guest reaches and what not: user_net.sh.
-    net ask "mode=rtt peer=127.0.0.1 port=$port seconds=1 lost=1000" user >/dev/null
-    refused() { says_log ask "may not reach 127.0.0.1"; }
-    check "a guest can't reach the host's loopback address" await refused
-    ferry kill ask >/dev/null
-    says "a rule must be one" 2 "*'lan' is not a network*" net none "mode=echo" user,allow=lan
-fi
+port=$((20000 + $$ % 20000))
+check "a machine with the network user" net user "mode=echo port=$port" "user,udp=$port"
+check "it is connected" await says_log user "net0: connected"
+check "the guest is ready" await says_console user "net ready"
+says "a second machine can't have its port" 2 "*UDP port $port of this host is already in use*" net second "mode=echo" "user,udp=$port"
+check "nor a card that is plugged in" run plugged idle
+says "which is refused with the reason" 1 "*UDP port $port of this host is already in use*" \
+    ferry device add plugged --net "user,udp=$port"
+ferry kill plugged >/dev/null
+engine_of_port() { # The relay has the port, and the engine has the same parent.
+    relay=$(ss -lunpH "sport = :$port" | sed -n '1s/.*pid=\([0-9]*\).*/\1/p')
+    pgrep -x -P "$(ps -o ppid= -p "$relay" | tr -d ' ')" ferry-slirp
+}
+reached() { echo hello | socat -u - "UDP:127.0.0.1:$port" && says_console user "echo received=$1"; }
+check "the host's datagrams are forwarded to it" await reached "[1-9]"
+engine=$(engine_of_port)
+ferry events user >"$work/events" &
+listener=$!
+check "a client follows the events" await sh -c 'ferry device set user net0 iops=0 >/dev/null && grep -q device-changed "$0"' "$work/events"
+check "its engine dies" kill -KILL "$engine"
+check "which is an event, with the reason" await grep -q 'device-disconnected .*"net0".*ferry-slirp was ended by signal 9' "$work/events"
+check "its return too" await grep -q 'device-connected .*"net0"' "$work/events"
+kill $listener
+again() { [ "$(ferry logs --vmm user | grep -c "net0: connected")" -ge 2 ]; }
+check "and is started again" await again
+before=$(ferry logs user | tr -d '\r' | sed -n 's/.*echo received=\([0-9]*\).*/\1/p' | tail -n 1)
+more() {
+    echo hello | socat -u - "UDP:127.0.0.1:$port"
+    [ "$(ferry logs user | tr -d '\r' | sed -n 's/.*echo received=\([0-9]*\).*/\1/p' | tail -n 1)" -gt "$before" ]
+}
+check "and forwards as before" await more
+engine=$(engine_of_port)
+ferry kill user >/dev/null
+gone() { ! kill -0 "$engine" 2>/dev/null; }
+check "the engine ends with the machine" await gone
+# What a guest reaches and what not: user_net.sh.
+net ask "mode=rtt peer=127.0.0.1 port=$port seconds=1 lost=1000" user >/dev/null
+refused() { says_log ask "may not reach 127.0.0.1"; }
+check "a guest can't reach the host's loopback address" await refused
+ferry kill ask >/dev/null
+says "a rule must be one" 2 "*'lan' is not a network*" net none "mode=echo" user,allow=lan
 finish

@@ -16,7 +16,7 @@ GUEST4, GUEST6 = "10.0.2.15", "fd66:6572:7279:2::15"
 UDP, TCP, ICMP, ICMP6 = 17, 6, 1, 58
 ECHO = 7
 
-# Answers each datagram with the name of its namespace, on all addresses.
+# Answers each datagram with its first 12 bytes, which make it an answer of DNS, and the name of its namespace, on all addresses.
 SERVER = """
 import select, socket, sys
 places = []
@@ -30,7 +30,7 @@ print("ready", flush=True)
 while True:
     for s in select.select(places, [], [])[0]:
         data, extra, _, peer = s.recvmsg(2000, 200)
-        s.sendmsg([sys.argv[1].encode() + b" " + data], extra, 0, peer)  # from the address that was asked
+        s.sendmsg([data[:12] + sys.argv[1].encode()], extra, 0, peer)  # from the address that was asked
 """
 
 
@@ -91,7 +91,7 @@ class Wire:
                 options[rest[0]] = rest[2 : 2 + rest[1]]
                 rest = rest[2 + rest[1] :]
             return options
-        raise SystemExit("not ok - passt answers DHCP")
+        raise SystemExit("not ok - DHCP answers")
 
     def ask(self, contents, port, seconds=20):
         """Sends a packet, and returns what comes back for the guest's port: text, "refused", or None."""
@@ -107,7 +107,7 @@ class Wire:
             if protocol in (ICMP, ICMP6) and rest[0] in (1, 3) and ports in rest:
                 return "refused"
             if protocol == UDP and rest[2:4] == ports:
-                return rest[8:].split(b" ")[0].decode(errors="replace")
+                return rest[20:].decode(errors="replace")
             if protocol == TCP and rest[2:4] == ports:
                 return "connected" if rest[13] & 18 == 18 else "reset"
         return None
@@ -139,7 +139,7 @@ def packet(source, target, protocol, contents, options=b"", extension=b""):
 
 
 port = 30000
-QUERY, UPDATE = struct.pack("!6H", 1, 0x0100, 1, 0, 0, 0), struct.pack("!6H", 1, 0x2800, 1, 0, 0, 0)  # DNS headers
+QUERY, UPDATE = (struct.pack("!6HBHH", 1, flags, 1, 0, 0, 0, 0, 1, 1) for flags in (0x0100, 0x2800))
 
 
 def reach(wire, target, protocol=UDP, to=ECHO, seconds=20, **more):
@@ -190,8 +190,7 @@ def run_default():
     expect("nor 0.0.0.0", reach(wire, "0.0.0.0", **silent), "refused")
     expect("a VLAN tag doesn't help", reach(wire, "127.0.0.1", tag=b"\x81\0\0\0", **silent), None)
     route = b"\x83\x07\x04" + socket.inet_aton("127.0.0.1") + b"\0"
-    expect("nor a source route", reach(wire, "127.0.0.1", options=route, **silent), "refused")
-    expect("which leads to its destination only", reach(wire, "10.9.0.1", options=route), "outside", None)
+    expect("nor a source route", reach(wire, "127.0.0.1", options=route, **silent), None)
     hop = bytes([0, 0, 1, 4, 0, 0, 0, 0])
     expect("nor an extension header", reach(wire, "::1", extension=hop, **silent), None)
     expect("groups are closed", reach(wire, "224.0.0.251", **silent), None)
@@ -204,7 +203,7 @@ def run_default():
     expect("and if that one listens only at loopback", reach(wire, server, to=53), "host")
     expect("which gets no updates of its names from guests", reach(wire, server, to=53, message=UPDATE, **silent), None)
     expect("other ports of the DNS server don't exist", reach(wire, server), "refused")
-    expect("and TCP is refused, so that the guest asks the next one", reach(wire, server, TCP, 53), "refused")
+    expect("it also answers by TCP", reach(wire, server, TCP, 53), "connected")
     said = wire.close()
     expect("the log names the first address that was refused", "may not reach 127.0.0.1" in said, True)
 

@@ -1,5 +1,5 @@
-// Connects to passt as a machine with `--net user` does, and passes frames, each after its length,
-// between it and standard input and output. So tests can send what no kernel sends.
+// Connects to a relay as a machine with `--net user` does, and passes frames, each after its
+// length, between it and standard input and output. So tests can send what no kernel sends.
 //
 //   user_wire FORWARDS ALLOW
 #include <poll.h>
@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/control/descriptor_message.h"
-#include "vmm/helpers/helper_passt.h"
+#include "vmm/helpers/helper_user_net.h"
 
 // Copies what there is. Returns false at the end.
 static bool copy(int from, int to)
@@ -25,8 +25,8 @@ int main(int argc, char **argv)
     int control, wire = -1;
     if (argc != 3)
         return 2;
-    const struct helper_passt_options options = {argv[1], argv[2], .at_once = true};
-    if (helper_passt_start(&options, &control, &err) < 0 ||
+    const struct helper_user_net_options options = {argv[1], argv[2], .at_once = true};
+    if (helper_user_net_start(&options, &control, &err) < 0 ||
         descriptor_message_receive(control, text, sizeof(text), &wire, 0) < 0 || wire < 0) {
         fprintf(stderr, "user_wire: %s\n", err.message);
         return 1;

@@ -19,7 +19,7 @@ MAC = "52:54:00:fe:44:01"
 LIMIT = 1800  # seconds: the lab takes its time
 OVMF = "/usr/share/OVMF/OVMF_%s_4M.fd"
 SMALL_DISK = os.path.join(BUILD, "performance/small.img")
-LAB_FILES = ["/usr/share/OVMF", "/etc/passwd", *filter(None, map(shutil.which, ("ssh-keygen", "passt", "qemu-img")))]
+LAB_FILES = ["/usr/share/OVMF", "/etc/passwd", *filter(None, map(shutil.which, ("ssh-keygen", "qemu-img")))]
 state = {}
 
 
@@ -107,8 +107,8 @@ def begin_debian():
 
 
 def wait_for_ssh(port):
-    """Until the server's greeting, as `ferry run` does: both networks accept connections before the guest does, and passt
-    answers only a client that has greeted (programs/ferry/text/start_phases.c)."""
+    """Until the server's greeting, as `ferry run` does: both networks accept connections before the guest does
+    (programs/ferry/text/start_phases.c)."""
     begin = time.monotonic()
     while time.monotonic() < begin + LIMIT:
         try:

@@ -1,7 +1,7 @@
-// The helper of a `user` network. It runs passt and the relay (devices/net/user/user_relay.h), and
-// starts both again if one ends. After a migration it outlives the machine's process for as long as
-// the relay forwards, and answers at a socket in the runtime directory. On the machine's new host,
-// it keeps the links of former hosts while the machine restarts.
+// The helper of a `user` network. It runs the relay and the engine (devices/net/user/), binds the
+// published ports, and starts both again if one ends. After a migration it outlives the machine's
+// process for as long as the relay forwards, and answers at a socket in the runtime directory. On
+// the machine's new host, it keeps the links of former hosts while the machine restarts.
 #pragma once
 
 #include <stdbool.h>
@@ -9,20 +9,22 @@
 
 #include "base/error.h"
 
-// Returns -ENOENT with a message if passt is not installed.
-int helper_passt_check(struct error *err);
+// Returns -ENOSYS with a message if libslirp is not installed. Loads that library into this
+// process.
+int helper_user_net_check(struct error *err);
 
-struct helper_passt_options {
+struct helper_user_net_options {
     const char *forwards; // entries "tcp=SPEC" or "udp=SPEC", separated by commas; or NULL
     const char *allow;    // a list for net_reach_parse(); or NULL
     // The machine's directory in the runtime directory. NULL: connections don't outlast a
     // migration.
     const char *machine_path;
-    bool at_once; // fail if passt can't have its ports now, instead of waiting until they are free
+    bool at_once; // fail if the ports can't be bound now, instead of waiting until they are free
 };
 // *socket provides connections for devices/net/net_stream.h, and takes the requests of
 // devices/net/user/user_request.h. Returns 0 or -errno with a message.
-int helper_passt_start(const struct helper_passt_options *options, int *socket, struct error *err);
+int helper_user_net_start(const struct helper_user_net_options *options, int *socket,
+                          struct error *err);
 
 // ---- the socket of a helper that forwards (host/machines/forwarding.h is its client) ----
 

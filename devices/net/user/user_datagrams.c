@@ -1,0 +1,333 @@
+#include "devices/net/user/user_datagrams.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/param.h>
+
+#include "base/cleanup.h"
+#include "base/crc32c.h"
+#include "devices/net/user/user_relay_internal.h"
+
+enum { EVENTS = 32, BURST = 16, ICMP_HEADER = 8, UDP_HEADER = 8 };
+
+// Where a datagram for a published port came from, and where it arrived. Compared as bytes.
+struct user_client {
+    int fd; // of the published port
+    union user_address address;
+    union {
+        struct in_pktinfo ipv4;
+        struct in6_pktinfo ipv6;
+    } arrival;
+};
+
+struct user_datagram_flow {
+    enum user_datagram_kind { FLOW_UDP, FLOW_PING, FLOW_INCOMING, FLOW_PUBLISHED_PORT } kind;
+    int fd;                    // -1 for FLOW_INCOMING
+    struct user_ends ends;     // a published port has only the guest's port
+    struct user_client client; // only for FLOW_INCOMING
+    uint32_t used_at;
+    struct user_datagram_flow *next, *next_by_client;
+};
+
+union user_control {
+    struct cmsghdr header;
+    char bytes[CMSG_SPACE(sizeof(struct in6_pktinfo))];
+};
+
+// ---- the table ----
+
+static struct user_datagram_flow **user_datagrams_bucket(struct user_datagram_flow **table,
+                                                         const void *key, size_t size)
+{
+    return &table[crc32c(0, key, size) % USER_DATAGRAM_BUCKETS];
+}
+
+static struct user_datagram_flow *user_datagrams_find(struct user_datagrams *d,
+                                                      const struct user_ends *ends,
+                                                      enum user_datagram_kind kind)
+{
+    struct user_datagram_flow *flow = *user_datagrams_bucket(d->by_ends, ends, sizeof(*ends));
+    while (flow && (flow->kind != kind || memcmp(&flow->ends, ends, sizeof(*ends)) != 0))
+        flow = flow->next;
+    return flow;
+}
+
+static void user_datagrams_remove(struct user_datagrams *d, struct user_datagram_flow *flow)
+{
+    struct user_datagram_flow **at =
+        user_datagrams_bucket(d->by_ends, &flow->ends, sizeof(flow->ends));
+    while (*at != flow)
+        at = &(*at)->next;
+    *at = flow->next;
+    if (flow->kind == FLOW_INCOMING) {
+        at = user_datagrams_bucket(d->by_client, &flow->client, sizeof(flow->client));
+        while (*at != flow)
+            at = &(*at)->next_by_client;
+        *at = flow->next_by_client;
+    }
+    d->counts[flow->kind == FLOW_INCOMING]--;
+    cleanup_close(&flow->fd);
+    free(flow);
+}
+
+// Each direction has its own limit, so that strangers can't end the flows that the guest has begun.
+static void user_datagrams_make_space(struct user_relay *r, bool is_incoming)
+{
+    struct user_datagrams *d = &r->datagrams;
+    struct user_datagram_flow *oldest = NULL;
+    if (d->counts[is_incoming] < USER_DATAGRAM_FLOWS)
+        return;
+    for (unsigned i = 0; i < USER_DATAGRAM_BUCKETS; i++)
+        for (struct user_datagram_flow *flow = d->by_ends[i]; flow; flow = flow->next)
+            if ((flow->kind == FLOW_INCOMING) == is_incoming &&
+                (!oldest || flow->used_at <= oldest->used_at))
+                oldest = flow;
+    if (oldest)
+        user_datagrams_remove(d, oldest);
+}
+
+// Takes ownership of `fd`, which may be -1. Returns NULL without memory.
+static struct user_datagram_flow *user_datagrams_create(struct user_datagrams *d,
+                                                        enum user_datagram_kind kind, int fd)
+{
+    struct user_datagram_flow *flow = calloc(1, sizeof(*flow));
+    struct epoll_event event = {.events = EPOLLIN, .data.ptr = flow};
+    if (!flow || (fd >= 0 && epoll_ctl(d->epoll, EPOLL_CTL_ADD, fd, &event) != 0)) {
+        cleanup_close(&fd);
+        free(flow);
+        return NULL;
+    }
+    flow->kind = kind;
+    flow->fd = fd;
+    return flow;
+}
+
+// Like user_datagrams_create(), and enters the flow into the table.
+static struct user_datagram_flow *user_datagrams_add(struct user_relay *r,
+                                                     enum user_datagram_kind kind, int fd,
+                                                     const struct user_ends *ends)
+{
+    struct user_datagrams *d = &r->datagrams;
+    user_datagrams_make_space(r, kind == FLOW_INCOMING);
+    struct user_datagram_flow *flow = user_datagrams_create(d, kind, fd);
+    if (!flow)
+        return NULL;
+    struct user_datagram_flow **bucket = user_datagrams_bucket(d->by_ends, ends, sizeof(*ends));
+    flow->ends = *ends;
+    flow->used_at = r->now;
+    flow->next = *bucket;
+    *bucket = flow;
+    d->counts[kind == FLOW_INCOMING]++;
+    d->expires_at = MIN(d->expires_at, r->now + USER_FLOW_UDP_SECONDS);
+    return flow;
+}
+
+// Ends the flows that expire until `time`.
+static void user_datagrams_sweep(struct user_datagrams *d, uint32_t time)
+{
+    d->expires_at = UINT32_MAX;
+    for (unsigned i = 0; i < USER_DATAGRAM_BUCKETS; i++) {
+        for (struct user_datagram_flow *flow = d->by_ends[i], *next; flow; flow = next) {
+            const uint32_t end = flow->used_at + USER_FLOW_UDP_SECONDS;
+            next = flow->next;
+            if (end <= time)
+                user_datagrams_remove(d, flow);
+            else
+                d->expires_at = MIN(d->expires_at, end);
+        }
+    }
+}
+
+void user_datagrams_expire(struct user_relay *r)
+{
+    user_datagrams_sweep(&r->datagrams, r->now);
+}
+
+void user_datagrams_clear(struct user_relay *r)
+{
+    struct user_datagrams *d = &r->datagrams;
+    user_datagrams_sweep(d, UINT32_MAX);
+    while (d->published) {
+        struct user_datagram_flow *port = d->published;
+        d->published = port->next;
+        // The helper may still have a copy of the socket, which would keep it in the epoll set.
+        epoll_ctl(d->epoll, EPOLL_CTL_DEL, port->fd, NULL);
+        close(port->fd);
+        free(port);
+    }
+}
+
+void user_datagrams_publish(struct user_relay *r, int fd, uint16_t guest_port)
+{
+    struct user_datagram_flow *port = user_datagrams_create(&r->datagrams, FLOW_PUBLISHED_PORT, fd);
+    if (!port)
+        return;
+    port->ends.guest_port = guest_port;
+    port->next = r->datagrams.published;
+    r->datagrams.published = port;
+}
+
+// ---- from the guest ----
+
+// The answer must come from the address to which the client has sent.
+static void user_datagrams_answer_client(struct user_client *client, const uint8_t *payload,
+                                         size_t length)
+{
+    const bool is_ipv4 = client->address.any.sa_family == AF_INET;
+    const size_t size = is_ipv4 ? sizeof(client->arrival.ipv4) : sizeof(client->arrival.ipv6);
+    union user_control control = {.bytes = {0}};
+    control.header.cmsg_len = CMSG_LEN(size);
+    control.header.cmsg_level = is_ipv4 ? IPPROTO_IP : IPPROTO_IPV6;
+    control.header.cmsg_type = is_ipv4 ? IP_PKTINFO : IPV6_PKTINFO;
+    memcpy(control.bytes + CMSG_LEN(0), &client->arrival, size);
+    const struct msghdr message = {.msg_name = &client->address,
+                                   .msg_namelen = user_address_size(&client->address),
+                                   .msg_iov = &(struct iovec){(void *)(uintptr_t)payload, length},
+                                   .msg_iovlen = 1,
+                                   .msg_control = &control,
+                                   .msg_controllen = CMSG_SPACE(size)};
+    sendmsg(client->fd, &message, MSG_DONTWAIT);
+}
+
+static void user_datagrams_report(struct user_relay *r, const struct user_ends *ends, int code)
+{
+    uint8_t frame[USER_FRAME_SMALL];
+    if (code == ECONNREFUSED || code == ENETUNREACH || code == EHOSTUNREACH)
+        user_relay_from_host(r, frame, user_frame_write_unreachable(ends, code, frame));
+}
+
+bool user_datagrams_send(struct user_relay *r, const struct user_frame *f, const uint8_t *frame,
+                         bool may_open)
+{
+    const enum user_datagram_kind kind = f->is_ping ? FLOW_PING : FLOW_UDP;
+    const uint8_t *payload = frame + f->header + (f->is_ping ? 0 : UDP_HEADER);
+    const size_t length = f->data_length + (f->is_ping ? ICMP_HEADER : 0);
+    struct user_datagram_flow *flow =
+        f->is_ping ? NULL : user_datagrams_find(&r->datagrams, &f->ends, FLOW_INCOMING);
+    if (flow) {
+        flow->used_at = r->now;
+        user_datagrams_answer_client(&flow->client, payload, length);
+        return true;
+    }
+    if (!user_relay_may_reach(r, f->ends.remote))
+        return false;
+    flow = user_datagrams_find(&r->datagrams, &f->ends, kind);
+    int code = 0;
+    if (!flow && may_open) {
+        const union user_address to = user_address_make(f->ends.remote, f->ends.remote_port);
+        const int fd = user_socket_connect(&to, f->is_ping ? IPPROTO_ICMP : IPPROTO_UDP);
+        code = fd < 0 ? -fd : 0;
+        flow = fd < 0 ? NULL : user_datagrams_add(r, kind, fd, &f->ends);
+    }
+    if (flow) {
+        flow->used_at = r->now;
+        code = send(flow->fd, payload, length, 0) < 0 ? errno : 0;
+    }
+    if (!f->is_ping)
+        user_datagrams_report(r, &f->ends, code);
+    return true;
+}
+
+// ---- for the guest ----
+
+// Both return false if the socket has no more datagrams.
+static bool user_datagrams_receive_answer(struct user_relay *r, struct user_datagram_flow *flow)
+{
+    uint8_t payload[UINT16_MAX], frame[USER_FRAME_HEADERS + UINT16_MAX];
+    const ssize_t n = recv(flow->fd, payload, sizeof(payload), 0);
+    if (n < 0) {
+        if (flow->kind == FLOW_UDP)
+            user_datagrams_report(r, &flow->ends, errno);
+        return false;
+    }
+    flow->used_at = r->now;
+    if (flow->kind == FLOW_PING)
+        user_relay_from_host(r, frame,
+                             user_frame_write_echo(&flow->ends, payload, (size_t)n, frame));
+    else
+        user_relay_send_datagram(r, &flow->ends, payload, (size_t)n);
+    return true;
+}
+
+static void user_datagrams_read_arrival(struct user_client *client, const struct msghdr *message)
+{
+    const struct cmsghdr *header = CMSG_FIRSTHDR(message);
+    if (header && header->cmsg_len <= CMSG_LEN(sizeof(client->arrival)))
+        memcpy(&client->arrival, CMSG_DATA(header), header->cmsg_len - CMSG_LEN(0));
+    // The routing table chooses the interface for answers, and the source after a multicast.
+    if (client->address.any.sa_family == AF_INET) {
+        client->arrival.ipv4.ipi_ifindex = 0;
+        return;
+    }
+    if (IN6_IS_ADDR_MULTICAST(&client->arrival.ipv6.ipi6_addr))
+        client->arrival.ipv6.ipi6_addr = in6addr_any;
+    if (!IN6_IS_ADDR_LINKLOCAL(&client->arrival.ipv6.ipi6_addr))
+        client->arrival.ipv6.ipi6_ifindex = 0;
+}
+
+// Returns the client's flow, which may be new, or NULL without memory.
+static struct user_datagram_flow *
+user_datagrams_admit(struct user_relay *r, const struct user_client *client, uint16_t guest_port)
+{
+    struct user_datagrams *d = &r->datagrams;
+    struct user_datagram_flow **bucket =
+        user_datagrams_bucket(d->by_client, client, sizeof(*client));
+    struct user_datagram_flow *flow = *bucket;
+    while (flow && memcmp(&flow->client, client, sizeof(*client)) != 0)
+        flow = flow->next_by_client;
+    struct user_ends ends = user_ports_show_client(r, &client->address, guest_port, false);
+    if (flow && user_address_equals(flow->ends.guest, ends.guest))
+        return flow;
+    if (flow) // the guest has got another address
+        user_datagrams_remove(d, flow);
+    while (user_datagrams_find(d, &ends, FLOW_INCOMING))
+        ends.remote_port = user_ports_next(ends.remote_port);
+    flow = user_datagrams_add(r, FLOW_INCOMING, -1, &ends);
+    if (!flow)
+        return NULL;
+    memcpy(&flow->client, client, sizeof(*client));
+    flow->next_by_client = *bucket;
+    *bucket = flow;
+    return flow;
+}
+
+static bool user_datagrams_receive_request(struct user_relay *r, struct user_datagram_flow *port)
+{
+    uint8_t payload[UINT16_MAX];
+    union user_control control;
+    struct user_client client;
+    memset(&client, 0, sizeof(client));
+    client.fd = port->fd;
+    struct msghdr message = {.msg_name = &client.address,
+                             .msg_namelen = sizeof(client.address),
+                             .msg_iov = &(struct iovec){payload, sizeof(payload)},
+                             .msg_iovlen = 1,
+                             .msg_control = &control,
+                             .msg_controllen = sizeof(control)};
+    const ssize_t n = recvmsg(port->fd, &message, MSG_DONTWAIT);
+    if (n < 0)
+        return false;
+    user_datagrams_read_arrival(&client, &message);
+    struct user_datagram_flow *flow = user_datagrams_admit(r, &client, port->ends.guest_port);
+    if (flow) {
+        flow->used_at = r->now;
+        user_relay_send_datagram(r, &flow->ends, payload, (size_t)n);
+    }
+    return true;
+}
+
+// This removes only incoming flows, which have no socket. So the events' pointers stay valid.
+void user_datagrams_serve(struct user_relay *r)
+{
+    struct epoll_event events[EVENTS];
+    const int count = epoll_wait(r->datagrams.epoll, events, EVENTS, 0);
+    for (int i = 0; i < count; i++) {
+        struct user_datagram_flow *flow = events[i].data.ptr;
+        bool has_more = true;
+        for (unsigned k = 0; k < BURST && has_more && !user_relay_is_congested(r); k++)
+            has_more = flow->kind == FLOW_PUBLISHED_PORT ? user_datagrams_receive_request(r, flow)
+                                                         : user_datagrams_receive_answer(r, flow);
+    }
+}

@@ -1,0 +1,59 @@
+#include "devices/net/user/user_socket.h"
+
+#include <errno.h>
+#include <netinet/tcp.h>
+#include <string.h>
+#include <unistd.h>
+
+union user_address user_address_make(const uint8_t address[NET_ADDRESS_SIZE], uint16_t port)
+{
+    union user_address made = {.ipv6 = {.sin6_family = AF_INET6, .sin6_port = htons(port)}};
+    if (net_address_is_ipv4(address)) {
+        made.ipv4.sin_family = AF_INET;
+        memcpy(&made.ipv4.sin_addr, address + 12, sizeof(made.ipv4.sin_addr));
+    } else {
+        memcpy(&made.ipv6.sin6_addr, address, NET_ADDRESS_SIZE);
+    }
+    return made;
+}
+
+uint16_t user_address_read(const union user_address *from, uint8_t address[NET_ADDRESS_SIZE])
+{
+    if (from->any.sa_family == AF_INET)
+        net_address_map((const uint8_t *)&from->ipv4.sin_addr, address);
+    else
+        memcpy(address, &from->ipv6.sin6_addr, NET_ADDRESS_SIZE);
+    return ntohs(from->ipv4.sin_port); // same place for IPv6
+}
+
+socklen_t user_address_size(const union user_address *address)
+{
+    return address->any.sa_family == AF_INET ? sizeof(address->ipv4) : sizeof(address->ipv6);
+}
+
+void user_socket_prepare_tcp(int fd)
+{
+    const int on = 1;
+    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on)); // the guest has its own algorithm
+    setsockopt(fd, SOL_SOCKET, SO_OOBINLINE, &on, sizeof(on));
+}
+
+int user_socket_connect(const union user_address *to, int protocol)
+{
+    const int type = protocol == IPPROTO_TCP ? SOCK_STREAM : SOCK_DGRAM;
+    if (protocol == IPPROTO_ICMP && to->any.sa_family == AF_INET6)
+        protocol = IPPROTO_ICMPV6;
+    int fd = socket(to->any.sa_family, type | SOCK_NONBLOCK | SOCK_CLOEXEC, protocol);
+    if (fd < 0)
+        return -errno;
+    if (protocol == IPPROTO_TCP) {
+        user_socket_prepare_tcp(fd);
+        // A connection that has ended must not keep a service of the host from binding this port.
+        setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
+    }
+    if (connect(fd, &to->any, user_address_size(to)) == 0 || errno == EINPROGRESS)
+        return fd;
+    const int code = errno;
+    close(fd);
+    return -code;
+}

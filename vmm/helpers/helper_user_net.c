@@ -1,0 +1,690 @@
+#include "vmm/helpers/helper_user_net.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <jansson.h>
+#include <linux/landlock.h>
+#include <netinet/in.h>
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/wait.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/control/descriptor_message.h"
+#include "base/control/local_socket.h"
+#include "base/files/json_file.h"
+#include "base/json_fields.h"
+#include "base/log.h"
+#include "base/retry.h"
+#include "base/sandbox/helper_process.h"
+#include "base/sandbox/sandbox_user.h"
+#include "base/wait_ready.h"
+#include "devices/net/net_stream.h"
+#include "devices/net/user/user_engine.h"
+#include "devices/net/user/user_relay.h"
+#include "devices/net/user/user_request.h"
+#include "vmm/helpers/helper.h"
+#include "vmm/helpers/port_forward.h"
+
+#define RESOLVER_CONFIGURATION "/etc/resolv.conf"
+
+enum {
+    NEARBY_PORTS = 32,
+    NOBODY = 65534,
+    START_LIMIT_MS = 30000,                                        // for each process
+    FORWARDS_SIZE = PORT_FORWARDS_LIMIT * (PORT_FORWARD_SIZE + 5), // with "tcp=" and commas
+    // The relay has 16,384 descriptors, and needs some for its flows.
+    PUBLISHED_SOCKETS = 12000,
+};
+
+// How long the links of former hosts stay open after the machine's process has ended.
+#define RESTART_LIMIT (30 * NSEC_PER_SEC)
+
+struct user_net_arguments {
+    struct net_reach reach;
+    char forwards[FORWARDS_SIZE];
+    char allow[(NET_REACH_RANGES + 4) * NET_REACH_TEXT];
+    char machine_path[LOCAL_SOCKET_PATH_LIMIT]; // "" if unknown
+};
+
+struct user_net_helper {
+    const struct user_net_arguments *arguments;
+    struct helper_child relay, engine; // the engine runs while the published ports are open
+    unsigned published;                // sockets
+    int control;                       // to the machine's process; -1 while there is none
+    int machine_end;                   // a copy of the machine's socket to the relay, or -1
+    // Where the last migration reached this host. The family is 0 after the address was used.
+    struct sockaddr_in6 arrival;
+
+    struct user_request migration; // the last TO_TARGET, or FROM_SOURCE if that came later
+    bool is_forwarding;            // the machine has migrated away
+    bool is_waiting;               // the machine has ended here, and may start again
+    bool is_dismissed;             // a user has stopped the machine: don't wait
+    const char *end_reason;        // for the log; NULL if the relay has ended by itself
+    int listener; // in the runtime directory, from the start of a migration on; else -1
+    char path[LOCAL_SOCKET_PATH_LIMIT + 16];
+    uint64_t limit_ns, limited_at; // of FORWARDING_LIMIT, or of the wait
+    int ender;                     // the client that waits for the end, or -1
+};
+
+static void helper_user_net_close(int *fd)
+{
+    cleanup_close(fd);
+    *fd = -1;
+}
+
+// A machine of a cluster has its UUID as its name.
+static bool helper_user_net_is_of_cluster(const struct user_net_helper *h)
+{
+    return uuid_parse(basename(h->arguments->machine_path), &(struct uuid){0}) == 0;
+}
+
+// ---- the relay ----
+
+enum { RELAY_MACHINE = HELPER_FIRST_FD };
+
+// The guest sends what this process reads, so it gives up all rights that it doesn't need. It must
+// find the resolver's configuration, which may be a link to any place, and GnuTLS for a migration.
+static int relay_prepare(void *options, struct error *err)
+{
+    enum { READ = LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR };
+    static const struct sandbox_readable places[] = {{"/", READ}, {0}};
+    static const struct sandbox_readable few[] = {
+        {RESOLVER_CONFIGURATION, LANDLOCK_ACCESS_FS_READ_FILE},
+        {"/run", READ},
+        {"/usr/lib", READ},
+        {"/usr/lib64", READ},
+        {0}};
+    // Named networks keep this network's guests out by the owner of the relay's sockets.
+    struct sandbox_access sandbox = {
+        .readable = places, .keeps_network = true, .file_user = NOBODY};
+    struct error why = {0};
+    int lock; // held until the process ends
+    if (geteuid() == 0 && sandbox_user_take("relay", &sandbox.user, &lock, &why) < 0) {
+        sandbox.user = 0;
+        sandbox.readable = few; // root could read all others
+    }
+    int r = helper_enter_sandbox(&sandbox, err);
+    if (r) {
+        struct user_request report = {.kind = USER_REQUEST_REPORT};
+        snprintf(report.text, sizeof(report.text), "%.*s", (int)sizeof(report.text) - 1,
+                 err->message);
+        helper_send(HELPER_SOCKET, &report, sizeof(report), -1);
+    }
+    return r;
+}
+
+static int relay_run(void *arguments, struct error *err)
+{
+    struct user_relay_options *options = arguments;
+    options->resolver_configuration = RESOLVER_CONFIGURATION;
+    user_relay_run(options);
+    return 0;
+}
+
+HELPER_KIND(relay_helper, .name = "ferry-relay", .calls = CALLS_READ_FILES | CALLS_INTERNET,
+            .prepare = relay_prepare, .run = relay_run);
+
+// ---- the engine ----
+
+static int engine_prepare(void *options, struct error *err)
+{
+    const int r = user_engine_load(err);
+    return r ? r : helper_enter_sandbox(NULL, err);
+}
+
+static int engine_run(void *options, struct error *err)
+{
+    return user_engine_run(options, err);
+}
+
+HELPER_KIND(engine_helper, .name = "ferry-slirp", .prepare = engine_prepare, .run = engine_run);
+
+// The last line with `search` or `domain` counts, as in the C library.
+static void engine_read_search_domains(char search[USER_ENGINE_SEARCH_SIZE])
+{
+    char line[1024];
+    auto_fclose FILE *file = fopen(RESOLVER_CONFIGURATION, "re");
+    while (file && fgets(line, sizeof(line), file))
+        if (sscanf(line, "search %255[^\n#;]", search) != 1)
+            sscanf(line, "domain %255s", search);
+    if (strcmp(search, ".") == 0) // systemd-resolved writes this for none
+        *search = 0;
+}
+
+// ---- starting both ----
+
+// Returns a new list of the ports that the user has published. *login returns the port that ferry
+// has chosen for `ferry ssh`, or 0.
+static json_t *helper_user_net_list_ports(const char *forwards, uint16_t *login)
+{
+    auto_free char *copy = strdup(forwards);
+    json_t *ports = json_array();
+    *login = 0;
+    for (char *rest = copy, *entry; (entry = strsep(&rest, ","));) {
+        if (port_is_for_login(port_forwards_find_ssh(entry)))
+            *login = port_forwards_find_ssh(entry);
+        else if (*entry)
+            json_array_append_new(ports, json_string(entry));
+    }
+    return ports;
+}
+
+// Makes the socket between the machine and the relay. Returns the relay's end, or -1.
+static int helper_user_net_make_wire(struct user_net_helper *h)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
+        return -1;
+    h->machine_end = ends[0];
+    return ends[1];
+}
+
+// Returns 0 or -errno.
+static int helper_user_net_send_relay(struct user_net_helper *h, const struct user_request *request,
+                                      int fd)
+{
+    const uint64_t deadline = clock_monotonic_ns() + START_LIMIT_MS * NSEC_PER_MSEC;
+    int r = helper_send(h->relay.socket, request, sizeof(*request), fd);
+    while (r == -EAGAIN && wait_ready(h->relay.socket, POLLOUT, deadline) == 0)
+        r = helper_send(h->relay.socket, request, sizeof(*request), fd);
+    return r;
+}
+
+static void helper_user_net_tell_relay(struct user_net_helper *h, enum user_request_kind kind,
+                                       int fd)
+{
+    const struct user_request request = {.kind = kind};
+    helper_send(h->relay.socket, &request, sizeof(request), fd);
+}
+
+// Starts the engine, waits until it is confined, and connects it to the relay.
+static int helper_user_net_start_engine(struct user_net_helper *h, struct error *err)
+{
+    struct user_engine_options options = {.frames = HELPER_FIRST_FD, .calls = HELPER_SOCKET};
+    int ends[2];
+    engine_read_search_domains(options.search);
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
+        return error_set_errno(err, errno, "starting %s", engine_helper.name);
+    auto_close int frames = ends[0];
+    const struct helper_request request = {.kind = &engine_helper,
+                                           .arguments = &options,
+                                           .size = sizeof(options),
+                                           .fds = {ends[1]},
+                                           .fd_count = 1};
+    int r = helper_child_start(&request, &h->engine, err);
+    close(ends[1]);
+    if (r)
+        return r;
+    r = helper_await_connection(h->engine.socket, START_LIMIT_MS, err);
+    if (r)
+        return r;
+    recv(h->engine.socket, &(char){0}, 1, 0);
+    helper_user_net_tell_relay(h, USER_REQUEST_ENGINE, frames);
+    helper_user_net_tell_relay(h, USER_REQUEST_ENGINE_CALLS, h->engine.socket);
+    // This process may have root's rights, so it reads nothing from an engine that has seen a
+    // frame.
+    helper_user_net_close(&h->engine.socket);
+    return 0;
+}
+
+// Ends the engine, and reports a signal that has ended it before.
+static void helper_user_net_end_engine(struct user_net_helper *h)
+{
+    char text[NET_STREAM_TEXT];
+    siginfo_t end = {0};
+    // The relay's end makes the engine exit. A dying engine closes its sockets before it can be
+    // reaped, so the wait is needed in both cases.
+    struct retry retry = retry_begin(1000, 1);
+    while (h->engine.pid && h->control >= 0 &&
+           waitid(P_PID, (id_t)h->engine.pid, &end, WEXITED | WNOHANG | WNOWAIT) == 0 &&
+           !end.si_pid && retry_pause(&retry))
+        continue;
+    helper_child_close(&h->engine);
+    if (!end.si_pid || end.si_code == CLD_EXITED)
+        return;
+    snprintf(text, sizeof(text), "%s was ended by signal %d", engine_helper.name, end.si_status);
+    helper_report(h->control, text);
+}
+
+static int helper_user_net_start_relay(struct user_net_helper *h, struct error *err)
+{
+    uint16_t login;
+    auto_close int wire = helper_user_net_make_wire(h);
+    if (wire < 0)
+        return error_set_errno(err, errno, "starting %s", relay_helper.name);
+    json_auto_t *ports = helper_user_net_list_ports(h->arguments->forwards, &login);
+    const struct user_relay_options options = {.machine = RELAY_MACHINE,
+                                               .engine = -1,
+                                               .helper = HELPER_SOCKET,
+                                               .reach = h->arguments->reach,
+                                               .publishes_ports = json_array_size(ports) > 0};
+    const struct helper_request request = {.kind = &relay_helper,
+                                           .arguments = &options,
+                                           .size = sizeof(options),
+                                           .fds = {wire},
+                                           .fd_count = 1};
+    return helper_child_start(&request, &h->relay, err);
+}
+
+static int helper_user_net_pass_port(void *opaque, int fd, bool tcp, uint16_t guest_port)
+{
+    struct user_net_helper *h = opaque;
+    const struct user_request request = {
+        .kind = tcp ? USER_REQUEST_TCP_PORT : USER_REQUEST_UDP_PORT, .guest_port = guest_port};
+    return ++h->published > PUBLISHED_SOCKETS ? -EMFILE
+                                              : helper_user_net_send_relay(h, &request, fd);
+}
+
+// Binds the published ports, and passes them to the relay. A new engine closes them again.
+static int helper_user_net_publish(struct user_net_helper *h, struct error *err)
+{
+    h->published = 0;
+    return port_forwards_open(h->arguments->forwards, helper_user_net_pass_port, h, err);
+}
+
+// Returns once the relay has handled all requests so far, and fills *counts.
+static int helper_user_net_await_relay(struct user_net_helper *h, uint64_t limit_ns,
+                                       struct user_counts *counts)
+{
+    const struct user_request request = {.kind = USER_REQUEST_COUNT};
+    const uint64_t deadline = clock_monotonic_ns() + limit_ns;
+    int ends[2];
+    if (pipe2(ends, O_CLOEXEC | O_NONBLOCK) != 0)
+        return -errno;
+    auto_close int answer = ends[0];
+    wait_ready(h->relay.socket, POLLOUT, deadline);
+    helper_send(h->relay.socket, &request, sizeof(request), ends[1]);
+    close(ends[1]);
+    if (wait_ready(answer, POLLIN, deadline) != 0)
+        return -ETIMEDOUT;
+    return read(answer, counts, sizeof(*counts)) == sizeof(*counts) ? 0 : -EPIPE;
+}
+
+// Gives the relay an engine and the published ports. Reports a failure to `control`.
+static bool helper_user_net_connect(struct user_net_helper *h, int control)
+{
+    struct user_counts counts;
+    struct error err = {0};
+    int r = helper_user_net_start_engine(h, &err);
+    if (!r)
+        r = helper_user_net_publish(h, &err);
+    if (r) {
+        helper_report(control, err.message);
+        return false;
+    }
+    // A relay that has failed reports its reason by itself.
+    helper_user_net_await_relay(h, START_LIMIT_MS * NSEC_PER_MSEC, &counts);
+    return true;
+}
+
+static bool helper_user_net_start_both(struct user_net_helper *h)
+{
+    struct error err = {0};
+    if (helper_user_net_start_relay(h, &err) != 0) {
+        helper_report(h->control, err.message);
+        return false;
+    }
+    if (!helper_user_net_connect(h, h->control))
+        return false;
+    helper_provide(h->control, h->machine_end);
+    return true;
+}
+
+// ---- requests of the machine and the relay, which may both be hostile ----
+
+// Returns false at the end of the connection. The caller closes *fd.
+static bool helper_user_net_receive(int socket, struct user_request *request, int *fd)
+{
+    *request = (struct user_request){0};
+    ssize_t n = descriptor_message_receive(socket, request, sizeof(*request), fd, MSG_DONTWAIT);
+    request->name[sizeof(request->name) - 1] = request->text[sizeof(request->text) - 1] = 0;
+    // If the other end has closed with unread messages, one reset precedes its last requests.
+    return n > 0 || n == -EAGAIN || n == -ECONNRESET;
+}
+
+// Nothing is forwarded that the user couldn't see and end.
+static bool helper_user_net_listen(struct user_net_helper *h)
+{
+    const char *machine = h->arguments->machine_path;
+    uint32_t number;
+    if (h->listener < 0 && *machine && random_bytes(&number, sizeof(number)) == 0) {
+        snprintf(h->path, sizeof(h->path), "%.*s" FORWARDING_SOCKET_PREFIX "%08x",
+                 (int)(basename(machine) - machine), machine, number);
+        h->listener = local_socket_listen(h->path, &(struct error){0});
+    }
+    return h->listener >= 0;
+}
+
+static void helper_user_net_stop_forwarding(struct user_net_helper *h)
+{
+    h->is_forwarding = h->is_waiting = false;
+    h->limit_ns = 0;
+}
+
+static void helper_user_net_release_machine(struct user_net_helper *h)
+{
+    helper_user_net_close(&h->control);
+    helper_user_net_close(&h->machine_end);
+}
+
+// Returns zeroes if the relay doesn't answer in time.
+static struct user_counts helper_user_net_count(struct user_net_helper *h, uint64_t limit_ns)
+{
+    struct user_counts counts = {0};
+    helper_user_net_await_relay(h, limit_ns, &counts);
+    return counts;
+}
+
+// Ends the engine, and frees the published ports. Returns whether former hosts still need the
+// relay.
+static bool helper_user_net_close_ports(struct user_net_helper *h)
+{
+    helper_user_net_tell_relay(h, USER_REQUEST_ENGINE, -1);
+    // The relay would end with an engine that it still uses, so its answer comes first.
+    const struct user_counts counts = helper_user_net_count(h, 3 * NSEC_PER_SEC);
+    helper_child_close(&h->engine);
+    return counts.former_hosts > 0;
+}
+
+// The published ports of former hosts outlast a restart of the machine.
+static void helper_user_net_await_restart(struct user_net_helper *h)
+{
+    if (h->is_forwarding || h->is_dismissed || h->listener < 0 || !helper_user_net_close_ports(h))
+        return;
+    h->is_waiting = true;
+    h->limited_at = clock_monotonic_ns();
+    h->limit_ns = RESTART_LIMIT;
+}
+
+static void helper_user_net_serve_machine(struct user_net_helper *h)
+{
+    struct user_request request;
+    socklen_t size = sizeof(h->arrival);
+    auto_close int fd = -1;
+    if (!helper_user_net_receive(h->control, &request, &fd)) {
+        helper_user_net_release_machine(h);
+        helper_user_net_await_restart(h);
+        return;
+    }
+    if (!h->relay.pid || request.kind > USER_REQUEST_DEPART)
+        return;
+    if (request.kind == USER_REQUEST_TO_TARGET) {
+        if (!helper_user_net_listen(h))
+            return;
+        h->migration = request;
+    } else if (request.kind == USER_REQUEST_FROM_SOURCE) {
+        getsockname(fd, (struct sockaddr *)&h->arrival, &size);
+        if (!h->is_forwarding && helper_user_net_listen(h))
+            h->migration = request;
+    } else if (request.kind == USER_REQUEST_DEPART) {
+        helper_user_net_tell_relay(h, USER_REQUEST_UNREAD, h->machine_end);
+        helper_user_net_release_machine(h);
+        h->is_forwarding = h->listener >= 0;
+    }
+    helper_send(h->relay.socket, &request, sizeof(request), fd);
+}
+
+// The relay's sandbox forbids binding. It gets one port for each migration to this host.
+static void helper_user_net_open_port(struct user_net_helper *h)
+{
+    struct sockaddr_in6 address = h->arrival;
+    h->arrival.sin6_family = 0;
+    if (address.sin6_family != AF_INET && address.sin6_family != AF_INET6)
+        return;
+    // The firewalls of a cluster's hosts admit a range of ports for migrations.
+    const uint16_t first = ntohs(address.sin6_port); // same place for IPv4
+    const unsigned nearby =
+        helper_user_net_is_of_cluster(h) && first >= IPPORT_RESERVED ? NEARBY_PORTS : 0;
+    for (unsigned i = 1; i <= nearby + 1; i++) {
+        auto_close int fd =
+            socket(address.sin6_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+        address.sin6_port =
+            i <= nearby && first + i <= UINT16_MAX ? htons((uint16_t)(first + i)) : 0;
+        setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
+        if (bind(fd, (struct sockaddr *)&address, sizeof(address)) == 0 &&
+            listen(fd, LOCAL_SOCKET_BACKLOG) == 0) {
+            helper_user_net_tell_relay(h, USER_REQUEST_LISTENER, fd);
+            return;
+        }
+    }
+}
+
+// Returns false if the relay has ended.
+static bool helper_user_net_serve_relay(struct user_net_helper *h)
+{
+    struct user_request request;
+    auto_close int fd = -1;
+    if (!helper_user_net_receive(h->relay.socket, &request, &fd))
+        return false;
+    if (request.kind == USER_REQUEST_REPORT)
+        helper_report(h->control, request.text);
+    else if (request.kind == USER_REQUEST_LISTEN)
+        helper_user_net_open_port(h);
+    else if (request.kind == USER_REQUEST_HOME)
+        helper_user_net_stop_forwarding(h);
+    return true;
+}
+
+// ---- requests of commands and ferryd ----
+
+// Text that isn't UTF-8 must not hide the whole description.
+static json_t *helper_user_net_text(const char *text)
+{
+    json_t *string = json_string(text);
+    return string ? string : json_string("");
+}
+
+static void helper_user_net_describe(struct user_net_helper *h, int client)
+{
+    const char *name = basename(h->arguments->machine_path);
+    char uuid[UUID_TEXT_SIZE];
+    uint16_t login;
+    const bool is_of_cluster = helper_user_net_is_of_cluster(h);
+    const struct user_counts counts = helper_user_net_count(h, NSEC_PER_SEC);
+    json_t *ports = helper_user_net_list_ports(h->arguments->forwards, &login);
+    if (!h->engine.pid)
+        json_array_clear(ports);
+    json_auto_t *card = json_from_fields((const struct json_field[]){
+        {"name", helper_user_net_text(name)},
+        {"cluster_name", helper_user_net_text(is_of_cluster ? h->migration.name : "")},
+        {"uuid", json_string(uuid_format(&h->migration.uuid, uuid))},
+        {"card", json_integer(h->migration.card)},
+        {"target", helper_user_net_text(h->migration.text)},
+        {"forwards", helper_user_net_text(h->arguments->forwards)},
+        {"allow", helper_user_net_text(h->arguments->allow)},
+        {"ports", ports},
+        {"login_port", json_integer(login)},
+        {"connections", json_integer(counts.connections)},
+        {"udp_flows", json_integer(counts.udp_flows)},
+        {"former_hosts", json_integer(counts.former_hosts)},
+        {"is_away", json_boolean(h->is_forwarding)},
+        {"has_ports", json_boolean(h->engine.pid)},
+        {0},
+    });
+    if (card)
+        json_file_write(client, card);
+}
+
+static bool helper_user_net_open_ports(struct user_net_helper *h, int control)
+{
+    if (helper_user_net_connect(h, control))
+        return true;
+    helper_user_net_close_ports(h);
+    return false;
+}
+
+// If the machine returns, the relay goes on forwarding until the migration is complete, and also if
+// the migration fails.
+static bool helper_user_net_take_machine(struct user_net_helper *h, int control)
+{
+    if (h->control >= 0 || control < 0 ||
+        (!h->engine.pid && !helper_user_net_open_ports(h, control)))
+        return false;
+    auto_close int wire = helper_user_net_make_wire(h);
+    if (wire < 0)
+        return false;
+    if (h->is_waiting)
+        helper_user_net_stop_forwarding(h);
+    h->control = fcntl(control, F_DUPFD_CLOEXEC, 0);
+    helper_user_net_tell_relay(h, USER_REQUEST_MACHINE, wire);
+    helper_provide(h->control, h->machine_end);
+    return true;
+}
+
+// The machine's process has ended, so the helper writes to the machine's log by itself. That
+// process may have replaced the file.
+static void helper_user_net_log_end(const struct user_net_helper *h)
+{
+    char path[LOCAL_SOCKET_PATH_LIMIT + 8];
+    snprintf(path, sizeof(path), "%s/log", h->arguments->machine_path);
+    auto_close int fd = open(path, O_WRONLY | O_APPEND | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    log_open(fd, LOG_LEVEL_INFO);
+    log_info("net%u: the forwarding %s has ended: %s", h->migration.card,
+             h->is_forwarding ? "by this host" : "by former hosts",
+             h->end_reason ? h->end_reason
+                           : "no connection is left, the machine has stopped, or a link is lost");
+    log_open(-1, LOG_LEVEL_ERROR);
+}
+
+static void helper_user_net_end_for_client(struct user_net_helper *h, int client, bool keeps_others)
+{
+    if (h->is_forwarding && h->control >= 0) // the machine is returning
+        return;
+    helper_user_net_describe(h, client);
+    if (h->control >= 0) {
+        h->is_dismissed = true;
+        return;
+    }
+    if (keeps_others && h->is_forwarding && helper_user_net_close_ports(h))
+        return;
+    h->end_reason = "a command has ended it";
+    helper_user_net_log_end(h);
+    helper_user_net_stop_forwarding(h);
+    h->ender = fcntl(client, F_DUPFD_CLOEXEC, 0);
+}
+
+static void helper_user_net_serve_client(struct user_net_helper *h)
+{
+    struct forwarding_request request;
+    auto_close int client = local_socket_accept(h->listener), passed = -1;
+    if (client < 0 || wait_ready(client, POLLIN, clock_monotonic_ns() + NSEC_PER_SEC) != 0 ||
+        descriptor_message_receive(client, &request, sizeof(request), &passed, 0) !=
+            sizeof(request))
+        return;
+    if (request.kind == FORWARDING_LIMIT && h->is_forwarding) {
+        h->limited_at = h->limit_ns ? h->limited_at : clock_monotonic_ns();
+        h->limit_ns = request.limit_ns;
+    } else if (request.kind == FORWARDING_END || request.kind == FORWARDING_RELEASE) {
+        helper_user_net_end_for_client(h, client, request.kind == FORWARDING_RELEASE);
+    } else if (request.kind == FORWARDING_DESCRIBE ||
+               (request.kind == FORWARDING_TAKE_BACK && helper_user_net_take_machine(h, passed))) {
+        helper_user_net_describe(h, client);
+    }
+}
+
+// ---- the loop ----
+
+// Serves requests until the relay ends, or isn't wanted any more.
+static void helper_user_net_serve(struct user_net_helper *h)
+{
+    while (h->control >= 0 || h->is_forwarding || h->is_waiting) {
+        struct pollfd fds[] = {{.fd = h->relay.socket, .events = POLLIN},
+                               {.fd = h->control, .events = POLLIN},
+                               {.fd = h->listener, .events = POLLIN}};
+        const uint64_t elapsed = clock_monotonic_ns() - h->limited_at;
+        const bool is_limited = h->limit_ns && h->control < 0;
+        if (is_limited && elapsed >= h->limit_ns) {
+            h->end_reason = h->is_waiting ? "the machine hasn't started again"
+                                          : "the time for this host's drain is over";
+            return;
+        }
+        poll(fds, 3, is_limited ? clock_poll_ms(h->limit_ns - elapsed) : -1);
+        if (fds[0].revents && !helper_user_net_serve_relay(h))
+            return;
+        // Clients come last, so that they see all that the machine has done before.
+        if (fds[1].revents)
+            helper_user_net_serve_machine(h);
+        else if (fds[2].revents)
+            helper_user_net_serve_client(h);
+    }
+}
+
+static void helper_user_net_end_both(struct user_net_helper *h)
+{
+    if (h->is_forwarding || h->is_waiting)
+        helper_user_net_log_end(h);
+    helper_child_close(&h->relay);
+    helper_user_net_close(&h->machine_end);
+    helper_user_net_end_engine(h);
+    helper_user_net_stop_forwarding(h);
+    if (h->listener >= 0)
+        unlink(h->path);
+    helper_user_net_close(&h->listener);
+    helper_user_net_close(&h->ender);
+}
+
+// Requests are refused meanwhile, so that a migration doesn't wait for a relay that isn't there.
+static void helper_user_net_pause(struct user_net_helper *h)
+{
+    const uint64_t end = clock_monotonic_ns() + HELPER_PAUSE_MS * NSEC_PER_MSEC;
+    while (h->control >= 0 && wait_ready(h->control, POLLIN, end) == 0)
+        helper_user_net_serve_machine(h);
+}
+
+static int helper_user_net_run(void *opaque, struct error *err)
+{
+    const struct user_net_arguments *arguments = opaque;
+    struct user_net_helper h = {.arguments = arguments,
+                                .control = HELPER_SOCKET,
+                                .machine_end = -1,
+                                .listener = -1,
+                                .ender = -1};
+    helper_leave_directory(arguments->machine_path);
+    while (h.control >= 0) {
+        if (helper_user_net_start_both(&h))
+            helper_user_net_serve(&h);
+        const bool is_returning = h.is_forwarding; // the relay ended just as the machine came back
+        helper_user_net_end_both(&h);
+        if (!is_returning)
+            helper_user_net_pause(&h);
+    }
+    return 0;
+}
+
+// The engine and the relay need root's capabilities to build their sandboxes.
+HELPER_KIND(user_net_helper, .name = "ferry-user-net", .calls = CALLS_PROGRAMS,
+            .capabilities = HELPER_ALL_CAPABILITIES, .run = helper_user_net_run);
+
+// ---- starting ----
+
+int helper_user_net_check(struct error *err)
+{
+    return user_engine_load(err);
+}
+
+int helper_user_net_start(const struct helper_user_net_options *o, int *socket, struct error *err)
+{
+    struct user_net_arguments arguments = {0};
+    const struct helper_request request = {
+        .kind = &user_net_helper, .arguments = &arguments, .size = sizeof(arguments)};
+    snprintf(arguments.forwards, sizeof(arguments.forwards), "%s", o->forwards ? o->forwards : "");
+    snprintf(arguments.allow, sizeof(arguments.allow), "%s", o->allow ? o->allow : "");
+    snprintf(arguments.machine_path, sizeof(arguments.machine_path), "%s",
+             o->machine_path ? o->machine_path : "");
+    int r = net_reach_parse(&arguments.reach, o->allow, err);
+    if (r < 0)
+        return r;
+    r = helper_start(&request, socket, err);
+    if (r == 0 && o->at_once) {
+        r = helper_await_connection(*socket, 2 * START_LIMIT_MS, err);
+        if (r < 0) {
+            error_prefix(err, "network 'user'");
+            close(*socket);
+        }
+    }
+    return r;
+}
