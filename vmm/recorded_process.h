@@ -11,3 +11,10 @@ json_t *recorded_process_birth(pid_t pid);
 int recorded_process_open(const struct runtime_dir *dir, const char *name, pid_t *pid);
 // Whether the process of a pidfd still runs after `timeout_ms`. False for -1.
 bool recorded_process_outlasts(int process, int timeout_ms);
+
+// If the runtime directory was deleted, a machine has neither a record nor sockets. But its process
+// still has its deleted lock file open. Searches /proc for such machines, and returns a new object
+// that maps their names to their process IDs. Leaves out machines of a cluster.
+json_t *recorded_process_list_unreachable(const struct runtime_dir *dir);
+// Like recorded_process_open(), for one of these machines.
+int recorded_process_open_unreachable(const struct runtime_dir *dir, const char *name, pid_t *pid);

@@ -207,19 +207,22 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
 
 #define START_ERROR "start-error"
 
-// All files that ferry creates in a machine's directory. ferry removes no other files, and keeps
-// the directory if there are any.
+// All files that ferry creates in a machine's directory, and the same with RUNTIME_PREVIOUS. ferry
+// removes no other files, and keeps the directory if there are any.
 static const char *const machine_files[] = {
-    "control.sock",  "console.sock",         "lease.sock",        "ssh-answer", "exit.json",
-    "exit.json.new", "console.log",          "console.earlier",   "log",        "stop-request",
-    START_ERROR,     RUNTIME_COMMAND_RECORD, RUNTIME_COMMAND_LOG, "restart",    "lock",
-};
-// The last two are locks. A start leaves them. The two before them belong to a command.
+    // A start and the end of the machine's process remove these.
+    "control.sock", "console.sock", "lease.sock", "ssh-answer", START_ERROR,
+    // A start keeps these as the files of the previous run. The last two belong to a command.
+    "exit.json", "console.log", "console.earlier", "log", "stop-request", RUNTIME_COMMAND_RECORD,
+    RUNTIME_COMMAND_LOG,
+    // A start leaves these in place. The last two are locks.
+    "exit.json.new", "restart", "lock"};
 enum {
-    OF_THE_RUN = 4,
     MACHINE_FILES = sizeof(machine_files) / sizeof(machine_files[0]),
-    BEFORE_LOCKS = MACHINE_FILES - 2,
-    BEFORE_COMMAND = BEFORE_LOCKS - 2
+    RUN_FILES_BEGIN = 5,
+    RUN_FILES_END = MACHINE_FILES - 3,
+    COMMAND_FILES_BEGIN = RUN_FILES_END - 2,
+    FILE_NAME_SIZE = 32,
 };
 
 static int open_machine_dir(const struct runtime_dir *dir, const char *name)
@@ -230,10 +233,42 @@ static int open_machine_dir(const struct runtime_dir *dir, const char *name)
     return fd < 0 ? -errno : fd;
 }
 
+static const char *runtime_dir_previous_name(int file, char out[FILE_NAME_SIZE])
+{
+    snprintf(out, FILE_NAME_SIZE, "%s" RUNTIME_PREVIOUS, machine_files[file]);
+    return out;
+}
+
 static void runtime_dir_remove_files(int machine_fd, int count)
 {
+    char previous[FILE_NAME_SIZE];
+    for (int i = RUN_FILES_BEGIN; count == MACHINE_FILES && i < RUN_FILES_END; i++)
+        unlinkat(machine_fd, runtime_dir_previous_name(i, previous), 0);
     for (int i = 0; i < count; i++)
         unlinkat(machine_fd, machine_files[i], 0);
+}
+
+// Renames a file. Afterwards `from` is gone, and `to` is either that file or missing. So the files
+// of two runs never mix.
+static void runtime_dir_replace_file(int machine_fd, const char *from, const char *to)
+{
+    if (renameat(machine_fd, from, machine_fd, to) == 0)
+        return;
+    unlinkat(machine_fd, from, 0);
+    unlinkat(machine_fd, to, 0);
+}
+
+// Makes the files before `end` those of the previous run. Returns false if there was no run.
+static bool runtime_dir_keep_run(int machine_fd, int end)
+{
+    char previous[FILE_NAME_SIZE];
+    bool has_run = false;
+    for (int i = RUN_FILES_BEGIN; i < end && !has_run; i++)
+        has_run = faccessat(machine_fd, machine_files[i], F_OK, AT_SYMLINK_NOFOLLOW) == 0;
+    for (int i = RUN_FILES_BEGIN; i < end && has_run; i++)
+        runtime_dir_replace_file(machine_fd, machine_files[i],
+                                 runtime_dir_previous_name(i, previous));
+    return has_run;
 }
 
 // Removes a machine's empty directory, and then its run record. Returns 0, or -1 with errno.
@@ -300,7 +335,10 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
     (void)!fchown(fd, geteuid(), getegid());
     (void)!fchown(lock_fd, geteuid(), getegid());
     const bool keeps_command = runtime_dir_follows_command(dir, name, fd);
-    runtime_dir_remove_files(fd, keeps_command ? BEFORE_COMMAND : BEFORE_LOCKS);
+    const int end = keeps_command ? COMMAND_FILES_BEGIN : RUN_FILES_END;
+    runtime_dir_remove_files(fd, RUN_FILES_BEGIN);
+    unlinkat(fd, "exit.json.new", 0);
+    machine->kept_files_end = !made && runtime_dir_keep_run(fd, end) ? end : 0;
     set_exit_aside(fd);
     flock(fd, LOCK_SH | LOCK_NB); // systemd-tmpfiles deletes no old files in a locked directory
     machine->fd = fd;
@@ -478,7 +516,7 @@ void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machi
     int lock = forget && dir->fd >= 0 ? list_lock(dir, NULL) : -1;
     // The lock file is removed last, because the name is free from then on. If the runtime
     // directory is closed, an empty directory remains.
-    runtime_dir_remove_files(machine->fd, forget ? MACHINE_FILES : OF_THE_RUN);
+    runtime_dir_remove_files(machine->fd, forget ? MACHINE_FILES : RUN_FILES_BEGIN);
     if (lock >= 0) {
         runtime_dir_remove_machine(dir, machine->name);
         close(lock);
@@ -486,6 +524,18 @@ void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machi
     close(machine->fd);
     close(machine->lock_fd);
     machine->fd = machine->lock_fd = -1;
+}
+
+void runtime_machine_undo_claim(const struct runtime_dir *dir, struct runtime_machine *machine)
+{
+    char previous[FILE_NAME_SIZE];
+    if (machine->fd < 0)
+        return;
+    for (int i = RUN_FILES_BEGIN; i < machine->kept_files_end; i++)
+        runtime_dir_replace_file(machine->fd, runtime_dir_previous_name(i, previous),
+                                 machine_files[i]);
+    unlinkat(machine->fd, "exit.json.new", 0);
+    runtime_machine_release(dir, machine, !machine->kept_files_end);
 }
 
 // ---- access to machines from outside ----
@@ -589,12 +639,13 @@ int runtime_dir_path(const struct runtime_dir *dir, const char *name, const char
     return n < 0 || n >= PATH_MAX ? -ENAMETOOLONG : 0;
 }
 
-json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name)
+static json_t *runtime_dir_read_json(const struct runtime_dir *dir, const char *name,
+                                     const char *file)
 {
     int fd = open_machine_dir(dir, name);
     if (fd < 0)
         return NULL;
-    int exit_fd = regular_file_open(fd, "exit.json");
+    int exit_fd = regular_file_open(fd, file);
     close(fd);
     if (exit_fd < 0)
         return NULL;
@@ -639,6 +690,11 @@ bool runtime_dir_read_start_error(const struct runtime_dir *dir, const char *nam
     return true;
 }
 
+json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name)
+{
+    return runtime_dir_read_json(dir, name, "exit.json");
+}
+
 void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *name)
 {
     auto_close int machine = open_machine_dir(dir, name);
@@ -662,12 +718,14 @@ bool runtime_dir_has_ended_on_request(const struct runtime_dir *dir, const char 
            difftime(end.st_mtime, request.st_mtime) <= SHUTDOWN_SECONDS;
 }
 
-void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, char *out)
+// Returns whether the log exists.
+static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *name, const char *log,
+                                   char *out)
 {
     char end[8192];
     const char *word = NULL;
     int fd = open_machine_dir(dir, name);
-    int log_fd = fd < 0 ? -1 : regular_file_open(fd, "log");
+    int log_fd = fd < 0 ? -1 : regular_file_open(fd, log);
     off_t length = log_fd < 0 ? 0 : lseek(log_fd, 0, SEEK_END);
     off_t from = length > (off_t)sizeof(end) - 1 ? length - (off_t)sizeof(end) + 1 : 0;
     ssize_t n = log_fd < 0 ? 0 : pread(log_fd, end, sizeof(end) - 1, from);
@@ -685,6 +743,21 @@ void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, cha
         close(log_fd);
     if (fd >= 0)
         close(fd);
+    return log_fd >= 0;
+}
+
+void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, char *out)
+{
+    runtime_dir_find_death(dir, name, "log", out);
+}
+
+json_t *runtime_dir_read_previous_end(const struct runtime_dir *dir, const char *name)
+{
+    char death[RUNTIME_DEATH_SIZE];
+    json_t *end = runtime_dir_read_json(dir, name, "exit.json" RUNTIME_PREVIOUS);
+    if (end || !runtime_dir_find_death(dir, name, "log" RUNTIME_PREVIOUS, death))
+        return end;
+    return json_pack("{s:s, s:o*}", "reason", "died", "death", json_string(death));
 }
 
 int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct error *err)
@@ -710,56 +783,4 @@ int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct e
         close(fd);
     close(lock);
     return r;
-}
-
-// ---- facts about this boot ----
-
-static bool runtime_dir_read_boot_id(char *out, size_t size)
-{
-    int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return false;
-    ssize_t n = read(fd, out, size - 1);
-    close(fd);
-    out[n > 0 ? n : 0] = 0;
-    out[strcspn(out, "\n")] = 0;
-    return *out;
-}
-
-bool runtime_dir_recall(const struct runtime_dir *dir, const char *fact, char *value, size_t size)
-{
-    char file[64], boot[64], text[256];
-    snprintf(file, sizeof(file), ".fact-%s", fact);
-    int fd = regular_file_open(dir->fd, file);
-    if (fd < 0)
-        return false;
-    ssize_t n = read(fd, text, sizeof(text) - 1);
-    close(fd);
-    text[n > 0 ? n : 0] = 0;
-    char *space = strchr(text, ' '), *end = strchr(text, '\n');
-    if (!space || !end || end < space || !runtime_dir_read_boot_id(boot, sizeof(boot)))
-        return false;
-    *space = *end = 0;
-    if (strcmp(text, boot) != 0)
-        return false;
-    snprintf(value, size, "%s", space + 1);
-    return true;
-}
-
-void runtime_dir_remember(const struct runtime_dir *dir, const char *fact, const char *value)
-{
-    char file[64], temporary[80], boot[64], text[256];
-    if (!runtime_dir_read_boot_id(boot, sizeof(boot)))
-        return;
-    snprintf(file, sizeof(file), ".fact-%s", fact);
-    snprintf(temporary, sizeof(temporary), "%s.%d", file, (int)getpid());
-    int length = snprintf(text, sizeof(text), "%s %s\n", boot, value);
-    int fd =
-        openat(dir->fd, temporary, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
-    if (fd < 0)
-        return;
-    bool written = write(fd, text, (size_t)length) == length;
-    close(fd);
-    if (!written || renameat(dir->fd, temporary, dir->fd, file) != 0)
-        unlinkat(dir->fd, temporary, 0);
 }

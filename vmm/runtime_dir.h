@@ -5,13 +5,14 @@
 //   DIR/.run-NAME        what the host has given to the process (host/machines/run_record.h)
 //   DIR/NAME/lock        locked by the machine's process while it lives
 //   DIR/NAME/control.sock, console.sock, log, console.log
-//   DIR/NAME/command.json, command.log   of the machine's command
-//   (programs/ferry/guest/command_record.h) DIR/NAME/lease.sock  only for a cluster's machine
-//   (vmm/control/lease_listener.h) DIR/NAME/ssh-answer  changed when the machine's SSH server has
-//   answered ferry DIR/NAME/restart     locked by a process that will start the machine again
-//   (host/machines/supervisor.h) DIR/NAME/exit.json   how the last run ended; missing if a signal
-//                                                     ended
-//   the process
+//   DIR/NAME/command.json, command.log
+//                        of the machine's command (programs/ferry/guest/command_record.h)
+//   DIR/NAME/lease.sock  only for a cluster's machine (vmm/control/lease_listener.h)
+//   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
+//   DIR/NAME/restart     locked by a process that will start the machine again
+//                        (host/machines/supervisor.h)
+//   DIR/NAME/exit.json   how the last run ended; missing if a signal ended the process
+//   DIR/NAME/*.previous  the logs and the end of the run before
 //
 // All locks are OFD locks. The kernel releases them when the process ends, in whatever way, and
 // they can be checked without taking them. Only NAME/lock shows whether a machine is alive: if no
@@ -32,6 +33,7 @@
 #define RUNTIME_DAEMON_LOCK    ".ferryd.lock"
 #define RUNTIME_COMMAND_RECORD "command.json"
 #define RUNTIME_COMMAND_LOG    "command.log"
+#define RUNTIME_PREVIOUS       ".previous"
 // For files in DIR itself. The sticky bit keeps systemd-tmpfiles from deleting them when they are
 // old.
 #define RUNTIME_SHARED_FILE_MODE 01600
@@ -53,15 +55,17 @@ int runtime_dir_open_run_queue(const struct runtime_dir *dir, struct error *err)
 
 // The directory of one machine, held by the machine's process.
 struct runtime_machine {
-    int fd;      // the directory
-    int lock_fd; // locked; the name is free when this is closed or the process ends
+    int fd;             // the directory
+    int lock_fd;        // locked; the name is free when this is closed or the process ends
+    int kept_files_end; // for runtime_machine_undo_claim()
     char name[NAME_LIMIT + 1];
     char path[PATH_MAX];
 };
 
-// Creates the directory for `name` and locks it. Removes the files that a dead machine with this
-// name left. An empty name is replaced by a new one: "vm-" and six letters or digits. Returns 0,
-// -EEXIST if a machine with this name is running, or another -errno; with a message.
+// Creates the directory for `name` and locks it. The files that a dead machine with this name
+// left become those of the previous run. An empty name is replaced by a new one: "vm-" and six
+// letters or digits. Returns 0, -EEXIST if a machine with this name is running, or another -errno;
+// with a message.
 int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
                           struct runtime_machine *machine, struct error *err);
 // Marks the machine as one that a migration is still bringing, or takes the mark away.
@@ -87,6 +91,9 @@ int runtime_machine_withdraw_exit(const struct runtime_machine *machine, struct 
 // sandbox, an empty directory remains, and the next command that finds it removes it.
 void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machine *machine,
                              bool forget);
+// Frees the name after a start or a removal that has failed. The files of the last run get their
+// names back. If there was no run, removes all files.
+void runtime_machine_undo_claim(const struct runtime_dir *dir, struct runtime_machine *machine);
 
 // ---- access to machines from outside ----
 
@@ -125,6 +132,9 @@ bool runtime_dir_has_ended_on_request(const struct runtime_dir *dir, const char 
 // if the log contains none.
 enum { RUNTIME_DEATH_SIZE = 400 };
 void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, char *out);
+// Returns how the previous run has ended as a new object: its exit.json, or else {"reason": "died",
+// "death": TEXT}. Returns NULL if there was no such run.
+json_t *runtime_dir_read_previous_end(const struct runtime_dir *dir, const char *name);
 // Removes a dead machine. Returns 0, -ENOENT, or -EBUSY if it is running; with a message.
 int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct error *err);
 

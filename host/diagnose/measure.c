@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
+#include "base/json_fields.h"
 #include "host/diagnose/why.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/running_machine.h"
@@ -97,6 +98,25 @@ static json_t *why_measure(const struct runtime_dir *dir, const char *name, stru
     return NULL;
 }
 
+// Adds how the previous run has ended. That doesn't slow the machine down, so it comes last.
+static void why_add_previous_run(const struct runtime_dir *dir, const char *name,
+                                 const json_t *measurement, json_t *findings)
+{
+    json_auto_t *end = runtime_dir_read_previous_end(dir, name);
+    if (!end)
+        return;
+    const json_t *stats = json_object_get(json_object_get(measurement, "machines"), name);
+    const char *title = json_field_text(stats, "title"), *time = json_field_text(end, "ended");
+    const char *death = json_field_text(end, "death");
+    json_t *text = *death ? json_sprintf("The process of its previous run %s.", death)
+                          : json_sprintf("Its previous run has ended%s%s: %s.", *time ? " at " : "",
+                                         time, json_field_text(end, "reason"));
+    json_t *action =
+        json_sprintf("ferry logs --previous %s, also with --vmm", *title ? title : name);
+    json_array_append_new(findings, json_pack("{s:s, s:f, s:o, s:o}", "kind", "previous-run",
+                                              "weight", 0.0, "text", text, "action", action));
+}
+
 json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t interval_ns,
                     struct error *err)
 {
@@ -114,6 +134,8 @@ json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t in
     if (after)
         answer = json_pack("{s:s, s:f, s:o}", "name", name, "seconds", (double)interval_ns / 1e9,
                            "findings", why_analyse(name, before, after));
+    if (answer)
+        why_add_previous_run(dir, name, after, json_object_get(answer, "findings"));
     json_decref(before);
     json_decref(after);
     return answer;

@@ -12,6 +12,7 @@
 #include "base/wait_ready.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/run_record.h"
+#include "vmm/recorded_process.h"
 
 static bool machine_client_describe_migration(const json_t *end, const char *name,
                                               struct error *note)
@@ -42,11 +43,28 @@ static int machine_client_describe_dead(const struct runtime_dir *dir, const cha
     return -ESRCH;
 }
 
+int machine_client_refuse_unreachable(const struct runtime_dir *dir, const char *name,
+                                      struct error *err)
+{
+    enum { END_MS = 1000 }; // a temporary machine deletes its own lock just before it ends
+    pid_t pid = 0;
+    auto_close int process = recorded_process_open_unreachable(dir, name, &pid);
+    if (!recorded_process_outlasts(process, END_MS))
+        return 0;
+    return error_set(
+        err, EHOSTUNREACH,
+        "'%s' still runs, but its files in '%s' were deleted, so ferry can't reach "
+        "it: press its power button (kill -TERM %d), or end it at once (ferry kill %s)",
+        name, dir->path, (int)pid, name);
+}
+
 int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
                            struct control_client **client, struct error *err)
 {
     char path[PATH_MAX];
     int alive = name_is_valid(name) ? runtime_dir_is_alive(dir, name) : -ENOENT;
+    if (alive == -ENOENT && machine_client_refuse_unreachable(dir, name, err) != 0)
+        return -EHOSTUNREACH;
     if (alive == -ENOENT)
         return error_set(
             err, ENOENT,

@@ -14,6 +14,10 @@ enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers 
 // there is no such machine, -ESRCH if it isn't running.
 int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
                            struct control_client **client, struct error *err);
+// Returns -EHOSTUNREACH with a message if the machine runs although its runtime directory was
+// deleted, and otherwise 0. This searches /proc, so call it only for a machine that looks dead.
+int machine_client_refuse_unreachable(const struct runtime_dir *dir, const char *name,
+                                      struct error *err);
 // Connects to the guest agent of a running machine. Waits up to `timeout_ms` while other clients
 // use it. With `thaw`, the machine thaws the guest's file systems when this connection closes, even
 // if this process is killed. Returns 0 or an error with a message.

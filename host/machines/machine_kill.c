@@ -57,7 +57,9 @@ int kill_machine(const struct runtime_dir *dir, const char *name, struct error *
     pid_t pid = 0;
     auto_close int process = recorded_process_open(dir, name, &pid);
     int r = kill_by_socket(dir, name, err);
-    if (!recorded_process_outlasts(process, ANSWER_MS))
+    if (process < 0 && r == -EHOSTUNREACH)
+        process = recorded_process_open_unreachable(dir, name, &pid);
+    if (!recorded_process_outlasts(process, r == -EHOSTUNREACH ? 0 : ANSWER_MS))
         return r;
     *err = (struct error){0};
     r = kill_by_signal(process, pid, name, err);

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
+#include <stdio.h>
 #include <sys/file.h>
 #include <sys/inotify.h>
 #include <sys/stat.h>
@@ -95,15 +96,22 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
     return r;
 }
 
+static int machine_log_open(const struct runtime_dir *dir, const char *name, const char *file,
+                            const struct machine_log_request *request, char path[PATH_MAX])
+{
+    char whole[NAME_MAX];
+    snprintf(whole, sizeof(whole), "%s%s", file, request->previous ? RUNTIME_PREVIOUS : "");
+    int r = runtime_dir_path(dir, name, whole, path);
+    return r ? r : regular_file_open(AT_FDCWD, path);
+}
+
 // Prints the end of the console output from before the machine migrated here, up to `lines` lines.
 static int machine_log_print_earlier(const struct runtime_dir *dir, const char *name,
                                      uint64_t lines, const struct machine_log_request *request,
                                      struct error *err)
 {
     char path[PATH_MAX];
-    auto_close int fd = runtime_dir_path(dir, name, "console.earlier", path) == 0
-                            ? regular_file_open(AT_FDCWD, path)
-                            : -ENOENT;
+    auto_close int fd = machine_log_open(dir, name, "console.earlier", request, path);
     if (fd < 0)
         return 0; // most machines have never migrated
     off_t at = lines == UINT64_MAX ? 0 : machine_log_find_tail(fd, &lines);
@@ -121,9 +129,10 @@ int machine_log_read(const struct runtime_dir *dir, const char *name,
             name);
     const bool is_console = !request->vmm && !request->command;
     const char *other = request->vmm ? "log" : RUNTIME_COMMAND_LOG;
-    if (runtime_dir_path(dir, name, is_console ? "console.log" : other, path) != 0)
-        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
-    auto_close int fd = regular_file_open(AT_FDCWD, path);
+    auto_close int fd =
+        machine_log_open(dir, name, is_console ? "console.log" : other, request, path);
+    if (fd == -ENOENT && request->previous)
+        return error_set(err, ENOENT, "this host has no logs of a previous run of '%s'", name);
     if (fd < 0)
         return error_set_errno(err, -fd, "opening '%s'", path);
     uint64_t lines = request->tail;
@@ -131,7 +140,7 @@ int machine_log_read(const struct runtime_dir *dir, const char *name,
     int r = !is_console || !lines ? 0 : machine_log_print_earlier(dir, name, lines, request, err);
     if (!r)
         r = machine_log_print_rest(fd, &at, request, err);
-    if (!r && request->follow)
+    if (!r && request->follow && !request->previous)
         r = machine_log_follow(dir, name, fd, path, &at, request, err);
     return r;
 }

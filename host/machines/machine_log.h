@@ -9,6 +9,7 @@
 struct machine_log_request {
     bool vmm;      // read ferry's own log instead of the console log
     bool command;  // or the output of the machine's command
+    bool previous; // of the run before the current or last one
     bool follow;   // keep printing until the machine ends, or the command
     uint64_t tail; // print only this many lines from the end; UINT64_MAX: all
     // Gets the bytes as the guest has written them. Returns 0 or -errno.

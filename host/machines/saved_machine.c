@@ -17,6 +17,7 @@
 #include "base/files/whole_file.h"
 #include "host/disks/inventory_templates.h"
 #include "host/disks/relocation.h"
+#include "host/machines/machine_client.h"
 #include "host/machines/removal_proof.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/disks/change_file.h"
@@ -282,10 +283,18 @@ bool saved_machine_has_files(const char *runtime_dir, const char *name)
     return has_files;
 }
 
-static int lock_record(int fd, const char *name, struct error *err)
+static int lock_record(int fd, const char *runtime_dir, const char *name, struct error *err)
 {
+    struct runtime_dir dir;
+    struct error why = {0};
     if (flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
         return 0; // some network file systems have no locks
+    if (err && runtime_dir_open(&dir, runtime_dir, NULL) == 0) {
+        machine_client_refuse_unreachable(&dir, name, &why);
+        runtime_dir_close(&dir);
+    }
+    if (why.code)
+        return error_set(err, EBUSY, "%s", why.message);
     return error_set(
         err, EBUSY,
         "'%s' is just being created, backed up or restored, or running with another runtime "
@@ -317,7 +326,7 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     // has just begun, and can't be made if the disk is full.
     auto_close int record =
         openat(dir, MIGRATION_RECORD, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
-    r = record >= 0 ? lock_record(record, name, err) : 0;
+    r = record >= 0 ? lock_record(record, runtime_dir, name, err) : 0;
     if (r)
         return r;
     flock(dir, LOCK_EX); // wait for a snapshot merge, which creates files here
@@ -356,7 +365,10 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
     r = saved_machine_remove(runtime_dir, name, err);
     if (!r && is_known)
         removal_proof_record(runtime_dir, &config, was_here);
-    runtime_machine_release(dir, &machine, true);
+    if (r)
+        runtime_machine_undo_claim(dir, &machine);
+    else
+        runtime_machine_release(dir, &machine, true);
     return r;
 }
 
@@ -475,7 +487,7 @@ int saved_migration_open(const char *runtime_dir, const char *name, bool create,
     if (r)
         return error_set_errno(err, -r, "making '%s'", path);
     int fd = open_record(runtime_dir, name, err);
-    r = fd < 0 ? fd : lock_record(fd, name, err);
+    r = fd < 0 ? fd : lock_record(fd, runtime_dir, name, err);
     struct stat st;
     if (!r && fstat(fd, &st) == 0 && !st.st_nlink)
         r = error_set(err, ENOENT, "another command has just removed '%s'", name);

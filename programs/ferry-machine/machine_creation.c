@@ -41,21 +41,11 @@
 #include "vmm/machine_migration.h"
 #include "vmm/sched/cpu_cgroup.h"
 
-// A cluster knows itself where its machines are.
-static json_t *machine_creation_read_former_exit(const struct process *p)
-{
-    if (!p->request->incoming || p->request->lease)
-        return NULL;
-    json_auto_t *end = runtime_dir_read_exit(&p->dir, p->config->name);
-    return strcmp(json_field_text(end, "reason"), "migrated") == 0 ? json_incref(end) : NULL;
-}
-
 int machine_creation_claim(struct process *p, struct error *err)
 {
     int r = runtime_dir_open(&p->dir, p->request->runtime_dir, err);
     if (r || p->request->trial)
         return r;
-    p->former_exit = machine_creation_read_former_exit(p);
     r = runtime_machine_claim(&p->dir, p->config->name, &p->runtime, err);
     if (r)
         return r;

@@ -23,7 +23,6 @@ struct process {
     const struct start_request *request;
     struct runtime_dir dir;
     struct runtime_machine runtime;
-    json_t *former_exit; // exit.json of a machine that has migrated away and is returning, or NULL
     uv_loop_t loop;
     uv_signal_t signals[MACHINE_SIGNALS];
     uv_timer_t log_timer;

@@ -195,7 +195,7 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     if (!r)
         r = saved_machine_read(request->runtime_dir, name, &config, err);
     // The machine's process checks this again, when no other process can start the machine. But by
-    // then the logs of the last run are gone.
+    // then the logs of the previous run are gone.
     if (!r && !request->force)
         r = saved_migration_check(request->runtime_dir, name, err);
     if (!r && request->offline && config.temporary)

@@ -573,21 +573,12 @@ static void close_handle(uv_handle_t *handle, void *opaque)
         uv_close(handle, NULL);
 }
 
-// After a failed return, this host still knows where the machine has migrated.
-static bool process_restore_former_exit(const struct process *p)
-{
-    return p->former_exit && p->runtime.fd >= 0 &&
-           runtime_machine_write_exit(&p->runtime, p->former_exit, &(struct error){0}) == 0;
-}
-
 // Cleans up in reverse order. Members that process_start() didn't get to are NULL.
 // Returns false if the file of --report is missing.
 static bool process_clean_up(struct process *p, enum supervisor_report end)
 {
     bool is_temporary = p->config->temporary && end != SUPERVISOR_ELSEWHERE;
     bool has_arrived_offline = p->request->offline && p->request->incoming;
-    bool forget = (end == SUPERVISOR_NOT_STARTED && !process_may_return(p)) || is_temporary ||
-                  has_arrived_offline;
     p->ending = true; // signals can still arrive
     foreground_stop(p->foreground);
     // The threads of a migration call into the loop and the machine, so they end first.
@@ -638,10 +629,10 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
         close(p->machine_lock);
     if (p->way_in >= 0)
         close(p->way_in);
-    if (end == SUPERVISOR_NOT_STARTED && process_restore_former_exit(p))
-        forget = false;
-    json_decref(p->former_exit);
-    runtime_machine_release(&p->dir, &p->runtime, forget);
+    if (end == SUPERVISOR_NOT_STARTED && !process_may_return(p))
+        runtime_machine_undo_claim(&p->dir, &p->runtime);
+    else
+        runtime_machine_release(&p->dir, &p->runtime, is_temporary || has_arrived_offline);
     runtime_dir_close(&p->dir);
     // Clients learn of the end only now, when nothing of the machine is left.
     guest_hub_finish(guest_hub);

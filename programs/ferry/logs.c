@@ -16,7 +16,7 @@
 
 struct logs_options {
     struct common_options common;
-    bool vmm, console, follow;
+    bool vmm, console, follow, previous;
     uint64_t tail; // UINT64_MAX: all lines
     uint64_t printed_bytes;
     struct guest_text text;
@@ -28,6 +28,9 @@ static const struct option_spec options[] = {
                 "print the console's output also if the machine has a command", .excludes = "vmm"),
     FLAG_OPTION("follow", struct logs_options, follow, "keep printing until the machine ends",
                 .letter = 'f'),
+    FLAG_OPTION("previous", struct logs_options, previous,
+                "print the log of the run before the machine's last start", .letter = 'p',
+                .excludes = "follow"),
     NUMBER_OPTION("tail", "N", struct logs_options, tail,
                   "print only the last N lines, and then what --follow adds", .letter = 'n'),
     OPTIONS_RUNTIME_DIR,
@@ -59,12 +62,16 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
                      struct error *err)
 {
     struct logs_options *o = opaque;
-    auto_close int command = o->vmm || o->console ? -1 : command_record_open(dir, name);
+    auto_close int command = -1;
+    if (!o->vmm && !o->console)
+        command =
+            o->previous ? command_record_open_previous(dir, name) : command_record_open(dir, name);
     // Before the command's start, only the console says what is happening.
     const bool has_command =
         command_record_has_started(command) || (o->follow && command_record_is_busy(command));
     const struct machine_log_request request = {.vmm = o->vmm,
                                                 .command = has_command,
+                                                .previous = o->previous,
                                                 .follow = o->follow,
                                                 .tail = o->tail,
                                                 .print = logs_print,
@@ -99,14 +106,16 @@ static int logs_elsewhere(int fd, void *opaque, struct error *err)
     }
     guest_text_end(&o->text, stdout);
     close(fd);
+    if (!r && o->previous && o->tail && !o->printed_bytes)
+        fprintf(stderr, "note: the machine's host has no output of a previous run\n");
     return r;
 }
 
 static int logs_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct logs_options *o = opaque;
-    json_t *question =
-        json_pack("{s:s, s:b}", "what", o->vmm ? "vmm-log" : "log", "follow", o->follow);
+    json_t *question = json_pack("{s:s+, s:b}", "what", o->previous ? "previous-" : "",
+                                 o->vmm ? "vmm-log" : "log", "follow", o->follow);
     if (o->tail != UINT64_MAX)
         json_object_set_new(question, "tail", json_integer((json_int_t)o->tail));
     return vm_follow(&o->common, name, question, logs_here, logs_elsewhere, opaque, err);
@@ -116,9 +125,9 @@ const struct subcommand command_logs = {
     .name = "logs",
     .arguments = "NAME",
     .summary = "prints the output of a machine's command, or of its console",
-    .details = "A machine keeps the newest 2 to 4 MiB of each.",
+    .details = "A machine keeps the newest 2 to 4 MiB of each, also for its previous run.",
     .examples = "ferry logs web --follow --tail 20\n"
-                "ferry logs web --vmm\n",
+                "ferry logs web --previous --vmm\n",
     .options = options,
     OPTION_VALUES(struct logs_options, .tail = UINT64_MAX),
     .machines = &(const struct machine_command){.here = logs_here, .in_cluster = logs_in_cluster},

@@ -25,6 +25,7 @@
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/table.h"
+#include "vmm/recorded_process.h"
 
 // A busy host may be slow. A machine that takes longer than this is shown as hanging.
 enum { ANSWER_MS = 5000 };
@@ -137,6 +138,23 @@ static int visit_saved(const char *name, void *opaque)
                                                                           : "incomplete";
     json_array_append_new(o->list, json_pack("{s:s, s:s}", "name", name, "state", state));
     return 0;
+}
+
+// Machines run on if their runtime directory is deleted.
+static void ps_add_unreachable(const struct runtime_dir *dir, json_t *list)
+{
+    json_auto_t *machines = recorded_process_list_unreachable(dir);
+    const char *name;
+    json_t *pid;
+    json_object_foreach (machines, name, pid) {
+        json_auto_t *row = json_pack("{s:s, s:s, s:s, s:O}", "name", name, "state", "unreachable",
+                                     "reason", "runtime files deleted", "pid", pid);
+        json_t *listed = json_list_find(list, "name", name);
+        if (strcmp(json_field_text(listed, "state"), "ended") == 0)
+            json_object_update(listed, row);
+        else
+            json_array_append(list, row);
+    }
 }
 
 // A machine that has migrated away is listed for as long as this host forwards to it.
@@ -284,7 +302,7 @@ static void ps_add_row(struct table *table, const json_t *machine)
 {
     char memory[32] = "-", uptime[32] = "-", state[112], carried[FORWARDING_TEXT_SIZE];
     const char *reason = explain_state(machine, state, sizeof(state));
-    bool runs = json_object_get(machine, "pid") != NULL;
+    bool runs = json_object_get(machine, "memory") != NULL;
     if (runs) {
         units_format_size(output_number_of(machine, "memory"), memory, sizeof(memory));
         format_uptime((json_int_t)output_number_of(machine, "uptime_ms"), uptime, sizeof(uptime));
@@ -294,7 +312,8 @@ static void ps_add_row(struct table *table, const json_t *machine)
     table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "cpus"));
     table_add(table, "%s", memory);
     table_add(table, "%s", uptime);
-    table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "pid"));
+    table_add(table, json_object_get(machine, "pid") ? "%" PRIu64 : "-",
+              output_number_of(machine, "pid"));
     if (json_is_true(json_object_get(machine, "outdated")))
         table_add(table, "%.20s (old)", output_text_of(machine, "version"));
     else
@@ -384,6 +403,8 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
         r = saved_machine_list(o->common.runtime_dir, visit_saved, o, err);
     if (!r)
         agent_access_add_addresses(&dir, o->list);
+    if (!r)
+        ps_add_unreachable(&dir, o->list);
     if (!r && !o->quiet)
         ps_add_forwarding(&dir, o->list);
     if (!r && !o->quiet)

@@ -9,6 +9,7 @@
 #include "base/units.h"
 #include "cluster/records/tombstones.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/machine_client.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
@@ -190,7 +191,8 @@ static int rm_end_forwarding(const char *directory, const char *name, struct err
 static bool rm_is_gone(const struct runtime_dir *dir, const char *runtime_dir, const char *name)
 {
     return runtime_dir_is_alive(dir, name) == -ENOENT &&
-           !saved_machine_has_directory(runtime_dir, name);
+           !saved_machine_has_directory(runtime_dir, name) &&
+           machine_client_refuse_unreachable(dir, name, &(struct error){0}) == 0;
 }
 
 // Whatever refuses the removal must do so while the machine still runs.
@@ -200,7 +202,11 @@ static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o,
     // A refused migration tells its user to remove the machine, while the receiver is still ending.
     if (!o->force && runtime_dir_await_receiver(dir, name, err) != 0)
         return -err->code;
-    const bool is_running = runtime_dir_is_alive(dir, name) == 1;
+    struct error why = {0};
+    const bool is_running = runtime_dir_is_alive(dir, name) == 1 ||
+                            machine_client_refuse_unreachable(dir, name, &why) != 0;
+    if (why.code && !o->force)
+        return error_set(err, why.code, "%s", why.message);
     if (is_running && !o->force)
         return error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
     int r = rm_confirm(o, name, is_running, err);

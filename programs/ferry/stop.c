@@ -1,6 +1,7 @@
 // ferry stop
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/array.h"
 #include "base/clock.h"
@@ -58,6 +59,15 @@ uint64_t stop_timeout(const struct vm_options *o)
     return o->timeout == VM_TIMEOUT_UNSET ? 30 * NSEC_PER_SEC : o->timeout;
 }
 
+// Whether the machine is paused until its host has space for a disk. It then continues by itself.
+static bool stop_waits_for_space(const struct runtime_dir *dir, const char *name)
+{
+    json_auto_t *summary = NULL;
+    machine_client_call(dir, name, "query", &summary, &(struct error){0});
+    return strcmp(output_text_of(summary, "state"), "paused") == 0 &&
+           json_object_get(summary, "waits_for");
+}
+
 int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
                  uint64_t timeout_ns, const char **how, struct error *err)
 {
@@ -66,12 +76,18 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
     // The machine has ended, but would be started again.
     if (r == -ESRCH && saved_machine_stop_restarts(runtime_dir, name))
         return 0;
-    if (r)
+    if (r && (r != -EREMOTEIO || !stop_waits_for_space(dir, name)))
         return r;
+    *err = (struct error){0};
     // The process also ends if a migration moves the machine before its guest has shut down.
     if (press_until_end(dir, name, timeout_ns))
         return machine_client_has_migrated(dir, name, err) ? -err->code : 0;
     *how = "killed"; // the guest didn't react to its power button
+    if (stop_waits_for_space(dir, name))
+        fprintf(stderr,
+                "warning: '%s' couldn't shut down, because this host has no space for its disk: "
+                "the guest's waiting writes are lost, as at a power failure\n",
+                name);
     return kill_machine(dir, name, err);
 }
 

@@ -103,7 +103,8 @@ const struct subcommand command_why = {
     .summary = "says what slows a machine down, and what to do about it",
     .details =
         "The command compares the machine with the other machines on its host. The most "
-        "important reason comes first.\n"
+        "important reason comes first. After a restart, the last line says how the previous run "
+        "has ended.\n"
         "For a cluster's machine whose disks are on a lost host, it names the newest backup.",
     .examples = "ferry why web\n",
     .options = options,

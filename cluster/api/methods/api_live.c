@@ -153,6 +153,7 @@ int api_vm_log(struct api_call *call)
 {
     const struct machine_entry *entry = live_find_machine(call);
     bool vmm = json_is_true(json_object_get(call->params, "vmm"));
+    bool previous = json_is_true(json_object_get(call->params, "previous"));
     size_t length;
     if (!entry)
         return -call->err.code;
@@ -160,7 +161,8 @@ int api_vm_log(struct api_call *call)
         return error_set(&call->err, EPERM,
                          "tenants can't read this log, because it contains details of the host");
     int fd = reach_logs(call, entry,
-                        json_pack("{s:s, s:I}", "what", vmm ? "vmm-log" : "log", "tail",
+                        json_pack("{s:s+, s:I}", "what", previous ? "previous-" : "",
+                                  vmm ? "vmm-log" : "log", "tail",
                                   (json_int_t)api_number(call, "tail", LOG_LINES)));
     if (fd < 0)
         return fd;

@@ -141,7 +141,9 @@ static const struct api_method_entry *stream_find_method(const json_t *question)
     static const char *const methods[][2] = {
         {"console", "vm.console.connect"},
         {"log", "vm.log"},
-        {"vmm-log", "vm.why"}, // both reveal details of the host
+        {"previous-log", "vm.log"},
+        {"vmm-log", "vm.why"}, // all three reveal details of the host
+        {"previous-vmm-log", "vm.why"},
         {"why", "vm.why"},
         {"migration", "arrival.show"},
         {"control", "vm.show"}, // for "control" and "disk", the control proxy checks each request

@@ -23,11 +23,12 @@ static int stream_program_print(void *opaque, const char *bytes, size_t length)
     return fwrite(bytes, 1, length, stdout) == length && fflush(stdout) == 0 ? 0 : -errno;
 }
 
-static int stream_program_log(const struct runtime_dir *dir, const char *machine, bool vmm,
+static int stream_program_log(const struct runtime_dir *dir, const char *machine, const char *what,
                               const json_t *request, struct error *err)
 {
     const struct machine_log_request log = {
-        .vmm = vmm,
+        .vmm = strstr(what, "vmm-") != NULL,
+        .previous = strstr(what, "previous-") != NULL,
         .follow = json_is_true(json_object_get(request, "follow")),
         .tail = stream_program_number(request, "tail", UINT64_MAX),
         .print = stream_program_print};
@@ -71,7 +72,7 @@ int stream_program_run(const char *what, const char *machine, const char *reques
     else if (strcmp(what, "why") == 0)
         r = stream_program_why(&dir, machine, request, &err);
     else
-        r = stream_program_log(&dir, machine, strcmp(what, "vmm-log") == 0, request, &err);
+        r = stream_program_log(&dir, machine, what, request, &err);
     runtime_dir_close(&dir);
     return r ? STATUS_FAILED : STATUS_OK;
 }

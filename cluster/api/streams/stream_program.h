@@ -3,8 +3,8 @@
 // reading a log or calling a machine may hang, and because the caller may be hostile. It is part of
 // ferryd's executable, so the two always have the same version. Users never call it.
 //
-// WHAT is "log", "vmm-log", "why", "control" or "disk". MACHINE is a UUID. REQUEST is a JSON
-// object:
+// WHAT is "[previous-]log", "[previous-]vmm-log", "why", "control" or "disk". MACHINE is a UUID.
+// REQUEST is a JSON object:
 //
 //   runtime_dir                where the machine's directory is
 //   follow, tail, interval_ns  as in the caller's question

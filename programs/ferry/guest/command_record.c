@@ -108,12 +108,23 @@ void command_record_close(struct command_record *record)
 
 // ---- for other commands ----
 
-int command_record_open(const struct runtime_dir *dir, const char *name)
+static int command_record_open_file(const struct runtime_dir *dir, const char *name,
+                                    const char *file)
 {
     char path[PATH_MAX];
-    if (!name_is_valid(name) || runtime_dir_path(dir, name, RUNTIME_COMMAND_RECORD, path) != 0)
+    if (!name_is_valid(name) || runtime_dir_path(dir, name, file, path) != 0)
         return -ENOENT;
     return regular_file_open(AT_FDCWD, path);
+}
+
+int command_record_open(const struct runtime_dir *dir, const char *name)
+{
+    return command_record_open_file(dir, name, RUNTIME_COMMAND_RECORD);
+}
+
+int command_record_open_previous(const struct runtime_dir *dir, const char *name)
+{
+    return command_record_open_file(dir, name, RUNTIME_COMMAND_RECORD RUNTIME_PREVIOUS);
 }
 
 bool command_record_is_busy(int fd)

@@ -1,5 +1,5 @@
 // What a machine keeps of the command of `ferry run`, in its runtime directory. Like the console's
-// log, both files stay until the machine starts again or is removed.
+// log, both files become those of the previous run when the machine starts again.
 //
 //   command.json   {"command": [WORD...], "has_started": BOOL, "dropped_bytes": N,
 //                   "has_exited": BOOL, "exit_status": N}
@@ -33,6 +33,7 @@ void command_record_close(struct command_record *record);
 // Returns a descriptor of command.json, which stays readable after --rm, or a negative number. The
 // following functions accept both.
 int command_record_open(const struct runtime_dir *dir, const char *name);
+int command_record_open_previous(const struct runtime_dir *dir, const char *name);
 // Whether `ferry run` is still at work.
 bool command_record_is_busy(int fd);
 bool command_record_has_started(int fd);

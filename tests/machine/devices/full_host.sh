@@ -47,8 +47,8 @@ check "it can be reset" ferry reset three
 # The machine stays paused until its next attempt to write. Only then does the guest boot, and fill the disk again.
 waits_again() { [ "$(ferry logs --vmm three | grep -c "the machine is paused: there is no space")" = 2 ]; }
 check "and waits again" await waits_again
-says "a paused guest can't shut down" 1 "*can't press the power button: there is no space for disk*" ferry stop three
-check "but it can be killed" ferry kill three
+says "ferry stop ends it after the timeout" 0 "*couldn't shut down, because this host has no space*three*killed*" \
+    ferry stop three --timeout 100ms
 # A cluster's machine keeps its lease meanwhile.
 uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ab
 in_seconds() { echo $(($(sed 's/ .*//; s/\.//; s/$/0000000/' /proc/uptime) + $1 * 1000000000)); }
