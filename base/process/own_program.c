@@ -32,7 +32,7 @@ static bool own_program_is_installed(char *path, int length)
 
 int own_program_find(const char *name, const char *purpose, char path[PATH_MAX], struct error *err)
 {
-    static const char *const directories[] = {"", "../libexec/ferry/"};
+    static const char *const directories[] = {"", "../libexec/ferry/", "../../bin/"};
     char own[PATH_MAX];
     ssize_t n = readlink(PROGRAM_SELF, own, sizeof(own));
     const char *slash = n > 0 ? memrchr(own, '/', (size_t)n) : NULL;

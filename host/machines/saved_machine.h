@@ -7,6 +7,7 @@
 //   DIR/NAME/disks.json         the machine's part of the inventory of disks
 //                               (host/disks/inventory.h)
 //   DIR/NAME/kernel, initrd     the images that came with the machine from another host
+//   DIR/NAME/command            what each start runs (host/machines/saved_command.h)
 //   DIR/NAME/...                the machine's own files
 //
 // DIR is "machines" in the data directory (base/files/data_dir.h). If a runtime directory was

@@ -29,6 +29,7 @@
 #include "host/machines/incoming_files.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/networks/macvtap.h"
 #include "host/pools/incoming_volumes.h"
@@ -101,6 +102,9 @@ static bool wants_restart(const struct supervisor_task *task, enum supervisor_re
 {
     if (!task->restarts || end == SUPERVISOR_STOPPED || end == SUPERVISOR_ELSEWHERE)
         return false;
+    // A machine is killed when its command has ended, whatever the command's status is.
+    if (saved_command_has_succeeded(task->runtime_dir, task->config->name))
+        end = SUPERVISOR_POWERED_OFF;
     return restart_policy_follows_end(task->config->restart) &&
            (task->config->restart != RESTART_ON_FAILURE || end != SUPERVISOR_POWERED_OFF);
 }

@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/options.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry-machine/machine_process.h"
@@ -180,6 +181,28 @@ int machine_launch(struct machine_config *config, struct start_request *request,
 
 // ---- where the machine comes from ----
 
+// Starts a saved machine, and then the command that `ferry run --detach` has saved for it.
+static int machine_launch_with_command(struct machine_config *config, struct start_request *request,
+                                       struct error *err)
+{
+    struct saved_command command;
+    // A guest that continues from its memory doesn't boot, and may have run the command already.
+    if (request->no_command || request->offline || request->command || request->snapshot)
+        return machine_launch(config, request, err);
+    const int r = saved_command_read(request->runtime_dir, config->name, &command, err);
+    if (!r && command.arguments && !command.is_prepared)
+        fprintf(stderr,
+                "warning: '%s' boots without its command, because its first run has ended before "
+                "--setup and --in had finished\n",
+                config->name);
+    request->awaits_client = command.is_prepared;
+    saved_command_free(&command);
+    const int status = r ? STATUS_FAILED : machine_launch(config, request, err);
+    if (status != STATUS_OK || !request->awaits_client)
+        return status;
+    return saved_command_start(request->runtime_dir, config->name, err) ? STATUS_FAILED : STATUS_OK;
+}
+
 int machine_launch_saved(const char *name, struct start_request *request, struct error *err)
 {
     struct machine_config config;
@@ -201,7 +224,7 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     if (!r && request->offline && config.temporary)
         r = error_set(err, EINVAL,
                       "'%s' is removed when it ends (--rm), so it can't migrate offline", name);
-    int status = r ? STATUS_FAILED : machine_launch(&config, request, err);
+    int status = r ? STATUS_FAILED : machine_launch_with_command(&config, request, err);
     machine_config_free(&config);
     return status;
 }

@@ -150,6 +150,7 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
                                       .sandbox_off = machine_program_flag(document, "sandbox_off")};
     request->timeout_ns = json_field_number(document, "timeout_ns");
     request->awaits_client = machine_program_flag(document, "awaits_client");
+    request->no_command = machine_program_flag(document, "no_command");
     if (!request->command) {
         request->started = machine_program_on_started;
         request->opaque = parsed->answer;

@@ -6,9 +6,11 @@
 #include "base/files/standard_files.h"
 #include "base/sandbox/helper_process.h"
 #include "base/text/wrapped_text.h"
+#include "host/machines/saved_command.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/command_group.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/guest/run_command.h"
 #include "programs/ferry/text/complete.h"
 
 static const struct subcommand *const commands[] = {
@@ -129,6 +131,8 @@ static int main_run_command(int argc, char **argv)
         return help(argc - 1, argv + 1);
     if (strcmp(name, "__complete") == 0)
         return complete(commands, argc - 2, argv + 2);
+    if (strcmp(name, COMMAND_PROGRAM) == 0 && argc == 4)
+        return run_command_repeat(*argv[2] ? argv[2] : NULL, argv[3]);
     if (strcmp(name, "--version") == 0 || strcmp(name, "-v") == 0)
         name = "version";
     const struct subcommand *command = command_group_find("", commands, name);

@@ -13,6 +13,7 @@
 #include "base/units.h"
 #include "cluster/records/records.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/outgoing/migration_request.h"
 #include "host/snapshots/snapshot_transfer.h"
@@ -478,6 +479,11 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
                    : migrate_find_address(o, &way, err);
     if (r == 0 && !by_ssh)
         warn_of_settings(o, name, *client);
+    if (r == 0 && saved_command_exists(o->vm.common.runtime_dir, name))
+        fprintf(stderr,
+                "note: %s: its saved command stays on this host: a start on the target boots "
+                "without it\n",
+                name);
     if (r == 0 && !*client)
         r = migrate_open_stopped(dir, name, o, client, err);
     int pid_fd = *client ? (int)syscall(SYS_pidfd_open, control_client_peer_pid(*client), 0) : -1;

@@ -6,6 +6,7 @@
 #include "host/machines/machine_trial.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/command.h"
@@ -75,6 +76,11 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
     const bool is_alive = runtime_dir_is_alive(dir, name) == 1;
     int r = restart_check(dir, runtime_dir, name, is_alive, err);
+    if (!r && !o->no_command) {
+        struct saved_command command;
+        r = saved_command_read(runtime_dir, name, &command, err);
+        saved_command_free(&command);
+    }
     if (r)
         return r;
     if (is_alive)
@@ -92,7 +98,7 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
                 name);
     // Former hosts can't go on forwarding to a card whose ports or rules have changed.
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
-    r = start_machine(&o->common, name, err);
+    r = start_machine(&o->common, name, o->no_command, err);
     forwarding_text_note_loss(dir->path, name, former_hosts);
     return r && is_alive ? restart_fail_after_stop(dir, runtime_dir, name, err) : r;
 }
@@ -144,8 +150,11 @@ static int restart_run(const struct subcommand *command, void *values, struct er
                                restart_in_cluster, o);
 }
 
-static const struct option_spec options[] = {
-    VM_OPTION_WAIT, OPTION_STOP_TIMEOUT, OPTIONS_COMMON, {0}};
+static const struct option_spec options[] = {VM_OPTION_WAIT,
+                                             OPTION_STOP_TIMEOUT,
+                                             OPTION_NO_COMMAND(struct vm_options, no_command),
+                                             OPTIONS_COMMON,
+                                             {0}};
 const struct subcommand command_restart = {
     .name = "restart",
     .arguments = "NAME...",

@@ -203,9 +203,10 @@ static int check_restart(const struct run_options *o, struct error *err)
 {
     if (o->config.restart == RESTART_NO)
         return 0;
-    if (o->command.arguments || o->command.options.timeout_ns)
-        return error_set(err, EINVAL,
-                         "a command or --timeout ends the machine, so leave out --restart");
+    if (o->command.options.timeout_ns)
+        return error_set(err, EINVAL, "--timeout ends the machine, so leave out --restart");
+    if (o->command.arguments && !o->detach)
+        return error_set(err, EINVAL, "with a command, --restart needs --detach");
     if (o->config.temporary)
         return error_set(err, EINVAL,
                          "--rm removes the machine, so --restart can't start it again");
@@ -242,8 +243,8 @@ static int run_check_form(const struct subcommand *command, struct run_options *
 {
     static const char *const only_with[] = {"env", "env-file", "workdir",  "setup",
                                             "in",  "out",      "no-cache", NULL};
-    static const char *const only_without[] = {"restart", "debug-exit", NULL};
-    static const char *const only_detached[] = {"no-wait", "format", NULL};
+    static const char *const only_without[] = {"debug-exit", NULL};
+    static const char *const only_detached[] = {"no-wait", "format", "restart", NULL};
     *what = arguments[0];
     if (*what && arguments[1])
         o->command.arguments = arguments + 1;
@@ -511,12 +512,15 @@ static int run_with_command(struct run_options *o)
     struct error err = {0};
     o->command.options.image_digest = o->new_machine.image.digest;
     o->command.first_phase = run_first_phase(o);
+    o->command.runtime_dir = o->common.runtime_dir;
     o->command.format = o->common.format;
     o->command.no_wait = o->no_wait;
     o->cache.setup = o->command.setup;
     int status = o->detach ? background_begin(&o->command.ready, &err) : OPTIONS_GO;
     if (status != OPTIONS_GO) {
         new_machine_end(&o->new_machine, &o->config, !err.code);
+        if (status == STATUS_OK)
+            start_note_boot(o->config.restart);
         return err.code ? command_session_fail(&command_run, NULL, &err) : status;
     }
     status = STATUS_OK;
@@ -524,13 +528,14 @@ static int run_with_command(struct run_options *o)
         stop_signals_begin(o->command.options.timeout_ns, &err) != 0 ||
         (!o->command.no_cache &&
          boot_cache_look_up(&o->cache, &o->new_machine, &o->config, &err) != 0) ||
-        new_machine_create(&o->new_machine, &o->config, &err) != 0 || stop_signals_status())
+        new_machine_create(&o->new_machine, &o->config, &err) != 0 ||
+        run_command_save(&o->command, &o->config, &err) != 0 || stop_signals_status())
         status = command_session_fail(&command_run, NULL, &err);
     else if (run_start(o, true) != STATUS_OK)
         status = stop_signals_status() ?: STATUS_FERRY_FAILED;
     new_machine_end(&o->new_machine, &o->config, status == STATUS_OK);
     if (status == STATUS_OK)
-        status = run_command_finish(&o->command, &o->cache, o->common.runtime_dir, &o->config);
+        status = run_command_finish(&o->command, &o->cache, &o->config);
     boot_cache_close(&o->cache);
     return status;
 }
@@ -646,7 +651,8 @@ const struct subcommand command_run = {
                "A COMMAND runs as root or --user when cloud-init has finished, and the machine "
                "ends with it. Options may follow IMAGE, but all words after the command's first "
                "are its own. Output and exit status are the command's; with --detach, `ferry logs` "
-               "and `ferry wait` have them. -it without a command starts a shell, and ./PROGRAM is "
+               "and `ferry wait` have them, and each start runs the command again. -it without a "
+               "command starts a shell, and ./PROGRAM is "
                "copied into the guest. 123: the guest crashed or was reset. 124: the timeout. "
                "125: ferry failed. 126, 127: the command can't be executed, or was not found. 128 "
                "+ N: signal N.",

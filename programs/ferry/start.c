@@ -3,6 +3,7 @@
 #include <unistd.h>
 
 #include "host/machines/machine_spawn.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
 #include "programs/ferry/access/machine_access.h"
@@ -30,6 +31,7 @@ static const struct option_spec options[] = {
                 "start all machines whose --restart policy says so, and keep trying for an hour in "
                 "the background: for a service that runs at boot",
                 .scope = OPTION_HERE),
+    OPTION_NO_COMMAND(struct start_options, vm.no_command),
     OPTION_USE_ROOM(struct start_options, vm.use_room),
     OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
     VM_OPTION_WAIT,
@@ -64,7 +66,10 @@ static int start_saved(const struct start_options *o, const char *name, struct e
                                     .started = o->attach ? NULL : output_running,
                                     .opaque = &format,
                                     .force = o->force,
+                                    .no_command = o->vm.no_command,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
+    if (o->attach && !o->vm.no_command && saved_command_exists(request.runtime_dir, name))
+        fprintf(stderr, "note: with --attach, '%s' boots without its command\n", name);
     return !o->attach && saved_memory_find(request.runtime_dir, name) == SAVED_MEMORY_OWN_FILE
                ? start_from_memory(request.runtime_dir, name, format, err)
                : machine_spawn_saved(name, &request, err);
@@ -80,9 +85,12 @@ static int start_one(const struct start_options *o, const char *name,
     return status;
 }
 
-int start_machine(const struct common_options *common, const char *name, struct error *err)
+int start_machine(const struct common_options *common, const char *name, bool no_command,
+                  struct error *err)
 {
-    if (start_saved(&(struct start_options){.vm.common = *common}, name, err) == STATUS_OK)
+    const struct start_options options_of_start = {
+        .vm = {.common = *common, .no_command = no_command}};
+    if (start_saved(&options_of_start, name, err) == STATUS_OK)
         return 0;
     return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
 }
@@ -148,7 +156,8 @@ const struct subcommand command_start = {
     .hints = hints,
     .arguments = "NAME... | --at-boot",
     .summary = "starts machines that have ended",
-    .details = "A machine that `ferry run --name` started keeps its description until `ferry rm`.",
+    .details = "A machine that `ferry run --name` started keeps its description until `ferry rm`. "
+               "The command of `ferry run --detach` runs again.",
     .examples = "ferry start web db\n"
                 "ferry start web --attach\n",
     .options = options,

@@ -120,6 +120,9 @@ check "one that is on no host gets that error" grep -q "is on no host" "$work/ou
 
 on 1 vm stop web --wait >/dev/null
 check "its log is there after its end" answers "beat=" on 1 vm logs web
+on 1 vm start web --wait >/dev/null
+check "and as that of the previous run after a start" answers "beat=" on 1 vm logs web --previous
+check "also for the API" answers "beat=" on 1 api vm.log name=web previous=true
 on 1 vm delete web --wait >/dev/null
 check "a deletion is an event" await stream_has ".event == \"gone\" and .uuid == \"$uuid\""
 daemons_kill 2

@@ -39,7 +39,9 @@ class Guest:
         self.port, theirs = socket.socketpair()
         self.console, self.lock = None, threading.Lock()
         with theirs:
-            subprocess.Popen(["unshare", "-Urmunpf", "sh", "-ec", CONTAINER, sys.argv[1]], stdin=theirs, cwd=root)
+            self.container = subprocess.Popen(["unshare", "-Urmunpf", "--kill-child", "sh", "-ec", CONTAINER, sys.argv[1]],
+                                              stdin=theirs, cwd=root)
+        self.machine_pid = None
         threading.Thread(target=self.pass_output, daemon=True).start()
 
     def pass_output(self):
@@ -88,9 +90,14 @@ def follow(machine, guests):
         if not summary.get("guest_program") or not os.path.getsize(f"{machine}/console.log"):
             return
         with connect(f"{machine}/console.sock") as console:
-            if summary["uuid"] not in guests:
-                guests[summary["uuid"]] = Guest(summary["uuid"])
-            guests[summary["uuid"]].attach(console)
+            guest = guests.get(summary["uuid"])
+            if guest and guest.machine_pid != summary["pid"] and not os.path.exists(f"{machine}/console.earlier"):
+                guest.container.kill()  # the guest has booted again
+                guest.container.wait()
+                guest = None
+            guest = guests[summary["uuid"]] = guest or Guest(summary["uuid"])
+            guest.machine_pid = summary["pid"]
+            guest.attach(console)
 
 
 def main():

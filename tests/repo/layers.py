@@ -78,6 +78,7 @@ STARTS_PROGRAMS = {
     "host/images/verify/signature.c": "gpgv",
     "host/machines/supervisor.c": "MACHINE_PROGRAM",
     "host/diagnose/self_test.c": "qemu-img",
+    "host/machines/saved_command.c": "COMMAND_PROGRAM",
     "host/snapshots/snapshot_export.c": "tar",
     "host/snapshots/disk_export.c": "qemu-img",
     "host/networks/network_dns.c": "dnsmasq",
@@ -212,6 +213,7 @@ REMOVES_FILES = {
     "cluster/store/wal/": "the store's log",
     "vmm/helpers/helper_user_net.c": "a socket",
     "vmm/runtime_dir.c": "sockets, locks and logs",
+    "vmm/runtime_facts.c": "cached facts",
     "vmm/sched/cpu_cgroup.c": "control groups",
 }
 # Only vmm/config/ knows the members of a description's JSON. These keys are in no call of another file, unless that file has
@@ -265,7 +267,7 @@ OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
 # The beginning of a list of arguments for one of ferry's programs. The group is the first argument.
 OWN_ARGUMENTS = re.compile(rf'\{{(?:\(char \*\))?(?:\w*{OWN_PROGRAM}|"ferryd?"),\s*(?:\(char \*\))?([^,\s]+),[^;]*\bNULL\}}')
 OWN_MACHINE = re.compile(r"\bmachine_program_find\b|\bmachines->program\b")
-ENTRY = re.compile(r"\b(?:MACHINE|WORKER|STREAM|HEARTBEAT)_PROGRAM\b")
+ENTRY = re.compile(r"\b(?:MACHINE|WORKER|STREAM|HEARTBEAT|COMMAND)_PROGRAM\b")
 
 def layer_of(folder):
     """The most exact entry of LAYERS for a folder, or None for what is no layer (guest/, tests/)."""

@@ -20,7 +20,7 @@ def check(what, faults):
 def main():
     page = (ROOT / PAGE).read_text(encoding="utf-8")
     cells = re.findall(r"^\| ([^|]*) \|", page.partition("### Other people's programs")[0], re.M)
-    listed = {name for cell in cells for name in re.findall(r"`(?:ferryd (?=__))?([^`]+)`", cell)}
+    listed = {name for cell in cells for name in re.findall(r"`(?:ferryd? (?=__))?([^`]+)`", cell)}
     found = dict(WITHOUT_NAME)
     for name, text in sources("*.[ch]"):
         found |= {"".join(groups): name for groups in NAMED.findall(text)}

@@ -17,6 +17,7 @@ struct vm_options {
     bool shows;       // vm_await_state() shows what the machine waits for
     bool or_paused;   // a paused machine counts as running
     uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: a minute
+    bool no_command;  // for a machine of this host: boot without its saved command
 };
 #define VM_TIMEOUT_UNSET UINT64_MAX
 

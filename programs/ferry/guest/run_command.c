@@ -5,6 +5,7 @@
 
 #include "base/cleanup.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/guest/background.h"
@@ -13,6 +14,7 @@
 #include "programs/ferry/guest/guest_boot.h"
 #include "programs/ferry/guest/stop_signals.h"
 #include "programs/ferry/text/output.h"
+#include "vmm/recorded_process.h"
 
 enum {
     FLUSH_MS = 300000,
@@ -45,6 +47,37 @@ int run_command_reboot_at_panic(struct machine_config *config, struct error *err
     return 0;
 }
 
+// ---- the saved command ----
+
+static bool run_has_preparation(const struct run_command *command)
+{
+    return *command->setup || command->files.inputs.count;
+}
+
+static int run_write_command(struct run_command *command, const char *name, bool is_prepared,
+                             struct error *err)
+{
+    struct command_options *options = &command->options;
+    const struct saved_command saved = {.arguments = (const char **)command->arguments,
+                                        .environment = options->environment,
+                                        .user = options->user,
+                                        .directory = options->directory,
+                                        .interactive = options->interactive,
+                                        .terminal = options->terminal,
+                                        .is_prepared = is_prepared,
+                                        .timeout_ns = options->timeout_ns};
+    return saved_command_write(command->runtime_dir, name, &saved, err);
+}
+
+int run_command_save(struct run_command *command, const struct machine_config *config,
+                     struct error *err)
+{
+    command->is_saved = command->options.is_in_background && !config->temporary;
+    if (!command->is_saved)
+        return 0;
+    return run_write_command(command, config->name, !run_has_preparation(command), err);
+}
+
 // ---- the machine's end ----
 
 static bool run_keeps_data(const struct machine_config *config)
@@ -67,14 +100,17 @@ static bool run_flush_disks(struct guest_client *client)
     return false;
 }
 
-// `client` may be NULL. Prints a warning if the machine may still run.
-static void run_end_machine(struct guest_client *client, const struct runtime_dir *dir,
+// `client` may be NULL. `process` is a pidfd of the machine, or -1: after a restart, the name
+// belongs to another process. Prints a warning if the machine may still run.
+static void run_end_machine(struct guest_client *client, int process, const struct runtime_dir *dir,
                             const char *runtime_dir, const struct machine_config *config)
 {
     struct error err = {0};
     const char *name = config->name;
     bool has_ended = client && guest_client_kill_machine(client, END_MS);
     const bool has_migrated = client && guest_client_state(client).has_migrated;
+    if (!has_migrated && process >= 0 && !recorded_process_outlasts(process, 0))
+        has_ended = true;
     if (!has_ended && !has_migrated) {
         machine_client_call(dir, name, "kill", NULL, &err);
         has_ended = machine_client_await_end(dir, name, END_MS);
@@ -193,6 +229,8 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
         r = guest_access_confine(&(struct common_options){0}, CALLS_FILES | CALLS_SOCKETS, &err);
     if (!r)
         r = run_prepare_files(client, command, &err);
+    if (!r && command->is_saved && run_has_preparation(command))
+        r = run_write_command(command, config->name, true, &err);
     const bool has_run = r == 0;
     // Without a start, the log shows only errors that the user hasn't seen.
     if (has_run || command->no_wait)
@@ -212,8 +250,9 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
 }
 
 int run_command_finish(struct run_command *command, struct boot_cache *cache,
-                       const char *runtime_dir, const struct machine_config *config)
+                       const struct machine_config *config)
 {
+    const char *runtime_dir = command->runtime_dir;
     struct guest_client *client = NULL;
     struct command_record record = {0};
     struct runtime_dir dir;
@@ -221,14 +260,67 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
     if (runtime_dir_open(&dir, runtime_dir, &err) != 0)
         return command_session_fail(&command_run, NULL, &err);
     // The machine's directory lasts at least until the first client has connected.
+    auto_close int process = machine_client_open_process(&dir, config->name, NULL);
     const int recorded =
         command_record_create(&record, &dir, config->name, command->arguments, &err);
     const int status = guest_client_open(&client, &dir, config->name, &err) == 0 && !recorded
                            ? run_in_guest(client, command, &record, cache, &dir, config)
                            : command_session_fail(&command_run, NULL, &err);
-    run_end_machine(client, &dir, runtime_dir, config);
+    // The user sees this failure, so no restart policy should start the machine again.
+    if (command->is_saved && command->ready >= 0 && recorded_process_outlasts(process, 0))
+        machine_client_call(&dir, config->name, "kill", NULL, &err);
+    run_end_machine(client, process, &dir, runtime_dir, config);
     command_record_close(&record);
     guest_client_close(client);
     runtime_dir_close(&dir);
     return status;
+}
+
+// ---- a later start ----
+
+// `command` borrows the strings of `saved`. --setup, --in, --out and --report are only for the
+// first run.
+static void run_load_command(struct run_command *command, const struct saved_command *saved)
+{
+    *command = (struct run_command){.arguments = (char **)saved->arguments,
+                                    .options = {.user = saved->user,
+                                                .directory = saved->directory,
+                                                .interactive = saved->interactive,
+                                                .terminal = saved->terminal,
+                                                .is_in_background = true},
+                                    .no_wait = true};
+    for (unsigned i = 0; i < COMMAND_VARIABLES_LIMIT && saved->environment[i]; i++)
+        command->options.environment[i] = saved->environment[i];
+}
+
+static int run_repeat_saved(const struct saved_command *saved, const char *runtime_dir,
+                            const struct machine_config *config, struct error *err)
+{
+    struct run_command command;
+    run_load_command(&command, saved);
+    command.runtime_dir = runtime_dir;
+    command.first_phase = config->kernel ? START_KERNEL : START_FIRMWARE;
+    const int status = background_begin(&command.ready, err);
+    if (status != OPTIONS_GO)
+        return status;
+    const int r = stop_signals_begin(saved->timeout_ns, err);
+    return r ? r : run_command_finish(&command, &(struct boot_cache){0}, config);
+}
+
+int run_command_repeat(const char *runtime_dir, const char *name)
+{
+    struct error err = {0};
+    struct saved_command saved;
+    auto_config struct machine_config config = {0};
+    int r = saved_command_read(runtime_dir, name, &saved, &err);
+    if (!r && !saved.arguments)
+        r = error_set(&err, ENOENT, "'%s' has no command", name);
+    if (!r)
+        r = machine_config_reset(&config, CONFIG_ALL, &err);
+    if (!r)
+        r = saved_machine_read(runtime_dir, name, &config, &err);
+    if (!r)
+        r = run_repeat_saved(&saved, runtime_dir, &config, &err);
+    saved_command_free(&saved);
+    return r < 0 ? command_fail(&command_run, &err) : r;
 }

@@ -8,16 +8,18 @@
 enum { RUN_SETUP_LIMIT = 32 };
 
 struct run_command {
-    char **arguments; // NULL: there is no command
+    char **arguments;        // NULL: there is no command
+    const char *runtime_dir; // the option; may be NULL
     struct command_options options;
     struct run_files files;
     const char *setup[RUN_SETUP_LIMIT + 1]; // scripts; ends with NULL
     bool no_cache;
     enum start_phase first_phase;
     // With options.is_in_background:
-    int ready;    // from background_begin()
-    int format;   // in which the machine's name is printed
-    bool no_wait; // the user's process ends before the boot
+    int ready;     // from background_begin()
+    int format;    // in which the machine's name is printed
+    bool no_wait;  // the user's process ends before the boot
+    bool is_saved; // each start repeats the command; set by run_command_save()
 };
 
 // `type` is the struct with the command's values, and `member` its struct run_command.
@@ -34,8 +36,14 @@ int run_command_add_setup(void *command, const char *script, struct error *err);
 // A Linux kernel of the user's may lack the pvpanic driver, and would hang after a panic. Makes it
 // reboot instead, which ends the command. Returns 0 or -errno with a message.
 int run_command_reboot_at_panic(struct machine_config *config, struct error *err);
+// Saves a command in the background for later starts, unless the machine is temporary. Call it when
+// the machine has its data directory. Returns 0 or -errno with a message.
+int run_command_save(struct run_command *command, const struct machine_config *config,
+                     struct error *err);
 // Runs the command in a machine that has just started, and ends the machine, wherever it is by
 // then. Call run_files_open() and stop_signals_begin() before the start. Prints errors, and returns
 // the exit status.
 int run_command_finish(struct run_command *command, struct boot_cache *cache,
-                       const char *runtime_dir, const struct machine_config *config);
+                       const struct machine_config *config);
+// COMMAND_PROGRAM of host/machines/saved_command.h. Prints errors, and returns the exit status.
+int run_command_repeat(const char *runtime_dir, const char *name);

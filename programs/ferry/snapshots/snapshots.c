@@ -174,7 +174,7 @@ int snapshots_clone(const struct subcommand *command, const struct common_option
         output_name(name, "stopped", common->format);
         return STATUS_OK;
     }
-    int status = start_machine(common, name, &err) ? command_fail(command, &err) : STATUS_OK;
+    int status = start_machine(common, name, false, &err) ? command_fail(command, &err) : STATUS_OK;
     if (status != STATUS_OK)
         snapshots_undo_clone(command, common->runtime_dir, name);
     return status;

@@ -43,7 +43,7 @@ require "a machine starts from the image" ferry run mine ${command_image#tiny} -
 check "and gets its own machine ID" grep -aq /etc/machine-id "$(ferry inspect copy | jq -r '.disks[1].path')"
 says "a running machine can be committed" 0 "*other" ferry commit copy other
 
-require "the first machine starts again" ferry start job
+require "the first machine starts again" ferry start job --no-command
 says "without its command" 0 null sh -c "ferry ps --format json | jq '.[] | select(.name == \"job\") | .command'"
 check "rm -f removes running machines, and ignores missing ones" ferry rm -f job long copy nobody
 says "so none is left" 0 "" ferry ps -aq

@@ -1,0 +1,164 @@
+#include "host/machines/saved_command.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+#include "base/files/regular_file.h"
+#include "base/files/whole_file.h"
+#include "base/process/own_program.h"
+#include "base/process/run_program.h"
+#include "base/units.h"
+#include "host/machines/machine_kill.h"
+#include "host/machines/saved_machine.h"
+
+#define FIRST_ENTRY "format=1"
+enum { FILE_LIMIT = 32 << 20 };
+
+// ---- the file ----
+
+static void saved_command_print(FILE *stream, const char *key, const char *value)
+{
+    if (value)
+        fprintf(stream, "%s=%s%c", key, value, 0);
+}
+
+int saved_command_write(const char *runtime_dir, const char *name,
+                        const struct saved_command *command, struct error *err)
+{
+    char path[PATH_MAX];
+    struct whole_file file;
+    int r = saved_machine_path(runtime_dir, name, SAVED_COMMAND_FILE, path, err);
+    if (!r)
+        r = whole_file_open(&file, path, err);
+    if (r)
+        return error_prefix(err, "saving the command");
+    fprintf(file.stream, FIRST_ENTRY "%c", 0);
+    for (const char **argument = command->arguments; *argument; argument++)
+        saved_command_print(file.stream, "argument", *argument);
+    for (const char **variable = command->environment; *variable; variable++)
+        saved_command_print(file.stream, "variable", *variable);
+    saved_command_print(file.stream, "user", command->user);
+    saved_command_print(file.stream, "directory", command->directory);
+    saved_command_print(file.stream, "interactive", command->interactive ? "yes" : NULL);
+    saved_command_print(file.stream, "terminal", command->terminal ? "yes" : NULL);
+    saved_command_print(file.stream, "prepared", command->is_prepared ? "yes" : NULL);
+    fprintf(file.stream, "timeout_ns=%" PRIu64 "%c", command->timeout_ns, 0);
+    return whole_file_end(&file, 0, err) ? error_prefix(err, "saving the command") : 0;
+}
+
+bool saved_command_exists(const char *runtime_dir, const char *name)
+{
+    char path[PATH_MAX];
+    return saved_machine_path(runtime_dir, name, SAVED_COMMAND_FILE, path, NULL) == 0 &&
+           access(path, F_OK) == 0;
+}
+
+// Splits command->text, which has `length` bytes. Returns 0, -EINVAL or -ENOMEM.
+static int saved_command_parse(struct saved_command *command, size_t length)
+{
+    size_t entries = 0, arguments = 0, variables = 0;
+    if (strcmp(command->text, FIRST_ENTRY) != 0 || command->text[length - 1])
+        return -EINVAL;
+    for (size_t i = 0; i < length; i++)
+        entries += !command->text[i];
+    command->arguments = calloc(entries + 1, sizeof(char *));
+    command->environment = calloc(entries + 1, sizeof(char *));
+    if (!command->arguments || !command->environment)
+        return -ENOMEM;
+    for (char *next = command->text; next < command->text + length;) {
+        char *value = next;
+        next += strlen(next) + 1;
+        const char *key = strsep(&value, "=");
+        if (!value)
+            return -EINVAL;
+        if (strcmp(key, "argument") == 0)
+            command->arguments[arguments++] = value;
+        else if (strcmp(key, "variable") == 0)
+            command->environment[variables++] = value;
+        else if (strcmp(key, "user") == 0)
+            command->user = value;
+        else if (strcmp(key, "directory") == 0)
+            command->directory = value;
+        else if (strcmp(key, "timeout_ns") == 0) // the last entry, so the file is complete
+            return arguments && !units_parse_number(value, INT64_MAX, &command->timeout_ns)
+                       ? 0
+                       : -EINVAL;
+        command->interactive |= strcmp(key, "interactive") == 0;
+        command->terminal |= strcmp(key, "terminal") == 0;
+        command->is_prepared |= strcmp(key, "prepared") == 0;
+    }
+    return -EINVAL;
+}
+
+int saved_command_read(const char *runtime_dir, const char *name, struct saved_command *command,
+                       struct error *err)
+{
+    char path[PATH_MAX];
+    size_t length = 0;
+    *command = (struct saved_command){0};
+    int r = saved_machine_path(runtime_dir, name, SAVED_COMMAND_FILE, path, err);
+    if (r)
+        return r;
+    auto_close int fd = regular_file_open(AT_FDCWD, path);
+    if (fd == -ENOENT)
+        return 0;
+    r = fd < 0 ? fd : bounded_read(fd, FILE_LIMIT, &command->text, &length);
+    if (!r)
+        r = saved_command_parse(command, length);
+    if (r == -EINVAL)
+        return error_set(err, EINVAL,
+                         "the machine's command in '%s' is damaged, or not of " FIRST_ENTRY
+                         ": --no-command boots without it",
+                         path);
+    return r ? error_set_errno(err, -r, "reading the machine's command from '%s'", path) : 0;
+}
+
+void saved_command_free(struct saved_command *command)
+{
+    free(command->arguments);
+    free(command->environment);
+    free(command->text);
+    *command = (struct saved_command){0};
+}
+
+// ---- a run ----
+
+int saved_command_start(const char *runtime_dir, const char *name, struct error *err)
+{
+    char program[PATH_MAX];
+    struct runtime_dir dir;
+    // "" is the default runtime directory. A path instead would choose another data directory.
+    const char *const arguments[] = {program, COMMAND_PROGRAM, runtime_dir ?: "", name, NULL};
+    int r = own_program_find("ferry", "runs commands in machines", program, err);
+    if (!r)
+        r = run_program(arguments, "ferry", err);
+    if (!r)
+        return 0;
+    if (runtime_dir_open(&dir, runtime_dir, NULL) == 0) {
+        kill_machine(&dir, name, &(struct error){0});
+        runtime_dir_close(&dir);
+    }
+    return error_prefix(err, "starting the command of '%s' (--no-command boots without it)", name);
+}
+
+bool saved_command_has_succeeded(const char *runtime_dir, const char *name)
+{
+    char path[PATH_MAX];
+    struct runtime_dir dir;
+    if (runtime_dir_open(&dir, runtime_dir, NULL) != 0)
+        return false;
+    const int r = runtime_dir_path(&dir, name, RUNTIME_COMMAND_RECORD, path);
+    runtime_dir_close(&dir);
+    auto_close int fd = r ? r : regular_file_open(AT_FDCWD, path);
+    auto_free char *text = NULL;
+    if (fd < 0 || bounded_read(fd, FILE_LIMIT, &text, NULL) != 0)
+        return false;
+    json_auto_t *record = json_loads(text, 0, NULL);
+    const json_t *status = json_object_get(record, "exit_status");
+    return json_is_integer(status) && json_integer_value(status) == 0;
+}

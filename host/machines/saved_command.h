@@ -1,0 +1,43 @@
+// The command of `ferry run --detach`, which runs again at each start of its machine.
+//
+// The file "command" in the machine's data directory has entries KEY=VALUE that each end with a
+// zero byte, because arguments needn't be UTF-8. Variables are often secrets. So only the owner can
+// read the file, it is no part of the description, and no copy of the machine gets it.
+//
+// Functions that return an int return 0, or -errno with a message.
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+#include "vmm/runtime_dir.h"
+
+#define SAVED_COMMAND_FILE "command"
+// `ferry COMMAND_PROGRAM RUNTIME_DIR NAME` runs the saved command in a machine that has just
+// started. The program ends when a process in the background has connected to the machine.
+#define COMMAND_PROGRAM "__command"
+
+struct saved_command {
+    const char **arguments, **environment; // each ends with NULL
+    const char *user, *directory;          // may be NULL
+    bool interactive, terminal;
+    bool is_prepared;    // the results of --setup and --in are on the machine's disk
+    uint64_t timeout_ns; // for each run; 0: none
+    char *text;          // after saved_command_read(): the memory of the strings
+};
+
+// The machine's data directory must exist. `runtime_dir` is as for saved_machine_path().
+int saved_command_write(const char *runtime_dir, const char *name,
+                        const struct saved_command *command, struct error *err);
+bool saved_command_exists(const char *runtime_dir, const char *name);
+// Leaves `arguments` NULL if the machine has no command. Free `command` also after a failure.
+int saved_command_read(const char *runtime_dir, const char *name, struct saved_command *command,
+                       struct error *err);
+void saved_command_free(struct saved_command *command);
+
+// Starts COMMAND_PROGRAM for a machine that has started with `awaits_client`. Kills the machine if
+// that fails.
+int saved_command_start(const char *runtime_dir, const char *name, struct error *err);
+// Whether the command of the machine's last run has exited with the status 0.
+bool saved_command_has_succeeded(const char *runtime_dir, const char *name);

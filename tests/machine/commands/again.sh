@@ -1,0 +1,60 @@
+#!/bin/sh
+# test: quick kvm
+# The command of `ferry run -d` runs again at each start of its machine.
+. tests/lib/machine.sh
+. tests/lib/guest_program.sh
+start_guest_programs
+mkdir "$work/here" && cd "$work/here" || exit
+has_printed() { ferry logs "$1" | grep -q "$2"; }
+command_of() { ferry ps -a --format json | jq -c --arg name "$1" '.[] | select(.name == $name) | .command'; }
+counts='echo >>"$0"; n=$(wc -l <"$0")'
+
+# A value with a newline, and one that isn't UTF-8.
+SECRET=$(printf 'hush\nhush') BYTE=$(printf '\377')
+export SECRET BYTE
+require "a server runs" ferry run $command_image -d --name web -e SECRET -e BYTE -w /root/site \
+    sh -c "$counts"'; echo run $n $SECRET $PWD $(printf %s "$BYTE" | od -An -tx1); exec sleep 900' /root/web
+unset SECRET BYTE
+await has_printed web "run 1"
+require "it restarts" ferry restart web --timeout 10ms
+check "with its command, variables and directory" await has_printed web "run 2 hush hush /root/site ff"
+says "the output of the run before is kept" 0 "run 1 *" ferry logs --previous web
+check "inspect has no variable" sh -c '! ferry inspect web | grep hush'
+says "which only a private file has" 0 600 sh -c 'grep -rlD skip SECRET= "$FERRY_RUNTIME_DIR"/.[a-z]* | xargs stat -c %a'
+
+require "a restart can leave the command out" ferry restart web --timeout 10ms --no-command
+says "then there is none" 0 null command_of web
+require "a clone starts" ferry clone web --name twin
+ferry kill web twin >/dev/null
+require "and starts again" ferry start twin
+says "without the command" 0 null command_of twin
+require "the original starts" ferry start web
+check "with it" await has_printed web "run 3"
+truncate -s 30 "$FERRY_RUNTIME_DIR/.machines/web/command"
+says "a damaged command is refused" 1 "*is damaged*--no-command*" ferry restart web
+check "before the stop" is_state web running
+check "the machines can be removed" ferry rm -f --yes twin web
+
+require "a job fails twice" ferry run $command_image -d --name job --restart on-failure sh -c "$counts"'; echo try $n; [ $n = 3 ]' /root/job
+check "--restart repeats it" await has_printed job "try 3"
+says "until it succeeds" 0 "job: exited 0" ferry wait job
+has_supervisor() { pgrep -f "^$build/ferry-machine job" >/dev/null; }
+await not has_supervisor
+says "and no longer" 0 "ended try 3" echo "$(state job)" "$(ferry logs job)"
+require "ferry start runs it once more" sh -c 'ferry set job --restart no && ferry start job'
+says "and ferry wait has the new status" 1 "job: exited 1" ferry wait job
+
+echo input >file
+require "a command has an input" ferry run $command_image -d --name reader --in file cat file
+ferry wait reader >/dev/null
+rm file
+require "it starts again without that file" ferry start reader
+says "which is in the guest" 0 input ferry logs -f reader
+
+says "a script fails" 125 "*--setup 'false' has failed*" ferry run $command_image -d --name broken --restart always --setup false true
+says "a start says that it lacks the command" 0 "*boots without its command*" ferry start broken
+check "a command runs in the foreground" ferry run $command_image --name once true
+require "its machine starts" ferry start once
+says "without it" 0 null command_of once
+says "and takes no policy" 2 "*--restart needs --detach*" ferry run $command_image --restart always true
+finish
