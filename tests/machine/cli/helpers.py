@@ -48,7 +48,6 @@ KINDS = {
     "ferry-nbd-guard": Kind(capable=True),
     "ferry-net": Kind(2, capable=True),
     "ferry-ovf": Kind(own_user=True),
-    "ferry-passt": Kind(variables=("PATH",), capable=True),
     "ferry-ports": Kind(files=("/.relays",), capable=True),
     "ferry-qcow2": Kind(files=(".qcow2", "descriptors.so (deleted)"), own_user=True),
     "ferry-rbd": Kind(variables=("HOME", "CEPH_CONF"), capable=True),
