@@ -10,6 +10,7 @@
 
 #include "base/cleanup.h"
 #include "base/control/local_socket.h"
+#include "base/retry.h"
 #include "base/text/text_list.h"
 #include "devices/net/net_tap.h"
 #include "host/machines/forwarding.h"
@@ -27,6 +28,7 @@ struct trial_port {
     const char *address; // "" for all
     uint16_t number;
     bool is_tcp;
+    const char *interface; // "" for all
 };
 
 enum port_holding {
@@ -79,6 +81,7 @@ static int trial_bind(struct trial_port port, struct error *err)
 {
     struct port_forward one = {.first = port.number, .last = port.number};
     snprintf(one.address, sizeof(one.address), "%s", port.address);
+    snprintf(one.interface, sizeof(one.interface), "%s", port.interface);
     return port_forward_check_free(&one, port.is_tcp, err);
 }
 
@@ -101,7 +104,7 @@ static int trial_bind_other_addresses(const struct machine_trial *trial, struct 
         else
             inet_ntop(family, &((const struct sockaddr_in6 *)address)->sin6_addr, text,
                       sizeof(text));
-        const struct trial_port one = {text, port.number, port.is_tcp};
+        const struct trial_port one = {text, port.number, port.is_tcp, port.interface};
         if (trial_find_holding(trial, one) == PORT_NOT_HELD)
             r = trial_bind(one, err);
     }
@@ -132,12 +135,14 @@ static int trial_try_forward(const struct machine_trial *trial, const char *entr
         r = port_forward_check_allowed(&forward, is_tcp, err);
     if (r)
         return r;
-    if (!forward.first || (port_is_for_login(trial->login_port) &&
-                           port_forwards_find_ssh(entry) == trial->login_port))
+    if (!forward.first) // it names no ports, so only opening it can tell
+        return 1;
+    if (port_is_for_login(trial->login_port) && port_forwards_find_ssh(entry) == trial->login_port)
         return 0;
     bool is_free = true;
     for (unsigned number = forward.first; number <= forward.last && !r; number++) {
-        const struct trial_port port = {forward.address, (uint16_t)number, is_tcp};
+        const struct trial_port port = {forward.address, (uint16_t)number, is_tcp,
+                                        forward.interface};
         const enum port_holding holding = trial_find_holding(trial, port);
         if (holding == PORT_NOT_HELD)
             r = trial_bind(port, err);
@@ -181,6 +186,8 @@ int trial_try_ports(const struct machine_trial *trial, const struct net_config *
 
 // ---- sockets ----
 
+enum { SOCKET_RELEASE_MS = 2000, SOCKET_PAUSE_MS = 20 };
+
 static bool trial_socket_is_held(const struct machine_trial *trial, const char *path)
 {
     const struct machine_config *predecessor = machine_trial_local_predecessor(trial);
@@ -198,7 +205,11 @@ static bool trial_socket_is_held(const struct machine_trial *trial, const char *
 int trial_try_socket(const struct machine_trial *trial, const char *path, struct error *err)
 {
     struct error why = {0};
-    const int r = local_socket_check_path(path, &why);
+    int r = local_socket_check_path(path, &why);
+    // The helper of a machine that has just ended keeps its socket for a moment.
+    struct retry retry = retry_begin(SOCKET_RELEASE_MS, SOCKET_PAUSE_MS);
+    while (r == -EADDRINUSE && !trial->predecessor && retry_pause(&retry))
+        r = local_socket_check_path(path, &why);
     if (!r || (r == -EADDRINUSE && trial_socket_is_held(trial, path)))
         return 0;
     *err = why;
@@ -256,17 +267,29 @@ static int trial_open_held_tap(const struct net_config *net, int fds[MACHINE_NET
     return 1;
 }
 
-// The helper gets no ports, because it would accept clients, and hold the ports for a moment after
-// the trial.
+static int trial_discard_port(void *opaque, int fd, bool is_tcp, uint16_t guest_port)
+{
+    return 0;
+}
+
+// This process opens the free ports, and closes them at once. The helper gets none, because it
+// would accept clients, and hold the ports for a moment after the trial.
 static int trial_open_user_net(const struct machine_trial *trial, const struct net_config *net,
                                int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err)
 {
     struct net_config tried = *net; // borrows the strings
     auto_free char *forwards = NULL;
     tried.forwards = NULL;
-    int r = trial_try_ports(trial, net, &forwards, err);
+    // A named network's message also names the machine that has the port.
+    int r = machine_trial_local_predecessor(trial)
+                ? 0
+                : network_check_unpublished(net->forwards, "", err);
     if (!r)
+        r = trial_try_ports(trial, net, &forwards, err);
+    if (!r && forwards)
         r = network_check_unpublished(forwards, "", err);
+    if (!r && forwards)
+        r = port_forwards_open(forwards, trial_discard_port, NULL, err);
     return r ? r : machine_files_open_net(&tried, NULL, true, fds, err);
 }
 

@@ -466,8 +466,10 @@ static void machine_creation_load_secret(const struct process *p)
 }
 
 // A trial judges the disks by their own paths, before it turns to the staged files.
-static int machine_creation_try_disks(struct process *p, struct error *err)
+static int machine_creation_begin_trial(struct process *p, struct error *err)
 {
+    if (!p->request->trial->predecessor) // a port that stays in use fails when its card is opened
+        machine_creation_await_ports(p, &(struct error){0});
     const bool is_forced = !p->request->snapshot && p->config->force;
     int r = machine_creation_check_cluster_disks(p, is_forced, err);
     return r ? r : trial_prepare_disks(p->request->trial, p->config, err);
@@ -493,7 +495,7 @@ int machine_creation_machine(struct process *p, struct error *err)
     bool is_forced = p->request->snapshot && p->request->force;
     int taken = 0;
     if (trial) // it tries the addresses when it opens the cards
-        taken = machine_creation_try_disks(p, err);
+        taken = machine_creation_begin_trial(p, err);
     else if (!is_forced)
         taken = machine_files_check_macs(p->config, err);
     if (taken)

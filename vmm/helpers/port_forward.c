@@ -197,7 +197,7 @@ int port_forward_check_free(const struct port_forward *forward, bool tcp, struct
 int port_forward_check_allowed(const struct port_forward *forward, bool tcp, struct error *err)
 {
     const int code = port_forward_try_bind(forward, forward->first, tcp);
-    if (code != EADDRNOTAVAIL && code != EACCES)
+    if (code != EADDRNOTAVAIL && code != EACCES && code != ENODEV)
         return 0;
     return port_forward_explain(forward, forward->first, tcp, code, err);
 }

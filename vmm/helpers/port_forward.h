@@ -44,8 +44,8 @@ typedef int port_forward_taker(void *opaque, int fd, bool tcp, uint16_t guest_po
 // Returns 0, or -errno with a message for the first port that fails.
 int port_forwards_open(const char *forwards, port_forward_taker *take, void *opaque,
                        struct error *err);
-// Checks that the host has the address, and that this user may listen at the ports. Returns 0 or
-// -errno with a message.
+// Checks that the host has the address and the interface, and that this user may listen at the
+// ports. Returns 0 or -errno with a message.
 int port_forward_check_allowed(const struct port_forward *forward, bool tcp, struct error *err);
 // Returns the first port of 127.0.0.1 that such a list forwards to the guest's SSH server, or 0.
 uint16_t port_forwards_find_ssh(const char *forwards);

@@ -18,9 +18,9 @@ occupy() { # ADDRESS PORT
 release() { kill "$occupant" && wait "$occupant"; }
 printf '#!/bin/sh\necho "it is broken" >&2\nexit 127\n' >"$work/broken"
 chmod 755 "$work/broken"
-# with_broken PROGRAM COMMAND...
+# with_broken PROGRAM_OR_LIBRARY COMMAND...
 with_broken() {
-    program=$(command -v "$1")
+    program=$(command -v "$1" || ldconfig -p | awk -v name="$1" '$1 == name { print $NF; exit }')
     shift
     unshare --mount sh -c 'mount --bind "$1" "$2" && shift 2 && exec "$@"' - "$work/broken" "$program" "$@"
 }
@@ -66,6 +66,7 @@ refuses() {
     invariant "and the connection is still open" echoes "$obstacle"
 }
 refuses "a broken qemu-nbd" "it is broken" with_broken qemu-nbd
+refuses "a broken libslirp" "libslirp" with_broken libslirp.so.0
 refuses "a broken nft" "it is broken" with_broken nft
 refuses "a broken ip" "it is broken" with_broken ip
 describe_host >"$work/before"
@@ -77,6 +78,8 @@ occupy 192.0.2.2 8080
 says "ferry set warns about a port that is taken" 0 "*warning: *port 8080*in use*" ferry set web --net net0=user,tcp=0.0.0.0/8080:7
 refuses "that its own port is taken at another address" "port 8080 *in use"
 release
+ferry set web --net net0=user,tcp=all >/dev/null 2>&1 && refuses "ports that can't be published" "name the ports"
+ferry set web --net net0=user,tcp=0.0.0.0/8080:7 >/dev/null
 mv "$work/files/vsock" "$work/vsock" && : >"$work/files/vsock"
 refuses "a file in the place of its own socket" "files/vsock' is in use"
 mv "$work/vsock" "$work/files/vsock"
@@ -111,6 +114,13 @@ says "restarts, with a note" 0 "note: not tried*disk0*served" ferry restart serv
 mv "$work/nbd" "$work/nbd.gone"
 says "but not if the server refuses" 1 "*'served' runs on*can't be reached*" ferry restart served --timeout 1ms
 ferry rm --force served >/dev/null
+
+require "a machine that will boot with UEFI" run uefi idle --disk "$work/uefi,size=1M"
+ferry set uefi --memory 128M --firmware uefi --firmware-vars "$work/variables" >/dev/null 2>&1
+check "the trial creates no file of variables" [ ! -e "$work/variables" ]
+echo damaged >"$work/variables"
+says "and notices a damaged one" 1 "*'uefi' runs on*size is wrong*" ferry restart uefi
+ferry rm --force uefi >/dev/null
 
 # ---- a failure after the stop ----
 mkdir "$work/bin"
