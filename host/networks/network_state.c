@@ -373,17 +373,21 @@ static bool network_apply_relays(const struct network *network, const char *dire
     return is_done && !network_publish_has_localnet(network);
 }
 
-bool network_restore(const struct network *network, const char *directory)
+bool network_restore_rules(const struct network *network, const char *directory)
 {
     auto_host_links struct host_links host;
     struct error err = {0};
     if (host_links_read(&host, &err) != 0)
         return false;
-    if (!network_rules_are_current(network, &host) &&
-        network_apply_rules(network, directory, &err) != 0)
-        return false;
-    if (network_firewall_compare(network, NULL))
-        network_apply_firewall(network, false, &err);
+    return network_rules_are_current(network, &host) ||
+           network_apply_rules(network, directory, &err) == 0;
+}
+
+bool network_restore_access(const struct network *network, const char *directory)
+{
+    // The openings are wide, and safe only together with the network's rules.
+    if (!network_rules_are_lost(network) && network_firewall_compare(network, NULL))
+        network_apply_firewall(network, false, NULL);
     return network_apply_relays(network, directory);
 }
 

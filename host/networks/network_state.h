@@ -34,9 +34,11 @@ int network_apply(const struct network *network, const char *directory, unsigned
 // Runs the programs that network_apply() and a new card need, but lets them change nothing. Returns
 // 0 or -errno with a message.
 int network_try_apply(const struct network *network, const char *directory, struct error *err);
-// For the watcher: repairs the rules, the firewall's openings and the relays, but no interfaces.
-// Returns false if something is left to do later. The caller then calls network_forwarding_apply().
-bool network_restore(const struct network *network, const char *directory);
+// The watcher's two steps, which change no interfaces. Between them, it calls
+// network_forwarding_apply(). Both return false if something is left to do later.
+// The second one repairs the firewall's openings and the relays.
+bool network_restore_rules(const struct network *network, const char *directory);
+bool network_restore_access(const struct network *network, const char *directory);
 // Takes back all that network_apply() has changed on the host.
 int network_take_down(const struct network *network, const char *directory, struct error *err);
 // Whether the bridge, the rules and the DHCP server exist.

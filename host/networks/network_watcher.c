@@ -56,6 +56,7 @@ static bool watcher_is_dismissed(void)
 // ---- repairs ----
 
 struct watcher_round {
+    bool (*restore)(const struct network *network, const char *directory);
     unsigned networks_up;
     bool is_unfinished;
 };
@@ -67,23 +68,27 @@ static int watcher_repair_network(const struct network *network, const char *dir
     if (!network_was_brought_up(network, directory))
         return 0;
     round->networks_up++;
-    round->is_unfinished |= !network_restore(network, directory);
+    round->is_unfinished |= !round->restore(network, directory);
     return 0;
 }
 
-// Returns whether all is done, so that only an event can bring new work.
+// Returns whether all is done, so that only an event can bring new work. What protects comes first,
+// because a foreign firewall may take seconds to answer.
 static bool watcher_repair(void)
 {
-    struct watcher_round round = {0};
-    if (network_visit(watcher_repair_network, &round) != 0)
+    struct watcher_round rules = {.restore = network_restore_rules};
+    struct watcher_round access = {.restore = network_restore_access};
+    if (network_visit(watcher_repair_network, &rules) != 0)
         return false;
     // This turns forwarding off if no rules could be restored.
-    if (network_forwarding_apply(&(struct error){0}) != 0 || round.is_unfinished)
+    const int r = network_forwarding_apply(&(struct error){0});
+    network_visit(watcher_repair_network, &access);
+    if (r || rules.is_unfinished)
         return false;
     network_rules_remove_revived();
-    if (!round.networks_up)
+    if (!rules.networks_up)
         watcher_dismiss();
-    return true;
+    return !access.is_unfinished;
 }
 
 // ---- the process ----
