@@ -174,6 +174,14 @@ int machine_scope_finish(struct machine_scope *scope, struct error *err)
     return r ? machine_scope_fail(scope, &why, err) : 0;
 }
 
+int machine_scope_enter(const char *runtime_dir, const struct machine_config *config,
+                        struct error *err)
+{
+    struct machine_scope scope;
+    const int r = machine_scope_begin(&scope, runtime_dir, config, err);
+    return r ? r : machine_scope_finish(&scope, err);
+}
+
 bool machine_scope_is_found(pid_t pid)
 {
     char unit[SYSTEMD_UNIT_SIZE];

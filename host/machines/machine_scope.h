@@ -29,6 +29,10 @@ int machine_scope_check_logout(const char *runtime_dir, struct error *err);
 int machine_scope_begin(struct machine_scope *scope, const char *runtime_dir,
                         const struct machine_config *config, struct error *err);
 int machine_scope_finish(struct machine_scope *scope, struct error *err);
+// Both steps, for a process that starts a machine with a command. The machine, and the process that
+// collects the command's output, inherit the scope.
+int machine_scope_enter(const char *runtime_dir, const struct machine_config *config,
+                        struct error *err);
 
 // Whether the machine with this process ID has a scope.
 bool machine_scope_is_found(pid_t pid);

@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/options.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
@@ -189,7 +190,7 @@ static int machine_launch_with_command(struct machine_config *config, struct sta
     // A guest that continues from its memory doesn't boot, and may have run the command already.
     if (request->no_command || request->offline || request->command || request->snapshot)
         return machine_launch(config, request, err);
-    const int r = saved_command_read(request->runtime_dir, config->name, &command, err);
+    int r = saved_command_read(request->runtime_dir, config->name, &command, err);
     if (!r && command.arguments && !command.is_prepared)
         fprintf(stderr,
                 "warning: '%s' boots without its command, because its first run has ended before "
@@ -197,6 +198,8 @@ static int machine_launch_with_command(struct machine_config *config, struct sta
                 config->name);
     request->awaits_client = command.is_prepared;
     saved_command_free(&command);
+    if (!r && request->awaits_client)
+        r = machine_scope_enter(request->runtime_dir, config, err);
     const int status = r ? STATUS_FAILED : machine_launch(config, request, err);
     if (status != STATUS_OK || !request->awaits_client)
         return status;

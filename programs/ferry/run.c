@@ -499,12 +499,10 @@ static int run_log_in(const struct run_options *o)
 // scope.
 static int run_enter_scope(const struct run_options *o, struct error *err)
 {
-    struct machine_scope scope;
     struct error why = {0};
     if (machine_scope_check_logout(o->common.runtime_dir, &why) != 0)
         fprintf(stderr, "warning: %s\n", why.message);
-    const int r = machine_scope_begin(&scope, o->common.runtime_dir, &o->config, err);
-    return r ? r : machine_scope_finish(&scope, err);
+    return machine_scope_enter(o->common.runtime_dir, &o->config, err);
 }
 
 static int run_with_command(struct run_options *o)
