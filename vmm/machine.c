@@ -72,6 +72,32 @@ void machine_end(struct machine *m, enum machine_stop_reason reason)
     machine_emit(m, MACHINE_EVENT_STOPPED);
 }
 
+// The process may have the only copy of a disk. The machine then stays paused, until a user saves
+// that disk or gives it up. A cluster has no state for such a machine.
+static void machine_end_by_guest(struct machine *m, enum machine_stop_reason reason)
+{
+    const struct disk_config *deleted = m->managed ? NULL : machine_disks_find_deleted(m);
+    if (!deleted) {
+        machine_end(m, reason);
+        return;
+    }
+    if (m->state == MACHINE_RUNNING)
+        machine_halt(m);
+    machine_space_forget(m);
+    m->state = MACHINE_PAUSED;
+    m->guest_has_ended = true;
+    log_warning("the guest has ended (%s), but the machine stays paused: it has the only copy of "
+                "'%s', of which a file was deleted or replaced",
+                machine_stop_reason_name(reason), deleted->path);
+    machine_changes_paused(m);
+    machine_emit(m, MACHINE_EVENT_PAUSED);
+}
+
+bool machine_guest_has_ended(const struct machine *m)
+{
+    return m->guest_has_ended;
+}
+
 static void crash(struct machine *m, const struct vcpu *v)
 {
     if (m->state == MACHINE_RUNNING)
@@ -79,7 +105,7 @@ static void crash(struct machine *m, const struct vcpu *v)
     m->crash_report = crash_report_format(m, v);
     m->state = MACHINE_PAUSED; // nothing is left to halt
     machine_emit(m, MACHINE_EVENT_CRASHED);
-    machine_end(m, MACHINE_STOP_CRASH);
+    machine_end_by_guest(m, MACHINE_STOP_CRASH);
 }
 
 int machine_renew_generation(struct machine *m, struct error *err)
@@ -123,7 +149,9 @@ static int reset_halted(struct machine *m, struct error *err)
 // Resets the machine for the guest or for a user.
 static int vmm_machine_reset(struct machine *m, const char *why, struct error *err)
 {
-    m->reboots = false;
+    m->reboots = m->guest_has_ended = false;
+    free(m->crash_report);
+    m->crash_report = NULL;
     bool was_running = m->state == MACHINE_RUNNING, last;
     if (was_running)
         machine_halt(m);
@@ -155,7 +183,7 @@ static void serve_failure(struct machine *m, struct vcpu *v)
         struct error err = {0};
         char why[48];
         if (m->config.on_reboot == ON_REBOOT_EXIT) {
-            machine_end(m, MACHINE_STOP_REBOOT);
+            machine_end_by_guest(m, MACHINE_STOP_REBOOT);
             return;
         }
         snprintf(why, sizeof(why), " after a triple fault on vCPU %u", v->index);
@@ -215,11 +243,11 @@ static void machine_serve_request(struct machine *m, enum machine_request reques
         request = MACHINE_REQUEST_RESET;
     switch (request) {
     case MACHINE_REQUEST_POWER_OFF:
-        machine_end(m, MACHINE_STOP_POWER_OFF);
+        machine_end_by_guest(m, MACHINE_STOP_POWER_OFF);
         break;
     case MACHINE_REQUEST_RESET:
         if (m->config.on_reboot == ON_REBOOT_EXIT)
-            machine_end(m, MACHINE_STOP_REBOOT);
+            machine_end_by_guest(m, MACHINE_STOP_REBOOT);
         else
             vmm_machine_reset(m, " by the guest", &err);
         break;
@@ -242,7 +270,7 @@ static void serve_requests(struct machine *m)
         return; // keeps the requests, because the lease may be reinstated
     struct vcpu *failed = atomic_exchange(&m->failed_vcpu, NULL);
     uint64_t request = atomic_exchange(&m->request, 0);
-    if (m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED)
+    if (m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED || m->guest_has_ended)
         return;
     if (request) {
         // The vCPU that made the request has asked all to park, but may not be parked yet.
@@ -413,6 +441,7 @@ static int vmm_machine_create(struct machine **machine, const struct machine_con
     atomic_init(&m->lease.deadline_ns, LEASE_UNBOUNDED); // until machine_manage()
     memset(m->lock_fds, 0xff, sizeof(m->lock_fds));      // all -1
     memset(m->map_fds, 0xff, sizeof(m->map_fds));
+    memset(m->base_fds, 0xff, sizeof(m->base_fds));
     m->files = *files;
     pthread_mutex_init(&m->slots_lock, NULL);
     int rc = machine_config_copy(&m->config, config, err);
@@ -705,6 +734,10 @@ int machine_resume(struct machine *m, bool force, struct error *err)
         return error_set(
             err, EBUSY,
             "can't resume: a migration or snapshot has stopped the machine for a moment");
+    if (m->guest_has_ended)
+        return error_set(err, EBUSY,
+                         "can't resume: the guest has ended, and the machine only keeps a deleted "
+                         "disk: `ferry stop` saves it");
     if (m->in_doubt) {
         if (!force)
             return error_set(err, EBUSY,

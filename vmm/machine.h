@@ -112,6 +112,9 @@ int machine_start(struct machine *machine, struct error *err);
 // Pauses the machine, or does nothing if it is paused already. Returns -EBUSY if its state does not
 // allow a pause.
 int machine_pause(struct machine *machine, struct error *err);
+// Whether the guest has shut down or crashed, and the machine is only paused because it has the
+// only copy of a disk whose file was deleted.
+bool machine_guest_has_ended(const struct machine *machine);
 // Resumes the machine for a user. If a migration left it in doubt, this needs `force`: the user
 // then confirms that the machine does not run on the other host.
 int machine_resume(struct machine *machine, bool force, struct error *err);

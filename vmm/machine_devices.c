@@ -279,7 +279,11 @@ static int duplicate_for_locks(struct machine *m, unsigned index, struct error *
     m->lock_fds[index] = fcntl(fds[BLOCK_IN_IMAGE], F_DUPFD_CLOEXEC, 0);
     if (m->lock_fds[index] >= 0 && fds[BLOCK_IN_MAP] >= 0)
         m->map_fds[index] = fcntl(fds[BLOCK_IN_MAP], F_DUPFD_CLOEXEC, 0);
-    bool failed = m->lock_fds[index] < 0 || (fds[BLOCK_IN_MAP] >= 0 && m->map_fds[index] < 0);
+    const bool has_base = m->config.disks[index].base && m->map_fds[index] >= 0;
+    if (has_base)
+        m->base_fds[index] = fcntl(fds[BLOCK_IN_BASE], F_DUPFD_CLOEXEC, 0);
+    bool failed = m->lock_fds[index] < 0 || (fds[BLOCK_IN_MAP] >= 0 && m->map_fds[index] < 0) ||
+                  (has_base && m->base_fds[index] < 0);
     return failed ? error_set_errno(err, errno, "disk '%s'", m->config.disks[index].path) : 0;
 }
 

@@ -249,6 +249,7 @@ static void remove_device(struct machine *m, struct device *d)
         machine_config_remove_disk(&m->config, (unsigned)disk);
         forget_descriptor(m->lock_fds, (unsigned)disk);
         forget_descriptor(m->map_fds, (unsigned)disk);
+        forget_descriptor(m->base_fds, (unsigned)disk);
         forget_descriptor(m->files.epoch_fds, (unsigned)disk);
         memmove(&m->disks[disk], &m->disks[disk + 1],
                 (size_t)(MACHINE_DISKS_LIMIT - 1 - disk) * sizeof(m->disks[0]));

@@ -121,7 +121,8 @@ struct machine {
     // Duplicates of the disks' descriptors, for locks. Locks belong to the open file, so they are
     // valid for both.
     int lock_fds[MACHINE_DISKS_LIMIT];
-    int map_fds[MACHINE_DISKS_LIMIT]; // the same for the maps of overlays; else -1
+    int map_fds[MACHINE_DISKS_LIMIT];  // the same for the maps of overlays; else -1
+    int base_fds[MACHINE_DISKS_LIMIT]; // and for their bases
     struct machine_changes changes;
     // The epochs for which this process has claimed the disks last; 0 for never.
     uint64_t claimed_epochs[MACHINE_DISKS_LIMIT];
@@ -136,6 +137,7 @@ struct machine {
     bool clock_is_wrong;         // restored from a snapshot: the guest's clock was set by dates
     struct machine_space *space; // while the machine waits for space on its host; else NULL
     bool reboots;                // the next power-off counts as a reboot
+    bool guest_has_ended;        // the machine is paused instead, because it has a deleted disk
     bool in_doubt; // after a migration whose outcome is unknown: it may run on the target
 
     struct lease lease;            // without a deadline unless a cluster manages the machine
@@ -163,7 +165,9 @@ void machine_unpark_vcpus(struct machine *machine);
 void machine_resume_paused(struct machine *machine);
 void machine_end(struct machine *machine, enum machine_stop_reason reason);
 
-// machine_disks.c: unlocks and closes `lock_fds` and `map_fds` of one disk.
+// machine_disks.c: returns a writable disk of which a file has no name any more, or NULL.
+const struct disk_config *machine_disks_find_deleted(const struct machine *machine);
+// Unlocks and closes `lock_fds` and `map_fds` of one disk, and closes its base.
 void machine_disk_close(struct machine *machine, unsigned index);
 // machine_announce.c: ends the announcements of machine_announce() early.
 void machine_announce_stop(struct machine *machine);

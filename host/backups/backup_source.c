@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <inttypes.h>
+#include <stdio.h>
 #include <sys/param.h>
 
 #include "base/cleanup.h"
@@ -14,6 +15,7 @@
 #include "host/disks/qcow2_contents.h"
 #include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/running_disks.h"
 #include "host/snapshots/saved_changes.h"
 
 enum { BLOB = BACKUP_SOURCE_BLOB };
@@ -56,7 +58,8 @@ static int backup_source_open_qcow2(struct source_disk *disk, struct control_cli
                                     struct error *err)
 {
     const struct block_file_config how = {.read_only = true, .no_links = disk->config->no_links};
-    const int fd = block_image_open(disk->config->path, &how, err);
+    const int deleted = disk->files.fds[BLOCK_IN_IMAGE];
+    const int fd = deleted >= 0 ? deleted : block_image_open(disk->config->path, &how, err);
     if (fd < 0)
         return fd;
     disk->files.fds[BLOCK_IN_IMAGE] = fd;
@@ -65,7 +68,37 @@ static int backup_source_open_qcow2(struct source_disk *disk, struct control_cli
         disk->stamp = backup_source_stamp(disk);
         change_stamp_settle(&disk->stamp);
     }
-    return qcow2_contents_open(&disk->reader, disk->config, disk->is_live ? client : NULL, err);
+    return qcow2_contents_open_file(&disk->reader, disk->config, fd, disk->is_live ? client : NULL,
+                                    err);
+}
+
+// Completes the files of a disk of which some were deleted. The others are still at their paths.
+static int backup_source_open_rest(const struct disk_config *disk, struct block_files *files,
+                                   struct error *err)
+{
+    struct block_file_config how = {.read_only = true, .no_links = disk->no_links};
+    int *image = &files->fds[BLOCK_IN_IMAGE], *map = &files->fds[BLOCK_IN_MAP];
+    int *base = &files->fds[BLOCK_IN_BASE];
+    char map_path[PATH_MAX];
+    struct block_map_header header;
+    if (*image < 0)
+        *image = block_image_open(disk->path, &how, err);
+    if (*image < 0)
+        return *image;
+    if (disk->cache == BLOCK_CACHE_NONE && fcntl(*image, F_SETFL, O_DIRECT) != 0)
+        return error_set_errno(err, errno, "disk '%s'", disk->path);
+    if (*map < 0 &&
+        (!disk->base || block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED))
+        return 0;
+    block_overlay_map_path(disk->path, map_path);
+    if (*map < 0)
+        *map = block_image_open(map_path, &how, err);
+    int r = *map < 0 ? *map : block_map_read_header(*map, map_path, &header, err);
+    if (r)
+        return r;
+    if (*base < 0)
+        *base = block_overlay_open_base(disk->path, disk->base, &header, &how, err);
+    return *base < 0 ? *base : 0;
 }
 
 static int backup_source_open_disk(struct source_disk *disk, struct control_client *client,
@@ -93,7 +126,9 @@ static int backup_source_open_disk(struct source_disk *disk, struct control_clie
     if (config.base && block_overlay_find_kind(config.path, NULL) == BLOCK_OVERLAY_COPY)
         config.base = NULL;
     int r = 0;
-    if (disk->files.fds[BLOCK_IN_IMAGE] < 0)
+    if (disk->is_live && running_disks_has_any(&disk->files))
+        r = backup_source_open_rest(disk->config, &disk->files, err);
+    else if (disk->files.fds[BLOCK_IN_IMAGE] < 0)
         r = machine_files_open_disk(&config, !disk->is_live, &disk->files, err);
     if (r)
         return r;
@@ -135,9 +170,13 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                                  .client = client,
                                  .changes_fd = -1,
                                  .blob = aligned_alloc(BLOCK_READER_BLOCK, BLOB)};
+    struct block_files deleted[MACHINE_DISKS_LIMIT];
+    memset(deleted, 0xff, sizeof(deleted)); // all -1
+    if (client)
+        running_disks_open_deleted(client, config, deleted);
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
         b->disks[i] = (struct source_disk){.config = &config->disks[i],
-                                           .files = {{-1, -1, -1}},
+                                           .files = deleted[i],
                                            .is_live = client && i < config->disk_count &&
                                                       !config->disks[i].read_only};
     int r =

@@ -10,6 +10,7 @@
 #include "base/json_fields.h"
 #include "host/diagnose/why.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/running_disks.h"
 #include "host/machines/running_machine.h"
 #include "host/networks/network_check.h"
 
@@ -64,6 +65,8 @@ static int why_measure_machine(const struct runtime_dir *dir, const char *name, 
     if (!r) {
         json_object_set_new(stats, "major_faults",
                             json_integer(major_faults(control_client_peer_pid(client))));
+        json_object_del(stats, "deleted_disks");
+        json_object_set_new(stats, "deleted_disks", running_disks_list_deleted(client));
         json_object_set_new(machines, name, stats);
     }
     json_decref(query);

@@ -55,7 +55,7 @@ static bool why_check_state(struct why *why)
     char action[100] = "";
     if (strcmp(state, "running") == 0)
         return false;
-    if (strcmp(state, "paused") == 0)
+    if (strcmp(state, "paused") == 0 && !json_object_get(why->stats, "deleted_disks"))
         snprintf(action, sizeof(action), "ferry resume %s", why->name);
     else if (strcmp(state, "lease-lost") == 0)
         snprintf(action, sizeof(action), "ferry cluster status");
@@ -69,6 +69,22 @@ static bool why_check_state(struct why *why)
     return true;
 }
 
+static void why_check_deleted_disks(struct why *why)
+{
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (json_object_get(why->stats, "deleted_disks"), i, disk) {
+        const char *id = json_field_text(disk, "id");
+        char action[300];
+        snprintf(action, sizeof(action), "ferry disk export %s/%s FILE, or ferry stop %s",
+                 why->name, id, why->name);
+        why_add(why, "deleted-disk", 1, action,
+                "It has the only copy of %s ('%.250s'), because a file of that disk was deleted or "
+                "replaced.",
+                id, json_field_text(disk, "path"));
+    }
+}
+
 json_t *why_analyse(const char *name, const json_t *before, const json_t *after)
 {
     struct why why = {
@@ -80,6 +96,7 @@ json_t *why_analyse(const char *name, const json_t *before, const json_t *after)
         .seconds = why_growth(before, after, "time_ns") / 1e9,
         .findings = json_array(),
     };
+    why_check_deleted_disks(&why);
     if (!why.findings || why_check_state(&why))
         return why.findings;
     if (!why.old_stats || why.seconds <= 0) {

@@ -8,7 +8,8 @@
 //   machines  for each machine's name, the result of `stats` (docs/reference/control.md). Added to
 //             it are fresh balloon statistics, the process's "major_faults", and a "title" if
 //             users know the machine by another name. "networks" has what is wrong with its named
-//             networks (host/networks/network_check.h)
+//             networks (host/networks/network_check.h), and "deleted_disks" is as in
+//             host/machines/running_disks.h
 //
 // Measurements come from hosts and contain names that users have chosen. Missing or wrong values
 // count as 0.

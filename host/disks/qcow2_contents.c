@@ -8,6 +8,7 @@
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
@@ -82,7 +83,7 @@ static uint64_t qcow2_source_find_data(struct block_source *source, uint64_t *of
 }
 
 // The size is the file's, so that the machine can't choose it. The machine's must be the same.
-static int qcow2_source_connect(struct qcow2_source *s, const struct disk_config *disk,
+static int qcow2_source_connect(struct qcow2_source *s, const struct disk_config *disk, int image,
                                 struct error *err)
 {
     const uint32_t sector = disk->sector_size ? disk->sector_size : SECTOR;
@@ -93,7 +94,7 @@ static int qcow2_source_connect(struct qcow2_source *s, const struct disk_config
     s->buffer = memfd_create("contents", MFD_CLOEXEC);
     if (s->buffer < 0)
         return error_set_errno(err, errno, "creating a file in memory");
-    int r = qcow2_chain_peek(disk->path, &header, backing, err);
+    int r = qcow2_chain_read_header(image, disk->path, &header, backing, err);
     if (r)
         return r;
     s->source.size = header.size - header.size % sector;
@@ -103,8 +104,8 @@ static int qcow2_source_connect(struct qcow2_source *s, const struct disk_config
     return r;
 }
 
-int qcow2_contents_open(struct block_reader *reader, const struct disk_config *disk,
-                        struct control_client *machine, struct error *err)
+int qcow2_contents_open_file(struct block_reader *reader, const struct disk_config *disk, int image,
+                             struct control_client *machine, struct error *err)
 {
     struct disk_config reading = *disk;
     struct qcow2_source *s = malloc(sizeof(*s));
@@ -116,7 +117,7 @@ int qcow2_contents_open(struct block_reader *reader, const struct disk_config *d
                                .machine = machine,
                                .buffer = -1};
     reading.read_only = true;
-    int r = machine ? qcow2_source_connect(s, disk, err)
+    int r = machine ? qcow2_source_connect(s, disk, image, err)
                     : qcow2_helper_connect(&reading, &s->server, err);
     if (r) {
         qcow2_source_close(&s->source);
@@ -126,6 +127,16 @@ int qcow2_contents_open(struct block_reader *reader, const struct disk_config *d
         s->source.size = s->server->size;
     return block_reader_open_source(reader, &s->source) ? error_set(err, ENOMEM, "out of memory")
                                                         : 0;
+}
+
+int qcow2_contents_open(struct block_reader *reader, const struct disk_config *disk,
+                        struct control_client *machine, struct error *err)
+{
+    auto_close int image =
+        machine ? path_open(disk->path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0) : -1;
+    if (machine && image < 0)
+        return error_set_errno(err, -image, "disk image '%s' can't be opened", disk->path);
+    return qcow2_contents_open_file(reader, disk, image, machine, err);
 }
 
 // ---- new contents ----

@@ -12,6 +12,9 @@
 // reader. If it is NULL, the reader has a server of its own, and locks the files against writers.
 int qcow2_contents_open(struct block_reader *reader, const struct disk_config *disk,
                         struct control_client *machine, struct error *err);
+// The same with the open qcow2 file, which may have been deleted if a machine writes to it.
+int qcow2_contents_open_file(struct block_reader *reader, const struct disk_config *disk, int image,
+                             struct control_client *machine, struct error *err);
 
 // Checks that the disk's files can be used, and that there is space for a copy beside the disk.
 int qcow2_contents_check(const struct disk_config *disk, struct error *err);

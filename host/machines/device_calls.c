@@ -15,6 +15,7 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/run_record.h"
+#include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/disks/change_file.h"
@@ -268,6 +269,8 @@ int device_call_remove(struct control_client *client, const char *id, bool force
                        uint64_t timeout_ns, struct error *err)
 {
     json_auto_t *result = NULL;
+    if (!force && running_disks_check_not_deleted(client, id, err) != 0)
+        return error_prefix(err, "only `ferry device remove --force` removes %s", id);
     int r = control_client_call(client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                                 err);
     if (r == 0)

@@ -15,6 +15,7 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/running_disks.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "vmm/qcow2/qcow2_chain.h"
@@ -158,6 +159,9 @@ static int saved_memory_describe(const struct saved_memory *request, struct cont
     const struct error *why = unknown.disk.code ? &unknown.disk : &unknown.card;
     if (why->code)
         return error_set(err, why->code, "%s", why->message);
+    r = running_disks_check_not_deleted(client, NULL, err);
+    if (r)
+        return r;
     if (config->temporary || !saved_machine_exists(request->runtime_dir, request->machine))
         return error_set(err, EINVAL, "'%s' isn't kept after its end, so it couldn't continue",
                          request->machine);

@@ -3,6 +3,7 @@
 #include <errno.h>
 
 #include "base/cleanup.h"
+#include "base/json_fields.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_descriptions.h"
 #include "host/machines/machine_kill.h"
@@ -155,6 +156,22 @@ static int machine_snapshot_fail(const struct machine_snapshot *request, struct 
     return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
 }
 
+// The user gives up the present data of the disks that a restore replaces, but not that of others.
+static int machine_snapshot_check_deleted(const struct machine_snapshot *request,
+                                          const struct snapshot_restore *restore, struct error *err)
+{
+    json_auto_t *deleted = running_disks_list_deleted_of(request->dir, request->machine);
+    for (size_t i = 0; i < json_array_size(deleted); i++) {
+        const char *path = json_field_text(json_array_get(deleted, i), "path");
+        if (snapshot_find_file(restore->record, path, NULL) < 0)
+            return error_set(err, ESTALE,
+                             "'%s' has the only copy of the deleted disk '%s', which isn't part of "
+                             "the snapshot: save it first (ferry stop %s)",
+                             request->machine, path, request->machine);
+    }
+    return 0;
+}
+
 int machine_snapshot_restore(const struct machine_snapshot *request, json_t *notes,
                              struct error *err)
 {
@@ -178,6 +195,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
         return r;
     auto_close int record = -1;
     r = snapshot_restore_begin(&restore, &home, name, err);
+    if (!r)
+        r = machine_snapshot_check_deleted(request, &restore, err);
     if (!r)
         r = machine_snapshot_try(request, &restore, notes, err);
     if (!r) // the copying may have taken a long time

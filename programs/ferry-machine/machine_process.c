@@ -114,6 +114,8 @@ static void on_machine_event(void *opaque, enum machine_event event)
     }
     if (p->control)
         control_machine_event(p->control, event);
+    if (event == MACHINE_EVENT_PAUSED && machine_guest_has_ended(p->machine))
+        notify(p, "`ferry stop` saves the deleted disk, and `ferry kill` gives it up");
     // Without the lease, an unfinished migration can't be completed.
     if (event == MACHINE_EVENT_LEASE_LOST)
         migrate_control_machine_stopped(p->migrate);

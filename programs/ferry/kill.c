@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/command.h"
@@ -10,11 +11,24 @@
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
 
+int kill_and_report_loss(const struct runtime_dir *dir, const char *name, struct error *err)
+{
+    json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
+    const int r = kill_machine(dir, name, err);
+    for (size_t i = 0; i < json_array_size(deleted) && !r; i++)
+        fprintf(
+            stderr,
+            "warning: %s: the data of %s is lost, because a file of '%s' was deleted or replaced\n",
+            name, output_text_of(json_array_get(deleted, i), "id"),
+            output_text_of(json_array_get(deleted, i), "path"));
+    return r;
+}
+
 static int kill_one(const struct runtime_dir *dir, const char *name, void *opaque,
                     struct error *err)
 {
     const struct common_options *common = opaque;
-    int r = kill_machine(dir, name, err);
+    int r = kill_and_report_loss(dir, name, err);
     // The machine has ended, but would be started again.
     if (saved_machine_stop_restarts(common->runtime_dir, name) && r == -ESRCH)
         r = 0;
@@ -60,7 +74,8 @@ const struct subcommand command_kill = {
     .name = "kill",
     .arguments = "NAME...",
     .summary = "ends machines at once, without a shutdown",
-    .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.",
+    .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.\n"
+               "The data of a disk whose file was deleted is lost: `ferry stop` saves it.",
     .examples = "ferry kill web\n",
     .options = options_common,
     .hints = hints,

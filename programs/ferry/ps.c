@@ -13,6 +13,7 @@
 #include "base/units.h"
 #include "host/backups/backup_schedules.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/running_disks.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/supervisor.h"
@@ -61,6 +62,8 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
     int r = machine_client_connect(dir, name, ANSWER_MS, &client, &err);
     if (!r) {
         r = running_machine_query(client, name, ANSWER_MS, &summary, &err);
+        json_object_del(summary, "deleted_disks"); // a machine could claim these
+        json_object_set_new(summary, "deleted_disks", running_disks_list_deleted(client));
         control_client_close(client);
     }
     if (!r) {
@@ -277,6 +280,13 @@ static const char *ps_name_of(const json_t *machine)
 static const char *explain_state(const json_t *machine, char *out, size_t size)
 {
     const json_t *lost = json_array_get(json_object_get(machine, "lost"), 0);
+    const json_t *deleted = json_array_get(json_object_get(machine, "deleted_disks"), 0);
+    if (deleted) {
+        snprintf(out, size, "%s%.24s is deleted",
+                 json_object_get(machine, "guest_has_ended") ? "guest ended, " : "",
+                 output_text_of(deleted, "id"));
+        return out;
+    }
     if (strcmp(output_text_of(machine, "state"), "paused") == 0 &&
         output_text_of(machine, "waits_for")[0])
         return "no space for a disk";

@@ -19,6 +19,7 @@
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/kill.h"
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
 #include "vmm/config/cluster_description.h"
@@ -213,7 +214,7 @@ static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o,
     if (r || !o->force)
         return r;
     if (is_running)
-        r = kill_machine(dir, name, err);
+        r = kill_and_report_loss(dir, name, err);
     saved_machine_stop_restarts(o->vm.common.runtime_dir, name);
     return r == -ESRCH || r == -ENOENT ? 0 : r;
 }

@@ -6,6 +6,9 @@
 #include "base/array.h"
 #include "base/clock.h"
 #include "base/ids.h"
+#include "base/retry.h"
+#include "host/backups/disk_rescue.h"
+#include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/agent_access.h"
 #include "programs/ferry/command.h"
@@ -68,9 +71,71 @@ static bool stop_waits_for_space(const struct runtime_dir *dir, const char *name
            json_object_get(summary, "waits_for");
 }
 
+// ---- deleted disks ----
+
+// Whether the machine's process has a deleted disk, and would end with its guest, as version 0.3.0
+// does. The disk would be lost then.
+static bool stop_would_lose_disks(const struct runtime_dir *dir, const char *name)
+{
+    struct control_client *machine = NULL;
+    if (machine_client_connect(dir, name, ENDING_MS, &machine, &(struct error){0}) != 0)
+        return false;
+    const bool would_lose = !control_client_has_feature(machine, "keeps-deleted-disks") &&
+                            running_disks_check_not_deleted(machine, NULL, &(struct error){0}) != 0;
+    control_client_close(machine);
+    return would_lose;
+}
+
+// With a deleted disk, the end of the guest only pauses the machine. Returns whether that has
+// happened.
+static bool stop_press_until_paused(const struct runtime_dir *dir, const char *name,
+                                    uint64_t timeout_ns)
+{
+    enum { POLL_MS = 100, POLLS_PER_PRESS = 50 };
+    struct retry retry = retry_begin(timeout_ns / NSEC_PER_MSEC, POLL_MS);
+    for (unsigned polls = 0;; polls++) {
+        json_auto_t *summary = NULL;
+        if (machine_client_call(dir, name, "query", &summary, &(struct error){0}) != 0)
+            return false;
+        if (json_object_get(summary, "guest_has_ended"))
+            return true;
+        if (timeout_ns && polls % POLLS_PER_PRESS == 0)
+            machine_client_call(dir, name, "power-button", NULL, &(struct error){0});
+        if (!retry_pause(&retry))
+            return false;
+    }
+}
+
+static int stop_save_and_kill(const struct runtime_dir *dir, const char *runtime_dir,
+                              const char *name, struct error *err)
+{
+    int r = disk_rescue_all(dir, runtime_dir, name, err);
+    return r ? r : kill_machine(dir, name, err);
+}
+
+static int stop_with_deleted_disks(const struct runtime_dir *dir, const char *runtime_dir,
+                                   const char *name, uint64_t timeout_ns, const char **how,
+                                   struct error *err)
+{
+    if (timeout_ns && stop_would_lose_disks(dir, name))
+        return error_set(
+            err, ESTALE,
+            "'%s' has the only copy of a deleted disk, and was started by an older "
+            "version, which would lose that disk at the guest's shutdown. Save the disk "
+            "and end the machine without a shutdown: ferry stop %s --timeout 0",
+            name, name);
+    *how = stop_press_until_paused(dir, name, timeout_ns) ? "stopped" : "killed";
+    return stop_save_and_kill(dir, runtime_dir, name, err);
+}
+
+// ---- one machine ----
+
 int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
                  uint64_t timeout_ns, const char **how, struct error *err)
 {
+    json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
+    if (deleted)
+        return stop_with_deleted_disks(dir, runtime_dir, name, timeout_ns, how, err);
     int r = machine_client_call(dir, name, "power-button", NULL, err);
     *how = "stopped";
     // The machine has ended, but would be started again.
@@ -88,7 +153,8 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
                 "warning: '%s' couldn't shut down, because this host has no space for its disk: "
                 "the guest's waiting writes are lost, as at a power failure\n",
                 name);
-    return kill_machine(dir, name, err);
+    // A disk may have been deleted during the wait.
+    return stop_save_and_kill(dir, runtime_dir, name, err);
 }
 
 static int stop_one(const struct runtime_dir *dir, const char *name, void *opaque,
@@ -137,6 +203,8 @@ static int stop_end_all(const struct runtime_dir *dir, const struct names *names
     // First presses all buttons, so that the guests shut down at the same time. A paused guest has
     // unwritten data, too. A machine that a migration holds refuses to resume.
     for (unsigned i = 0; i < names->count; i++) {
+        if (stop_would_lose_disks(dir, names->list[i]))
+            continue;
         machine_client_call(dir, names->list[i], "resume", NULL, NULL);
         machine_client_call(dir, names->list[i], "power-button", NULL, NULL);
     }
@@ -144,8 +212,8 @@ static int stop_end_all(const struct runtime_dir *dir, const struct names *names
         uint64_t now = clock_monotonic_ns();
         struct error err = {0};
         const char *name = names->list[i], *how = "stopped";
-        int r = stop_machine(dir, o->vm.common.runtime_dir, name, now < limit ? limit - now : 0,
-                             &how, &err);
+        const uint64_t rest = now < limit && !stop_would_lose_disks(dir, name) ? limit - now : 0;
+        int r = stop_machine(dir, o->vm.common.runtime_dir, name, rest, &how, &err);
         // A guest that has just powered off refuses the second press.
         if (r && r != -ESRCH && machine_client_await_end(dir, name, ENDING_MS))
             r = stop_machine(dir, o->vm.common.runtime_dir, name, 0, &how, &err);
@@ -197,6 +265,8 @@ const struct subcommand command_stop = {
     .name = "stop",
     .arguments = "NAME... | --at-shutdown",
     .summary = "shuts machines down: presses the power button, and kills them after a timeout",
+    .details = "If a disk's file was deleted or replaced while the machine ran, the command saves "
+               "that disk as FILE.rescued.",
     .examples = "ferry stop web db\n"
                 "ferry stop web --timeout 2m\n",
     .options = options,

@@ -63,6 +63,11 @@ bool machine_is_held(const struct machine *machine)
 {
     return false;
 }
+bool machine_guest_has_ended(const struct machine *machine)
+{
+    return false;
+}
+
 bool machine_is_in_doubt(const struct machine *machine)
 {
     return false;

@@ -128,6 +128,8 @@ static json_t *machine_summary(const struct control *control)
         control->waits_for[0] ? control->waits_for : machine_space_reason(control->machine);
     if (summary && waits_for)
         json_object_set_new(summary, "waits_for", json_string(waits_for));
+    if (summary && machine_guest_has_ended(control->machine))
+        json_object_set_new(summary, "guest_has_ended", json_true());
     json_t *lost = machine_list_lost(control->machine);
     if (summary && json_array_size(lost))
         json_object_set(summary, "lost", lost);
@@ -430,8 +432,8 @@ static const struct control_method machine_methods[] = {
     {NULL, NULL},
 };
 
-static const char *const machine_features[] = {"events", "descriptors", "memory.read",
-                                               "lease",  "console",     NULL};
+static const char *const machine_features[] = {
+    "events", "descriptors", "memory.read", "lease", "console", "keeps-deleted-disks", NULL};
 
 // ---- events ----
 

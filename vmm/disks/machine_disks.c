@@ -6,6 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/file_stamp.h"
 #include "base/log.h"
 #include "devices/block/block_image.h"
@@ -118,8 +119,31 @@ void machine_disks_unlock(struct machine *m)
         machine_disks_unlock_variables(m);
 }
 
+static bool machine_disks_is_deleted(int fd)
+{
+    struct stat st;
+    return fd >= 0 && fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && !st.st_nlink;
+}
+
+const struct disk_config *machine_disks_find_deleted(const struct machine *m)
+{
+    for (unsigned i = 0; i < m->config.disk_count; i++) {
+        const struct disk_config *disk = &m->config.disks[i];
+        // These paths can name a file that never had a name.
+        if (disk->read_only || strncmp(disk->path, "/proc/", 6) == 0 ||
+            strncmp(disk->path, "/dev/fd/", 8) == 0)
+            continue;
+        if (machine_disks_is_deleted(m->lock_fds[i]) || machine_disks_is_deleted(m->map_fds[i]) ||
+            machine_disks_is_deleted(m->base_fds[i]))
+            return disk;
+    }
+    return NULL;
+}
+
 void machine_disk_close(struct machine *m, unsigned index)
 {
+    cleanup_close(&m->base_fds[index]);
+    m->base_fds[index] = -1;
     int *const fds[] = {&m->lock_fds[index], &m->map_fds[index]};
     for (unsigned i = 0; i < 2; i++) {
         if (*fds[i] < 0)

@@ -72,8 +72,8 @@ static int qcow2_chain_lock(const struct qcow2_layer *layer, struct error *err)
 
 // ---- headers ----
 
-static int qcow2_chain_read_header(int fd, const char *path, struct qcow2_header *header,
-                                   char backing[PATH_MAX], struct error *err)
+int qcow2_chain_read_header(int fd, const char *path, struct qcow2_header *header,
+                            char backing[PATH_MAX], struct error *err)
 {
     *backing = 0;
     int r = qcow2_header_read(fd, header, err);

@@ -32,6 +32,9 @@ void qcow2_chain_close(struct qcow2_chain *chain);
 // Reads the header of the file at `path`. `backing` returns the path of its backing file, or "".
 int qcow2_chain_peek(const char *path, struct qcow2_header *header, char backing[PATH_MAX],
                      struct error *err);
+// The same for the file `fd`, which was opened at `path`.
+int qcow2_chain_read_header(int fd, const char *path, struct qcow2_header *header,
+                            char backing[PATH_MAX], struct error *err);
 // Decides about a backing file that a header names. Writes the path that the description gets.
 typedef bool qcow2_backing_rule(const void *opaque, const char *named, char path[PATH_MAX]);
 // Follows the headers of a disk that has no backing files yet, and adds each file that `allows`

@@ -3,6 +3,9 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/json_fields.h"
+#include "host/backups/disk_rescue.h"
+#include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
 #include "programs/ferry/access/machine_access.h"
@@ -42,6 +45,26 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
                        DISK_ID((unsigned)disk->number), file, err);
 }
 
+// Exports a disk of which only a running machine has a copy. Returns 1 for any other disk.
+static int disk_export_deleted(const char *runtime_dir, const char *name, const char *id,
+                               const char *file, struct error *err)
+{
+    struct control_client *machine = NULL;
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, runtime_dir, err);
+    if (r)
+        return r;
+    json_auto_t *deleted = running_disks_list_deleted_of(&dir, name);
+    r = json_list_find(deleted, "id", id)
+            ? machine_client_connect(&dir, name, ACCESS_TIMEOUT_MS, &machine, err)
+            : 1;
+    runtime_dir_close(&dir);
+    if (!r)
+        r = disk_rescue_export(machine, runtime_dir, name, id, file, err);
+    control_client_close(machine);
+    return r;
+}
+
 static int disk_export_act(const struct subcommand *command, void *values, struct error *err)
 {
     struct export_options *o = values;
@@ -55,13 +78,15 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
     bool in_cluster = is_name && o->common.in_cluster;
     if (o->snapshot && !in_cluster && !(is_name && name_is_valid(machine)))
         return options_usage_error(command, "with --snapshot, name the disk like web/disk0");
-    int r;
+    int r = 1;
     if (in_cluster)
         r = vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err);
     else if (o->snapshot)
         r = disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot, slash + 1, file,
                         err);
-    else
+    else if (is_name && name_is_valid(machine))
+        r = disk_export_deleted(o->common.runtime_dir, machine, slash + 1, file, err);
+    if (r > 0)
         r = disk_export_listed(o->common.runtime_dir, disk, file, err);
     if (r)
         return r;
@@ -84,7 +109,8 @@ const struct subcommand disk_export_command = {
                "it, including the base image.\n"
                "It is a raw image, unless its name ends with .qcow2, .vmdk, .vdi or .vhdx. These "
                "formats need\n"
-               "qemu-img, and temporary space for a raw copy beside FILE.",
+               "qemu-img, and temporary space for a raw copy beside FILE.\n"
+               "The machine must be stopped, unless the disk's file was deleted while it runs.",
     .options = options,
     OPTION_VALUES(struct export_options),
     .act = disk_export_act,

@@ -75,7 +75,7 @@ ferry rm --yes web >/dev/null 2>&1
 check "and its removal here proves nothing" json_is .copy ferry backup restore web
 
 require "a machine with an overlay runs" run thin idle --disk "$work/thin,base=$work/image.raw"
-cp "$work/thin.map" "$work/stale" && mv "$work/stale" "$work/thin.map"
+mv "$work/thin.map" "$work/renamed" && cp "$work/renamed" "$work/thin.map"
 says "a replaced map would hide its writes" 1 "*map of*no longer the file*" ferry backup thin --to "$repository"
 
 unsaved=$(ferry run "$GUEST" --detach --append test=idle --memory 32M --disk "$work/changed")

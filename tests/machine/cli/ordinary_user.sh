@@ -39,6 +39,9 @@ check "another host lists machines first" list b
 says "the machine is found" 0 old=running list a
 check "it can be ended" on a ferry kill old
 check "and started again" on a ferry start old
+require "a disk of a running machine is deleted" eval 'on a ferry set old --disk lost,size=1M && rm "$work/home/lost"'
+says "the user's stop saves it" 0 "*saved as*lost.rescued*" on a ferry stop old --timeout 0
+require "and the machine starts without it" eval 'on a ferry set old --remove disk0 && on a ferry start old'
 require "a new machine starts" start a web
 rm -r "$work/a/session/ferry"
 says "both are in reach after a logout" 0 "old=running web=running" list a

@@ -86,7 +86,7 @@ says "a burst that is too short" 2 "*burst: must be a time from 1ms*" ferry run 
 kill $listener
 check "each change is an event" sh -c '[ "$(grep -c device-changed "$0")" = 2 ]' "$work/events"
 ferry kill m >/dev/null
-says "the last change has lasted" 0 null sh -c 'ferry inspect m | jq ".disks[0].limits.operations_per_second"'
+says "the last change has lasted" 0 0 sh -c 'ferry inspect m | jq ".disks[0].limits.operations_per_second"'
 require "another one is saved" eval 'ferry start m && ferry device set m disk0 iops=20 && ferry kill m'
 check "a snapshot is restored" ferry restore "$work/snapshot" m --detach --force --disk "disk0=$work/disk"
 check "with the limits that this host has saved" sh -c 'ferry inspect m | jq -e ".disks[0].limits.operations_per_second == 20"'

@@ -2,6 +2,7 @@
 # test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure,virsh_disk,migrate_by_virsh
 # test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2,migrate_by_virsh:1
 # test[virsh-overlay]: check kvm namespaces -- --replay run:1,clone:1,stop:1,stop:2,virsh_disk:3,start:1,start:2
+# test[deleted]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,delete_running_disk:1,start:1,snapshot:2,restore:1
 # test[qcow2]: soak kvm namespaces cpu limit=1800 -- --seed 6000 --runs 20 --qcow2 100
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
 # test[clone-steps]: check kvm namespaces -- --replay run:1,write:1,each_step_of_running:1
@@ -150,6 +151,27 @@ class MachineOperations(Qcow2Operations, Hosts):
     @operation(5, essential=True)
     def stop(self, dice):
         self.kill(self.pick_machine(dice, lambda machine: machine.runs))
+
+    @operation(2)
+    def delete_running_disk(self, dice):
+        """The user deletes a file by mistake. Afterwards the rescued copy takes the place of that file."""
+        def is_plain(disk):
+            return type(disk) is UserFile and not (disk.base or disk.links or disk.owner or disk.takers)
+        machine = self.pick_machine(dice, lambda machine: machine.runs and not machine.has_migrated)
+        disk_id = dice.pick(key for key in machine.writable() if is_plain(machine.disks[key].disk))
+        disk = machine.disks[disk_id].disk
+        path = machine.host.outside(disk.path)
+        self.note(machine.host, f"rm {disk.path}")
+        path.unlink()
+        machine.guest.write(disk_id, disk.data, dice)
+        self.ferry(machine.host, "disk", "export", f"{machine.name}/{disk_id}", self.work / "export.qcow2")
+        compare(f"the export of {machine}/{disk_id}", self.read_exported("export.qcow2"), disk.data)
+        machine.guest.write(disk_id, disk.data, dice)
+        self.ferry(machine.host, "stop", machine.name, "--timeout", "0")
+        machine.end()
+        self.note(machine.host, f"mv {disk.path}.rescued {disk.path}")
+        pathlib.Path(f"{path}.rescued").rename(path)
+        machine.host.sync()
 
     @operation(20, essential=True)
     def write(self, dice):

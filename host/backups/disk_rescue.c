@@ -1,0 +1,125 @@
+#include "host/backups/disk_rescue.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
+#include "base/json_fields.h"
+#include "host/backups/backup_source.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/running_disks.h"
+#include "host/machines/running_machine.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/disk_export.h"
+
+struct disk_rescue {
+    struct backup_source source;
+    unsigned index; // of the disk
+    int output;
+};
+
+static int disk_rescue_put(void *opaque, unsigned disk, uint64_t offset, const uint8_t *data,
+                           uint64_t length, struct error *err)
+{
+    const struct disk_rescue *rescue = opaque;
+    if (!data && rescue->source.rounds == 1)
+        return 0; // the new file is one hole
+    const int r = data ? file_range_write(rescue->output, data, length, offset)
+                       : file_range_zero(rescue->output, length, offset);
+    return r ? error_set_errno(err, -r, "writing the copy of the disk") : 0;
+}
+
+static int disk_rescue_write(void *opaque, const char *path, struct error *err)
+{
+    struct disk_rescue *rescue = opaque;
+    const struct backup_source_options options = {
+        .slow_guest = true, .put = disk_rescue_put, .opaque = rescue};
+    auto_close int output = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (output < 0 || ftruncate(output, (off_t)rescue->source.disks[rescue->index].size) != 0)
+        return error_set_errno(err, errno, "creating '%s'", path);
+    rescue->output = output;
+    int r = backup_source_plan(&rescue->source, rescue->index, NULL, err);
+    return r ? r : backup_source_copy(&rescue->source, &options, err);
+}
+
+int disk_rescue_export(struct control_client *machine, const char *runtime_dir, const char *name,
+                       const char *id, const char *file, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    struct unknown_devices unknown;
+    int r = running_machine_describe(machine, runtime_dir, name, &config, &unknown, err);
+    if (r)
+        return r;
+    const struct disk_config *disk = machine_config_find_disk_id(&config, id);
+    if (!disk)
+        return error_set(err, ENOENT, "'%s' has no %s", name, id);
+    struct disk_rescue rescue = {.index = (unsigned)(disk - config.disks)};
+    for (unsigned i = 0; i < config.disk_count; i++)
+        config.disks[i].no_backup = i != rescue.index;
+    const struct snapshot_home home = {.runtime_dir = runtime_dir, .machine = name};
+    r = backup_source_open(&rescue.source, &home, &config, machine, err);
+    if (!r)
+        r = disk_export_written(disk_rescue_write, &rescue, file, err);
+    backup_source_close(&rescue.source);
+    return r;
+}
+
+// Exports the disk to STEM.rescued, or to the first free name of STEM.rescued.2 and so on.
+static int disk_rescue_save_as(struct control_client *machine, const char *runtime_dir,
+                               const char *name, const char *id, const char *stem,
+                               char file[PATH_MAX], struct error *err)
+{
+    unsigned number = 1;
+    int length = snprintf(file, PATH_MAX, "%s.rescued", stem);
+    while (length < PATH_MAX && faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
+        length = snprintf(file, PATH_MAX, "%s.rescued.%u", stem, ++number);
+    if (length >= PATH_MAX)
+        return error_set(err, ENAMETOOLONG, "the path of %s is too long", id);
+    return disk_rescue_export(machine, runtime_dir, name, id, file, err);
+}
+
+static int disk_rescue_save(struct control_client *machine, const char *runtime_dir,
+                            const char *name, const json_t *disk, struct error *err)
+{
+    const char *id = json_field_text(disk, "id"), *path = json_field_text(disk, "path");
+    char file[PATH_MAX], stem[PATH_MAX];
+    int r = disk_rescue_save_as(machine, runtime_dir, name, id, path, file, err);
+    if (r && saved_machine_path(runtime_dir, name, id, stem, NULL) == 0 &&
+        saved_machine_exists(runtime_dir, name)) {
+        *err = (struct error){0};
+        r = disk_rescue_save_as(machine, runtime_dir, name, id, stem, file, err);
+    }
+    if (r)
+        return error_prefix(err,
+                            "'%s' keeps the only copy of its deleted %s until you export it (ferry "
+                            "disk export %s/%s FILE) and end the machine (ferry kill %s)",
+                            name, id, name, id, name);
+    fprintf(stderr,
+            "warning: %s: a file of %s was deleted or replaced, so the disk is saved as '%s'. To "
+            "use it: ferry set %s --remove %s --disk %s,format=raw\n",
+            name, id, file, name, id, file);
+    return 0;
+}
+
+int disk_rescue_all(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
+                    struct error *err)
+{
+    json_auto_t *disks = running_disks_list_deleted_of(dir, name), *summary = NULL;
+    struct control_client *machine = NULL;
+    if (!disks)
+        return 0;
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &machine, err);
+    if (!r)
+        r = running_machine_query(machine, name, ACCESS_TIMEOUT_MS, &summary, err);
+    const bool was_running = strcmp(json_field_text(summary, "state"), "running") == 0;
+    if (!r && was_running)
+        r = control_client_call(machine, "pause", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
+    for (size_t i = 0; i < json_array_size(disks) && !r; i++)
+        r = disk_rescue_save(machine, runtime_dir, name, json_array_get(disks, i), err);
+    control_client_close(machine);
+    if (r && was_running)
+        machine_client_call(dir, name, "resume", NULL, &(struct error){0});
+    return r;
+}

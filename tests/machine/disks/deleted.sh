@@ -1,0 +1,95 @@
+#!/bin/sh
+# test: quick kvm
+# A running machine's disk file is deleted or replaced, so the machine has the only copy. No end loses it silently.
+. tests/lib/backup.sh
+cd "$work" && GUEST=$OLDPWD/$GUEST tests=$OLDPWD/tests
+
+is_ready() { ferry logs "$1" | grep -q "$2 ready"; }
+boot() { run "$@" >/dev/null && await is_ready "$1" "$2"; }
+# writes NAME DISK FILE: the guest changes its disk without a flush, and FILE changes in the same way.
+writes() {
+    python3 - "$tests/lib" "$FERRY_RUNTIME_DIR/$1" "$2" "$3" <<'END'
+import os, pathlib, sys
+sys.path.insert(0, sys.argv[1])
+from disk_guest import Guest, fill
+file, at = pathlib.Path(sys.argv[4]), 8 + os.getpid() % 1000
+data = bytearray(file.read_bytes())
+Guest(sys.argv[2]).ask(f"do=write disk={sys.argv[3]} at={at} count=3 value={at} flush=0")
+fill(data, at, 3, at)
+file.write_bytes(data)
+END
+}
+fresh() { rm -f one* base* expected out && head -c 1M /dev/urandom >expected && cp expected base; }
+is_exported() { ferry disk export "$1" out && cmp out expected && rm out; }
+is_backed_up() { ferry backup "$1" --to "$repository" && restic_has expected; }
+
+# mishap WHAT DISK COMMAND
+mishap() {
+    fresh
+    case $2 in
+    *qcow2) qemu-img convert -f raw -O qcow2 base one ;;
+    *base=*) ;;
+    link*) cp base one && ln -sf one link ;;
+    *) cp base one ;;
+    esac
+    require "$1: a machine writes to its disk" eval "boot web disks --disk $2 --disk other,size=1M && writes web disk0 expected"
+    case $3 in *one.map* | *base*) [ "$(stat -c %b one)" -lt 1024 ] || { ferry rm -f --yes web >/dev/null && return; } ;; esac # a reflink copy
+    eval "$3"
+    writes web disk0 expected
+    says "$1: ferry ps says so" 0 "*running (disk0 is deleted)*" ferry ps
+    check "$1: an export has the data" is_exported web/disk0
+    [ -z "${4:-}" ] || check "$1: so has a backup" is_backed_up web
+    writes web disk0 expected
+    says "$1: a stop saves them" 0 "*saved as '$work/${2%%,*}.rescued'*" ferry stop web --timeout 0
+    check "$1: completely" cmp "${2%%,*}.rescued" expected
+    ferry rm --yes web >/dev/null 2>&1
+}
+mishap "deleted" one,format=raw "rm one" with-backup
+mishap "replaced" one,format=raw "cp base one2 && mv one2 one" with-backup
+mishap "renamed and deleted" one,format=raw "mv one one2 && rm one2"
+mishap "behind a link" link,format=raw "rm one"
+mishap "an overlay" one,base=base "rm one*" with-backup
+mishap "only its map" one,base=base "rm one.map"
+mishap "only its base" one,base=base "rm base"
+mishap "qcow2" one,format=qcow2 "rm one" with-backup
+
+# ---- other commands ----
+fresh && cp base one && cp base one.kept && ln one.kept one.link && cp base one.moved
+boot web disks --disk one.kept,format=raw --disk one.moved,format=raw
+ferry snapshot web before >/dev/null
+ferry device add web --disk one,format=raw >/dev/null
+rm one.kept && mv one.moved one.elsewhere
+says "files that have another name aren't deleted" 0 "*web *running  *" ferry ps
+rm one
+says "ferry why names a deleted disk" 0 "It has the only copy of disk2 ('$work/one')*ferry disk export web/disk2*" ferry why web --interval 10ms
+says "it isn't unplugged" 1 "*has the only copy*" ferry device remove web disk2
+mv one.link one.kept && mv one.elsewhere one.moved
+says "nor dropped by a restore" 1 "*only copy*isn't part of the snapshot*" ferry restore web before --yes
+says "ferry kill says what is lost" 0 "*the data of disk2 is lost*" ferry kill web
+
+# ---- the guest's end, and the host's ----
+has_ended() { ferry ps | grep -q "paused (guest ended, disk0 is deleted)"; }
+fresh && mkdir folder && cp base folder/one
+boot off power --disk folder/one,format=raw --restart always
+rm -r folder
+require "a guest shuts down" ask off '{"id": 1, "method": "power-button"}'
+check "its machine stays" await has_ended
+says "but doesn't continue" 1 "*the guest has ended*" ferry resume off
+check "an export has the data" is_exported off/disk0
+says "without the disk's directory, a stop uses the machine's" 0 "*saved as '$machines/off/disk0.rescued'*" ferry stop off
+check "the copy is complete" cmp "$machines/off/disk0.rescued" expected
+check "the machine has ended" is_state off ended
+
+fresh && cp base one && echo earlier >one.rescued
+boot late power --disk one,format=raw
+rm one
+says "the host's shutdown saves the disk" 0 "*saved as '$work/one.rescued.2'*" ferry stop --at-shutdown
+check "beside an earlier copy" eval 'cmp one.rescued.2 expected && grep -q earlier one.rescued'
+
+mkdir folder && cp base folder/one
+name=$(ferry run --detach --kernel "$GUEST" --append test=power --memory 32M --disk folder/one,format=raw)
+await is_ready "$name" power
+rm -r folder
+says "without a place for the disk, a stop fails" 1 "*keeps the only copy*ferry disk export*" ferry stop "$name"
+check "and the data is still there" is_exported "$name/disk0"
+finish
