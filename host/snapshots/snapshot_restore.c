@@ -20,7 +20,6 @@
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/machines/host_path.h"
-#include "host/machines/machine_trial.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_description.h"
@@ -30,7 +29,6 @@
 
 #define RESTORING "restoring"
 #define STAGING   RESTORING ".partial"
-#define TRIED     RESTORING ".disk%u%s"
 #define NEW       ".restored"
 
 // Returns the disk of a description that has this image or map, or NULL.
@@ -266,23 +264,6 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
     return r ? error_set_errno(err, -r, "removing '%s'", marker) : 0;
 }
 
-// Writes the path at which a trial start finds a staged overlay. `suffix` is "" or ".map".
-static int restore_name_link(const struct snapshot_home *home, unsigned index, const char *suffix,
-                             char path[PATH_MAX], struct error *err)
-{
-    char name[40];
-    snprintf(name, sizeof(name), TRIED, index, suffix);
-    return snapshots_path(home, name, path, err);
-}
-
-static void restore_remove_links(const struct snapshot_home *home)
-{
-    char path[PATH_MAX];
-    for (unsigned i = 0; i < 2 * MACHINE_DISKS_LIMIT; i++)
-        if (restore_name_link(home, i / 2, i % 2 ? ".map" : "", path, NULL) == 0)
-            path_remove(path);
-}
-
 // Deletes the copies of a restore that has ended before its commit. The caller has locked the
 // snapshots, so no restore is under way.
 static void restore_clear_staging(const struct snapshot_home *home)
@@ -296,7 +277,7 @@ static void restore_clear_staging(const struct snapshot_home *home)
     json_auto_t *record = snapshots_read_record(home, path, &ignored);
     remove_copies(home, record);
     if (record)
-        restore_remove_links(home);
+        snapshot_restore_remove_links(home);
     path_remove(path);
 }
 
@@ -427,9 +408,8 @@ static int restore_copy_access(const char *path, const char *copy, struct error 
              : 0;
 }
 
-// Returns the path of the marker's file `index`, and writes the path of its staged copy to `copy`.
-static const char *restore_file_at(const struct snapshot_restore *restore, size_t index,
-                                   char copy[PATH_MAX])
+const char *snapshot_restore_file_at(const struct snapshot_restore *restore, size_t index,
+                                     char copy[PATH_MAX])
 {
     const json_t *file = json_array_get(json_object_get(restore->record, "files"), index);
     const char *path = json_field_text(file, "path");
@@ -444,7 +424,7 @@ static int restore_check_space(const struct snapshot_restore *restore, struct er
     int r = 0;
     for (size_t i = 0; i < json_array_size(files) && !r; i++) {
         char copy[PATH_MAX];
-        const char *path = restore_file_at(restore, i, copy);
+        const char *path = snapshot_restore_file_at(restore, i, copy);
         if (snapshots_keeps_links(&restore->home, json_array_get(files, i), path))
             r = disk_files_check_restore(copy, path, err);
     }
@@ -531,7 +511,7 @@ static int restore_stage_qcow2(const struct snapshot_restore *restore, unsigned 
     if (r)
         return r;
     const struct disk_config *disk = &next.disks[index];
-    restore_file_at(restore, restore->qcow2_files[index] - 1, copy);
+    snapshot_restore_file_at(restore, restore->qcow2_files[index] - 1, copy);
     r = snapshot_source_open_disk(&source, machine_config_find_disk(&source.then, disk->number),
                                   false, &contents, err);
     if (!r)
@@ -685,87 +665,6 @@ int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapsh
     return r ? r : restore_check_unchanged(restore, err);
 }
 
-// ---- the trial start ----
-
-// Writes the path of the staged copy of `path` to `copy`. Returns false if it has none.
-static bool restore_find_copy(const struct snapshot_restore *restore, const char *path,
-                              char copy[PATH_MAX])
-{
-    auto_free char *target = realpath(path, NULL);
-    for (size_t i = 0; i < json_array_size(json_object_get(restore->record, "files")); i++) {
-        const char *listed = restore_file_at(restore, i, copy);
-        if (strcmp(listed, path) == 0 || (target && strcmp(listed, target) == 0))
-            return true;
-    }
-    return false;
-}
-
-// An overlay's map must have the name of its image and ".map", which the staged copies don't have.
-// So the trial gets links to both. Writes the image's link to `link`.
-static int restore_link_overlay(const struct snapshot_restore *restore, const char *path,
-                                unsigned index, char link[PATH_MAX], struct error *err)
-{
-    static const char *const suffixes[] = {".map", ""};
-    for (unsigned i = 0; i < 2; i++) {
-        char file[PATH_MAX], copy[PATH_MAX];
-        snprintf(file, sizeof(file), "%s%s", path, suffixes[i]);
-        int r = restore_name_link(&restore->home, index, suffixes[i], link, err);
-        if (r)
-            return r;
-        if (!restore_find_copy(restore, file, copy))
-            return error_set(err, ENOENT, "the restore has no copy of '%s'", file);
-        if (symlink(copy, link) != 0)
-            return error_set_errno(err, errno, "creating the link '%s'", link);
-    }
-    return 0;
-}
-
-// Writes the path of the staged image to `staged`. A qcow2 file is tried as it is now, because its
-// copy is made at the commit.
-static int restore_offer_disk(const struct snapshot_restore *restore, struct machine_trial *trial,
-                              unsigned index, char staged[PATH_MAX], struct error *err)
-{
-    const struct disk_config *disk = &trial->config->disks[index];
-    if (disk->is_qcow2 || !restore_find_copy(restore, disk->path, staged))
-        return 0;
-    if (restore->home.config && disk->base) { // a pool has no links
-        trial->replaced_disks |= 1u << index;
-        return 0;
-    }
-    trial->staged_disks[index] = staged;
-    return disk->base ? restore_link_overlay(restore, disk->path, index, staged, err) : 0;
-}
-
-int snapshot_restore_try(struct snapshot_restore *restore, struct machine_trial *trial,
-                         struct error *err)
-{
-    const struct machine_config *config = &restore->continued;
-    auto_free char(*staged)[PATH_MAX] = malloc(MACHINE_DISKS_LIMIT * sizeof(*staged));
-    char state[PATH_MAX], variables[PATH_MAX];
-    const struct snapshot_home *home = &restore->home;
-    if (!staged)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = 0;
-    struct machine_trial own = *trial;
-    own.config = config;
-    // A cluster's machine gets the description that fits its memory only at its start.
-    if (restore->has_memory && !home->config) {
-        r = snapshot_file_path(home, json_field_text(restore->record, "snapshot"), "state", state,
-                               err);
-        own.memory_file = state;
-    }
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        r = restore_offer_disk(restore, &own, i, staged[i], err);
-    if (config->firmware_vars && restore_find_copy(restore, config->firmware_vars, variables))
-        own.staged_variables = variables;
-    if (!r)
-        r = machine_trial_run(&own, err);
-    memcpy(trial->untried, own.untried, sizeof(trial->untried));
-    if (!home->config)
-        restore_remove_links(home);
-    return r;
-}
-
 // ---- the change ----
 
 int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
@@ -840,7 +739,7 @@ static void restore_hold_former(const struct snapshot_restore *restore,
     const json_t *files = json_object_get(restore->record, "files");
     former->count = json_array_size(files);
     for (size_t i = 0; i < former->count; i++) {
-        const char *path = restore_file_at(restore, i, copy);
+        const char *path = snapshot_restore_file_at(restore, i, copy);
         const int fd = restore->claims[i];
         const bool keep_links =
             snapshots_keeps_links(&restore->home, json_array_get(files, i), path);
@@ -853,7 +752,7 @@ static int restore_stage_former(const struct snapshot_restore *restore,
                                 struct error *err)
 {
     char copy[PATH_MAX];
-    const char *path = restore_file_at(restore, index, copy);
+    const char *path = snapshot_restore_file_at(restore, index, copy);
     const int fd = former->fds[index];
     if (fd == -ENOENT) {
         // If the restore has added a map to an existing image (the previous entry), stage a map
@@ -891,7 +790,7 @@ static int restore_undo(struct snapshot_restore *restore, const struct restore_f
         r = restore_apply(restore, err);
     for (size_t i = 0; i < former->count && !r; i++)
         if (former->fds[i] == -ENOENT)
-            disk_files_delete_staged(restore_file_at(restore, i, copy));
+            disk_files_delete_staged(snapshot_restore_file_at(restore, i, copy));
     return r;
 }
 

@@ -25,3 +25,9 @@ int snapshots_read_description(const struct snapshot_home *home, struct machine_
 // that is 0.
 int snapshots_write_file(struct snapshot_layers *from, const char *to, uint64_t changed_ns,
                          struct error *err);
+
+// Returns the path of the marker's file `index`, and writes the path of its staged copy to `copy`.
+const char *snapshot_restore_file_at(const struct snapshot_restore *restore, size_t index,
+                                     char copy[PATH_MAX]);
+// Removes the links by which a trial start finds staged overlays.
+void snapshot_restore_remove_links(const struct snapshot_home *home);

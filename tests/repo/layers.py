@@ -207,6 +207,7 @@ REMOVES_FILES = {
     "host/snapshots/snapshot_layers.c": "layers of snapshots",
     "host/snapshots/snapshot_receive.c": "snapshots that are arriving",
     "host/snapshots/snapshot_restore.c": "the record of a restore",
+    "host/snapshots/snapshot_restore_trial.c": "links to staged files",
     "host/snapshots/snapshot_tree.c": "merged snapshots",
     "host/snapshots/snapshots.c": "unfinished snapshots and copies",
     "programs/libvirt/domains/variables.c": "the UEFI variables of undefined domains",
