@@ -609,6 +609,12 @@ int runtime_dir_is_alive(const struct runtime_dir *dir, const char *name)
     return alive;
 }
 
+bool runtime_dir_may_run(const struct runtime_dir *dir, const char *name)
+{
+    const int alive = runtime_dir_is_alive(dir, name);
+    return alive != 0 && alive != -ENOENT;
+}
+
 static int is_candidate(const struct dirent *entry)
 {
     return name_is_valid(entry->d_name);
@@ -623,9 +629,9 @@ int runtime_dir_list(const struct runtime_dir *dir,
     if (count < 0)
         return error_set_errno(err, errno, "reading '%s'", dir->path);
     for (int i = 0; i < count; i++) {
-        int alive = r ? -1 : runtime_dir_is_alive(dir, entries[i]->d_name);
-        if (alive >= 0) // otherwise it is no machine, or was removed in the meantime
-            r = visit(entries[i]->d_name, alive, opaque);
+        int alive = r ? -ENOENT : runtime_dir_is_alive(dir, entries[i]->d_name);
+        if (alive != -ENOENT) // otherwise it is no machine, or was removed in the meantime
+            r = visit(entries[i]->d_name, alive != 0, opaque);
         free(entries[i]);
     }
     free(entries);

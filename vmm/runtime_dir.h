@@ -100,6 +100,8 @@ void runtime_machine_undo_claim(const struct runtime_dir *dir, struct runtime_ma
 // Whether the machine's process is alive: 1 or 0. Returns -ENOENT if there is no such machine, or
 // another -errno if the answer is unknown (no free descriptors, for example).
 int runtime_dir_is_alive(const struct runtime_dir *dir, const char *name);
+// Whether the process is alive, or that is unknown. An error is no proof that a machine has ended.
+bool runtime_dir_may_run(const struct runtime_dir *dir, const char *name);
 // The receiver of a cancelled or failed migration needs a moment to end, and holds the name until
 // then. Waits some seconds while a machine of this name is arriving. Returns 0, or -EBUSY with a
 // message if it still is.

@@ -442,7 +442,7 @@ static int restoring_claim_name(const struct backup_restore *restore, struct err
     int r = runtime_dir_open(&dir, runtime_dir, err);
     if (r)
         return r;
-    const bool is_running = runtime_dir_is_alive(&dir, name) == 1;
+    const bool is_running = runtime_dir_may_run(&dir, name);
     runtime_dir_close(&dir);
     if (!is_running && !saved_machine_has_directory(runtime_dir, name)) {
         const int record = saved_migration_open(runtime_dir, name, true, err);

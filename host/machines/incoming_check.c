@@ -227,7 +227,7 @@ static int preview_check_name(struct preview *p, struct error *err)
     if (r)
         return r;
     r = runtime_dir_await_receiver(&dir, name, err);
-    const bool runs = runtime_dir_is_alive(&dir, name) == 1;
+    const bool runs = runtime_dir_may_run(&dir, name);
     runtime_dir_close(&dir);
     if (r)
         return r;

@@ -124,7 +124,7 @@ bool machine_client_await_end(const struct runtime_dir *dir, const char *name, i
 {
     struct retry retry = retry_begin(timeout_ms < 0 ? RETRY_FOREVER : (uint64_t)timeout_ms, 1);
     retry.longest_pause_ns = 50 * NSEC_PER_MSEC;
-    while (runtime_dir_is_alive(dir, name) == 1) {
+    while (runtime_dir_may_run(dir, name)) {
         if (clock_monotonic_ns() >= retry.deadline_ns)
             return false;
         auto_close int process = machine_client_open_process(dir, name, NULL);

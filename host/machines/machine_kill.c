@@ -28,7 +28,7 @@ static int kill_process(const struct runtime_dir *dir, const char *name, struct 
     auto_close int process = machine_client_open_process(dir, name, &pid);
     if (process < 0)
         return error_set(err, ESRCH, "'%s' doesn't answer and its process isn't known", name);
-    return runtime_dir_is_alive(dir, name) == 1 ? kill_by_signal(process, pid, name, err) : 0;
+    return runtime_dir_may_run(dir, name) ? kill_by_signal(process, pid, name, err) : 0;
 }
 
 static int kill_report_delay(const char *name, struct error *err)

@@ -90,7 +90,7 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
         // Check first whether the machine is alive, then read. In the other order, the last output
         // of a machine that ends in between would be lost.
         alive = request->command ? flock(fd, LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK
-                                 : runtime_dir_is_alive(dir, name) == 1;
+                                 : runtime_dir_may_run(dir, name);
         r = machine_log_print_rest(fd, at, request, err);
     }
     return r;

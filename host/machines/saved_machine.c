@@ -352,7 +352,7 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
     if (!saved_machine_has_directory(runtime_dir, name))
         return runtime_dir_remove(dir, name, err);
     int r =
-        runtime_dir_is_alive(dir, name) == 1
+        runtime_dir_may_run(dir, name)
             ? error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name)
             : runtime_machine_claim(dir, name, &machine, err);
     if (r)
@@ -365,11 +365,15 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
     r = saved_machine_remove(runtime_dir, name, err);
     if (!r && is_known)
         removal_proof_record(runtime_dir, &config, was_here);
-    if (r)
+    if (r) {
         runtime_machine_undo_claim(dir, &machine);
-    else
-        runtime_machine_release(dir, &machine, true);
-    return r;
+        return r;
+    }
+    runtime_machine_release(dir, &machine, true);
+    // The release reports no errors. If the name is in use again, that is another machine.
+    struct error why = {0};
+    r = runtime_dir_remove(dir, name, &why);
+    return r && r != -ENOENT && r != -EBUSY ? error_set(err, -r, "%s", why.message) : 0;
 }
 
 int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, void *opaque),

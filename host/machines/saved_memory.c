@@ -188,7 +188,7 @@ static int saved_memory_stop(const struct saved_memory *request, struct control_
         r = saved_memory_copy(client, path, err)
                 ?: saved_memory_record(request, &config, path, runs, err)
                 ?: kill_machine(request->dir, request->machine, err);
-    if (r && runtime_dir_is_alive(request->dir, request->machine) == 1) {
+    if (r && runtime_dir_may_run(request->dir, request->machine)) {
         struct error ignored = {0};
         saved_memory_discard(request->runtime_dir, request->machine, &ignored);
         if (was_running)

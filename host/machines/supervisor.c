@@ -122,7 +122,7 @@ bool supervisor_may_restart(const char *runtime_dir, const char *name)
     struct runtime_dir dir;
     if (runtime_dir_open(&dir, runtime_dir, NULL) != 0)
         return false;
-    bool alive = runtime_dir_is_alive(&dir, name) == 1;
+    bool alive = runtime_dir_may_run(&dir, name);
     runtime_dir_close(&dir);
     return !alive && saved_machine_exists(runtime_dir, name) &&
            saved_migration_read(runtime_dir, name) == SAVED_AT_HOME;

@@ -44,7 +44,7 @@ int machine_snapshot_take(const struct machine_snapshot *request, struct error *
     struct control_client *client = NULL;
     auto_close int record = -1;
     bool is_saved = saved_machine_exists(request->runtime_dir, machine);
-    if (!is_saved && runtime_dir_is_alive(request->dir, machine) != 1)
+    if (!is_saved && !runtime_dir_may_run(request->dir, machine))
         return error_set(err, ENOENT,
                          "there is no machine named '%s' (see `ferry ps -a`, and `ferry snapshot "
                          "--help`)",
@@ -151,7 +151,7 @@ static int machine_snapshot_replace(const struct machine_snapshot *request,
 static int machine_snapshot_fail(const struct machine_snapshot *request, struct error *err)
 {
     const char *name = request->machine;
-    if (runtime_dir_is_alive(request->dir, name) == 1)
+    if (runtime_dir_may_run(request->dir, name))
         return -err->code;
     return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
 }
@@ -178,7 +178,7 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     const struct runtime_dir *dir = request->dir;
     const char *machine = request->machine, *name = request->name;
     auto_config struct machine_config running = {0};
-    const bool is_running = runtime_dir_is_alive(dir, machine) == 1;
+    const bool is_running = runtime_dir_may_run(dir, machine);
     const bool is_known = is_running && run_record_describe_running(dir, machine, &running);
     const struct snapshot_home home = {.runtime_dir = request->runtime_dir,
                                        .machine = machine,
@@ -202,7 +202,7 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     if (!r) // the copying may have taken a long time
         r = machine_snapshot_check_at_home(&home, err);
     const bool has_begun = !r;
-    if (!r && runtime_dir_is_alive(dir, machine) == 1)
+    if (!r && runtime_dir_may_run(dir, machine))
         r = kill_machine(dir, machine, err);
     if (!r)
         r = record = saved_migration_open(request->runtime_dir, machine, false, err);

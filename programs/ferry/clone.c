@@ -88,7 +88,7 @@ static int clone_reserve_name(struct clone_batch *b, char name[NAME_LIMIT + 1], 
             snprintf(suffix, sizeof(suffix), "-%u", ++b->last_number);
         stpcpy(mempcpy(name, b->stem, strnlen(b->stem, NAME_LIMIT - strlen(suffix))), suffix);
         *err = (struct error){0};
-        r = runtime_dir_is_alive(&b->dir, name) == 1
+        r = runtime_dir_may_run(&b->dir, name)
                 ? saved_machine_refuse_name(name, err)
                 : saved_machine_reserve(b->from.runtime_dir, name, err);
     } while (r == -EEXIST && !is_exact);
@@ -198,7 +198,7 @@ static int clone_end_job(struct clone_batch *b, struct error *err)
 static void clone_undo(const struct clone_batch *b, const char *name)
 {
     struct error err = {0};
-    if (runtime_dir_is_alive(&b->dir, name) == 1)
+    if (runtime_dir_may_run(&b->dir, name))
         kill_machine(&b->dir, name, &err);
     int r = saved_machine_remove_whole(&b->dir, b->from.runtime_dir, name, &err);
     if (r && r != -ENOENT)

@@ -90,7 +90,7 @@ static int inspect_one(const struct runtime_dir *dir, const char *name, void *op
 {
     const struct inspect_options *o = opaque;
     const struct common_options *common = &o->common;
-    if ((o->next || runtime_dir_is_alive(dir, name) != 1) &&
+    if ((o->next || !runtime_dir_may_run(dir, name)) &&
         saved_machine_exists(common->runtime_dir, name))
         return inspect_saved(common->runtime_dir, name, err);
     struct control_client *client = NULL;

@@ -561,7 +561,7 @@ static int migrate_open(const struct runtime_dir *dir, const char *name,
                         struct error *err)
 {
     const char *runtime_dir = o->vm.common.runtime_dir;
-    bool runs = name_is_valid(name) && runtime_dir_is_alive(dir, name) == 1;
+    bool runs = name_is_valid(name) && runtime_dir_may_run(dir, name);
     if (o->vm.offline && runs)
         return error_set(err, EBUSY,
                          "'%s' is running: migrate it without --offline, or stop it first (ferry "

@@ -72,7 +72,7 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
         json_object_del(summary, "start_error"); // a machine could claim this
         return summary;
     }
-    if (runtime_dir_is_alive(dir, name) != 1)
+    if (!runtime_dir_may_run(dir, name))
         return NULL;
     return json_pack("{s:s, s:s}", "name", name, "state",
                      r == -EAGAIN ? "starting" : "unresponsive");

@@ -64,7 +64,7 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
 static int restart_fail_after_stop(const struct runtime_dir *dir, const char *runtime_dir,
                                    const char *name, struct error *err)
 {
-    if (runtime_dir_is_alive(dir, name) == 1 || saved_migration_check(runtime_dir, name, NULL) != 0)
+    if (runtime_dir_may_run(dir, name) || saved_migration_check(runtime_dir, name, NULL) != 0)
         return -err->code;
     return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
 }
@@ -74,7 +74,7 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
 {
     const struct vm_options *o = opaque;
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
-    const bool is_alive = runtime_dir_is_alive(dir, name) == 1;
+    const bool is_alive = runtime_dir_may_run(dir, name);
     int r = restart_check(dir, runtime_dir, name, is_alive, err);
     if (!r && !o->no_command) {
         struct saved_command command;

@@ -204,8 +204,8 @@ static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o,
     if (!o->force && runtime_dir_await_receiver(dir, name, err) != 0)
         return -err->code;
     struct error why = {0};
-    const bool is_running = runtime_dir_is_alive(dir, name) == 1 ||
-                            machine_client_refuse_unreachable(dir, name, &why) != 0;
+    const bool is_running =
+        runtime_dir_may_run(dir, name) || machine_client_refuse_unreachable(dir, name, &why) != 0;
     if (why.code && !o->force)
         return error_set(err, why.code, "%s", why.message);
     if (is_running && !o->force)
@@ -333,7 +333,7 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
 static int remove_saved(const char *name, void *opaque)
 {
     const struct removal *removal = opaque;
-    return remove_if_dead(name, runtime_dir_is_alive(removal->dir, name) == 1, opaque);
+    return remove_if_dead(name, runtime_dir_may_run(removal->dir, name), opaque);
 }
 
 static int rm_all(const struct common_options *common, struct error *err)

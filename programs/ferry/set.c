@@ -416,7 +416,7 @@ static void set_note_mounts(const struct change *change)
 static int set_connect(struct change *change, struct error *err)
 {
     struct unknown_devices unknown = {0};
-    if (runtime_dir_is_alive(change->dir, change->name) != 1)
+    if (!runtime_dir_may_run(change->dir, change->name))
         return 0;
     int r =
         machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client, err);

@@ -67,7 +67,7 @@ static int await_server(const struct runtime_dir *dir, const struct machine_conf
     struct sockaddr_in server;
     char address[INET_ADDRSTRLEN];
     const char *name = config->name;
-    if (runtime_dir_is_alive(dir, name) != 1)
+    if (!runtime_dir_may_run(dir, name))
         return error_set(err, ESRCH, "'%s' isn't running (ferry start %s)", name, name);
     if (!ssh_server_is_reachable(config))
         return error_set(

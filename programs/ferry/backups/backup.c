@@ -35,7 +35,7 @@ int backups_check_machine(const char *runtime_dir, const char *name, struct erro
     if (r)
         return r;
     // The processes of a cluster's machines have UUIDs as their names.
-    const bool runs = name_is_free(name) && runtime_dir_is_alive(&dir, name) == 1;
+    const bool runs = name_is_free(name) && runtime_dir_may_run(&dir, name);
     runtime_dir_close(&dir);
     return runs ? 0
                 : error_set(err, ENOENT,

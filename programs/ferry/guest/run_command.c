@@ -5,6 +5,7 @@
 
 #include "base/cleanup.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/commands.h"
@@ -303,7 +304,13 @@ static int run_repeat_saved(const struct saved_command *saved, const char *runti
     const int status = background_begin(&command.ready, err);
     if (status != OPTIONS_GO)
         return status;
-    const int r = stop_signals_begin(saved->timeout_ns, err);
+    // The machine ends with this process, which therefore must outlast the user's login, too.
+    struct machine_scope scope;
+    int r = machine_scope_begin(&scope, runtime_dir, config, err);
+    if (!r)
+        r = machine_scope_finish(&scope, err);
+    if (!r)
+        r = stop_signals_begin(saved->timeout_ns, err);
     return r ? r : run_command_finish(&command, &(struct boot_cache){0}, config);
 }
 

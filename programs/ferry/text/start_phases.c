@@ -300,7 +300,7 @@ static int start_phases_follow(struct view *v, struct error *err)
             remember_answer(v);
         if (ready || has_only_console(v))
             return 0;
-        if (runtime_dir_is_alive(v->dir, v->name) != 1)
+        if (!runtime_dir_may_run(v->dir, v->name))
             return start_phases_fail(v, ECANCELED, "has ended before login was possible", err);
         int r = start_phases_check_stuck(v, err);
         if (r)

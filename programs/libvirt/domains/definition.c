@@ -450,7 +450,7 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
                          "(ferry rm %s)",
                          domain->name, domain->machine);
     if (saved_machine_has_directory(call->runtime_dir, domain->machine) ||
-        runtime_dir_is_alive(call->dir, domain->machine) == 1)
+        runtime_dir_may_run(call->dir, domain->machine))
         return error_set(call->err, EEXIST,
                          "ferry has a machine '%s' without a saved description (see `ferry ps -a`)",
                          domain->machine);

@@ -252,7 +252,7 @@ static void domain_connect(const struct libvirt_call *call, struct domain *domai
 {
     struct unknown_devices unknown;
     struct error why = {0};
-    for (unsigned tries = 0; runtime_dir_is_alive(call->dir, domain->machine) == 1; tries++) {
+    for (unsigned tries = 0; runtime_dir_may_run(call->dir, domain->machine); tries++) {
         machine_config_free(running);
         int r =
             machine_client_connect(call->dir, domain->machine, ANSWER_MS, &domain->client, &why);
@@ -455,8 +455,7 @@ int domain_run_procedure(struct libvirt_call *call)
     char machine[NAME_LIMIT + 1], uuid[UUID_TEXT_SIZE];
     domain_derive_name(name, true, machine);
     // The process of a cluster's machine has its UUID as its name.
-    const bool is_in_cluster =
-        runtime_dir_is_alive(call->dir, uuid_format(&wanted->uuid, uuid)) == 1;
+    const bool is_in_cluster = runtime_dir_may_run(call->dir, uuid_format(&wanted->uuid, uuid));
     int r = domain_open(call, is_in_cluster ? uuid : machine, procedure->locks, &domain);
     if (r == -ENOENT || (!r && !uuid_equal(&domain.uuid, &wanted->uuid)))
         return libvirt_fail(call, LIBVIRT_NO_DOMAIN, "no domain with matching uuid '%s' (%s)", uuid,
