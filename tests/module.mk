@@ -66,8 +66,9 @@ $(CLI_TEST_PROGRAMS): $(B)/%.so: %.c
 	@mkdir -p $(@D)
 	@echo "CC   $< (shared)"
 	$(Q)$(CC) $(STD) $(WARN) -O1 -g -fPIC -shared -o $@ $< -ldl
-CLI_TEST_PROGRAMS += $(B)/tests/machine/migrate/find_in_memory
-$(B)/tests/machine/migrate/find_in_memory: tests/machine/migrate/find_in_memory.c
+CLI_TEST_TOOLS := $(B)/tests/machine/migrate/find_in_memory $(B)/tests/machine/sweep/disturb
+CLI_TEST_PROGRAMS += $(CLI_TEST_TOOLS)
+$(CLI_TEST_TOOLS): $(B)/%: %.c
 	@mkdir -p $(@D)
 	@echo "CC   $<"
 	$(Q)$(CC) $(STD) $(WARN) -O2 -g -o $@ $<
