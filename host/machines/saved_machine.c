@@ -81,18 +81,25 @@ int saved_machine_path(const char *runtime_dir, const char *name, const char *fi
     return r ? r : make_path(runtime_dir, name, file, out, err);
 }
 
+// Whether a failed look-up proves that this user has no such file. An I/O error doesn't.
+static bool saved_machine_is_missing(int code)
+{
+    return code == ENOENT || code == ENOTDIR || code == EACCES;
+}
+
 bool saved_machine_exists(const char *runtime_dir, const char *name)
 {
     char path[PATH_MAX];
     return make_path(runtime_dir, name, "description.json", path, NULL) == 0 &&
-           access(path, F_OK) == 0;
+           (access(path, F_OK) == 0 || !saved_machine_is_missing(errno));
 }
 
 bool saved_machine_has_directory(const char *runtime_dir, const char *name)
 {
     char path[PATH_MAX];
     struct stat st;
-    return make_path(runtime_dir, name, NULL, path, NULL) == 0 && lstat(path, &st) == 0;
+    return make_path(runtime_dir, name, NULL, path, NULL) == 0 &&
+           (lstat(path, &st) == 0 || !saved_machine_is_missing(errno));
 }
 
 int saved_machine_refuse_name(const char *name, struct error *err)
