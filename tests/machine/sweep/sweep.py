@@ -450,8 +450,10 @@ def judge(command, plan, result):
     command.check_end()
     world.until("the machines can't be removed", world.remove_machines)
     world.until("a process stays behind", world.has_no_traced_process)
-    if (world.path / "crashes").exists():
-        raise Wrong("a process crashes: " + (world.path / "crashes").read_text().split("\n")[0])
+    crashes = (world.path / "crashes").read_text() if (world.path / "crashes").exists() else ""
+    # libuv aborts if it can't make the pipe for its first event loop. That is before a process has a machine.
+    if crashes and not ("SIGABRT" in crashes and re.match(r"fail .* pipe2 ", plan)):
+        raise Wrong("a process crashes: " + crashes.split("\n")[0])
 
 
 def attempt(kind, plan, work, patience):
