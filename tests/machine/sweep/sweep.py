@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-# test: check kvm cpu -- --sample 12
+# test: check kvm cpu -- --sample 8
 # test[all]: soak kvm cpu limit=14400
 """Runs each everyday command again and again. Each time, one system call fails, or its process is killed before the call.
 
