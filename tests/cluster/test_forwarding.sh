@@ -11,14 +11,14 @@ require "a machine publishes a port" on 1 vm create web --kernel "$guest" --appe
 on 1 vm set web --any-host >/dev/null
 await grep -q "net ready" "$work/run1/$(machine_field web uuid)/console.log"
 require "a client connects" stream_open first hub 10.77.0.1 8080
-engine=$(processes_on 1 ferry-slirp)
+engine=$(engines_on 1)
 check "the machine migrates" on 1 migrate web h2
 invariant "the connection goes on" streams_work first
 shows() { on "$1" ps | grep -q "^web .*migrated.*$2"; }
 check "the old host shows it" await shows 1 "1 connection, tcp=8080:7"
 require "a client connects to the new host" stream_open second hub 10.77.0.2 8080
 check "the machine returns" on 1 migrate web h1
-check "to its own engine" test "$(processes_on 1 ferry-slirp)" = "$engine"
+check "to its own engine" test "$(engines_on 1)" = "${engine:-none}"
 check "the second host is drained" on 1 cluster drain h2 --wait
 check "and the first one" on 1 cluster drain h1 --wait
 invariant "both still forward" streams_work first second

@@ -39,4 +39,6 @@ port_answers() { [ "$(echo hello | hub socat -t 60 - "TCP:$1:8080,readbytes=6,sh
 port_is_closed() { [ -z "$(ip netns exec "$net-$1" ss -ltnH 'sport = :8080')" ]; } # HOST
 # processes_on HOST PATTERN: their IDs.
 processes_on() { pgrep -x "$2" | grep -xF "$(ip netns pids "$net-$1")"; }
-has_no_helpers() { ! processes_on "$1" 'ferry-slirp|ferry-relay|ferry-user-net' >/dev/null; } # HOST
+# engines_on HOST: their IDs. They have network namespaces of their own.
+engines_on() { pgrep -x -P "$(processes_on "$1" ferry-user-net | paste -sd ,)" ferry-slirp; }
+has_no_helpers() { ! processes_on "$1" 'ferry-relay|ferry-user-net' >/dev/null; } # HOST

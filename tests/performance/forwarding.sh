@@ -21,16 +21,16 @@ for _ in $(seq "${1:-13}"); do
     from=$to
 done
 
-cpu_ns() { # PATTERN
+cpu_ns() { # processes_on PATTERN, or engines_on
     for host in 1 2 3; do
-        for pid in $(processes_on $host "$1"); do cat "/proc/$pid/schedstat"; done
+        for pid in $("$1" $host "${2:-}"); do cat "/proc/$pid/schedstat"; done
     done | awk '{ sum += $1 } END { printf "%.0f", sum }'
 }
 kill -STOP "$(cat "$work/stream.client.pid")"
 sleep 12 # the port for direct links closes
-own=$(cpu_ns 'ferry-relay|ferry-user-net') engine=$(cpu_ns ferry-slirp)
+own=$(cpu_ns processes_on 'ferry-relay|ferry-user-net') engine=$(cpu_ns engines_on)
 sleep 10
-echo "# idle for 10 s on three hosts: ferry's helpers $(($(cpu_ns 'ferry-relay|ferry-user-net') - own)) ns, libslirp $(($(cpu_ns ferry-slirp) - engine)) ns"
+echo "# idle for 10 s on three hosts: ferry's helpers $(($(cpu_ns processes_on 'ferry-relay|ferry-user-net') - own)) ns, libslirp $(($(cpu_ns engines_on) - engine)) ns"
 kill -CONT "$(cat "$work/stream.client.pid")"
 invariant "the connection has survived" streams_work client
 finish

@@ -44,7 +44,8 @@ BENCH_store := cluster-tests $(B)/performance/store_load
 BENCH_migrate := $(B)/performance/libvirt/libvirt_machine
 BENCH_image := linux
 BENCH_backup := stand-in
-BENCH_GROUPS := backup image simulator placement cluster store migrate
+BENCH_user := $(B)/tests/machine/devices/user_wire
+BENCH_GROUPS := user backup image simulator placement cluster store migrate
 bench: setup-bench
 	@$(MAKE) $(PARALLEL) all $(foreach group,$(BENCH_GROUPS),$(if $(or $(if $(CASE),,all),$(filter $(group)%,$(CASE))),$(BENCH_$(group))))
 	@tests/performance/run $(if $(CASE),--only '$(CASE)')

@@ -8,6 +8,8 @@
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 
@@ -36,8 +38,8 @@ enum {
     NOBODY = 65534,
     START_LIMIT_MS = 30000,                                        // for each process
     FORWARDS_SIZE = PORT_FORWARDS_LIMIT * (PORT_FORWARD_SIZE + 5), // with "tcp=" and commas
-    // The relay has 16,384 descriptors, and needs some for its flows.
-    PUBLISHED_SOCKETS = 12000,
+    RELAY_DESCRIPTORS = 16384,                                     // its sandbox allows no more
+    FLOW_DESCRIPTORS = 2048, // of those, for UDP flows, DNS queries and links
 };
 
 // How long the links of former hosts stay open after the machine's process has ended.
@@ -53,7 +55,7 @@ struct user_net_arguments {
 struct user_net_helper {
     const struct user_net_arguments *arguments;
     struct helper_child relay, engine; // the engine runs while the published ports are open
-    unsigned published;                // sockets
+    unsigned free_sockets;             // how many more the relay can take for those ports
     int control;                       // to the machine's process; -1 while there is none
     int machine_end;                   // a copy of the machine's socket to the relay, or -1
     // Where the last migration reached this host. The family is 0 after the address was used.
@@ -275,14 +277,19 @@ static int helper_user_net_pass_port(void *opaque, int fd, bool tcp, uint16_t gu
     struct user_net_helper *h = opaque;
     const struct user_request request = {
         .kind = tcp ? USER_REQUEST_TCP_PORT : USER_REQUEST_UDP_PORT, .guest_port = guest_port};
-    return ++h->published > PUBLISHED_SOCKETS ? -EMFILE
-                                              : helper_user_net_send_relay(h, &request, fd);
+    if (!h->free_sockets)
+        return -EMFILE;
+    h->free_sockets--;
+    return helper_user_net_send_relay(h, &request, fd);
 }
 
 // Binds the published ports, and passes them to the relay. A new engine closes them again.
 static int helper_user_net_publish(struct user_net_helper *h, struct error *err)
 {
-    h->published = 0;
+    struct rlimit files = {0};
+    getrlimit(RLIMIT_NOFILE, &files);
+    const unsigned descriptors = (unsigned)MIN(files.rlim_max, RELAY_DESCRIPTORS);
+    h->free_sockets = descriptors - MIN(FLOW_DESCRIPTORS, descriptors / 2);
     return port_forwards_open(h->arguments->forwards, helper_user_net_pass_port, h, err);
 }
 

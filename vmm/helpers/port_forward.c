@@ -130,6 +130,11 @@ static int port_forward_explain(const struct port_forward *forward, unsigned por
     if (code == EADDRNOTAVAIL)
         return error_set(err, code, "port %u is published at %s, which is no address of this host",
                          port, forward->address);
+    if (code == EMFILE)
+        return error_set(err, code,
+                         "too many ports are published, from %s port %u on; with an address, such "
+                         "as 0.0.0.0/, twice as many fit",
+                         protocol, port);
     if (code == EACCES)
         return error_set(err, code, "only root may publish port %u", port);
     return error_set_errno(err, code, "publishing %s port %u", protocol, port);

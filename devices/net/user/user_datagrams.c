@@ -10,7 +10,7 @@
 #include "base/crc32c.h"
 #include "devices/net/user/user_relay_internal.h"
 
-enum { EVENTS = 32, BURST = 16, ICMP_HEADER = 8, UDP_HEADER = 8 };
+enum { EVENTS = 32, BURST = 16, BATCH_BYTES = 64 << 10, ICMP_HEADER = 8, UDP_HEADER = 8 };
 
 // Where a datagram for a published port came from, and where it arrived. Compared as bytes.
 struct user_client {
@@ -326,7 +326,7 @@ void user_datagrams_serve(struct user_relay *r)
     for (int i = 0; i < count; i++) {
         struct user_datagram_flow *flow = events[i].data.ptr;
         bool has_more = true;
-        for (unsigned k = 0; k < BURST && has_more && !user_relay_is_congested(r); k++)
+        for (unsigned k = 0; k < BURST && has_more && !user_relay_is_congested(r, BATCH_BYTES); k++)
             has_more = flow->kind == FLOW_PUBLISHED_PORT ? user_datagrams_receive_request(r, flow)
                                                          : user_datagrams_receive_answer(r, flow);
     }

@@ -61,6 +61,7 @@ static const struct sock_filter filter[] = {
     ALLOW_OPTION(getsockopt, SO_ERROR, EPERM),
     ALLOW_OPTION(setsockopt, SO_LINGER, 0),
     ALLOW_FLAGS(mmap, 2, PROT_READ | PROT_WRITE),
+    ALLOW_FLAGS(mremap, 3, MREMAP_MAYMOVE), // or realloc() would touch each page of a new buffer
     ALLOW(munmap),
     ALLOW(brk),
     ALLOW(rt_sigreturn),

@@ -108,11 +108,11 @@ static size_t user_relay_queue_limit(const struct user_relay *r)
     return r->links.count ? USER_RELAY_QUEUE + ANSWERS_QUEUE : 0;
 }
 
-bool user_relay_is_congested(struct user_relay *r)
+bool user_relay_is_congested(struct user_relay *r, size_t allowance)
 {
     const struct user_link *up = user_links_find(&r->links, USER_LINK_UP);
     return up ? user_link_queued(up) >= USER_RELAY_QUEUE - ANSWERS_QUEUE
-              : user_stream_queued(&r->machine) > user_relay_queue_limit(r);
+              : user_stream_queued(&r->machine) > user_relay_queue_limit(r) + allowance;
 }
 
 // Only the relay beside the machine knows the guest's MAC address.
@@ -564,16 +564,16 @@ static void user_relay_serve_timers(struct user_relay *r, bool has_dns_events)
 bool user_relay_serve(struct user_relay *r, bool may_wait)
 {
     enum { MACHINE, ENGINE, CALLS, HELPER, DNS, DATAGRAMS, PORTS, LINKS };
-    const bool is_congested = user_relay_is_congested(r);
+    const bool is_congested = user_relay_is_congested(r, 0);
     struct pollfd fds[LINKS + USER_LINKS_POLLED] = {
-        [MACHINE] = {r->machine.fd,
-                     user_stream_events(&r->machine, !user_stream_queued(&r->engine))},
-        [ENGINE] = {r->engine.fd, user_stream_events(&r->engine, !is_congested)},
-        [CALLS] = {r->calls, POLLIN},
-        [HELPER] = {r->options->helper, POLLIN},
-        [DNS] = {r->dns.count ? r->dns.epoll : -1, POLLIN},
-        [DATAGRAMS] = {is_congested ? -1 : r->datagrams.epoll, POLLIN},
-        [PORTS] = {r->ports.has_notified ? -1 : r->ports.epoll, POLLIN}};
+        [MACHINE] = {.fd = r->machine.fd,
+                     .events = user_stream_events(&r->machine, !user_stream_queued(&r->engine))},
+        [ENGINE] = {.fd = r->engine.fd, .events = user_stream_events(&r->engine, !is_congested)},
+        [CALLS] = {.fd = r->calls, .events = POLLIN},
+        [HELPER] = {.fd = r->options->helper, .events = POLLIN},
+        [DNS] = {.fd = r->dns.count ? r->dns.epoll : -1, .events = POLLIN},
+        [DATAGRAMS] = {.fd = is_congested ? -1 : r->datagrams.epoll, .events = POLLIN},
+        [PORTS] = {.fd = r->ports.has_notified ? -1 : r->ports.epoll, .events = POLLIN}};
     uint32_t deadline = UINT32_MAX;
     const unsigned links = user_links_prepare_poll(r, fds + LINKS, &deadline);
     if (poll(fds, LINKS + links, may_wait ? user_relay_timeout_ms(r, deadline) : 0) < 0)

@@ -46,8 +46,9 @@ void user_relay_tell_helper(struct user_relay *relay, enum user_request_kind kin
 // to another origin, or can't come from there.
 bool user_relay_claim(struct user_relay *relay, const struct user_frame *frame, uint64_t origin,
                       uint8_t closed);
-// Whether frames for the guest are waiting, so that no more should be made.
-bool user_relay_is_congested(struct user_relay *relay);
+// Whether frames for the guest are waiting, so that no more should be made. `allowance` is the
+// bytes that may gather for one write to the machine, up to 64 KiB.
+bool user_relay_is_congested(struct user_relay *relay, size_t allowance);
 // Sends a frame of this host to the guest, wherever the guest runs. May change the frame.
 void user_relay_from_host(struct user_relay *relay, uint8_t *frame, size_t length);
 void user_relay_send_datagram(struct user_relay *relay, const struct user_ends *ends,

@@ -16,7 +16,7 @@ require "three hosts have a network" separate_hosts_start
 
 require "a machine publishes ports" start web "" --net user,tcp=8080:7,udp=8080:7
 require "a client connects" stream_open first hub 10.9.0.1 8080
-engine=$(processes_on 1 ferry-slirp)
+engine=$(engines_on 1)
 check "the relay has no TLS library yet" not grep -q gnutls "/proc/$(processes_on 1 ferry-relay)/maps"
 says "a migration fails" 1 "*timeout*" on 1 migrate web 2 --bandwidth 4K --timeout 1s
 check "and leaves no link" await not links 1 2
@@ -52,7 +52,7 @@ says "there is nothing to end twice" 1 "*forwards nothing to 'web'*" on 2 unforw
 require "a client connects to the third host" stream_open third hub 10.9.0.3 8080
 check "the machine returns" on 3 migrate web 1
 invariant "with both connections" streams_work first third
-check "to its own engine" test "$(processes_on 1 ferry-slirp)" = "$engine"
+check "to its own engine" test "$(engines_on 1)" = "${engine:-none}"
 check "which no longer forwards" await not forwards 1
 touch "$work/only-ssh"
 says "it migrates to a host that only SSH reaches" 0 "*through SSH*" on 1 migrate web 2

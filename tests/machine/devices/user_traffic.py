@@ -1,0 +1,253 @@
+"""The cases of user_traffic.sh. Arguments: user_wire, and the names of cases to run instead of the usual ones."""
+
+import os
+import re
+import signal
+import socket
+import struct
+import sys
+import time
+import traceback
+from pathlib import Path
+
+from user_network import HOST4, HOST6, PEER4, PEER6, PUBLIC, STRANGER, Guest, echo, eventually, in_background, make_host_and_lan
+
+WIRE = [sys.argv[1]]
+DNS = ("169.254.0.53", 53)
+ABORT = (socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+host, lan = make_host_and_lan()
+lan.serve("::", 7, echo)
+lan.serve_udp(PUBLIC, 7)
+results = []
+
+
+def expect(name, got, wanted=True):
+    results.append(got == wanted)
+    print(f"ok - {name}" if got == wanted else f"not ok - {name} # got {got!r:.200}, not {wanted!r:.200}", flush=True)
+
+
+def failure_of(function, *arguments):
+    try:
+        function(*arguments)
+    except OSError as error:
+        return type(error)
+    return None
+
+
+def ask(client, server, data=b"hello"):
+    client.connect(server)
+    client.send(data)
+    return client.recv(65535)
+
+
+def talk(connection):
+    connection.sendall(b"hello")
+    return connection.recv(100)
+
+
+def set_resolvers(*addresses, more=""):
+    Path("/etc/resolv.conf").write_text("".join(f"nameserver {address}\n" for address in addresses) + more)
+
+
+def count_descriptors(process):
+    return len(os.listdir(process / "fd"))
+
+
+def udp_isolation():
+    service, server, stranger = host.udp(port=8125), lan.udp(PUBLIC, 70), lan.udp(STRANGER, 70)
+    with Guest(host, WIRE, allow="internet") as guest, Guest(host, WIRE) as other:
+        own, same = guest.udp(port=8125), other.udp(port=8125)
+        own.sendto(b"first", (PUBLIC, 70))
+        outer = server.recvfrom(100)[1]
+        expect("a guest doesn't choose its port on the host", outer[1] != 8125)
+        stranger.sendto(b"request", (HOST4, 8125))
+        expect("so the host's service keeps its clients", service.recv(100), b"request")
+        stranger.sendto(b"private", outer)
+        lan.udp(PUBLIC, 71).sendto(b"from another port", outer)
+        server.sendto(b"answer", outer)
+        expect("a flow takes datagrams only from its peer", own.recv(100), b"answer")
+        expect("guests with the same port get their own answers",
+               [ask(same, (PUBLIC, 7), b"other"), ask(own, (PUBLIC, 7), b"own")], [b"other", b"own"])
+        expect("a closed UDP port refuses", failure_of(ask, guest.udp(), (PUBLIC, 99)), ConnectionRefusedError)
+        expect("a large datagram passes", ask(guest.udp(), (PUBLIC, 7), bytes(60000)), bytes(60000))
+        for port in range(10000, 11500):
+            with guest.udp(port=port) as one:
+                ask(one, (PUBLIC, 7))
+        expect("a guest takes a limited number of the host's ports", count_descriptors(guest.helpers()["ferry-relay"]) < 1050)
+
+
+def published_udp():
+    host.shell("ip address add 192.168.7.11/24 dev eth0")
+    with Guest(host, WIRE, "udp=5300:53,udp=5301:53", "none") as guest:
+        guest.serve_udp("0.0.0.0", 53)
+        for name, place, own, server in (("127.0.0.1", host, "0.0.0.0", "127.0.0.1"), ("::1", host, "::", "::1"),
+                                         ("the LAN", lan, "0.0.0.0", HOST4), ("a second address", lan, "0.0.0.0", "192.168.7.11")):
+            expect(f"a published UDP port answers for {name}", ask(place.udp(own), (server, 5300)), b"hello")
+        client = lan.udp()
+        expect("and one client at two ports that lead to the same one", [ask(client, (HOST4, port)) for port in (5300, 5301, 5300)],
+               [b"hello"] * 3)
+
+
+def published_tcp():
+    def greet(connection):
+        connection.sendall(connection.getpeername()[0].encode())
+        echo(connection)
+
+    with Guest(host, WIRE, "tcp=8080:80,tcp=8081:80,tcp=8086:86,tcp=8099:99") as guest:
+        guest.serve("0.0.0.0", 80, greet)
+        guest.serve("::", 86, greet)
+        eventually(lambda: "fd66" in guest.shell("ip -6 address"))
+        expect("the guest has IPv6", talk(guest.connect(PEER6, 7)), b"hello")
+        for name, place, server, seen in (("a local client", host, ("127.0.0.1", 8080), "10.0.2.2"),
+                                          ("a client at ::1", host, ("::1", 8080), "10.0.2.2"),
+                                          ("a client in the LAN", lan, (HOST4, 8080), PEER4),
+                                          ("an IPv6 client", lan, (HOST6, 8086), PEER6),
+                                          ("an IPv6 client, with only IPv4,", lan, (HOST6, 8080), "10.0.2.3")):
+            expect(f"a server greets {name} and sees {seen}", place.connect(*server).recv(100).decode(), seen)
+        twins = [lan.connect(HOST4, port, own_port=4000) for port in (8080, 8081)]
+        expect("clients that look the same stay apart", [(one.recv(100), talk(one))[1] for one in twins], [b"hello"] * 2)
+        expect("a port without a server resets its client", failure_of(lambda: lan.connect(HOST4, 8099).recv(1)), ConnectionResetError)
+        burst = [lan.connect(HOST4, 8080) for _ in range(200)]
+        expect("200 clients at once are served", {one.recv(100).decode() for one in burst}, {PEER4})
+
+
+def ends_of_connections():
+    server = lan.listen(PUBLIC, 90)
+    with Guest(host, WIRE, "tcp=8080:80") as guest:
+        engine = guest.helpers()["ferry-slirp"]
+        idle = count_descriptors(engine)
+        expect("a closed port refuses", failure_of(guest.connect, PUBLIC, 99), ConnectionRefusedError)
+        with guest.connect(PUBLIC, 90) as client, server.accept()[0] as served:
+            client.sendall(b"ab")
+            client.send(b"c", socket.MSG_OOB)
+            client.shutdown(socket.SHUT_WR)
+            expect("urgent data becomes ordinary data", served.makefile("rb").read(), b"abc")
+            served.sendall(b"late")
+            expect("a half-closed connection goes on", client.recv(100), b"late")
+        with guest.connect(PUBLIC, 90) as client, server.accept()[0] as served:
+            client.setsockopt(*ABORT)
+            client.close()
+            expect("an aborted connection doesn't look complete", failure_of(served.recv, 1), ConnectionResetError)
+        for _ in range(100):
+            with guest.connect(PUBLIC, 90) as client:
+                server.accept()[0].close()
+                client.recv(1)
+        with guest.connect(PUBLIC, 7) as last:
+            talk(last)
+            expect("closed connections take no place", count_descriptors(engine), idle + 1)
+        eventually(lambda: count_descriptors(engine) == idle)
+        guest.shell("ip address flush dev eth0")
+        with host.connect("127.0.0.1", 8080) as impatient:
+            impatient.setsockopt(*ABORT)
+            eventually(lambda: count_descriptors(engine) > idle)
+        expect("a client that gives up leaves nothing for a guest that boots", eventually(lambda: count_descriptors(engine) == idle))
+
+
+def transfers():
+    data = os.urandom(1 << 20) * 16
+    for mtu in 65520, 1500:
+        with Guest(host, WIRE, mtu=mtu) as guest, guest.connect(PUBLIC, 7) as client:
+            in_background(client.sendall, data)
+            expect(f"16 MiB go out and return with the MTU {mtu}", client.makefile("rb").read(len(data)) == data)
+            received_mss = struct.unpack_from("I", client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 24), 20)[0]
+            expect("in segments that fit", received_mss <= mtu - 40)
+            counters = [line.split() for line in guest.shell("cat /proc/net/netstat").splitlines()[:2]]
+            expect("and none is lost", dict(zip(*counters))["TCPOFOQueue"], "0")
+
+
+def limit_of_connections():
+    with Guest(host, ["prlimit", "--nofile=132", *WIRE]) as guest:
+        clients = [guest.connect(PUBLIC, 7) for _ in range(100)]
+        status = (guest.helpers()["ferry-slirp"] / "status").read_text()
+        expect("a quiet connection takes less than 32 KiB", int(re.search(r"RssAnon:\s+(\d+)", status)[1]) < 100 * 32)
+        expect("a connection beyond the limit is refused", failure_of(guest.connect, PUBLIC, 7), ConnectionRefusedError)
+        expect("the log says why", b"limit of TCP connections" in guest.process.stderr.read(200))
+        clients.pop().close()
+        expect("and there is space again later", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
+
+
+def query(name, kind=1, flags=0x0100):
+    return struct.pack("!6H", 1, flags, 1, 0, 0, 0) + bytes([len(name)]) + name + struct.pack("!BHH", 0, kind, 1)
+
+
+def ask_by_tcp(connection, message):
+    connection.sendall(struct.pack("!H", len(message)) + message)
+    stream = connection.makefile("rb")
+    length = stream.read(2)
+    return stream.read(int.from_bytes(length, "big")) if length else None
+
+
+def names():
+    def answer(message, text, code=0):
+        return message[:2] + bytes([0x81, code]) + message[4:12] + text
+
+    def first(message):
+        return None if b"silent" in message else answer(message, b"first", 2 * (b"broken" in message))
+
+    def long_answers(connection):
+        while message := connection.recv(2000)[2:]:
+            connection.sendall(struct.pack("!H", 30012) + answer(message, bytes(30000)))
+
+    host.serve_udp("127.0.0.53", 53, first)
+    host.serve("127.0.0.53", 53, long_answers)
+    lan.serve_udp(PEER4, 53, lambda message: answer(message, b"second"))
+    set_resolvers("127.0.0.53", PEER4, more="search corp.example\n")
+    with Guest(host, WIRE, allow="internet") as guest:
+        expect("the next server answers if the first one is silent or fails, and each query begins with the first",
+               [ask(guest.udp(), DNS, query(name))[12:] for name in (b"silent", b"a", b"broken", b"a")], [b"second", b"first"] * 2)
+        set_resolvers("127.0.0.54", "127.0.0.53")
+        with guest.connect(*DNS) as connection:
+            expect("long answers come by TCP", [len(ask_by_tcp(connection, query(b"a"))) for _ in range(2)], [30012] * 2)
+        for name, message in ("an update", query(b"a", flags=0x2800)), ("a zone transfer", query(b"a", kind=252)):
+            expect(f"{name} doesn't pass", ask_by_tcp(guest.connect(*DNS), message), None)
+        set_resolvers("127.0.0.54")
+        expect("without a server, the guest gets a failure", ask(guest.udp(), DNS, query(b"a"))[3], 2)
+        client = guest.udp(port=68)
+        mac = bytes.fromhex(re.search(r"ether (\S+)", guest.shell("ip link show eth0"))[1].replace(":", ""))
+        client.sendto((b"\1\1\6\0test" + bytes(20) + mac + bytes(202) + b"\x63\x82\x53\x63\x35\1\1\xff").ljust(548, b"\0"), ("10.0.2.2", 67))
+        offer = client.recv(2000)
+        expect("DHCP offers the MTU, one DNS server, and the host's search domain",
+               [part in offer for part in (b"\x1a\2\xff\xf0", b"\6\4" + socket.inet_aton(DNS[0]), b"\4corp\7example\0")], [True] * 3)
+
+
+def confinement():
+    with Guest(host, WIRE, "tcp=8080:80,udp=8080") as guest, guest.connect(PUBLIC, 7) as client:
+        helpers = guest.helpers()
+        sockets = {name: {os.readlink(fd) for fd in (process / "fd").iterdir()} for name, process in helpers.items()}
+        expect("the engine has two sockets to the relay, and its connection",
+               sum(target.startswith("socket:") for target in sockets["ferry-slirp"]), 3)
+        expect("the helper has sockets only to the machine and the relay",
+               sum(target.startswith("socket:") for target in sockets["ferry-user-net"]), 3)
+        limits = dict(re.findall(r"Max (open files|address space) +\S+ +(\S+)", (helpers["ferry-slirp"] / "limits").read_text()))
+        expect("the engine's descriptors and memory are limited", int(limits["open files"]) <= 4128 and int(limits["address space"]) < 3 << 30)
+        if "4294967295" in Path("/proc/self/uid_map").read_text():
+            expect("named networks can recognise the guest's connections", "uid:65534" in host.shell("ss -tneH state established"))
+        for process in helpers.values():
+            os.kill(int(process.name), signal.SIGTERM)
+        expect("the network outlasts SIGTERM", talk(client), b"hello")
+    forbidding = ["unshare", "--user", "--map-root-user", "sh", "-c",
+                  'echo 0 >/proc/sys/user/max_user_namespaces && exec setpriv --bounding-set=-all --inh-caps=-all "$@"', "-"]
+    with Guest(host, [*forbidding, *WIRE]) as guest:
+        expect("it works without capabilities and user namespaces", talk(guest.connect(PUBLIC, 7)), b"hello")
+
+
+def long_pause():
+    with Guest(host, WIRE, "tcp=8080:7") as guest:
+        guest.serve("0.0.0.0", 7, echo)
+        client = lan.connect(HOST4, 8080)
+        talk(client)
+        guest.process.send_signal(signal.SIGSTOP)
+        client.sendall(b"x")
+        time.sleep(90)
+        guest.process.send_signal(signal.SIGCONT)
+        expect("a connection outlasts a pause of 90 s", client.recv(1), b"x")
+
+
+USUAL = udp_isolation, published_udp, published_tcp, ends_of_connections, transfers, limit_of_connections, names, confinement
+for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
+    try:
+        case()
+    except (OSError, RuntimeError):
+        expect(f"{case.__name__} runs to its end", False)
+        print(re.sub(r"(?m)^", "# ", traceback.format_exc()), flush=True)
+sys.exit(not all(results))

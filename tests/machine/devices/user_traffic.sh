@@ -1,0 +1,12 @@
+#!/bin/sh
+# test: quick network
+# test[pause]: soak network -- long_pause
+# Real TCP, UDP and DNS through `--net user`, and what its processes may do. This computer's kernel is the guest.
+. tests/lib/test.sh
+[ -w /dev/net/tun ] || skip_all "traffic through --net user" "needs /dev/net/tun"
+chmod 755 "$work"
+: >"$work/resolv.conf"
+chmod 644 "$work/resolv.conf"
+mount --bind "$work/resolv.conf" /etc/resolv.conf
+subtests env PYTHONPATH=tests/lib python3 -B tests/machine/devices/user_traffic.py "$build/tests/machine/devices/user_wire" "$@"
+finish
