@@ -149,6 +149,7 @@ static bool control_server_is_outdated(const char *server)
 static bool control_method_suits_outdated(const char *method)
 {
     static const char *const methods[] = {
+        "hello", // the control proxy passes it on to its caller
         "query",
         "stats",
         "events.subscribe",
@@ -168,6 +169,19 @@ static bool control_method_suits_outdated(const char *method)
         if (strcmp(methods[i], method) == 0)
             return true;
     return false;
+}
+
+// Only its features tell ferryd from a machine at a local socket.
+static int control_client_refuse_outdated(const struct control_client *client, struct error *err)
+{
+    if (control_client_has_feature(client, "cluster") ||
+        control_client_has_feature(client, "waiting"))
+        return error_set(err, EPROTONOSUPPORT,
+                         "the daemon is older than " OLDEST_SERVER
+                         ": install that version on its host first, and restart ferryd");
+    return error_set(err, EPROTONOSUPPORT,
+                     "the machine's process is older than " OLDEST_SERVER
+                     ": restart the machine first (ferry restart)");
 }
 
 // Receives the hello and checks its major protocol version.
@@ -387,10 +401,7 @@ static int control_client_send_until(struct control_client *client, const char *
     }
     if (client->is_outdated && !control_method_suits_outdated(method)) {
         json_decref(params);
-        return error_set(err, EPROTONOSUPPORT,
-                         "%s runs with a version older than " OLDEST_SERVER
-                         ": stop and start a machine, and upgrade a host through that version",
-                         client->peer);
+        return control_client_refuse_outdated(client, err);
     }
     int r = control_client_send_request(client, method, params, fds, fd_count, limit);
     return r ? control_client_describe(client, r, err) : 0;

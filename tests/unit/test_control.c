@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -552,6 +553,47 @@ START_TEST(endless_events_end_the_call)
 }
 END_TEST
 
+// Connects to an outdated server, which has the answer to one request ready.
+static struct control_client *outdated_client(const char *feature, int ends[2])
+{
+    struct control_client *client = NULL;
+    ck_assert_int_eq(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends), 0);
+    dprintf(ends[1],
+            "{\"hello\": {\"protocol\": \"2.0\", \"server\": \"ferry 0.2.0\", \"features\": "
+            "[\"%s\"]}}\n{\"id\": 1, \"result\": {}}\n",
+            feature);
+    ck_assert_int_eq(control_client_adopt(&client, ends[0], 5000, &(struct error){0}), 0);
+    return client;
+}
+
+// A cluster's control proxy begins each connection with "hello".
+START_TEST(outdated_machine_can_be_reached_by_a_proxy)
+{
+    int ends[2];
+    struct error why = {0};
+    struct control_client *client = outdated_client("events", ends);
+    ck_assert_int_eq(control_client_call(client, "hello", NULL, NULL, 0, 5000, NULL, &why), 0);
+    ck_assert_int_eq(control_client_call(client, "snapshot", NULL, NULL, 0, 5000, NULL, &why),
+                     -EPROTONOSUPPORT);
+    ck_assert_ptr_nonnull(strstr(why.message, "restart the machine"));
+    control_client_close(client);
+    close(ends[1]);
+}
+END_TEST
+
+START_TEST(outdated_daemon_gets_its_own_advice)
+{
+    int ends[2];
+    struct error why = {0};
+    struct control_client *client = outdated_client("cluster", ends);
+    ck_assert_int_eq(control_client_call(client, "vm.list", NULL, NULL, 0, 5000, NULL, &why),
+                     -EPROTONOSUPPORT);
+    ck_assert_ptr_nonnull(strstr(why.message, "restart ferryd"));
+    control_client_close(client);
+    close(ends[1]);
+}
+END_TEST
+
 #define COUNT(array) (int)(sizeof(array) / sizeof((array)[0]))
 
 int main(void)
@@ -578,6 +620,8 @@ int main(void)
     tcase_add_test(transport, garbage_with_descriptors_ends_the_connection);
     tcase_add_test(transport, client_calls);
     tcase_add_test(transport, endless_events_end_the_call);
+    tcase_add_test(transport, outdated_machine_can_be_reached_by_a_proxy);
+    tcase_add_test(transport, outdated_daemon_gets_its_own_advice);
     suite_add_tcase(suite, transport);
     return run_suite(suite);
 }
