@@ -1,12 +1,10 @@
 #include "vmm/sched/cpu_settings.h"
 
 #include <sched.h>
-#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/log.h"
 #include "base/units.h"
 
 enum { CAP_MOST = SCHED_CPUS_LIMIT * 1000 };
@@ -371,21 +369,12 @@ static int vcpus_from_json(struct cpu_settings *settings, const json_t *object, 
     return 0;
 }
 
-// ferryd reads the same descriptions again and again, so a process logs this only once.
-static void backend_note_removal(void)
-{
-    static atomic_flag is_noted = ATOMIC_FLAG_INIT;
-    if (!atomic_flag_test_and_set(&is_noted))
-        log_warning("the CPU backend 'sched' no longer exists: the default, 'auto', replaces it");
-}
-
 static int backend_from_json(struct cpu_settings *settings, const json_t *value, struct error *err)
 {
     const char *text = json_string_value(value);
-    if (text && strcmp(text, "sched") == 0) {
-        backend_note_removal();
+    // No warning: commands also read the descriptions of other machines, and of old snapshots.
+    if (text && strcmp(text, "sched") == 0)
         text = cpu_backend_names[CPU_BACKEND_AUTO];
-    }
     for (int i = 0; text && cpu_backend_names[i]; i++) {
         if (strcmp(text, cpu_backend_names[i]) != 0)
             continue;

@@ -62,6 +62,9 @@ says "a vCPU that does not exist" 2 "*vCPU 1*" ferry run --name x --kernel "$GUE
 says "CPUs that the host does not have" 1 "ferry: run: none of the CPUs 255*" ferry run --name x --kernel "$GUEST" --memory 32M --cpu-affinity 255
 says "the removed backend becomes the default" 0 "*'sched' no longer exists*result=pass*" \
     ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-cap 50% --cpu-backend sched
+echo '{"cpu_time": {"backend": "sched", "cap": "50%"}}' >"$work/removed.json"
+says "a description that names it causes no warning, which every command would repeat" 0 "ferry-guest: start*result=pass*" \
+    ferry run --config "$work/removed.json" --name x --kernel "$GUEST" --append test=hello --memory 32M
 if ! ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-group own >"$work/group" 2>&1; then
     grep -q "no core scheduling" "$work/group" && ok "a group where there's no core scheduling" ||
         not_ok "a group where there's no core scheduling" "$(cat "$work/group")"
