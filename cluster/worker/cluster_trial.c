@@ -60,6 +60,11 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, json_t **r
     for (unsigned i = 0; i < next.disk_count; i++)
         if (managed_disk_is_file(&next.disks[i]))
             trial.replaced_disks |= restored_disks & ~trial.new_disks & 1u << i;
+    const json_t *cluster_cards = json_object_get(request, "cluster_cards");
+    for (unsigned i = 0; i < next.net_count; i++)
+        if (next.nets[i].kind == NET_NAMED &&
+            json_list_find(cluster_cards, "network", next.nets[i].interface))
+            trial.cluster_cards |= 1u << i;
     r = machine_trial_run(&trial, err);
     *result = r ? NULL : json_pack("{s:s}", "untried", trial.untried);
     return r;

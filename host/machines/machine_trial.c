@@ -70,6 +70,7 @@ int machine_trial_from_json(struct machine_trial *trial, const json_t *object,
             json_string_value(json_object_get(object, DISK_ID(trial->config->disks[i].number)));
     trial->new_disks = (unsigned)json_field_number(object, "new_disks");
     trial->replaced_disks = (unsigned)json_field_number(object, "replaced_disks");
+    trial->cluster_cards = (unsigned)json_field_number(object, "cluster_cards");
     trial->login_port = machine_trial_find_login_port(trial);
     return running ? machine_config_read(predecessor, running, ORIGIN_HOST, err) : 0;
 }
@@ -82,6 +83,7 @@ int machine_trial_run(struct machine_trial *trial, struct error *err)
                               {"managed", json_boolean(trial->is_managed)},
                               {"new_disks", json_integer(trial->new_disks)},
                               {"replaced_disks", json_integer(trial->replaced_disks)},
+                              {"cluster_cards", json_integer(trial->cluster_cards)},
                               {0}});
     if (!object)
         return error_set(err, ENOMEM, "out of memory");

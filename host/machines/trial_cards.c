@@ -310,11 +310,17 @@ static int trial_open_named_net(const struct machine_trial *trial, unsigned inde
     card.rules = net->rules;
     card.forwards = net->forwards;
     card.is_successor = trial->predecessor != NULL;
-    int r = network_check_card(net->interface, &card, err);
+    // Placement has chosen this host because it accepts the cluster's network.
+    const bool comes_later = trial->cluster_cards & 1u << index &&
+                             network_read(&(struct network){0}, net->interface, NULL) == -ENOENT;
+    const int r = comes_later ? network_check_unpublished(net->forwards, card.mac, err)
+                              : network_check_card(net->interface, &card, err);
     if (r)
         return r;
     if (trial_try_ports(trial, net, NULL, err) != 0)
         return error_prefix(err, "network '%s'", net->interface);
+    if (comes_later)
+        return net_tap_make((char[IFNAMSIZ]){NETWORK_TRIAL_TAP}, net->queues, fds, err);
     return network_try_connect(net->interface, &card, net->queues, fds, err);
 }
 

@@ -113,6 +113,9 @@ int network_write_notes(const char *name, const json_t *notes, struct error *err
 // Opens a new tap for the network, with 1 or more queues. Brings the network up if needed. The tap
 // carries no frames until network_attach().
 int network_connect(const char *name, unsigned queues, int *fds, struct error *err);
+// The name of a trial's tap. That of a network's tap would revive the record of a card that has
+// left.
+#define NETWORK_TRIAL_TAP "ferry-try%d"
 // For a trial start: tries what network_connect() and network_attach() need, but changes nothing.
 // The tap that it opens belongs to no network.
 int network_try_connect(const char *name, const struct network_card *card, unsigned queues,

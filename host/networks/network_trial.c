@@ -11,8 +11,7 @@
 int network_try_connect(const char *name, const struct network_card *card, unsigned queues,
                         int *fds, struct error *err)
 {
-    // A name of the network's own taps would revive the record of a card that has left.
-    char directory[PATH_MAX], tap[IFNAMSIZ] = "ferry-try%d";
+    char directory[PATH_MAX], tap[IFNAMSIZ] = NETWORK_TRIAL_TAP;
     struct network network;
     uint32_t address;
     auto_close int lock = network_open(name, true, &network, directory, err);

@@ -11,6 +11,7 @@
 #include "cluster/placement/placement.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/machine_counts.h"
+#include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/quota.h"
 #include "vmm/config/cluster_description.h"
@@ -81,6 +82,7 @@ json_t *api_restart_describe_trial(struct api_call *call, const struct machine_e
         {"expected", disk_expectation_to_json(&expected)},
         {"next_new_disks", json_integer(new_disks)},
         {"volumes", restart_list_volumes(call, next, new_disks)},
+        {"cluster_cards", networks_cards(entry, true) ?: json_array()},
         {"runtime_dir", json_string(call->api->dir->path)},
         {0}});
     if (!request && !call->err.code)
