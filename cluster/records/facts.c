@@ -316,9 +316,10 @@ json_t *facts_list_volumes(const json_t *facts, const struct machine_config *con
         const struct disk_config *disk = &config->disks[i];
         const json_t *pool = facts_find_pool(facts, disk->path);
         if (disks >> i & 1 && facts_is_volume(pool, disk))
-            json_array_append_new(volumes, json_pack("{s:O, s:s, s:I}", "pool", pool, "name",
-                                                     disk->path + pool_name_length(disk->path) + 1,
-                                                     "size", (json_int_t)disk->size));
+            json_array_append_new(volumes,
+                                  json_pack("{s:O, s:s, s:I, s:i}", "pool", pool, "name",
+                                            disk->path + pool_name_length(disk->path) + 1, "size",
+                                            (json_int_t)disk->size, "index", (int)i));
     }
     return volumes;
 }

@@ -57,7 +57,8 @@ uint32_t facts_list_local(const json_t *facts, const char *text);
 // Whether the first writable disk is in such a pool. The machine's snapshots lie beside that disk.
 bool facts_has_local_snapshots(const json_t *facts, const char *text);
 struct machine_config;
-// Lists the volumes that must be made before the machine's start, as {pool, name, size}. `disks`
-// has one bit for each disk that the machine hasn't used yet. Returns a new array.
+// Lists the volumes that must be made before the machine's start, as {pool, name, size, index of
+// the disk}. `disks` has one bit for each disk that the machine hasn't used yet. Returns a new
+// array.
 json_t *facts_list_volumes(const json_t *facts, const struct machine_config *config,
                            uint32_t disks);

@@ -32,6 +32,20 @@ static int cluster_trial_describe_predecessor(const json_t *request, const char 
                : 0;
 }
 
+// Marks the volumes and networks that the agent makes only when the machine is about to start.
+static void cluster_trial_mark_prepared(const json_t *request, struct machine_trial *trial)
+{
+    const json_t *cards = json_object_get(request, "cluster_cards"), *volume;
+    size_t position;
+    json_array_foreach (json_object_get(request, "volumes"), position, volume)
+        trial->new_volumes |= 1u << json_field_number(volume, "index");
+    for (unsigned i = 0; i < trial->config->net_count; i++) {
+        const struct net_config *net = &trial->config->nets[i];
+        if (net->kind == NET_NAMED && json_list_find(cards, "network", net->interface))
+            trial->cluster_cards |= 1u << i;
+    }
+}
+
 int cluster_trial_run(const json_t *request, unsigned restored_disks, json_t **result,
                       struct error *err)
 {
@@ -60,11 +74,7 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, json_t **r
     for (unsigned i = 0; i < next.disk_count; i++)
         if (managed_disk_is_file(&next.disks[i]))
             trial.replaced_disks |= restored_disks & ~trial.new_disks & 1u << i;
-    const json_t *cluster_cards = json_object_get(request, "cluster_cards");
-    for (unsigned i = 0; i < next.net_count; i++)
-        if (next.nets[i].kind == NET_NAMED &&
-            json_list_find(cluster_cards, "network", next.nets[i].interface))
-            trial.cluster_cards |= 1u << i;
+    cluster_trial_mark_prepared(request, &trial);
     r = machine_trial_run(&trial, err);
     *result = r ? NULL : json_pack("{s:s}", "untried", trial.untried);
     return r;

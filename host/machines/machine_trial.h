@@ -30,6 +30,8 @@ struct machine_trial {
     // One bit for each disk that a cluster creates before the start, if the disk has a size or a
     // base, and one for each disk that it replaces by a file which doesn't exist yet.
     unsigned new_disks, replaced_disks;
+    // One bit for each volume that a pool makes before the start. Its description may have no size.
+    unsigned new_volumes;
     // One bit for each card in a network of the cluster. A host has such a network only while one
     // of its machines needs it, and sets it up before the start.
     unsigned cluster_cards;

@@ -122,7 +122,8 @@ static int trial_prepare_disk(const struct machine_trial *trial, struct disk_con
                               unsigned index, struct error *err)
 {
     const bool is_missing = access(disk->path, F_OK) != 0;
-    const bool is_new = trial->new_disks & 1u << index && (disk->size || disk->base);
+    const bool is_new = trial->new_volumes & 1u << index ||
+                        (trial->new_disks & 1u << index && (disk->size || disk->base));
     if (trial->staged_disks[index]) {
         disk->no_links = false; // ferry has named this file
         return machine_config_set_text(&disk->path, trial->staged_disks[index], err);
