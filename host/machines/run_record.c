@@ -210,8 +210,8 @@ static int run_record_change(struct control_client *machine, const char *method,
     int r = json_object_get(record, "description")
                 ? run_record_apply(fd, record, method, request, err)
                 : 0;
-    return r ? error_prefix(err,
-                            "the machine has accepted the change, but this host can't record it")
+    return r ? error_prefix(err, "the machine has accepted the change, but this host can't record "
+                                 "it (`ferry stop` and `ferry start` repair the record)")
              : 0;
 }
 

@@ -306,8 +306,8 @@ class Set(Command):
         return later["memory"] in (48 << 20, "48M") and "more.img" in str(later["disks"]) and has_disk
 
     def check_end(self):
-        self.world.check_data()
-        self.world.must("restart db --timeout 1ms")
+        # The test guest may hang if a disk was taken back while it opened that disk, so it boots again.
+        self.world.must("kill db")
         self.world.check_data()
 
 
