@@ -89,12 +89,15 @@ int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scop
              (int)config->pid);
     systemd_call_begin(&call, "StartTransientUnit ssa(sv)a(sa(sv))");
     systemd_call_add(&call, " %s fail %d", scope->unit,
-                     4 + (config->cpu_weight ? 1 : 0) + (is_system ? 3 : 0));
+                     4 + config->stops_at_once + (config->cpu_weight ? 1 : 0) +
+                         (is_system ? 3 : 0));
     systemd_call_add(&call, " PIDs au 1 %d CollectMode s inactive-or-failed TasksMax t %ju",
                      (int)config->pid, (uintmax_t)UINT64_MAX);
     // systemd also doesn't stop a delegated scope when one of its processes runs out of memory.
     systemd_call_add(&call, " DelegateControllers as %s",
                      config->delegates_cpu ? "2 cpu cpuset" : "0");
+    if (config->stops_at_once)
+        systemd_call_add(&call, " TimeoutStopUSec t 2000000");
     if (config->cpu_weight)
         systemd_call_add(&call, " CPUWeight t %u", config->cpu_weight);
     if (is_system)
@@ -145,7 +148,8 @@ int systemd_scope_await(struct systemd_scope *scope, struct error *err)
 
 void systemd_scope_adopt(const char *kind, const char *name, pid_t pid)
 {
-    const struct systemd_scope_config config = {.kind = kind, .name = name, .pid = pid};
+    const struct systemd_scope_config config = {
+        .kind = kind, .name = name, .pid = pid, .stops_at_once = true};
     struct systemd_scope scope;
     struct error ignored = {0};
     if (geteuid() == 0 && systemd_scope_is_available() &&

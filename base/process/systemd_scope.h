@@ -17,6 +17,7 @@ struct systemd_scope_config {
     const char *kind, *name; // the unit is ferry-KIND-NAME-PID.scope
     pid_t pid;
     bool delegates_cpu;  // the process may use the controllers cpu and cpuset
+    bool stops_at_once;  // the process has nothing to save, so SIGKILL soon follows SIGTERM
     unsigned cpu_weight; // against the other units of the slice, 1 to 10000; 0: the default
 };
 

@@ -96,8 +96,10 @@ after_reboot() {
     check "it starts when its storage has come" await runs late
     says "what it has started for its network has scopes of its own" 0 "*ferry-dns-lan-*ferry-firewall-*" \
         systemctl list-units 'ferry-*.scope'
-    check "systemd stops a machine's scope" systemctl stop "$(basename "$(scope_of auto)")"
-    says "whose guest shuts down, and isn't restarted" 0 "*auto *ended (power*" ferry ps -a
+    has_logged() { ferry logs late | grep "$1"; }
+    await has_logged "power ready"
+    check "systemd stops a machine's scope" systemctl stop "$(basename "$(scope_of late)")"
+    check "whose guest shuts down" await has_logged "power presses=1"
     says "no unit has failed" 0 "" systemctl --failed --no-legend
     passing || journalctl --boot -1 --lines 60 --no-pager | sed 's/^/# /'
 }

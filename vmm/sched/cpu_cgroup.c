@@ -41,6 +41,7 @@ struct cpu_cgroup {
     char name[NAME_SIZE];
     struct hierarchy cpu, cpuset; // version 2 uses only the first
     bool has_cpuset;
+    bool is_threaded;    // version 2: the groups of the vCPUs are in use
     int outer_weight_fd; // cpu.weight of a parent that contains nothing but this machine, or -1
 };
 
@@ -393,6 +394,21 @@ static void cpu_cgroup_take_parent(struct cpu_cgroup *g, const char *directory, 
     }
 }
 
+static int cpu_cgroup_make_threaded(struct cpu_cgroup *g)
+{
+    const struct hierarchy *h = &g->cpu;
+    int r = 0;
+    for (unsigned i = 0; i < g->vcpus && r == 0; i++)
+        r = cpu_cgroup_write_file(h->vcpu_fds[i], "cgroup.type", "threaded");
+    if (r == 0)
+        r = cpu_cgroup_write_file(h->machine_fd, "cgroup.subtree_control", "+cpu");
+    if (r)
+        return r;
+    g->has_cpuset = cpu_cgroup_write_file(h->machine_fd, "cgroup.subtree_control", "+cpuset") == 0;
+    g->is_threaded = true;
+    return 0;
+}
+
 static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char *directory,
                           bool cpuset, struct error *err)
 {
@@ -427,14 +443,11 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
             r = h->vcpu_fds[i];
         else if (cpuset)
             r = inherit_cpuset(h->machine_fd, h->vcpu_fds[i]);
-        else if (g->version == 2)
-            r = cpu_cgroup_write_file(h->vcpu_fds[i], "cgroup.type", "threaded");
     }
-    if (r == 0 && g->version == 2) {
-        r = cpu_cgroup_write_file(h->machine_fd, "cgroup.subtree_control", "+cpu");
-        g->has_cpuset =
-            cpu_cgroup_write_file(h->machine_fd, "cgroup.subtree_control", "+cpuset") == 0;
-    }
+    // systemd 252 can't list threaded groups, and then stops a unit with SIGKILL at once. So a
+    // machine with a unit of its own gets them only when single vCPUs need them.
+    if (r == 0 && g->version == 2 && g->outer_weight_fd < 0)
+        r = cpu_cgroup_make_threaded(g);
     return r < 0
                ? error_set_errno(err, -r, "preparing the control group '%s/%s'", directory, g->name)
                : 0;
@@ -574,6 +587,10 @@ static int write_affinity(const struct cpu_cgroup *g, unsigned index, const stru
 static int apply_vcpu(const struct cpu_cgroup *g, unsigned index, const struct sched_params *params,
                       uint32_t cap, pid_t tid)
 {
+    if (g->version == 2 && !g->is_threaded) {
+        sched_attributes_set_slice(tid, params->slice);
+        return sched_attributes_set_affinity(tid, &params->affinity);
+    }
     int fd = g->cpu.vcpu_fds[index];
     int r = write_weight(g, fd, params->weight);
     if (r)
@@ -623,6 +640,12 @@ int cpu_cgroup_apply(struct cpu_cgroup *g, const struct cpu_settings *settings, 
                      unsigned count, struct error *err)
 {
     unsigned sum = 0;
+    for (unsigned i = 0; i < count && g->version == 2 && !g->is_threaded; i++) {
+        const struct cpu_setting *own = &settings->vcpu[i];
+        const int r = own->weight || own->cap ? cpu_cgroup_make_threaded(g) : 0;
+        if (r < 0)
+            return error_set_errno(err, -r, "making the control groups of the vCPUs");
+    }
     for (unsigned i = 0; i < count; i++) {
         struct sched_params params;
         cpu_settings_resolve(settings, i, &params);
