@@ -802,7 +802,19 @@ int machine_reboot(struct machine *m, struct error *err)
 
 void machine_kill(struct machine *m)
 {
+    const struct disk_config *deleted = machine_disks_find_deleted(m);
+    if (deleted && m->state != MACHINE_STOPPED)
+        log_warning("the machine gives up '%s', of which a file was deleted or replaced",
+                    deleted->path);
     machine_end(m, MACHINE_STOP_KILLED);
+}
+
+void machine_finish(struct machine *m)
+{
+    if (m->frozen || (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED))
+        machine_kill(m);
+    else if (!m->guest_has_ended)
+        machine_end_by_guest(m, MACHINE_STOP_KILLED);
 }
 
 void machine_fail(struct machine *m)

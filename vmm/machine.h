@@ -86,6 +86,8 @@ struct machine_files {
     // For the writable disks of a managed machine: the epoch file or the socket of the disk's lock
     // helper (vmm/disks/disk_epoch.h). Else -1.
     int epoch_fds[MACHINE_DISKS_LIMIT];
+    // For each layer below a qcow2 disk: an O_PATH descriptor that shows its deletion. Else -1.
+    int backing_fds[DISK_BACKING_LIMIT][MACHINE_DISKS_LIMIT];
     // For a tap, one descriptor for each queue pair. For other networks, one socket to the helper
     // that brings connections.
     int net_fds[MACHINE_NETS_LIMIT][MACHINE_NET_QUEUES_LIMIT];
@@ -124,8 +126,14 @@ int machine_reset(struct machine *machine, struct error *err);
 int machine_power_button(struct machine *machine, struct error *err);
 // Presses it, too, and treats the power-off that follows as a reboot.
 int machine_reboot(struct machine *machine, struct error *err);
-// Stops the machine now. The listener is called before this returns.
+// Stops the machine now. The listener is called before this returns. The data of a deleted disk is
+// lost, which the log then says.
 void machine_kill(struct machine *machine);
+// The same for an end that no user has asked for at this moment, such as a timeout. A machine that
+// has the only copy of a disk stays paused instead, as after its guest's shutdown.
+void machine_finish(struct machine *machine);
+// Returns a writable disk of which a file was deleted or replaced, or NULL.
+const struct disk_config *machine_disks_find_deleted(const struct machine *machine);
 // The same for a machine that cannot continue. The caller logs the reason before.
 void machine_fail(struct machine *machine);
 

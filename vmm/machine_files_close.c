@@ -23,6 +23,8 @@ void machine_files_close(struct machine_files *files)
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
         block_files_close(&files->disks[i]);
         machine_files_close_one(&files->epoch_fds[i]);
+        for (unsigned layer = 0; layer < DISK_BACKING_LIMIT; layer++)
+            machine_files_close_one(&files->backing_fds[layer][i]);
     }
     for (unsigned i = 0; i < MACHINE_NETS_LIMIT; i++)
         for (unsigned j = 0; j < MACHINE_NET_QUEUES_LIMIT; j++)

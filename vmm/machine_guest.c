@@ -50,7 +50,7 @@ static void machine_guest_kill(void *opaque)
 {
     struct machine *m = opaque;
     if (!m->frozen && !machine_is_managed(m))
-        machine_kill(m);
+        machine_finish(m);
 }
 
 static const struct guest_hub_machine hub_machine = {.has_started = machine_guest_has_started,

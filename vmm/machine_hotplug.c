@@ -251,6 +251,11 @@ static void remove_device(struct machine *m, struct device *d)
         forget_descriptor(m->map_fds, (unsigned)disk);
         forget_descriptor(m->base_fds, (unsigned)disk);
         forget_descriptor(m->files.epoch_fds, (unsigned)disk);
+        for (unsigned layer = 0; layer < DISK_BACKING_LIMIT; layer++) {
+            if (m->files.backing_fds[layer][disk] >= 0)
+                close(m->files.backing_fds[layer][disk]);
+            forget_descriptor(m->files.backing_fds[layer], (unsigned)disk);
+        }
         memmove(&m->disks[disk], &m->disks[disk + 1],
                 (size_t)(MACHINE_DISKS_LIMIT - 1 - disk) * sizeof(m->disks[0]));
         m->disks[MACHINE_DISKS_LIMIT - 1] = NULL;

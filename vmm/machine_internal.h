@@ -164,9 +164,6 @@ void machine_unpark_vcpus(struct machine *machine);
 // Resumes a machine that was halted: paused, or with a lost lease that was reinstated.
 void machine_resume_paused(struct machine *machine);
 void machine_end(struct machine *machine, enum machine_stop_reason reason);
-
-// machine_disks.c: returns a writable disk of which a file has no name any more, or NULL.
-const struct disk_config *machine_disks_find_deleted(const struct machine *machine);
 // Unlocks and closes `lock_fds` and `map_fds` of one disk, and closes its base.
 void machine_disk_close(struct machine *machine, unsigned index);
 // machine_announce.c: ends the announcements of machine_announce() early.

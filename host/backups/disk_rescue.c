@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
@@ -80,14 +81,37 @@ static int disk_rescue_save_as(struct control_client *machine, const char *runti
     return disk_rescue_export(machine, runtime_dir, name, id, file, err);
 }
 
+// Chooses the machine's data directory. If that was deleted, too, a directory "rescued" beside the
+// directory of all machines takes the disk.
+static int disk_rescue_find_other_stem(const char *runtime_dir, const char *name, const char *id,
+                                       char stem[PATH_MAX])
+{
+    if (saved_machine_exists(runtime_dir, name))
+        return saved_machine_path(runtime_dir, name, id, stem, NULL);
+    if (saved_machine_sibling(runtime_dir, "rescued", stem, NULL) != 0 ||
+        (mkdir(stem, 0700) != 0 && errno != EEXIST))
+        return -ENOENT;
+    const size_t length = strlen(stem);
+    snprintf(stem + length, PATH_MAX - length, "/%s-%s", name, id);
+    return 0;
+}
+
+// Whether the machine's next start has the disk. One that was only plugged in is gone by then.
+static bool disk_rescue_is_saved(const char *runtime_dir, const char *name, const char *id)
+{
+    auto_config struct machine_config saved = {0};
+    return machine_config_init(&saved) == 0 &&
+           saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) == 0 &&
+           machine_config_find_disk_id(&saved, id);
+}
+
 static int disk_rescue_save(struct control_client *machine, const char *runtime_dir,
                             const char *name, const json_t *disk, struct error *err)
 {
     const char *id = json_field_text(disk, "id"), *path = json_field_text(disk, "path");
     char file[PATH_MAX], stem[PATH_MAX];
     int r = disk_rescue_save_as(machine, runtime_dir, name, id, path, file, err);
-    if (r && saved_machine_path(runtime_dir, name, id, stem, NULL) == 0 &&
-        saved_machine_exists(runtime_dir, name)) {
+    if (r && disk_rescue_find_other_stem(runtime_dir, name, id, stem) == 0) {
         *err = (struct error){0};
         r = disk_rescue_save_as(machine, runtime_dir, name, id, stem, file, err);
     }
@@ -97,9 +121,12 @@ static int disk_rescue_save(struct control_client *machine, const char *runtime_
                             "disk export %s/%s FILE) and end the machine (ferry kill %s)",
                             name, id, name, id, name);
     fprintf(stderr,
-            "warning: %s: a file of %s was deleted or replaced, so the disk is saved as '%s'. To "
-            "use it: ferry set %s --remove %s --disk %s,format=raw\n",
-            name, id, file, name, id, file);
+            "warning: %s: a file of %s was deleted or replaced, so the disk is saved as '%s'", name,
+            id, file);
+    if (disk_rescue_is_saved(runtime_dir, name, id))
+        fprintf(stderr, ". To use it: ferry set %s --remove %s --disk %s,format=raw", name, id,
+                file);
+    fprintf(stderr, "\n");
     return 0;
 }
 

@@ -11,7 +11,7 @@
 int disk_rescue_export(struct control_client *machine, const char *runtime_dir, const char *name,
                        const char *id, const char *file, struct error *err);
 // Saves all deleted disks of a machine that is about to end, and leaves it paused. Each goes to a
-// raw file beside its former path, or else into the machine's data directory. Prints a warning with
+// raw file beside its former path, or else into ferry's data directory. Prints a warning with
 // the name of each file. After a failure, the machine is as it was. Does nothing without such
 // disks.
 int disk_rescue_all(const struct runtime_dir *dir, const char *runtime_dir, const char *name,

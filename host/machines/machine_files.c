@@ -351,14 +351,24 @@ static int open_shares(struct machine_files *files, const struct machine_config 
     return 0;
 }
 
+// Only the disk's server reads these files. A description may also allow files that don't exist.
+static void watch_backing_files(struct machine_files *files, const struct disk_config *disk,
+                                unsigned index)
+{
+    for (unsigned layer = 0; layer < DISK_BACKING_LIMIT && disk->backing[layer]; layer++)
+        files->backing_fds[layer][index] = open(disk->backing[layer], O_PATH | O_CLOEXEC);
+}
+
 static int open_disks(struct machine_files *files, struct machine_config *config,
                       const struct machine_opening *how, struct error *err)
 {
     if (how->trial)
         return trial_open_disks(how->trial, config, files, err);
     int r = 0;
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
         r = machine_files_open_disk(&config->disks[i], how->locks, &files->disks[i], err);
+        watch_backing_files(files, &config->disks[i], i);
+    }
     return r;
 }
 
@@ -389,7 +399,9 @@ static int try_card(struct machine_files *files, struct machine_config *config, 
 static int open_devices(struct machine_files *files, struct machine_config *config,
                         const struct machine_opening *how, struct error *err)
 {
-    int r = open_disks(files, config, how, err);
+    int r = how->trial ? trial_check_distinct(config, err) : 0;
+    if (!r)
+        r = open_disks(files, config, how, err);
     for (unsigned i = 0; i < config->net_count && !r; i++)
         r = how->trial ? try_card(files, config, i, how->trial, err)
                        : take_card(files, config, i, how, err);

@@ -237,6 +237,14 @@ void running_disks_open_deleted(struct control_client *machine,
     open_files_free(&files);
 }
 
+static bool running_disks_lacks_backing(struct open_files *files, const struct disk_config *disk)
+{
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i] && !disk->read_only; i++)
+        if (running_disks_find_by_path(files, disk->backing[i]))
+            return true;
+    return false;
+}
+
 json_t *running_disks_list_deleted(struct control_client *machine)
 {
     auto_config struct machine_config running = {0};
@@ -248,14 +256,14 @@ json_t *running_disks_list_deleted(struct control_client *machine)
     if (record)
         run_record_describe(record, &running, &(struct error){0});
     running_disks_match(&files, &running, deleted);
-    open_files_free(&files);
     for (unsigned i = 0; i < running.disk_count; i++) {
         const struct disk_config *disk = &running.disks[i];
-        if (running_disks_has_any(&deleted[i]))
+        if (running_disks_has_any(&deleted[i]) || running_disks_lacks_backing(&files, disk))
             json_array_append_new(
                 list, json_pack("{s:s, s:s}", "id", DISK_ID(disk->number), "path", disk->path));
         block_files_close(&deleted[i]);
     }
+    open_files_free(&files);
     return json_array_size(list) ? json_incref(list) : NULL;
 }
 

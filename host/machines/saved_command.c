@@ -118,6 +118,18 @@ int saved_command_read(const char *runtime_dir, const char *name, struct saved_c
     return r ? error_set_errno(err, -r, "reading the machine's command from '%s'", path) : 0;
 }
 
+int saved_command_read_for(const char *runtime_dir, const struct machine_config *config,
+                           struct saved_command *command, struct error *err)
+{
+    const int r = saved_command_read(runtime_dir, config->name, command, err);
+    if (r || !command->is_prepared || config->guest_program)
+        return r;
+    return error_set(err, ENOTSUP,
+                     "the command of '%s' needs ferry's agent: turn that on (ferry set %s --agent "
+                     "auto), or boot with --no-command",
+                     config->name, config->name);
+}
+
 void saved_command_free(struct saved_command *command)
 {
     free(command->arguments);

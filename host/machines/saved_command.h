@@ -11,6 +11,7 @@
 #include <stdint.h>
 
 #include "base/error.h"
+#include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
 #define SAVED_COMMAND_FILE "command"
@@ -34,6 +35,9 @@ bool saved_command_exists(const char *runtime_dir, const char *name);
 // Leaves `arguments` NULL if the machine has no command. Free `command` also after a failure.
 int saved_command_read(const char *runtime_dir, const char *name, struct saved_command *command,
                        struct error *err);
+// The same before a start. It also fails if a machine with this description can't run the command.
+int saved_command_read_for(const char *runtime_dir, const struct machine_config *config,
+                           struct saved_command *command, struct error *err);
 void saved_command_free(struct saved_command *command);
 
 // Starts COMMAND_PROGRAM for a machine that has started with `awaits_client`. Kills the machine if

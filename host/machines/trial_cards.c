@@ -37,13 +37,6 @@ enum port_holding {
     PORT_HELD,
 };
 
-// Whether a socket at the address `outer` also occupies `inner`.
-static bool trial_address_covers(const char *outer, const char *inner)
-{
-    const char *all = strchr(inner, ':') ? "::" : "0.0.0.0";
-    return !*outer || strcmp(outer, inner) == 0 || strcmp(outer, all) == 0;
-}
-
 static enum port_holding trial_find_holding_in(const char *forwards, struct trial_port port)
 {
     enum port_holding holding = PORT_NOT_HELD;
@@ -56,9 +49,9 @@ static enum port_holding trial_find_holding_in(const char *forwards, struct tria
         // An entry without numbers, such as "all", may have any port.
         if (held.first && (port.number < held.first || port.number > held.last))
             continue;
-        if (trial_address_covers(held.address, port.address))
+        if (port_forward_address_covers(held.address, port.address))
             return PORT_HELD;
-        if (trial_address_covers(port.address, held.address))
+        if (port_forward_address_covers(port.address, held.address))
             holding = PORT_PARTLY_HELD;
     }
     return holding;
@@ -230,6 +223,42 @@ int trial_listen(const struct machine_trial *trial, const char *path, struct err
     if (fd >= 0)
         close(fd);
     return r;
+}
+
+// ---- a description that hinders itself ----
+
+static int trial_check_distinct_ports(const struct machine_config *config, struct error *err)
+{
+    size_t size = 1;
+    for (unsigned i = 0; i < config->net_count; i++)
+        size += strlen(config->nets[i].forwards ?: "") + 1;
+    auto_free char *all = calloc(1, size);
+    if (!all)
+        return error_set(err, ENOMEM, "out of memory");
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].forwards && *config->nets[i].forwards)
+            text_list_add(all, size, ",", "%s", config->nets[i].forwards);
+    return port_forwards_check_distinct(all, err);
+}
+
+int trial_check_distinct(const struct machine_config *config, struct error *err)
+{
+    const char *sockets[MACHINE_NETS_LIMIT + 1];
+    unsigned count = 0;
+    if (config->vsock.socket)
+        sockets[count++] = config->vsock.socket;
+    for (const struct net_config *net = config->nets; net < config->nets + config->net_count;
+         net++) {
+        if (net->kind != NET_SOCKET || !net->listens)
+            continue;
+        for (unsigned i = 0; i < count; i++)
+            if (strcmp(sockets[i], net->interface) == 0)
+                return error_set(err, EINVAL,
+                                 "two devices would listen at '%s': choose another path",
+                                 net->interface);
+        sockets[count++] = net->interface;
+    }
+    return trial_check_distinct_ports(config, err);
 }
 
 // ---- cards ----

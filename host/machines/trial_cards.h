@@ -8,6 +8,9 @@
 #include "host/machines/machine_trial.h"
 #include "vmm/machine.h"
 
+// Fails if two devices need the same port or socket. A trial keeps neither, so trying can't show
+// that.
+int trial_check_distinct(const struct machine_config *config, struct error *err);
 // Tries the ports that a card publishes, and names all that fail. Unless `free_forwards` is NULL,
 // it returns the entries of net->forwards that were free, or NULL. The caller frees that list.
 int trial_try_ports(const struct machine_trial *trial, const struct net_config *net,

@@ -42,55 +42,6 @@ int new_machine_option_boot(void *config, const char *text, struct error *err)
     return machine_config_set_boot(config, text, err);
 }
 
-// `entry` is part of a card's forwards, such as "tcp=8080:80". Returns false if it has no numbers.
-static bool new_machine_read_forward(const char *entry, struct port_forward *forward)
-{
-    char spec[PORT_FORWARD_SIZE];
-    entry += strlen("tcp=");
-    snprintf(spec, sizeof(spec), "%.*s", (int)strcspn(entry, ","), entry);
-    if (port_forward_parse(spec, forward, &(struct error){0}) != 0)
-        return false;
-    if (strcmp(forward->address, "0.0.0.0") == 0)
-        *forward->address = 0;
-    return forward->first != 0;
-}
-
-static const char *new_machine_next_forward(const char *entry)
-{
-    const char *comma = strchr(entry, ',');
-    return comma ? comma + 1 : NULL;
-}
-
-// Returns the first port of the host that both entries have, or 0.
-static unsigned new_machine_find_common_port(const char *entry, const char *other)
-{
-    struct port_forward a, b;
-    if (*entry != *other || !new_machine_read_forward(entry, &a) ||
-        !new_machine_read_forward(other, &b))
-        return 0;
-    if ((*a.address && *b.address && strcmp(a.address, b.address) != 0) || a.first > b.last ||
-        b.first > a.last)
-        return 0;
-    return a.first > b.first ? a.first : b.first;
-}
-
-static int new_machine_check_forwards(const char *forwards, struct error *err)
-{
-    for (const char *entry = forwards; entry; entry = new_machine_next_forward(entry)) {
-        for (const char *other = new_machine_next_forward(entry); other;
-             other = new_machine_next_forward(other)) {
-            const unsigned port = new_machine_find_common_port(entry, other);
-            if (port)
-                return error_set(err, EINVAL,
-                                 "port %u of the host would be published twice (%.*s and %.*s): "
-                                 "choose another port",
-                                 port, (int)strcspn(entry, ","), entry, (int)strcspn(other, ","),
-                                 other);
-        }
-    }
-    return 0;
-}
-
 int new_machine_publish(const struct new_machine_options *options, struct machine_config *config,
                         struct error *err)
 {
@@ -98,7 +49,7 @@ int new_machine_publish(const struct new_machine_options *options, struct machin
     for (unsigned i = 0; i < options->port_count && !r; i++)
         r = machine_config_publish(config, options->ports[i], err);
     for (unsigned i = 0; options->port_count && i < config->net_count && !r; i++)
-        r = new_machine_check_forwards(config->nets[i].forwards, err);
+        r = port_forwards_check_distinct(config->nets[i].forwards, err);
     return r;
 }
 

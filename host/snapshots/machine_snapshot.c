@@ -11,6 +11,7 @@
 #include "host/machines/machine_trial.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
 #include "host/snapshots/snapshots.h"
@@ -195,6 +196,11 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
         return r;
     auto_close int record = -1;
     r = snapshot_restore_begin(&restore, &home, name, err);
+    if (!r && is_running && restore.before.temporary)
+        r = error_set(err, EINVAL,
+                      "'%s' is temporary (--rm), so a restore would remove it with its snapshots: "
+                      "restore a copy with --name",
+                      machine);
     if (!r)
         r = machine_snapshot_check_deleted(request, &restore, err);
     if (!r)
@@ -210,6 +216,10 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
         r = machine_snapshot_replace(request, &restore, record, err);
     if (!r)
         json_array_extend(notes, restore.notes);
+    if (!r && restore.has_memory && saved_command_exists(request->runtime_dir, machine))
+        json_array_append_new(notes, json_sprintf("the machine continues without its command, "
+                                                  "which `ferry restart %s` runs again",
+                                                  machine));
     snapshot_restore_end(&restore);
     if (!r) // saved memory belongs to the disks that were replaced
         r = saved_memory_discard(request->runtime_dir, machine, err);

@@ -190,7 +190,7 @@ static int machine_launch_with_command(struct machine_config *config, struct sta
     // A guest that continues from its memory doesn't boot, and may have run the command already.
     if (request->no_command || request->offline || request->command || request->snapshot)
         return machine_launch(config, request, err);
-    int r = saved_command_read(request->runtime_dir, config->name, &command, err);
+    int r = saved_command_read_for(request->runtime_dir, config, &command, err);
     if (!r && command.arguments && !command.is_prepared)
         fprintf(stderr,
                 "warning: '%s' boots without its command, because its first run has ended before "

@@ -99,7 +99,7 @@ static void process_on_time_limit(uv_timer_t *timer)
         return;
     p->has_timed_out = timer == &p->timeout_timer;
     notify(p, p->has_timed_out ? "the timeout has expired" : "the guest hasn't shut down in time");
-    machine_kill(p->machine);
+    machine_finish(p->machine);
 }
 
 static void on_machine_event(void *opaque, enum machine_event event)
@@ -263,6 +263,8 @@ static void process_reset(void *opaque)
 static void process_kill_machine(void *opaque)
 {
     struct process *p = opaque;
+    if (machine_disks_find_deleted(p->machine))
+        notify(p, "the data of a disk is lost, because its file was deleted or replaced");
     machine_kill(p->machine);
 }
 
@@ -294,7 +296,7 @@ static void on_signal(uv_signal_t *handle, int number)
             uv_timer_start(&p->term_timer, process_on_time_limit, SHUTDOWN_MS, 0);
     } else {
         log_info("killed by SIG%s", sigabbrev_np(number));
-        machine_kill(p->machine);
+        process_kill_machine(p);
     }
 }
 

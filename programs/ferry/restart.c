@@ -29,6 +29,12 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
                          "'%s' is migrating: wait for the migration to finish, or cancel it", name);
     if (is_known && running_disks_check_same_files(&running, err) != 0)
         return error_prefix(err, "'%s' runs on", name);
+    json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
+    if (deleted)
+        return error_set(err, ESTALE,
+                         "'%s' runs on, because it has the only copy of a deleted disk: `ferry "
+                         "stop` saves that disk",
+                         name);
     if (machine_trial_run(&trial, err) != 0)
         return error_prefix(err, "'%s' runs on, because it couldn't start again", name);
     if (*trial.untried)
@@ -38,7 +44,7 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
 
 // Checks that the machine can start again, before it is stopped.
 static int restart_check(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
-                         bool is_alive, struct error *err)
+                         bool is_alive, bool no_command, struct error *err)
 {
     struct machine_config config;
     if (!saved_machine_exists(runtime_dir, name))
@@ -54,6 +60,11 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
     json_auto_t *labels = r ? NULL : domain_read_labels(runtime_dir, name, &config.uuid);
     if (transient_is_set(labels))
         r = error_set(err, EINVAL, "'%s' is a transient domain: stopping it removes it", name);
+    if (!r && !no_command) {
+        struct saved_command command;
+        r = saved_command_read_for(runtime_dir, &config, &command, err);
+        saved_command_free(&command);
+    }
     if (!r && is_alive)
         r = restart_try(dir, runtime_dir, name, &config, err);
     machine_config_free(&config);
@@ -75,12 +86,7 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     const struct vm_options *o = opaque;
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
     const bool is_alive = runtime_dir_may_run(dir, name);
-    int r = restart_check(dir, runtime_dir, name, is_alive, err);
-    if (!r && !o->no_command) {
-        struct saved_command command;
-        r = saved_command_read(runtime_dir, name, &command, err);
-        saved_command_free(&command);
-    }
+    int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, err);
     if (r)
         return r;
     if (is_alive)

@@ -136,6 +136,9 @@ const struct disk_config *machine_disks_find_deleted(const struct machine *m)
         if (machine_disks_is_deleted(m->lock_fds[i]) || machine_disks_is_deleted(m->map_fds[i]) ||
             machine_disks_is_deleted(m->base_fds[i]))
             return disk;
+        for (unsigned layer = 0; layer < DISK_BACKING_LIMIT; layer++)
+            if (machine_disks_is_deleted(m->files.backing_fds[layer][i]))
+                return disk;
     }
     return NULL;
 }

@@ -251,3 +251,61 @@ bool port_forwards_cover(const char *given, const char *wanted)
             return false;
     return entries != NULL;
 }
+
+// ---- ports that collide ----
+
+bool port_forward_address_covers(const char *outer, const char *inner)
+{
+    const char *all = strchr(inner, ':') ? "::" : "0.0.0.0";
+    return !*outer || strcmp(outer, inner) == 0 || strcmp(outer, all) == 0;
+}
+
+// `entry` is part of a card's forwards, such as "tcp=8080:80". Returns false if it has no numbers.
+static bool port_forwards_read_entry(const char *entry, struct port_forward *forward)
+{
+    char spec[PORT_FORWARD_SIZE];
+    entry += strlen("tcp=");
+    snprintf(spec, sizeof(spec), "%.*s", (int)strcspn(entry, ","), entry);
+    if (port_forward_parse(spec, forward, &(struct error){0}) != 0)
+        return false;
+    return forward->first != 0;
+}
+
+static const char *port_forwards_next_entry(const char *entry)
+{
+    const char *comma = strchr(entry, ',');
+    return comma ? comma + 1 : NULL;
+}
+
+// Returns the first port of the host that both entries have, or 0.
+static unsigned port_forwards_find_common(const char *entry, const char *other)
+{
+    struct port_forward a, b;
+    if (*entry != *other || !port_forwards_read_entry(entry, &a) ||
+        !port_forwards_read_entry(other, &b))
+        return 0;
+    const bool share_address = port_forward_address_covers(a.address, b.address) ||
+                               port_forward_address_covers(b.address, a.address);
+    const bool share_interface =
+        !*a.interface || !*b.interface || strcmp(a.interface, b.interface) == 0;
+    if (!share_address || !share_interface || a.first > b.last || b.first > a.last)
+        return 0;
+    return a.first > b.first ? a.first : b.first;
+}
+
+int port_forwards_check_distinct(const char *forwards, struct error *err)
+{
+    for (const char *entry = forwards; entry; entry = port_forwards_next_entry(entry)) {
+        for (const char *other = port_forwards_next_entry(entry); other;
+             other = port_forwards_next_entry(other)) {
+            const unsigned port = port_forwards_find_common(entry, other);
+            if (port)
+                return error_set(err, EINVAL,
+                                 "port %u of the host would be published twice (%.*s and %.*s): "
+                                 "choose another port",
+                                 port, (int)strcspn(entry, ","), entry, (int)strcspn(other, ","),
+                                 other);
+        }
+    }
+    return 0;
+}

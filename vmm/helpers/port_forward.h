@@ -52,3 +52,7 @@ uint16_t port_forwards_find_ssh(const char *forwards);
 // Whether the list `given` has each entry of `wanted`. Commas separate the entries, and NULL is an
 // empty list. The port for `ferry ssh` doesn't count, because each host chooses its own.
 bool port_forwards_cover(const char *given, const char *wanted);
+// Whether a socket at the address `outer` also occupies `inner`. "" means all addresses.
+bool port_forward_address_covers(const char *outer, const char *inner);
+// Returns 0, or -EINVAL with a message if two entries of such a list need the same port.
+int port_forwards_check_distinct(const char *forwards, struct error *err);

@@ -29,9 +29,9 @@ struct command_session {
     } outputs[2];
 };
 
-int command_option_add_variable(void *options, const char *text, struct error *err)
+static int command_options_add(struct command_options *options, const char *text, struct error *err)
 {
-    const char **list = ((struct command_options *)options)->environment;
+    const char **list = options->environment;
     const size_t length = strcspn(text, "=");
     size_t count = 0;
     while (list[count])
@@ -47,6 +47,22 @@ int command_option_add_variable(void *options, const char *text, struct error *e
     return 0;
 }
 
+// All users can read a process's arguments, and this process and its machine may run for months. So
+// the value is overwritten there.
+int command_option_add_variable(void *options, const char *text, struct error *err)
+{
+    struct command_options *o = options;
+    char *value = strchr(text, '=');
+    if (!value || o->variable_copy_count == COMMAND_VARIABLES_LIMIT)
+        return command_options_add(o, text, err);
+    char *copy = strdup(text);
+    if (!copy)
+        return error_set(err, ENOMEM, "out of memory");
+    o->variable_copies[o->variable_copy_count++] = copy;
+    memset(value + 1, '*', strlen(value + 1));
+    return command_options_add(o, copy, err);
+}
+
 static int command_option_add_file_variable(struct command_options *o, const char *line,
                                             struct error *err)
 {
@@ -54,7 +70,7 @@ static int command_option_add_file_variable(struct command_options *o, const cha
     size_t later = 0;
     while (place[later])
         later++;
-    int r = command_option_add_variable(o, line, err);
+    int r = command_options_add(o, line, err);
     const char *variable = place[later];
     if (r || !variable)
         return r;
@@ -91,6 +107,8 @@ int command_option_add_variables(void *options, const char *path, struct error *
 
 void command_options_free(struct command_options *options)
 {
+    while (options->variable_copy_count)
+        free(options->variable_copies[--options->variable_copy_count]);
     while (options->variable_file_count)
         free(options->variable_files[--options->variable_file_count]);
 }

@@ -12,6 +12,8 @@ struct command_options {
     char *variable_files[COMMAND_FILES_LIMIT]; // the contents, into which `environment` points
     const char *variable_paths[COMMAND_FILES_LIMIT];
     unsigned variable_file_count;
+    char *variable_copies[COMMAND_VARIABLES_LIMIT]; // of the arguments of --env
+    unsigned variable_copy_count;
     unsigned variables_from_files; // they come first in `environment`, so that --env wins
     const char *user, *directory;
     const char *report, *image_digest; // for command_report.h; each may be NULL

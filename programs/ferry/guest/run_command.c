@@ -20,6 +20,7 @@
 enum {
     FLUSH_MS = 300000,
     END_MS = 60000,
+    END_CHECK_MS = 500,
 };
 
 // ---- options ----
@@ -101,6 +102,14 @@ static bool run_flush_disks(struct guest_client *client)
     return false;
 }
 
+// Whether the machine stays paused after its end, because it has the only copy of a deleted disk.
+static bool run_machine_keeps_disk(const struct runtime_dir *dir, const char *name)
+{
+    json_auto_t *summary = NULL;
+    return machine_client_call(dir, name, "query", &summary, &(struct error){0}) == 0 &&
+           json_object_get(summary, "guest_has_ended");
+}
+
 // `client` may be NULL. `process` is a pidfd of the machine, or -1: after a restart, the name
 // belongs to another process. Prints a warning if the machine may still run.
 static void run_end_machine(struct guest_client *client, int process, const struct runtime_dir *dir,
@@ -108,7 +117,19 @@ static void run_end_machine(struct guest_client *client, int process, const stru
 {
     struct error err = {0};
     const char *name = config->name;
-    bool has_ended = client && guest_client_kill_machine(client, END_MS);
+    bool has_ended = false;
+    for (unsigned i = 0; client && !has_ended && i < END_MS / END_CHECK_MS; i++) {
+        has_ended = guest_client_kill_machine(client, END_CHECK_MS);
+        if (!has_ended && run_machine_keeps_disk(dir, name)) {
+            fprintf(stderr,
+                    "warning: '%s' stays paused, because it has the only copy of a deleted disk: "
+                    "`ferry stop` saves that disk, and `ferry kill` gives it up\n",
+                    name);
+            return;
+        }
+        if (guest_client_state(client).is_lost)
+            break;
+    }
     const bool has_migrated = client && guest_client_state(client).has_migrated;
     if (!has_migrated && process >= 0 && !recorded_process_outlasts(process, 0))
         has_ended = true;

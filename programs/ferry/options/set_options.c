@@ -107,6 +107,17 @@ bool set_options_rule(const struct set_options *o)
 
 // ---- the description ----
 
+// A machine from an image gets ferry-guest from its seed.
+static bool set_options_has_seed(const struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const char *file = strrchr(config->disks[i].path, '/');
+        if (config->disks[i].read_only && file && strcmp(file, "/seed.iso") == 0)
+            return true;
+    }
+    return false;
+}
+
 static int set_options_edit_settings(const struct set_options *o, struct machine_config *config,
                                      struct error *err)
 {
@@ -132,7 +143,8 @@ static int set_options_edit_settings(const struct set_options *o, struct machine
     int r = machine_config_take(config, &o->added, members, err);
     if (!r && set_options_have(o, "agent")) {
         new_machine_set_agent(&o->options, config);
-        config->guest_program &= o->options.agent != AGENT_OFF;
+        config->guest_program = o->options.agent != AGENT_OFF &&
+                                (config->guest_program || set_options_has_seed(config));
     }
     return r;
 }

@@ -78,6 +78,11 @@ occupy 192.0.2.2 8080
 says "ferry set warns about a port that is taken" 0 "*warning: *port 8080*in use*" ferry set web --net net0=user,tcp=0.0.0.0/8080:7
 refuses "that its own port is taken at another address" "port 8080 *in use"
 release
+ferry set web --net net0=user,tcp=127.0.0.1/8080:7,tcp=127.0.0.1/8081:7 >/dev/null 2>&1
+refuses "a port of two cards" "port 8081 *published twice"
+ferry set web --net net0=user,tcp=127.0.0.1/8080:7 --vsock "cid=3,socket=$work/files/net" >/dev/null 2>&1
+refuses "a socket of two devices" "two devices would listen"
+ferry set web --vsock "cid=3,socket=$work/files/vsock" >/dev/null
 ferry set web --net net0=user,tcp=all >/dev/null 2>&1 && refuses "ports that can't be published" "name the ports"
 ferry set web --net net0=user,tcp=0.0.0.0/8080:7 >/dev/null
 mv "$work/files/vsock" "$work/vsock" && : >"$work/files/vsock"
@@ -121,6 +126,12 @@ check "the trial creates no file of variables" [ ! -e "$work/variables" ]
 echo damaged >"$work/variables"
 says "and notices a damaged one" 1 "*'uefi' runs on*size is wrong*" ferry restart uefi
 ferry rm --force uefi >/dev/null
+
+require "a temporary machine" run brief idle --rm --disk "$work/brief,size=1M"
+ferry snapshot brief before >/dev/null
+says "isn't restored, because its end removes it" 1 "*is temporary*--name*" ferry restore brief before --yes
+check "but a copy is" ferry restore brief before --name lasting
+check "and both run" ferry kill brief lasting
 
 # ---- a failure after the stop ----
 mkdir "$work/bin"

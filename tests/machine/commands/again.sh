@@ -30,6 +30,14 @@ require "and starts again" ferry start twin
 says "without the command" 0 null command_of twin
 require "the original starts" ferry start web
 check "with it" await has_printed web "run 3"
+ferry snapshot web saved >/dev/null
+says "a restore says that the command is gone" 0 "*continues without its command*" ferry restore web saved --yes
+ferry set web --agent off >/dev/null
+says "the command needs the agent" 1 "*needs ferry's agent*" ferry restart web --timeout 10ms
+check "so the machine runs on" is_state web running
+ferry set web --agent auto >/dev/null
+require "until the agent is back" ferry restart web --timeout 10ms
+check "and the command with it" await has_printed web "run 4"
 truncate -s 30 "$FERRY_RUNTIME_DIR/.machines/web/command"
 says "a damaged command is refused" 1 "*is damaged*--no-command*" ferry restart web
 check "before the stop" is_state web running
@@ -43,6 +51,15 @@ await not has_supervisor
 says "and no longer" 0 "ended try 3" echo "$(state job)" "$(ferry logs job)"
 require "ferry start runs it once more" sh -c 'ferry set job --restart no && ferry start job'
 says "and ferry wait has the new status" 1 "job: exited 1" ferry wait job
+
+value=private$$
+require "a value is an argument" ferry run $command_image -d --name keeper -e "KEY=$value" --disk data,size=1M \
+    sh -c 'echo "$KEY"; until [ -e /root/done ]; do sleep 0.1; done'
+check "the command gets it" await has_printed keeper "$value"
+check "and no process shows it" not pgrep -f "KEY=$value"
+rm data && : >"$guest_home/done"
+check "the command's end doesn't lose a deleted disk" await has_printed keeper "stays paused"
+says "which a stop saves" 0 "*saved as '$work/here/data.rescued'*" ferry stop keeper
 
 echo input >file
 require "a command has an input" ferry run $command_image -d --name reader --in file cat file

@@ -27,13 +27,14 @@ is_backed_up() { ferry backup "$1" --to "$repository" && restic_has expected; }
 mishap() {
     fresh
     case $2 in
+    *backing=*) qemu-img create -q -f qcow2 -b base -F raw one ;;
     *qcow2) qemu-img convert -f raw -O qcow2 base one ;;
     *base=*) ;;
     link*) cp base one && ln -sf one link ;;
     *) cp base one ;;
     esac
     require "$1: a machine writes to its disk" eval "boot web disks --disk $2 --disk other,size=1M && writes web disk0 expected"
-    case $3 in *one.map* | *base*) [ "$(stat -c %b one)" -lt 1024 ] || { ferry rm -f --yes web >/dev/null && return; } ;; esac # a reflink copy
+    case $2:$3 in *backing=*) ;; *:*one.map* | *:*base*) [ "$(stat -c %b one)" -lt 1024 ] || { ferry rm -f --yes web >/dev/null && return; } ;; esac # a reflink copy
     eval "$3"
     writes web disk0 expected
     says "$1: ferry ps says so" 0 "*running (disk0 is deleted)*" ferry ps
@@ -52,6 +53,8 @@ mishap "an overlay" one,base=base "rm one*" with-backup
 mishap "only its map" one,base=base "rm one.map"
 mishap "only its base" one,base=base "rm base"
 mishap "qcow2" one,format=qcow2 "rm one" with-backup
+mishap "its backing file" one,format=qcow2,backing=base "rm base"
+mishap "its backing file, replaced" one,format=qcow2,backing=base "cp base base2 && mv base2 base"
 
 # ---- other commands ----
 fresh && cp base one && cp base one.kept && ln one.kept one.link && cp base one.moved
@@ -64,6 +67,7 @@ rm one
 says "ferry why names a deleted disk" 0 "It has the only copy of disk2 ('$work/one')*ferry disk export web/disk2*" ferry why web --interval 10ms
 says "it isn't unplugged" 1 "*has the only copy*" ferry device remove web disk2
 mv one.link one.kept && mv one.elsewhere one.moved
+says "nor dropped by a restart" 1 "*'web' runs on*only copy*" ferry restart web --timeout 0
 says "nor dropped by a restore" 1 "*only copy*isn't part of the snapshot*" ferry restore web before --yes
 says "ferry kill says what is lost" 0 "*the data of disk2 is lost*" ferry kill web
 
@@ -90,6 +94,19 @@ mkdir folder && cp base folder/one
 name=$(ferry run --detach --kernel "$GUEST" --append test=power --memory 32M --disk folder/one,format=raw)
 await is_ready "$name" power
 rm -r folder
+rescued=${machines%machines}rescued
+: >"$rescued"
 says "without a place for the disk, a stop fails" 1 "*keeps the only copy*ferry disk export*" ferry stop "$name"
 check "and the data is still there" is_exported "$name/disk0"
+rm "$rescued"
+says "a machine needs no data directory for that" 0 "*saved as '$rescued/$name-disk0.rescued'*" ferry stop "$name"
+
+fresh && qemu-img create -q -f qcow2 -b base -F raw one
+boot layered power --disk one,format=qcow2,backing=base
+rm base
+ask layered '{"id": 1, "method": "power-button"}' >/dev/null
+check "a deleted backing file keeps the machine, too" await has_ended
+kill -QUIT "$(ferry ps --format json | jq '.[] | select(.name == "layered") | .pid')"
+await is_state layered ended
+says "a signal gives the disk up, and the log says so" 0 "*gives up '$work/one'*" ferry logs --vmm layered
 finish
