@@ -117,6 +117,13 @@ static int trial_try_image(const struct machine_trial *trial, const struct disk_
     return is_held ? 0 : block_image_claim(image, disk->path, disk->read_only, err);
 }
 
+static int trial_try_base(const struct disk_config *disk, struct error *err)
+{
+    const struct block_file_config reading = {.read_only = true, .no_links = disk->no_links};
+    auto_close int base = block_image_open(disk->base, &reading, err);
+    return base < 0 ? base : block_image_lock(base, disk->base, true, err);
+}
+
 // Returns 1 if the disk can't be opened before the start.
 static int trial_prepare_disk(const struct machine_trial *trial, struct disk_config *disk,
                               unsigned index, struct error *err)
@@ -140,9 +147,13 @@ static int trial_prepare_disk(const struct machine_trial *trial, struct disk_con
         if (is_missing && pool_check_mounted(disk->path, err) != 0)
             return -err->code;
         const int r = trial_create_beside(disk->path, disk->size);
-        // A pool makes its directories together with the first overlay.
-        if (r && !(r == -ENOENT && disk->base))
+        // A pool makes its directories and bases together with a machine's first overlays. It makes
+        // neither for a disk that a user has added since.
+        const bool is_added = is_new && is_missing && trial->predecessor && index > 0;
+        if (r && !(r == -ENOENT && disk->base && !is_added))
             return error_set_errno(err, -r, "creating the disk '%s'", disk->path);
+        if (is_added && disk->base && trial_try_base(disk, err) != 0)
+            return -err->code;
         return 1;
     }
     // A cluster's machine writes an epoch file beside the image.

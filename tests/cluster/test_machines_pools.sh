@@ -46,6 +46,14 @@ rm "$work/pool/ferry-lockspace"
 check "it is deleted" on 1 vm delete web --wait
 check "and so are its disks" await sh -c "[ -z \"\$(ls '$work/pool')\" ]"
 
+on 1 vm create grows --wait --kernel "$guest" --append test=idle --memory 32M --disk data:1M --host h1 >"$work/output" 2>&1
+quiet on 1 vm set grows --disk data:added,base=data:origin
+check "a restart needs the base of a new disk" refuses "couldn't start again.*origin" on 1 restart grows
+truncate -s 1M "$work/pool/origin"
+quiet on 1 vm set grows --disk data:nowhere/added,base=data:origin
+check "and its directory" refuses "couldn't start again.*nowhere" on 1 restart grows
+quiet on 1 vm delete grows --wait
+
 # A machine takes its disks along, while it writes to them and compares all that it has written.
 console() { echo "$work/run${1#h}/$(machine_field roams uuid)/console.log"; }
 works_on() { # HOST
