@@ -86,6 +86,11 @@ void machine_kill(struct machine *machine)
     machine->reason = MACHINE_STOP_KILLED;
     control_machine_event(control, MACHINE_EVENT_STOPPED);
 }
+
+void machine_finish(struct machine *machine)
+{
+    machine_kill(machine);
+}
 enum machine_state machine_state(const struct machine *machine)
 {
     return machine->state;
