@@ -3,9 +3,9 @@
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/files/data_dir.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
 #include "host/backups/backup_source.h"
@@ -89,7 +89,7 @@ static int disk_rescue_find_other_stem(const char *runtime_dir, const char *name
     if (saved_machine_exists(runtime_dir, name))
         return saved_machine_path(runtime_dir, name, id, stem, NULL);
     if (saved_machine_sibling(runtime_dir, "rescued", stem, NULL) != 0 ||
-        (mkdir(stem, 0700) != 0 && errno != EEXIST))
+        data_dir_create(stem) != 0)
         return -ENOENT;
     const size_t length = strlen(stem);
     snprintf(stem + length, PATH_MAX - length, "/%s-%s", name, id);
