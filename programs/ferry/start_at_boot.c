@@ -154,7 +154,6 @@ int start_at_boot(const struct start_at_boot *request, struct error *err)
     struct boot boot = {.request = request, .status = STATUS_OK};
     if (pipe2(boot.reports, O_CLOEXEC) != 0)
         return error_set_errno(err, errno, "creating a pipe");
-    auto_close int reports = boot.reports[0];
     int r = runtime_dir_open(&boot.dir, request->runtime_dir, err);
     if (!r) {
         r = saved_machine_list(request->runtime_dir, boot_visit, &boot, err);
@@ -162,6 +161,7 @@ int start_at_boot(const struct start_at_boot *request, struct error *err)
     }
     close(boot.reports[1]);
     boot_await_reports(&boot, LAST_REPORT_MS);
+    close(boot.reports[0]);
     if (!r && boot.pending)
         r = error_set(err, ETIMEDOUT, "not all starts have finished: see `ferry ps -a`");
     return r ? r : boot.status;
