@@ -153,6 +153,12 @@ static void engine_read_search_domains(char search[USER_ENGINE_SEARCH_SIZE])
     while (file && fgets(line, sizeof(line), file))
         if (sscanf(line, "search %255[^\n#;]", search) != 1)
             sscanf(line, "domain %255s", search);
+    if (strlen(search) == USER_ENGINE_SEARCH_SIZE - 1) { // a part of a name is another domain
+        size_t length = strlen(search);
+        while (length && !strchr(" \t", search[length - 1]))
+            length--;
+        search[length] = 0;
+    }
     if (strcmp(search, ".") == 0) // systemd-resolved writes this for none
         *search = 0;
 }

@@ -11,6 +11,7 @@
 #include "devices/net/user/user_relay_internal.h"
 
 enum { EVENTS = 32, BURST = 16, BATCH_BYTES = 64 << 10, ICMP_HEADER = 8, UDP_HEADER = 8 };
+enum { UNANSWERED_SECONDS = 2 }; // after which a flow's source address is checked
 
 // Where a datagram for a published port came from, and where it arrived. Compared as bytes.
 struct user_client {
@@ -28,6 +29,7 @@ struct user_datagram_flow {
     struct user_ends ends;     // a published port has only the guest's port
     struct user_client client; // only for FLOW_INCOMING
     uint32_t used_at;
+    uint32_t check_at; // of the source address; 0 while the last datagram was an answer
     struct user_datagram_flow *next, *next_by_client;
 };
 
@@ -198,6 +200,27 @@ static void user_datagrams_report(struct user_relay *r, const struct user_ends *
         user_relay_from_host(r, frame, user_frame_write_unreachable(ends, code, frame));
 }
 
+// A connected socket keeps its source address when the host changes networks, or a VPN comes up. A
+// guest that goes on sending would keep such a dead flow forever.
+static bool user_datagrams_is_stale(struct user_relay *r, struct user_datagram_flow *flow)
+{
+    union user_address own[2] = {0};
+    uint8_t addresses[2][NET_ADDRESS_SIZE];
+    if (!flow->check_at)
+        flow->check_at = r->now + UNANSWERED_SECONDS;
+    if (r->now < flow->check_at)
+        return false;
+    flow->check_at = r->now + UNANSWERED_SECONDS;
+    const union user_address to = user_address_make(flow->ends.remote, flow->ends.remote_port);
+    auto_close int fresh = user_socket_connect(&to, IPPROTO_UDP);
+    for (int i = 0; i < 2; i++) {
+        if (getsockname(i ? fresh : flow->fd, &own[i].any, &(socklen_t){sizeof(own[i])}) != 0)
+            return false;
+        user_address_read(&own[i], addresses[i]);
+    }
+    return !user_address_equals(addresses[0], addresses[1]);
+}
+
 bool user_datagrams_send(struct user_relay *r, const struct user_frame *f, const uint8_t *frame,
                          bool may_open)
 {
@@ -214,6 +237,10 @@ bool user_datagrams_send(struct user_relay *r, const struct user_frame *f, const
     if (!user_relay_may_reach(r, f->ends.remote))
         return false;
     flow = user_datagrams_find(&r->datagrams, &f->ends, kind);
+    if (flow && may_open && user_datagrams_is_stale(r, flow)) {
+        user_datagrams_remove(&r->datagrams, flow);
+        flow = NULL;
+    }
     int code = 0;
     if (!flow && may_open) {
         const union user_address to = user_address_make(f->ends.remote, f->ends.remote_port);
@@ -243,6 +270,7 @@ static bool user_datagrams_receive_answer(struct user_relay *r, struct user_data
         return false;
     }
     flow->used_at = r->now;
+    flow->check_at = 0;
     if (flow->kind == FLOW_PING)
         user_relay_from_host(r, frame,
                              user_frame_write_echo(&flow->ends, payload, (size_t)n, frame));
@@ -309,6 +337,12 @@ static bool user_datagrams_receive_request(struct user_relay *r, struct user_dat
     const ssize_t n = recvmsg(port->fd, &message, MSG_DONTWAIT);
     if (n < 0)
         return false;
+    // The kernel lets these forged sources pass. With ::ffff:127.0.0.1, a stranger would look
+    // local.
+    const struct in6_addr *source = &client.address.ipv6.sin6_addr;
+    if (client.address.any.sa_family == AF_INET6 &&
+        (IN6_IS_ADDR_V4MAPPED(source) || IN6_IS_ADDR_UNSPECIFIED(source)))
+        return true;
     user_datagrams_read_arrival(&client, &message);
     struct user_datagram_flow *flow = user_datagrams_admit(r, &client, port->ends.guest_port);
     if (flow) {

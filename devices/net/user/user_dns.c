@@ -248,6 +248,10 @@ static bool user_query_advance(struct user_relay *r, struct user_query *q)
 void user_dns_ask(struct user_relay *r, const struct user_ends *ends, const uint8_t *message,
                   size_t length)
 {
+    // If each query replaced a young one, a busy guest would get no answers at all.
+    if (r->dns.count == USER_DNS_QUERIES &&
+        user_dns_now_ms() - r->dns.queries[0]->began_ms < NEXT_SERVER_MS)
+        return;
     struct user_query *q = user_dns_add(&r->dns);
     if (!q)
         return;

@@ -9,7 +9,7 @@
 #include "devices/net/user/user_frame.h"
 
 enum {
-    USER_DNS_QUERIES = 128, // a further query replaces the oldest one
+    USER_DNS_QUERIES = 128, // a further query replaces the oldest one, if that is overdue
     USER_DNS_TICK_MS = 250, // how often user_dns_serve() must run while `count` isn't 0
 };
 

@@ -11,6 +11,7 @@
 #include <sys/resource.h>
 #include <sys/syscall.h>
 
+#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
@@ -43,6 +44,9 @@ enum {
     IDLE_TIMEOUT_MS = 1000, // libslirp asks for this timeout when it has no timer
     SEARCH_DOMAINS = 8,
     NEIGHBOUR_ANSWERS = 8,
+    HINTS = 1 << 13,
+    PROBE_INTERVAL_MS = 5000,
+    OUTGOING_SHARE = 16, // one in so many places stays free of clients
 };
 
 // What the engine knows about one of libslirp's descriptors.
@@ -53,10 +57,19 @@ struct user_connection {
     uint8_t ready;      // what has happened in this turn
     bool is_open;       // it is a socket from the relay
     bool is_offered;    // a client's connection that the guest hasn't accepted yet
-    bool has_sent_fin;
-    uint32_t sent_end; // the sequence number after that FIN, or after the SYN of an offer
+    bool is_orphan;     // libslirp has closed its descriptor, and only `rest` is left
+    bool has_error;     // the socket has reported one, so the end of its data is no orderly end
+    bool must_reset;
+    bool has_sent_fin, has_guest_fin;
+    bool is_shut_down; // libslirp writes nothing more
+    bool is_silent;    // no frame has come from the guest since the last round of probes
+    // For each direction: the sequence number after all that was sent, and the last one that was
+    // acknowledged. `guest_end` counts only with `has_guest_fin`.
+    uint32_t sent_end, sent_acknowledged, guest_end, guest_acknowledged;
     struct user_ends ends;
     struct user_saved_frame *syn; // the guest's, while the socket connects
+    struct byte_writer rest;      // see user_engine_take_rest()
+    size_t rest_written;
 };
 
 struct user_saved_frame {
@@ -68,18 +81,21 @@ struct user_engine {
     Slirp *slirp;
     struct user_stream relay;
     int calls, epoll;
+    int drain[2]; // a socket pair for user_engine_take_rest()
     uint32_t turn;
     unsigned count, limit; // of connections
     int highest;           // of their descriptors
     bool has_clients;      // they wait at the relay
     bool has_reported_limit;
     int64_t advertise_at_ms; // the next router advertisement
+    int64_t probe_at_ms;
+    int64_t library_time_ns;
+    bool is_draining; // libslirp's time stands still, so that no timer closes a connection
 
     // The guest's frame that libslirp is handling, and what that has led to.
     const uint8_t *input;
     size_t input_length;
     struct user_frame input_frame;
-    int finished; // the socket that was shut down for writing, or -1
 
     // The client that libslirp is accepting.
     int client;
@@ -88,6 +104,7 @@ struct user_engine {
     unsigned answer_count;
     struct user_saved_frame answers[NEIGHBOUR_ANSWERS]; // for libslirp, which isn't reentrant
     struct user_connection connections[DESCRIPTORS];    // by descriptor
+    uint16_t hints[HINTS]; // by ports: the descriptor that was found last
 };
 
 int user_engine_load(struct error *err)
@@ -109,10 +126,16 @@ static int user_engine_call(struct user_engine *e, struct user_call *call)
     return call->error ? -call->error : -EMFILE;
 }
 
-static bool user_engine_has_space(struct user_engine *e)
+// Strangers must not take all places, or the guest couldn't connect anywhere.
+static unsigned user_engine_limit_for_clients(const struct user_engine *e)
+{
+    return e->limit - e->limit / OUTGOING_SHARE;
+}
+
+static bool user_engine_has_space(struct user_engine *e, unsigned limit)
 {
     const struct user_call call = {.kind = USER_CALL_AT_LIMIT};
-    if (e->count < e->limit)
+    if (e->count < limit)
         return true;
     if (!e->has_reported_limit)
         send(e->calls, &call, sizeof(call), MSG_NOSIGNAL);
@@ -120,20 +143,54 @@ static bool user_engine_has_space(struct user_engine *e)
     return false;
 }
 
+// With `resets`, closing the socket resets its connection, also if this process is killed.
+static void user_engine_set_linger(int fd, bool resets)
+{
+    const struct linger linger = {.l_onoff = resets};
+    setsockopt(fd, SOL_SOCKET, SO_LINGER, &linger, sizeof(linger));
+}
+
+// The peer must not take an aborted connection for a complete one. So it gets a reset, unless
+// user_engine_finish() has passed on the guest's FIN.
 static struct user_connection *user_engine_open(struct user_engine *e, int fd,
                                                 const struct user_ends *ends)
 {
+    user_engine_set_linger(fd, true);
     e->connections[fd] = (struct user_connection){.is_open = true, .ends = *ends};
     e->count++;
     e->highest = MAX(e->highest, fd);
     return &e->connections[fd];
 }
 
+// Returns the connection of a TCP segment, or NULL.
+static struct user_connection *user_engine_find(struct user_engine *e, const struct user_frame *f)
+{
+    uint16_t *hint = &e->hints[(f->ends.guest_port * 31u + f->ends.remote_port) % HINTS];
+    for (int i = -1; f->protocol == IPPROTO_TCP && i <= e->highest; i++) {
+        struct user_connection *c = &e->connections[i < 0 ? *hint : i];
+        if (c->is_open && memcmp(&c->ends, &f->ends, sizeof(f->ends)) == 0) {
+            *hint = (uint16_t)(c - e->connections);
+            return c;
+        }
+    }
+    return NULL;
+}
+
+// Sends the guest's FIN to the peer. libslirp also comes here after a failed write, and would then
+// send the guest a FIN.
+static void user_engine_finish(struct user_engine *e, int fd)
+{
+    if (user_engine_filter_shutdown(fd, SHUT_WR) == 0)
+        user_engine_set_linger(fd, false);
+    else
+        e->connections[fd].must_reset = true;
+}
+
 // libslirp connects only while it handles the guest's SYN, which therefore names the destination.
 static long user_engine_connect(struct user_engine *e, int fd)
 {
     struct user_call call = {.kind = USER_CALL_CONNECT, .ends = e->input_frame.ends};
-    if (!e->input || !user_engine_has_space(e))
+    if (!e->input || !user_engine_has_space(e, e->limit))
         return -ECONNREFUSED;
     auto_close int socket = user_engine_call(e, &call);
     if (socket < 0)
@@ -168,9 +225,12 @@ static long user_engine_emulate(void *opaque, long number, const long arguments[
     case SYS_connect:
         return user_engine_connect(e, fd);
     case SYS_shutdown:
-        if (arguments[1] == SHUT_WR)
-            e->finished = fd;
-        return user_engine_filter_shutdown(fd, (int)arguments[1]);
+        if (arguments[1] != SHUT_WR)
+            return user_engine_filter_shutdown(fd, (int)arguments[1]);
+        if (!e->connections[fd].is_shut_down)
+            user_engine_finish(e, fd);
+        e->connections[fd].is_shut_down = true;
+        return 0;
     case SYS_getsockname: // slirp_remove_hostxfwd() finds the listener by this address
         user_engine_give_address(e, arguments);
         return 0;
@@ -211,14 +271,20 @@ static void user_engine_put_dhcp(struct user_engine *e, const struct user_frame 
     user_engine_put(e, out, length);
 }
 
-static void user_engine_note_sequence(struct user_engine *e, const struct user_frame *f)
+// Returns false if the guest must not get this segment.
+static bool user_engine_note_segment(struct user_connection *c, const struct user_frame *f)
 {
-    for (struct user_connection *c = e->connections; c <= e->connections + e->highest; c++) {
-        if (c->is_open && memcmp(&c->ends, &f->ends, sizeof(f->ends)) == 0) {
-            c->has_sent_fin = f->finishes;
-            c->sent_end = f->sequence + f->data_length + 1;
-        }
-    }
+    const uint32_t end = f->sequence + f->data_length + f->synchronizes + f->finishes;
+    if (f->resets)
+        return true;
+    c->must_reset |= f->finishes && c->has_error;
+    if (f->finishes && c->must_reset)
+        return false;
+    if (f->synchronizes || (int32_t)(end - c->sent_end) > 0)
+        c->sent_end = end;
+    c->guest_acknowledged = f->acknowledged;
+    c->has_sent_fin |= f->finishes;
+    return true;
 }
 
 // libslirp's questions for the guest's MAC address are answered here, because the guest may be on
@@ -229,8 +295,9 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
     const struct user_frame f = user_frame_read(frame, length, false);
     struct user_saved_frame answer;
     answer.length = user_frame_answer_neighbour(frame, length, answer.bytes);
-    if (f.finishes || f.opens)
-        user_engine_note_sequence(e, &f);
+    struct user_connection *c = user_engine_find(e, &f);
+    if (c && !user_engine_note_segment(c, &f))
+        return (ssize_t)length;
     if (answer.length && e->answer_count < NEIGHBOUR_ANSWERS)
         e->answers[e->answer_count++] = answer;
     else if (f.protocol == IPPROTO_UDP)
@@ -249,68 +316,6 @@ static void user_engine_answer_neighbours(struct user_engine *e)
         library.slirp_input(e->slirp, answer.bytes, (int)answer.length);
     }
     library.slirp_pollfds_poll(e->slirp, true, NULL, e); // sends the frames that have waited
-}
-
-// ---- frames of the guest ----
-
-// libslirp would keep a closed connection and its socket for ten more seconds. That would limit the
-// rate of short connections, and slow all others down.
-static void user_engine_skip_time_wait(struct user_engine *e, const struct user_frame *fin)
-{
-    uint8_t reset[USER_FRAME_SMALL];
-    const struct user_connection *c = e->finished < 0 ? NULL : &e->connections[e->finished];
-    if (!c || !c->has_sent_fin || c->sent_end != fin->acknowledged)
-        return;
-    const size_t length = user_frame_write_reset(&fin->ends, fin->sequence + fin->data_length + 1,
-                                                 c->sent_end, true, reset);
-    library.slirp_input(e->slirp, reset, (int)length);
-}
-
-// Of the frames for the guest's own network, libslirp needs only these two kinds.
-static bool user_engine_is_for_library(const struct user_frame *f, const uint8_t *frame)
-{
-    enum { ROUTER_SOLICITATION = 133 };
-    return f->protocol || (f->header && frame[f->header] == ROUTER_SOLICITATION);
-}
-
-static void user_engine_take_frame(struct user_engine *e, const uint8_t *frame, size_t length)
-{
-    uint8_t answer[USER_FRAME_SMALL];
-    e->input_frame = user_frame_read(frame, length, true);
-    if (!user_engine_is_for_library(&e->input_frame, frame)) {
-        user_engine_put(e, answer, user_frame_answer_neighbour(frame, length, answer));
-        return;
-    }
-    e->input = frame;
-    e->input_length = length;
-    e->finished = -1;
-    library.slirp_input(e->slirp, frame, (int)length);
-    e->input = NULL;
-    if (e->input_frame.finishes)
-        user_engine_skip_time_wait(e, &e->input_frame);
-    user_engine_answer_neighbours(e);
-}
-
-static void user_engine_read_frames(struct user_engine *e)
-{
-    size_t length;
-    user_stream_fill(&e->relay);
-    for (const uint8_t *frame; (frame = user_stream_next(&e->relay, &length));) {
-        if (length == USER_ENGINE_NOTICE_SIZE)
-            e->has_clients = true;
-        else
-            user_engine_take_frame(e, frame, length);
-    }
-}
-
-// libslirp forgets the options of a SYN while it connects, and would send segments that are larger
-// than the guest's MTU. It does read them in a repeated SYN.
-static void user_engine_repeat_syn(struct user_engine *e, struct user_connection *c)
-{
-    auto_free struct user_saved_frame *syn = c->syn;
-    c->syn = NULL;
-    if (syn)
-        library.slirp_input(e->slirp, syn->bytes, (int)syn->length);
 }
 
 // ---- libslirp's descriptors ----
@@ -337,7 +342,7 @@ static int user_engine_add_poll(int fd, int events, void *opaque)
     c->ready = c->is_open ? 0 : EPOLLIN; // a listener exists only while its client waits
     c->is_offered = false;
     if (c->is_open && c->wanted & ~c->registered)
-        user_engine_register(e, fd, c->wanted);
+        user_engine_register(e, fd, c->wanted | (c->rest.length ? EPOLLOUT : 0));
     return fd;
 }
 
@@ -347,33 +352,17 @@ static int user_engine_get_revents(int fd, void *opaque)
     return (c->ready & EPOLLIN ? SLIRP_POLL_IN : 0) | (c->ready & EPOLLOUT ? SLIRP_POLL_OUT : 0);
 }
 
-// The client has given up before the guest has answered. libslirp would go on asking, and a guest
-// that is booting would get all such connections at once.
-static void user_engine_withdraw_offer(struct user_engine *e, int fd)
+static void user_engine_forget(struct user_engine *e, int fd)
 {
-    uint8_t reset[USER_FRAME_SMALL];
-    const struct user_connection *c = &e->connections[fd];
-    const size_t length = user_frame_write_reset(&c->ends, 0, c->sent_end, true, reset);
+    struct user_connection *c = &e->connections[fd];
     user_engine_register(e, fd, 0);
-    library.slirp_input(e->slirp, reset, (int)length);
+    free(c->syn);
+    byte_writer_free(&c->rest);
+    *c = (struct user_connection){0};
+    e->count--;
 }
 
-// An error counts as the events that libslirp waits for. With SLIRP_POLL_ERR, libslirp would read
-// even if its buffer is full, and abort.
-static void user_engine_take_event(struct user_engine *e, const struct epoll_event *event)
-{
-    struct user_connection *c = &e->connections[event->data.fd];
-    const uint8_t wanted = c->turn == e->turn ? c->wanted : 0;
-    if (c->is_offered) {
-        user_engine_withdraw_offer(e, event->data.fd);
-        return;
-    }
-    c->ready = event->events & (EPOLLERR | EPOLLHUP) ? wanted : (uint8_t)(event->events & wanted);
-    if (c->ready != event->events)
-        user_engine_register(e, event->data.fd, wanted);
-}
-
-// libslirp is about to close the descriptor.
+// libslirp is about to close the descriptor. A copy stays until the guest's last bytes are written.
 static void user_engine_unregister(int fd, void *opaque)
 {
     struct user_engine *e = opaque;
@@ -381,16 +370,18 @@ static void user_engine_unregister(int fd, void *opaque)
     struct user_connection *c = fd < 0 ? NULL : &e->connections[fd];
     if (!c || !c->is_open)
         return;
-    // The peer must not take an aborted connection for a complete one.
-    const bool is_reset = e->input && e->input_frame.resets;
-    const struct linger linger = {.l_onoff = is_reset || c->is_offered};
-    setsockopt(fd, SOL_SOCKET, SO_LINGER, &linger, sizeof(linger));
-    if (c->is_offered && !is_reset) // the guest hasn't answered; this ends the relay's flow
+    if (c->is_offered && !(e->input && e->input_frame.resets)) // this ends the relay's flow
         user_engine_put(e, reset, user_frame_write_reset(&c->ends, 0, 0, false, reset));
-    user_engine_register(e, fd, 0);
-    free(c->syn);
-    *c = (struct user_connection){0};
-    e->count--;
+    const int copy = c->rest.length ? dup(fd) : -1;
+    if (copy >= 0) {
+        struct user_connection *orphan = user_engine_open(e, copy, &(struct user_ends){0});
+        orphan->is_orphan = true;
+        orphan->rest = c->rest;
+        orphan->rest_written = c->rest_written;
+        c->rest = (struct byte_writer){0};
+        user_engine_register(e, copy, EPOLLOUT);
+    }
+    user_engine_forget(e, fd);
 }
 
 // Returns libslirp's timeout in milliseconds.
@@ -401,6 +392,192 @@ static uint32_t user_engine_begin_turn(struct user_engine *e)
     library.slirp_pollfds_fill(e->slirp, &timeout_ms, user_engine_add_poll, e);
     return timeout_ms;
 }
+
+// ---- the ends of connections ----
+
+// Makes libslirp close the connection, as if the guest had reset it.
+static void user_engine_drop(struct user_engine *e, struct user_connection *c)
+{
+    uint8_t reset[USER_FRAME_SMALL];
+    const size_t length =
+        user_frame_write_reset(&c->ends, c->guest_acknowledged, c->sent_end, true, reset);
+    library.slirp_input(e->slirp, reset, (int)length);
+}
+
+// The guest must not take a broken connection for a complete one, nor wait for it.
+static void user_engine_reset_if_broken(struct user_engine *e, struct user_connection *c)
+{
+    uint8_t reset[USER_FRAME_SMALL];
+    if (!c->must_reset)
+        return;
+    user_engine_put(
+        e, reset,
+        user_frame_write_reset(&c->ends, c->sent_end, c->guest_acknowledged, false, reset));
+    user_engine_drop(e, c);
+}
+
+static void user_engine_write_rest(struct user_engine *e, int fd)
+{
+    struct user_connection *c = &e->connections[fd];
+    const ssize_t n = send(fd, c->rest.data + c->rest_written, c->rest.length - c->rest_written,
+                           MSG_DONTWAIT | MSG_NOSIGNAL);
+    const bool has_failed = n < 0 && errno != EAGAIN;
+    c->rest_written += (size_t)MAX(n, 0);
+    if (!has_failed && c->rest_written < c->rest.length)
+        return;
+    byte_writer_free(&c->rest);
+    if (has_failed)
+        c->must_reset = true;
+    else
+        user_engine_finish(e, fd);
+    if (c->is_orphan) {
+        user_engine_forget(e, fd);
+        close(fd);
+    }
+}
+
+// Once both sides have sent their FIN, libslirp closes the socket, and drops the bytes that a slow
+// peer hasn't taken yet. So after the guest's FIN, libslirp writes them to a socket pair that takes
+// the socket's place for a moment, and the engine passes them on by itself.
+static void user_engine_take_rest(struct user_engine *e, struct user_connection *c)
+{
+    uint8_t piece[16384];
+    const int fd = (int)(c - e->connections);
+    library.slirp_pollfds_poll(e->slirp, true, NULL, e); // runs the timers that are due
+    if (!c->is_open)
+        return;
+    auto_close int socket = dup(fd);
+    c->is_shut_down = e->is_draining = true;
+    while (socket >= 0) {
+        user_engine_begin_turn(e);
+        if (c->turn != e->turn || !(c->wanted & EPOLLOUT))
+            break;
+        c->ready = EPOLLOUT;
+        dup2(e->drain[0], fd);
+        library.slirp_pollfds_poll(e->slirp, false, user_engine_get_revents, e);
+        dup2(socket, fd);
+        for (ssize_t n; (n = recv(e->drain[1], piece, sizeof(piece), MSG_DONTWAIT)) > 0;)
+            byte_writer_bytes(&c->rest, piece, (size_t)n);
+    }
+    e->is_draining = false;
+    if (socket >= 0 && c->rest.length && !c->rest.failed) {
+        user_engine_register(e, fd, c->registered | EPOLLOUT);
+        return;
+    }
+    byte_writer_free(&c->rest);
+    c->must_reset = true;
+}
+
+// The guest forgets a closed connection after a while, even if the peer never closes its side. A
+// keepalive probe then gets a reset, which frees the place. Otherwise, the guest's answer keeps
+// libslirp from closing a half-closed connection after ten minutes of silence.
+static void user_engine_probe_guest(struct user_engine *e)
+{
+    uint8_t probe[USER_FRAME_SMALL];
+    for (struct user_connection *c = e->connections; c <= e->connections + e->highest; c++) {
+        user_engine_reset_if_broken(e, c);
+        if (c->is_silent && (c->has_sent_fin || c->has_guest_fin))
+            user_engine_put(e, probe,
+                            user_frame_write_probe(&c->ends, c->sent_acknowledged - 1,
+                                                   c->guest_acknowledged, probe));
+        c->is_silent = c->is_open;
+    }
+}
+
+// ---- events of the sockets ----
+
+// An error counts as the events that libslirp waits for. With SLIRP_POLL_ERR, libslirp would read
+// even if its buffer is full, and abort.
+static void user_engine_take_event(struct user_engine *e, const struct epoll_event *event)
+{
+    const int fd = event->data.fd;
+    struct user_connection *c = &e->connections[fd];
+    const uint8_t wanted = c->turn == e->turn ? c->wanted : 0;
+    // The client has given up before the guest has answered. libslirp would go on asking, and a
+    // guest that is booting would get all such connections at once.
+    if (c->is_offered) {
+        user_engine_register(e, fd, 0);
+        user_engine_drop(e, c);
+        return;
+    }
+    c->has_error |= (event->events & EPOLLERR) != 0;
+    if (c->rest.length)
+        user_engine_write_rest(e, fd);
+    c->ready = event->events & (EPOLLERR | EPOLLHUP) ? wanted : (uint8_t)(event->events & wanted);
+    if (c->ready != event->events)
+        user_engine_register(e, fd, wanted | (c->rest.length ? EPOLLOUT : 0));
+}
+
+// ---- frames of the guest ----
+
+// Runs after libslirp has handled the segment.
+static void user_engine_note_guest_segment(struct user_engine *e, struct user_connection *c,
+                                           const struct user_frame *f)
+{
+    c->is_silent = false;
+    c->sent_acknowledged = f->acknowledged;
+    if (f->finishes) {
+        c->has_guest_fin = true;
+        c->guest_end = f->sequence + f->data_length + 1;
+    }
+    const bool has_finished = c->has_guest_fin && c->guest_acknowledged == c->guest_end;
+    if (has_finished && !c->is_shut_down)
+        user_engine_take_rest(e, c);
+    user_engine_reset_if_broken(e, c);
+    // libslirp would keep a closed connection and its socket for ten more seconds. That would limit
+    // the rate of short connections, and slow all others down.
+    if (has_finished && c->has_sent_fin && c->sent_acknowledged == c->sent_end)
+        user_engine_drop(e, c);
+}
+
+// Of the frames for the guest's own network, libslirp needs only these two kinds.
+static bool user_engine_is_for_library(const struct user_frame *f, const uint8_t *frame)
+{
+    enum { ROUTER_SOLICITATION = 133 };
+    return f->protocol || (f->header && frame[f->header] == ROUTER_SOLICITATION);
+}
+
+static void user_engine_take_frame(struct user_engine *e, const uint8_t *frame, size_t length)
+{
+    uint8_t answer[USER_FRAME_SMALL];
+    e->input_frame = user_frame_read(frame, length, true);
+    if (!user_engine_is_for_library(&e->input_frame, frame)) {
+        user_engine_put(e, answer, user_frame_answer_neighbour(frame, length, answer));
+        return;
+    }
+    e->input = frame;
+    e->input_length = length;
+    library.slirp_input(e->slirp, frame, (int)length);
+    e->input = NULL;
+    user_engine_answer_neighbours(e);
+    struct user_connection *c = user_engine_find(e, &e->input_frame);
+    if (c)
+        user_engine_note_guest_segment(e, c, &e->input_frame);
+}
+
+static void user_engine_read_frames(struct user_engine *e)
+{
+    size_t length;
+    user_stream_fill(&e->relay);
+    for (const uint8_t *frame; (frame = user_stream_next(&e->relay, &length));) {
+        if (length == USER_ENGINE_NOTICE_SIZE)
+            e->has_clients = true;
+        else
+            user_engine_take_frame(e, frame, length);
+    }
+}
+
+// libslirp forgets the options of a SYN while it connects, and would send segments that are larger
+// than the guest's MTU. It does read them in a repeated SYN.
+static void user_engine_repeat_syn(struct user_engine *e, struct user_connection *c)
+{
+    auto_free struct user_saved_frame *syn = c->syn;
+    c->syn = NULL;
+    if (syn)
+        library.slirp_input(e->slirp, syn->bytes, (int)syn->length);
+}
+
+// ---- clients of published ports ----
 
 // libslirp opens a connection to the guest only for a listener of its own. So each client gets a
 // listener for one turn, whose accept() returns that client.
@@ -428,7 +605,8 @@ static void user_engine_offer(struct user_engine *e, int client, const struct us
 // At the limit, clients wait in the backlog of their port.
 static void user_engine_accept(struct user_engine *e)
 {
-    for (unsigned i = 0; i < ACCEPTS && e->has_clients && user_engine_has_space(e); i++) {
+    const unsigned limit = user_engine_limit_for_clients(e);
+    for (unsigned i = 0; i < ACCEPTS && e->has_clients && user_engine_has_space(e, limit); i++) {
         struct user_call call = {.kind = USER_CALL_ACCEPT};
         const int client = user_engine_call(e, &call);
         if (client >= 0)
@@ -452,7 +630,7 @@ static int user_engine_wait(struct user_engine *e, const int polls[2], struct ep
     int64_t timeout_ms = MAX(e->advertise_at_ms - user_engine_now_ms(), 0);
     if (asked_ms < IDLE_TIMEOUT_MS)
         timeout_ms = MIN(timeout_ms, asked_ms);
-    if (e->has_clients && e->count < e->limit)
+    if (e->has_clients && e->count < user_engine_limit_for_clients(e))
         timeout_ms = 0;
     const uint8_t for_relay = EPOLLIN | (user_stream_queued(&e->relay) ? EPOLLOUT : 0);
     user_engine_register(e, e->relay.fd, for_relay);
@@ -475,13 +653,21 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
         }
     }
     library.slirp_pollfds_poll(e->slirp, !has_sockets, user_engine_get_revents, e);
-    for (int i = 0; i < count; i++)
+    for (int i = 0; i < count; i++) {
         user_engine_repeat_syn(e, &e->connections[events[i].data.fd]);
+        user_engine_reset_if_broken(e, &e->connections[events[i].data.fd]);
+    }
     user_engine_answer_neighbours(e);
     if (has_frames)
         user_engine_read_frames(e);
     user_engine_accept(e);
-    if (user_engine_now_ms() >= e->advertise_at_ms)
+    const int64_t now_ms = user_engine_now_ms();
+    // While there are connections, libslirp's own timer wakes the engine.
+    if (e->count && now_ms >= e->probe_at_ms && user_stream_queued(&e->relay) <= CONGESTED) {
+        user_engine_probe_guest(e);
+        e->probe_at_ms = now_ms + PROBE_INTERVAL_MS;
+    }
+    if (now_ms >= e->advertise_at_ms)
         library.slirp_handle_timer(e->slirp, SLIRP_TIMER_RA, NULL);
     user_stream_flush(&e->relay);
 }
@@ -490,7 +676,10 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
 
 static int64_t user_engine_clock(void *opaque)
 {
-    return (int64_t)clock_monotonic_ns();
+    struct user_engine *e = opaque;
+    if (!e->is_draining)
+        e->library_time_ns = (int64_t)clock_monotonic_ns();
+    return e->library_time_ns;
 }
 
 // The only timer is that of router advertisements.
@@ -565,6 +754,7 @@ int user_engine_run(const struct user_engine_options *options, struct error *err
     const int polls[2] = {epoll_create1(EPOLL_CLOEXEC), epoll_create1(EPOLL_CLOEXEC)};
     struct epoll_event relay = {.events = EPOLLIN | EPOLLOUT, .data.fd = options->frames};
     if (!e || polls[0] < 0 || getrlimit(RLIMIT_NOFILE, &files) != 0 ||
+        socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, e->drain) != 0 ||
         epoll_ctl(polls[1], EPOLL_CTL_ADD, options->frames, &relay) != 0) {
         free(e);
         return error_set_errno(err, errno, "starting libslirp");

@@ -287,21 +287,33 @@ size_t user_frame_write_echo(const struct user_ends *ends, const void *message, 
     return user_frame_finish(out, icmp, length, 2);
 }
 
-size_t user_frame_write_reset(const struct user_ends *ends, uint32_t sequence,
-                              uint32_t acknowledged, bool from_guest, uint8_t out[USER_FRAME_SMALL])
+static size_t user_frame_write_segment(const struct user_ends *ends, uint32_t sequence,
+                                       uint32_t acknowledged, uint8_t flags, uint8_t *out)
 {
-    const struct user_ends own = from_guest ? user_ends_reverse(ends) : *ends;
-    uint8_t *tcp = user_frame_begin(&own, IPPROTO_TCP, TCP_HEADER, out);
+    uint8_t *tcp = user_frame_begin(ends, IPPROTO_TCP, TCP_HEADER, out);
     memset(tcp, 0, TCP_HEADER);
-    put_u16(tcp, own.remote_port);
-    put_u16(tcp + 2, own.guest_port);
+    put_u16(tcp, ends->remote_port);
+    put_u16(tcp + 2, ends->guest_port);
     put_u16(tcp + 4, sequence >> 16);
     put_u16(tcp + 6, sequence);
     put_u16(tcp + 8, acknowledged >> 16);
     put_u16(tcp + 10, acknowledged);
     tcp[12] = TCP_HEADER / 4 << 4;
-    tcp[TCP_FLAGS] = TCP_RST | TCP_ACK;
+    tcp[TCP_FLAGS] = flags;
     return user_frame_finish(out, tcp, TCP_HEADER, 16);
+}
+
+size_t user_frame_write_reset(const struct user_ends *ends, uint32_t sequence,
+                              uint32_t acknowledged, bool from_guest, uint8_t out[USER_FRAME_SMALL])
+{
+    const struct user_ends own = from_guest ? user_ends_reverse(ends) : *ends;
+    return user_frame_write_segment(&own, sequence, acknowledged, TCP_RST | TCP_ACK, out);
+}
+
+size_t user_frame_write_probe(const struct user_ends *ends, uint32_t sequence,
+                              uint32_t acknowledged, uint8_t out[USER_FRAME_SMALL])
+{
+    return user_frame_write_segment(ends, sequence, acknowledged, TCP_ACK, out);
 }
 
 size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_SMALL])
@@ -393,20 +405,28 @@ size_t user_frame_answer_neighbour(const uint8_t *frame, size_t length,
 
 // ---- the guest's addresses ----
 
+// A guest with containers or a VPN now and then sends a packet from an address that isn't its own.
+// So an address outside of its network replaces another one only by ARP or neighbour discovery.
 void user_guest_learn(struct user_guest *guest, const uint8_t *frame, size_t length)
 {
     const uint8_t *ip = frame + ETH_HLEN;
     const uint16_t type = user_frame_type(frame, length);
     memcpy(guest->mac, frame + ETH_ALEN, ETH_ALEN);
-    if (type == ETH_P_IP && get_u32(ip + 12))
+    if (type == ETH_P_ARP && length >= ETH_HLEN + ARP_SIZE && get_u32(ip + 14))
+        memcpy(guest->ipv4, ip + 14, 4);
+    if (type == ETH_P_IP && get_u32(ip + 12) &&
+        (!get_u32(guest->ipv4) || memcmp(ip + 12, USER_GUEST_IPV4 + 12, 3) == 0))
         memcpy(guest->ipv4, ip + 12, 4);
     if (type != ETH_P_IPV6)
         return;
     // A guest that only serves sends nothing but the probe for its new address.
-    const uint8_t *own =
-        user_address_equals(ip + 8, no_address) ? user_frame_solicited(frame, length) : ip + 8;
-    if (own)
-        memcpy(guest->ipv6[(get_u16(own) & 0xffc0) == 0xfe80], own, NET_ADDRESS_SIZE);
+    const uint8_t *solicited = user_frame_solicited(frame, length);
+    const uint8_t *own = user_address_equals(ip + 8, no_address) ? solicited : ip + 8;
+    if (!own)
+        return;
+    uint8_t *known = guest->ipv6[(get_u16(own) & 0xffc0) == 0xfe80];
+    if (solicited || user_address_is_inner(own) || user_address_equals(known, no_address))
+        memcpy(known, own, NET_ADDRESS_SIZE);
 }
 
 bool user_guest_address(const struct user_guest *guest, bool is_ipv4,

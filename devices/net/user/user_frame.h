@@ -77,6 +77,9 @@ size_t user_frame_write_echo(const struct user_ends *ends, const void *message, 
 size_t user_frame_write_reset(const struct user_ends *ends, uint32_t sequence,
                               uint32_t acknowledged, bool from_guest,
                               uint8_t out[USER_FRAME_SMALL]);
+// A TCP keepalive probe. `sequence` is one that the guest has acknowledged.
+size_t user_frame_write_probe(const struct user_ends *ends, uint32_t sequence,
+                              uint32_t acknowledged, uint8_t out[USER_FRAME_SMALL]);
 // The reset that answers a TCP segment of the guest.
 size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_SMALL]);
 // The ICMP message that a packet of the guest is prohibited, so that the guest doesn't wait.

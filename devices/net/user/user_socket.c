@@ -33,9 +33,12 @@ socklen_t user_address_size(const union user_address *address)
 
 void user_socket_prepare_tcp(int fd)
 {
-    const int on = 1;
+    const int on = 1, idle_seconds = 120;
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on)); // the guest has its own algorithm
     setsockopt(fd, SOL_SOCKET, SO_OOBINLINE, &on, sizeof(on));
+    // The guest's own probes end at the engine. These find dead peers, and keep NAT mappings open.
+    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof(on));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_seconds, sizeof(idle_seconds));
 }
 
 int user_socket_connect(const union user_address *to, int protocol)

@@ -1,16 +1,18 @@
 """The cases of user_traffic.sh. Arguments: user_wire, and the names of cases to run instead of the usual ones."""
 
+import fcntl
 import os
 import re
 import signal
 import socket
 import struct
 import sys
+import termios
 import time
 import traceback
 from pathlib import Path
 
-from user_network import HOST4, HOST6, PEER4, PEER6, PUBLIC, STRANGER, Guest, echo, eventually, in_background, make_host_and_lan
+from user_network import HOST4, HOST6, PEER4, PEER6, PUBLIC, STRANGER, WAIT_SECONDS, Guest, echo, eventually, in_background, make_host_and_lan
 
 WIRE = [sys.argv[1]]
 DNS = ("169.254.0.53", 53)
@@ -74,6 +76,22 @@ def udp_isolation():
             with guest.udp(port=port) as one:
                 ask(one, (PUBLIC, 7))
         expect("a guest takes a limited number of the host's ports", count_descriptors(guest.helpers()["ferry-relay"]) < 1050)
+
+
+def pings_and_missing_routes():
+    def ping(guest, family, protocol, kind, address):
+        with guest.entered(), socket.socket(family, socket.SOCK_DGRAM, protocol) as client:
+            client.settimeout(WAIT_SECONDS)
+            return ask(client, (address, 0), bytes([kind, *bytes(7)]) + b"hello")[8:]
+
+    allow_ping = "echo 0 0 >/proc/sys/net/ipv4/ping_group_range; echo 0 2147483647 >/proc/sys/net/ipv4/ping_group_range || true"
+    host.shell(allow_ping)
+    with Guest(host, WIRE) as guest:
+        guest.shell(allow_ping)
+        eventually(lambda: "fd66" in guest.shell("ip -6 address"))
+        expect("pings are answered", [ping(guest, socket.AF_INET, socket.IPPROTO_ICMP, 8, PUBLIC),
+                                      ping(guest, socket.AF_INET6, socket.IPPROTO_ICMPV6, 128, PEER6)], [b"hello"] * 2)
+        expect("without a route on the host, IPv6 fails without a timeout", failure_of(guest.connect, "2001:db8::1", 7), OSError)
 
 
 def published_udp():
@@ -143,6 +161,111 @@ def ends_of_connections():
         expect("a client that gives up leaves nothing for a guest that boots", eventually(lambda: count_descriptors(engine) == idle))
 
 
+def read_to_end(connection):
+    while connection.recv(1 << 20):
+        pass
+
+
+def count_unacknowledged(connection):
+    return struct.unpack("i", fcntl.ioctl(connection, termios.TIOCOUTQ, bytes(4)))[0]
+
+
+def fill(connection):
+    """Sends until the other side takes no more."""
+    connection.settimeout(0.5)
+    failure_of(connection.sendall, bytes(64 << 20))
+    connection.settimeout(WAIT_SECONDS)
+
+
+def slow_peers():
+    buffers = host.shell("cat /proc/sys/net/ipv4/tcp_wmem")
+    host.shell("echo 4096 4096 4096 >/proc/sys/net/ipv4/tcp_wmem")
+    server = lan.listen(PUBLIC, 91)
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    data = os.urandom(100000)  # more than both kernels take, and less than the engine's buffer
+    with Guest(host, WIRE, mtu=1500) as guest:
+        engine = guest.helpers()["ferry-slirp"]
+        idle = count_descriptors(engine)
+        for first in "the guest", "the peer":
+            with guest.connect(PUBLIC, 91) as client, server.accept()[0] as served:
+                client.sendall(data)
+                for one in (client, served) if first == "the guest" else (served, client):
+                    one.shutdown(socket.SHUT_WR)
+                    eventually(lambda: not count_unacknowledged(one))
+                talk(guest.connect(PUBLIC, 7))  # the engine has seen all frames before
+                expect(f"a slow peer gets the last bytes if {first} closes first", served.makefile("rb").read() == data)
+        expect("and nothing is left of these connections", eventually(lambda: count_descriptors(engine) == idle))
+    host.shell(f"echo {buffers.strip()} >/proc/sys/net/ipv4/tcp_wmem")
+
+
+def broken_connections():
+    server = lan.listen(PUBLIC, 92)
+    with Guest(host, WIRE) as guest:
+        with guest.connect(PUBLIC, 92) as client, server.accept()[0] as served:
+            fill(served)
+            served.setsockopt(*ABORT)
+            served.close()
+            client.send(b"more")
+            expect("an aborted download doesn't look complete to a guest that writes", failure_of(read_to_end, client), ConnectionResetError)
+        with guest.connect(PUBLIC, 92) as client, server.accept()[0] as served:
+            served.shutdown(socket.SHUT_WR)
+            fill(client)
+            served.close()
+            expect("an upload fails if its peer goes away", failure_of(client.sendall, bytes(64 << 20)) in (BrokenPipeError, ConnectionResetError))
+        with guest.connect(PUBLIC, 92) as client, server.accept()[0] as served:
+            expect("the host probes silent peers", "keepalive" in host.shell("ss -tnoH state established dport = :92"))
+            os.kill(int(guest.helpers()["ferry-slirp"].name), signal.SIGKILL)
+            expect("an upload doesn't look complete if the engine dies", failure_of(read_to_end, served), ConnectionResetError)
+
+
+def clients_that_stay():
+    with Guest(host, ["prlimit", "--nofile=132", *WIRE], "tcp=8080:80") as guest:
+        guest.shell("echo 1 >/proc/sys/net/ipv4/tcp_fin_timeout")
+        guest.serve("0.0.0.0", 80, lambda connection: connection.sendall(b"bye"))
+        clients = [lan.connect(HOST4, 8080) for _ in range(120)]
+        guest.process.stderr.read(200)  # the limit is reached
+        expect("clients leave places for the guest's own connections", failure_of(guest.connect, PUBLIC, 7), None)
+        expect("connections that the guest has forgotten free their places", clients[-1].recv(100), b"bye")
+
+
+def odd_addresses():
+    with Guest(host, WIRE, "udp=5300:53") as guest:
+        server = guest.udp("::", 53)
+        guest.shell("ip address add 172.17.0.2/32 dev lo")
+        ask(guest.udp(), (PUBLIC, 7))
+        ask(guest.udp("172.17.0.2"), (PUBLIC, 7))
+        guest.shell("ip address del 172.17.0.2/32 dev lo")
+        lan.udp().sendto(b"request", (HOST4, 5300))
+        expect("a packet of a container doesn't divert published ports", server.recv(100), b"request")
+        honest = lan.udp("::")
+        with lan.entered(), socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_RAW) as raw:
+            raw.sendto(make_datagram("::ffff:127.0.0.1", HOST6, 5300, b"forged"), (HOST6, 0))
+        honest.sendto(b"honest", (HOST6, 5300))
+        data, client = server.recvfrom(100)
+        expect("a stranger can't pose as a local client", data, b"honest")
+        server.sendto(b"answer", client)
+        expect("a published UDP port answers for IPv6", honest.recv(100), b"answer")
+        peer = lan.udp(PUBLIC, 71)
+
+        def seen_source():
+            flow.sendto(b"hello", (PUBLIC, 71))
+            return peer.recvfrom(100)[1][0]
+        flow = guest.udp()
+        seen_source()
+        host.shell(f"ip address add 192.168.7.12/24 dev eth0; ip route add {PUBLIC} via {PEER4} src 192.168.7.12")
+        expect("an unanswered UDP flow follows the host to another address", eventually(lambda: seen_source() == "192.168.7.12"))
+        host.shell(f"ip route del {PUBLIC}")
+
+
+def make_datagram(source, target, port, data):
+    """An IPv6 packet. The length of `data` is even."""
+    addresses = b"".join(socket.inet_pton(socket.AF_INET6, address) for address in (source, target))
+    length = 8 + len(data)
+    header = struct.pack("!3H", port, port, length)
+    total = sum(word for word, in struct.iter_unpack("!H", addresses + header + data)) + length + socket.IPPROTO_UDP
+    return struct.pack("!IHBB", 6 << 28, length, socket.IPPROTO_UDP, 64) + addresses + header + struct.pack("!H", 65535 - total % 65535) + data
+
+
 def transfers():
     data = os.urandom(1 << 20) * 16
     for mtu in 65520, 1500:
@@ -191,7 +314,7 @@ def names():
     host.serve_udp("127.0.0.53", 53, first)
     host.serve("127.0.0.53", 53, long_answers)
     lan.serve_udp(PEER4, 53, lambda message: answer(message, b"second"))
-    set_resolvers("127.0.0.53", PEER4, more="search corp.example\n")
+    set_resolvers("127.0.0.53", PEER4, more="search corp.example" + " long.cut.example" * 15 + "\n")
     with Guest(host, WIRE, allow="internet") as guest:
         expect("the next server answers if the first one is silent or fails, and each query begins with the first",
                [ask(guest.udp(), DNS, query(name))[12:] for name in (b"silent", b"a", b"broken", b"a")], [b"second", b"first"] * 2)
@@ -208,14 +331,24 @@ def names():
         offer = client.recv(2000)
         expect("DHCP offers the MTU, one DNS server, and the host's search domain",
                [part in offer for part in (b"\x1a\2\xff\xf0", b"\6\4" + socket.inet_aton(DNS[0]), b"\4corp\7example\0")], [True] * 3)
+        expect("but no part of a domain", b"\3lon\0" in offer or b"\4long\0" in offer, False)
+        slow, client = lan.udp(STRANGER, 53), guest.udp()
+        set_resolvers(STRANGER)
+        client.sendto(query(b"early"), DNS)
+        message, relay = slow.recvfrom(100)
+        for _ in range(200):
+            client.sendto(query(b"later"), DNS)
+        ask(guest.udp(), (PUBLIC, 7))  # the relay has seen all queries
+        slow.sendto(answer(message, b"early"), relay)
+        expect("a flood of queries doesn't displace those that wait", client.recv(100)[12:], b"early")
 
 
 def confinement():
     with Guest(host, WIRE, "tcp=8080:80,udp=8080") as guest, guest.connect(PUBLIC, 7) as client:
         helpers = guest.helpers()
         sockets = {name: {os.readlink(fd) for fd in (process / "fd").iterdir()} for name, process in helpers.items()}
-        expect("the engine has two sockets to the relay, and its connection",
-               sum(target.startswith("socket:") for target in sockets["ferry-slirp"]), 3)
+        expect("the engine has two sockets to the relay, a pair of its own, and its connection",
+               sum(target.startswith("socket:") for target in sockets["ferry-slirp"]), 5)
         expect("the helper has sockets only to the machine and the relay",
                sum(target.startswith("socket:") for target in sockets["ferry-user-net"]), 3)
         limits = dict(re.findall(r"Max (open files|address space) +\S+ +(\S+)", (helpers["ferry-slirp"] / "limits").read_text()))
@@ -243,7 +376,8 @@ def long_pause():
         expect("a connection outlasts a pause of 90 s", client.recv(1), b"x")
 
 
-USUAL = udp_isolation, published_udp, published_tcp, ends_of_connections, transfers, limit_of_connections, names, confinement
+USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
+         odd_addresses, transfers, limit_of_connections, names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()

@@ -1,5 +1,6 @@
 #!/bin/sh
 # test: quick network
+# test[limit]: check network -- clients_that_stay
 # test[pause]: soak network -- long_pause
 # Real TCP, UDP and DNS through `--net user`, and what its processes may do. This computer's kernel is the guest.
 . tests/lib/test.sh
