@@ -296,7 +296,9 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
     struct user_saved_frame answer;
     answer.length = user_frame_answer_neighbour(frame, length, answer.bytes);
     struct user_connection *c = user_engine_find(e, &f);
-    if (c && !user_engine_note_segment(c, &f))
+    // libslirp answers a reset for an unknown connection with another one, which TCP forbids.
+    const bool answers_reset = f.resets && e->input && e->input_frame.resets;
+    if (answers_reset || (c && !user_engine_note_segment(c, &f)))
         return (ssize_t)length;
     if (answer.length && e->answer_count < NEIGHBOUR_ANSWERS)
         e->answers[e->answer_count++] = answer;
@@ -476,7 +478,7 @@ static void user_engine_probe_guest(struct user_engine *e)
     uint8_t probe[USER_FRAME_SMALL];
     for (struct user_connection *c = e->connections; c <= e->connections + e->highest; c++) {
         user_engine_reset_if_broken(e, c);
-        if (c->is_silent && (c->has_sent_fin || c->has_guest_fin))
+        if (c->is_silent && c->has_sent_fin != c->has_guest_fin)
             user_engine_put(e, probe,
                             user_frame_write_probe(&c->ends, c->sent_acknowledged - 1,
                                                    c->guest_acknowledged, probe));
