@@ -333,6 +333,21 @@ static int hotplug_grow_file(int fd, uint64_t from, uint64_t to)
     return 0;
 }
 
+int machine_ping_disk(struct machine *m, const char *id, uint64_t *answers, struct error *err)
+{
+    const int index = hotplug_find_disk(m, id);
+    if (index < 0 || !m->disks[index] || !block_nbd_is_address(m->config.disks[index].path))
+        return error_set(err, ENODEV, "there is no disk '%s' of an NBD server", id);
+    *answers = block_nbd_ping(m->disks[index]);
+    return 0;
+}
+
+void machine_watch_backing(struct machine *m, unsigned index, const int fds[DISK_BACKING_LIMIT])
+{
+    for (unsigned layer = 0; layer < DISK_BACKING_LIMIT; layer++)
+        m->files.backing_fds[layer][index] = fds[layer];
+}
+
 int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struct error *err)
 {
     struct stat st;

@@ -39,6 +39,13 @@ int machine_remove_device(struct machine *machine, const char *id, bool force, b
 // Enlarges a disk's image and notifies the guest. If *size is 0, only reads the present size. *size
 // returns the new size.
 int machine_resize_disk(struct machine *machine, const char *id, uint64_t *size, struct error *err);
+// Calls block_nbd_ping() for a disk of an NBD server. Returns 0, or -ENODEV with a message.
+int machine_ping_disk(struct machine *machine, const char *id, uint64_t *answers,
+                      struct error *err);
+// Takes ownership of O_PATH descriptors of the backing files of the qcow2 disk with this index,
+// which was just added. They show the machine whether such a file is deleted. Unused ones are -1.
+void machine_watch_backing(struct machine *machine, unsigned index,
+                           const int fds[DISK_BACKING_LIMIT]);
 // The sum of the sizes of all disks that the machine can write to.
 uint64_t machine_disk_bytes(const struct machine *machine);
 // Returns a list with the size of each disk, in the order of the configuration. Read-only disks

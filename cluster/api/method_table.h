@@ -387,7 +387,8 @@ const struct api_method_entry api_methods[] = {
              OPTIONAL},
             {"here", API_BOOLEAN, "check this host, instead of the one that would be chosen",
              OPTIONAL}),
-     RESULT({"obstacle", API_STRING, "what would prevent the start, or \"\""})},
+     RESULT({"obstacle", API_STRING, "what would prevent the start, or \"\""},
+            {"untried", API_STRING, "what the trial start couldn't try, or \"\""})},
     {"vm.events", METHOD(api_vm_events), API_VIEWER, .slow = true, .for_tenants = true,
      .verb = "GET", .path = "/v1/machines/{name}/events",
      .summary = "Lists what has happened to machines. Fails with `compacted` if the store no "

@@ -29,7 +29,7 @@ static struct block_nbd *nbd_from_backend(struct block_backend *backend)
 
 static void connection_ready(void *opaque);
 
-static void want(struct block_nbd *n)
+void nbd_watch_connection(struct block_nbd *n)
 {
     if (!n->watch)
         return;
@@ -49,7 +49,7 @@ void nbd_disconnect(struct block_nbd *n)
     nbd_library.nbd_close(n->handle); // no callback follows
     n->handle = NULL;
     n->phase = NBD_DISCONNECTED;
-    n->ending = false;
+    n->ending = n->is_pinging = false;
     if (n->own_writes == NBD_OWN_WRITTEN)
         n->own_writes = NBD_OWN_LOST;
     nbd_requests_disconnected(n);
@@ -161,7 +161,7 @@ static bool nbd_advance(struct block_nbd *n)
             nbd_become_ready(n);
         any |= nbd_requests_serve(n);
     } while (n->ending);
-    want(n);
+    nbd_watch_connection(n);
     return any;
 }
 
@@ -221,7 +221,7 @@ static void watch_connection(struct block_nbd *n)
 {
     if (io_thread_watch(n->thread, n->socket, connection_ready, n, &n->watch) < 0)
         nbd_lose(n, "not enough memory for its connection");
-    want(n);
+    nbd_watch_connection(n);
 }
 
 static void helper_is_gone(struct block_nbd *n)
@@ -299,7 +299,7 @@ static void nbd_kick(struct block_backend *backend)
     if (n->waiting || n->ending || n->phase == NBD_REPEATING)
         advance_and_settle(n);
     else
-        want(n); // libnbd has already sent what the socket accepted
+        nbd_watch_connection(n); // libnbd has already sent what the socket accepted
 }
 
 void nbd_wait_for_answers(struct block_nbd *n, uint64_t end)

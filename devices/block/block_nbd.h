@@ -67,6 +67,9 @@ int block_nbd_flush(struct block_backend *backend);
 // Skips what reads as zero from *offset on, and returns the length of the data there. Returns 0,
 // with *offset at `end`, if there is none. If the server doesn't say, everything is data.
 uint64_t block_nbd_find_data(struct block_backend *backend, uint64_t *offset, uint64_t end);
+// Starts a small read, unless the last one has no answer yet, and doesn't wait for it. Returns how
+// many such reads the server has answered so far. Call it after attach.
+uint64_t block_nbd_ping(struct block_backend *backend);
 
 // ---- a file that the helper serves itself (vmm/qcow2/qcow2_helper.h) ----
 // The machine has no writable descriptor of the file, so it sends commands on the control socket.

@@ -74,11 +74,17 @@ struct block_nbd {
     uint32_t serial; // of the last command
     enum { NBD_OWN_FLUSHED, NBD_OWN_WRITTEN, NBD_OWN_LOST } own_writes; // of block_nbd_write()
 
+    bool is_pinging; // the read of block_nbd_ping() has no answer yet
+    uint64_t ping_answers;
+    uint8_t ping_buffer[4096];
+
     bool paused;   // between drain and kick: nothing of the guest is sent
     bool draining; // flush as soon as nothing else is to be sent
     bool given_up; // there was no connection for too long: requests fail
 };
 
+// Makes the I/O thread wait for what libnbd needs next: to read, or to write.
+void nbd_watch_connection(struct block_nbd *nbd);
 // Closes the connection. Unanswered requests wait for the next connection.
 void nbd_disconnect(struct block_nbd *nbd);
 // Waits for the server's next answers. Gives the connection up at `end`, a monotonic time in ns.

@@ -150,6 +150,43 @@ int block_nbd_flush(struct block_backend *backend)
     return own_request_call(backend, &(struct own_request){.operation = OWN_FLUSH});
 }
 
+// ---- pings ----
+
+struct own_ping {
+    struct block_nbd *nbd;
+    uint64_t answers;
+};
+
+static int own_ping_ended(void *opaque, int *error)
+{
+    struct block_nbd *n = opaque;
+    n->is_pinging = false;
+    n->ping_answers += *error != ENOTCONN; // any other error comes from the server
+    return 1;
+}
+
+static void own_ping_run(void *opaque)
+{
+    struct own_ping *ping = opaque;
+    struct block_nbd *n = ping->nbd;
+    const nbd_completion_callback ended = {.callback = own_ping_ended, .user_data = n};
+    const size_t length = MIN(sizeof(n->ping_buffer), n->backend.size);
+    ping->answers = n->ping_answers;
+    if (n->phase != NBD_READY || n->is_pinging)
+        return;
+    n->is_pinging = true;
+    if (nbd_library.nbd_aio_pread(n->handle, n->ping_buffer, length, 0, ended, 0) < 0)
+        n->is_pinging = false;
+    nbd_watch_connection(n);
+}
+
+uint64_t block_nbd_ping(struct block_backend *backend)
+{
+    struct own_ping ping = {.nbd = (struct block_nbd *)backend};
+    io_thread_call(ping.nbd->thread, own_ping_run, &ping);
+    return ping.answers;
+}
+
 // ---- commands for the helper ----
 
 struct own_command {

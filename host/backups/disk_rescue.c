@@ -1,6 +1,7 @@
 #include "host/backups/disk_rescue.h"
 
 #include <fcntl.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -96,13 +97,40 @@ static int disk_rescue_find_other_stem(const char *runtime_dir, const char *name
     return 0;
 }
 
-// Whether the machine's next start has the disk. One that was only plugged in is gone by then.
-static bool disk_rescue_is_saved(const char *runtime_dir, const char *name, const char *id)
+// Prints the options of --disk that don't describe the disk's files.
+static void disk_rescue_print_options(const struct disk_config *disk)
+{
+    const struct rate_limits *limits = &disk->limits;
+    if (*disk->serial)
+        fprintf(stderr, strchr(disk->serial, ' ') ? ",serial='%s'" : ",serial=%s", disk->serial);
+    if (disk->sector_size)
+        fprintf(stderr, ",sector=%u", (unsigned)disk->sector_size);
+    if (disk->cache != BLOCK_CACHE_WRITEBACK)
+        fprintf(stderr, ",cache=%s", disk->cache == BLOCK_CACHE_NONE ? "none" : "unsafe");
+    if (disk->no_backup)
+        fprintf(stderr, ",backup=off");
+    if (limits->bytes_per_second)
+        fprintf(stderr, ",bps=%" PRIu64, limits->bytes_per_second);
+    if (limits->operations_per_second)
+        fprintf(stderr, ",iops=%" PRIu64, limits->operations_per_second);
+    if (limits->burst_ns)
+        fprintf(stderr, ",burst=%" PRIu64 "ns", limits->burst_ns);
+}
+
+// Says how to replace the disk by `file`. A disk that was only plugged in is gone at the next
+// start.
+static void disk_rescue_print_advice(const char *runtime_dir, const char *name, const char *id,
+                                     const char *file)
 {
     auto_config struct machine_config saved = {0};
-    return machine_config_init(&saved) == 0 &&
-           saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) == 0 &&
-           machine_config_find_disk_id(&saved, id);
+    if (machine_config_init(&saved) != 0 ||
+        saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) != 0)
+        return;
+    const struct disk_config *disk = machine_config_find_disk_id(&saved, id);
+    if (!disk)
+        return;
+    fprintf(stderr, ". To use it: ferry set %s --remove %s --disk %s,format=raw", name, id, file);
+    disk_rescue_print_options(disk);
 }
 
 static int disk_rescue_save(struct control_client *machine, const char *runtime_dir,
@@ -123,9 +151,7 @@ static int disk_rescue_save(struct control_client *machine, const char *runtime_
     fprintf(stderr,
             "warning: %s: a file of %s was deleted or replaced, so the disk is saved as '%s'", name,
             id, file);
-    if (disk_rescue_is_saved(runtime_dir, name, id))
-        fprintf(stderr, ". To use it: ferry set %s --remove %s --disk %s,format=raw", name, id,
-                file);
+    disk_rescue_print_advice(runtime_dir, name, id, file);
     fprintf(stderr, "\n");
     return 0;
 }

@@ -81,6 +81,7 @@ int clone_create_disks(const struct clone_template *from, struct machine_config 
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         struct disk_config *disk = &config->disks[i];
         disk->size = 0;
+        disk->is_raw = !disk->is_qcow2; // a guest has written the template
         r = disk_identity_create(&disk->identity, err);
         if (!r && !disk->read_only)
             r = template_files_disk_path(from->directory, disk->number, path, err)

@@ -89,13 +89,14 @@ static int why_visit_machine(const char *name, bool alive, void *opaque)
     return 0;
 }
 
-static json_t *why_measure(const struct runtime_dir *dir, const char *name, struct error *err)
+static json_t *why_measure(const struct runtime_dir *dir, const char *name, bool is_alone,
+                           struct error *err)
 {
     struct visit visit = {dir, name, json_object()};
     json_t *measurement = json_pack("{s:I, s:o, s:o}", "time_ns", (json_int_t)clock_monotonic_ns(),
                                     "host", why_measure_host(), "machines", visit.machines);
     if (why_measure_machine(dir, name, visit.machines, err) == 0 &&
-        runtime_dir_list(dir, why_visit_machine, &visit, err) == 0)
+        (is_alone || runtime_dir_list(dir, why_visit_machine, &visit, err) == 0))
         return measurement;
     json_decref(measurement);
     return NULL;
@@ -123,12 +124,13 @@ static void why_add_previous_run(const struct runtime_dir *dir, const char *name
 json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t interval_ns,
                     struct error *err)
 {
-    json_t *answer = NULL, *after = NULL, *before = why_measure(dir, name, err);
+    const bool is_glance = interval_ns <= WHY_GLANCE_NS;
+    json_t *answer = NULL, *after = NULL, *before = why_measure(dir, name, is_glance, err);
     if (before) {
         clock_sleep_ns(interval_ns);
-        after = why_measure(dir, name, err);
+        after = why_measure(dir, name, is_glance, err);
     }
-    if (after) {
+    if (after && !is_glance) {
         json_t *differences = json_array();
         network_check_all(name, differences);
         json_object_set_new(json_object_get(json_object_get(after, "machines"), name), "networks",

@@ -7,6 +7,8 @@
 #include "vmm/runtime_dir.h"
 
 #define WHY_INTERVAL_NS (3 * NSEC_PER_SEC) // the default
+// An interval up to this length leaves out the other machines and the networks, which may hang.
+#define WHY_GLANCE_NS NSEC_PER_MSEC
 
 // Measures twice, and sleeps for `interval_ns` in between. Returns {name, seconds, findings} as a
 // new object, or NULL with a message.

@@ -76,8 +76,11 @@ static void why_check_deleted_disks(struct why *why)
     json_array_foreach (json_object_get(why->stats, "deleted_disks"), i, disk) {
         const char *id = json_field_text(disk, "id");
         char action[300];
-        snprintf(action, sizeof(action), "ferry disk export %s/%s FILE, or ferry stop %s",
-                 why->name, id, why->name);
+        if (*json_field_text(why->stats, "title")) // a cluster's machine
+            snprintf(action, sizeof(action), "ferry backup %s", why->name);
+        else
+            snprintf(action, sizeof(action), "ferry disk export %s/%s FILE, or ferry stop %s",
+                     why->name, id, why->name);
         why_add(why, "deleted-disk", 1, action,
                 "It has the only copy of %s ('%.250s'), because a file of that disk was deleted or "
                 "replaced.",

@@ -1,5 +1,6 @@
 #include "host/machines/device_calls.h"
 
+#include <fcntl.h>
 #include <limits.h>
 #include <stdlib.h>
 #include <string.h>
@@ -157,6 +158,21 @@ static json_t *describe_disk(struct control_client *client, const struct machine
     return object;
 }
 
+// Appends O_PATH descriptors of the disk's backing files to `fds`, by which the machine notices
+// their deletion. Returns the parameter "backing_files". The caller closes the descriptors.
+static json_t *device_open_backing(const struct disk_config *disk, int *fds, unsigned *count)
+{
+    json_t *list = json_array();
+    for (unsigned layer = 0; layer < DISK_BACKING_LIMIT && disk->backing[layer]; layer++) {
+        const int fd = open(disk->backing[layer], O_PATH | O_CLOEXEC);
+        if (fd < 0)
+            continue; // a description may allow files that don't exist
+        json_array_append_new(list, json_pack("{s:i}", "fd", (int)*count));
+        fds[(*count)++] = fd;
+    }
+    return list;
+}
+
 int device_call_add_disk(struct control_client *client, const struct machine_config *config,
                          unsigned index, bool keep_id, bool managed, json_t **result,
                          struct error *err)
@@ -165,7 +181,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         [BLOCK_IN_IMAGE] = "file", [BLOCK_IN_BASE] = "base_file", [BLOCK_IN_MAP] = "map_file"};
     const struct disk_config *disk = &config->disks[index];
     struct block_files files = {{-1, -1, -1}};
-    int fds[BLOCK_FILE_ROLES + 1], epoch_fd = -1;
+    int fds[BLOCK_FILE_ROLES + 1 + DISK_BACKING_LIMIT], epoch_fd = -1;
     unsigned count = 0;
     int r = managed ? 0 : lock_helper_nbd_check_unmanaged(config, err);
     if (managed && disk->is_qcow2)
@@ -197,7 +213,12 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     // The sandbox hides the backing files from the machine's process.
     json_t *params = json_pack("{s:o, s:I}", "disk", object, "backing_sum",
                                (json_int_t)change_stamp_sum_backing(disk));
+    const unsigned first_backing = count;
+    if (disk->is_qcow2 && control_client_has_feature(client, "keeps-deleted-disks"))
+        json_object_set_new(params, "backing_files", device_open_backing(disk, fds, &count));
     r = run_record_call(client, "device.add", params, fds, count, ACCESS_TIMEOUT_MS, result, err);
+    for (unsigned i = first_backing; i < count; i++)
+        close(fds[i]);
     if (epoch_fd >= 0)
         close(epoch_fd);
     block_files_close(&files);

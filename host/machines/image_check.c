@@ -224,6 +224,14 @@ static int image_check_disk(struct disk_config *disk, struct error *err)
                : 0;
 }
 
+int image_check_base(const struct disk_config *disk, struct error *err)
+{
+    struct disk_config copy = *disk; // borrows the strings
+    if (!disk->base || disk->is_raw || access(disk->path, F_OK) == 0)
+        return 0;
+    return image_check_disk(&copy, err);
+}
+
 static int image_check_qcow2(const struct disk_config *disk, struct error *err)
 {
     auto_chain struct qcow2_chain chain = {0};

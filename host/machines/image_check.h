@@ -23,6 +23,9 @@ int image_check_cpu(const char *name, const struct machine_config *config, struc
 // the file's own contents, and could destroy them. Sets each disk's sector size to match its
 // partition table, unless the description specifies a size. Returns 0 or -errno with a message.
 int image_check_disks(struct machine_config *config, struct error *err);
+// The same refusal for the base of an overlay that is about to be created. Doesn't read the base if
+// the overlay exists, or if the description says format=raw, as it does for ferry's own images.
+int image_check_base(const struct disk_config *disk, struct error *err);
 // For disks that a user adds, after image_check_disks(). Guests only see whole sectors, so the size
 // of a writable disk is rounded up to a whole sector. Logs a warning for a read-only file.
 void image_check_sizes(struct machine_config *config);

@@ -18,6 +18,7 @@
 #include "devices/net/net_tap.h"
 #include "host/disks/disk_files.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/image_check.h"
 #include "host/machines/trial_cards.h"
 #include "host/machines/trial_files.h"
 #include "host/networks/macvtap.h"
@@ -118,9 +119,11 @@ static int settle_base(struct disk_config *disk, struct error *err)
 static int machine_files_create_disk(struct disk_config *disk, bool create, bool marks,
                                      struct error *err)
 {
-    int missing = create ? machine_files_check_disk(disk, err) : 0;
-    if (missing)
-        return missing;
+    int refused = create ? machine_files_check_disk(disk, err) : 0;
+    if (!refused && create)
+        refused = image_check_base(disk, err);
+    if (refused)
+        return refused;
     int created = create && !disk->read_only && (disk->size || disk->base)
                       ? block_create(disk->path, disk->base, disk->size, marks, err)
                       : 0;

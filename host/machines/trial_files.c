@@ -12,6 +12,8 @@
 #include "base/files/bounded_read.h"
 #include "base/files/confined_path.h"
 #include "base/files/free_space.h"
+#include "base/json_fields.h"
+#include "base/retry.h"
 #include "base/text/text_list.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
@@ -19,6 +21,8 @@
 #include "devices/block/rbd_address.h"
 #include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
+#include "host/machines/image_check.h"
+#include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
 #include "host/pools/pools.h"
 #include "vmm/boot/firmware_files.h"
@@ -26,7 +30,7 @@
 #include "vmm/qcow2/qcow2_helper.h"
 #include "vmm/ram.h"
 
-enum { NBD_SILENCE_MS = 1000 };
+enum { NBD_SILENCE_MS = 1000, NBD_PING_MS = 5000, NBD_PING_POLL_MS = 20 };
 
 // ---- files ----
 
@@ -154,6 +158,8 @@ static int trial_prepare_disk(const struct machine_trial *trial, struct disk_con
             return error_set_errno(err, -r, "creating the disk '%s'", disk->path);
         if (is_added && disk->base && trial_try_base(disk, err) != 0)
             return -err->code;
+        if (is_new && image_check_base(disk, err) != 0)
+            return -err->code;
         return 1;
     }
     // A cluster's machine writes an epoch file beside the image.
@@ -184,6 +190,44 @@ int trial_prepare_disks(struct machine_trial *trial, struct machine_config *conf
     return 0;
 }
 
+// Whether the disk's server fails to answer a read on the predecessor's own connection. Returns
+// false if the predecessor can't be asked: it runs on another host, or has an older version.
+static bool trial_server_hangs(const struct machine_trial *trial, const struct disk_config *held)
+{
+    struct retry retry = retry_begin(NBD_PING_MS, NBD_PING_POLL_MS);
+    struct control_client *machine = NULL;
+    struct error ignored = {0};
+    struct runtime_dir dir;
+    if (trial->predecessor_is_elsewhere || runtime_dir_open(&dir, trial->runtime_dir, &ignored))
+        return false;
+    bool is_silent =
+        machine_client_connect(&dir, trial->config->name, NBD_PING_MS, &machine, &ignored) == 0;
+    runtime_dir_close(&dir);
+    for (uint64_t before = UINT64_MAX; is_silent && retry_pause(&retry);) {
+        json_auto_t *result = NULL;
+        const int r = control_client_call(machine, "device.ping",
+                                          json_pack("{s:s}", "id", DISK_ID(held->number)), NULL, 0,
+                                          NBD_PING_MS, &result, &ignored);
+        const uint64_t answers = json_field_number(result, "answers");
+        is_silent = r == 0 && answers <= before;
+        before = answers;
+    }
+    control_client_close(machine);
+    return is_silent;
+}
+
+// Returns the predecessor's disk that may occupy the server at `address`, or NULL. Servers can have
+// several names, so without a disk at the same address, any NBD disk is a candidate.
+static const struct disk_config *trial_find_client(const struct machine_config *predecessor,
+                                                   const char *address)
+{
+    const struct disk_config *same = machine_config_find_path(predecessor, address);
+    for (unsigned i = 0; i < predecessor->disk_count && !same; i++)
+        if (block_nbd_is_address(predecessor->disks[i].path))
+            return &predecessor->disks[i];
+    return same;
+}
+
 // Some NBD servers end with their first client, so the trial of a stopped machine leaves them
 // alone. Others serve one client at a time, and are silent while the predecessor is connected.
 // Returns 1 in both cases.
@@ -195,7 +239,15 @@ static int trial_open_nbd_disk(struct machine_trial *trial, const struct disk_co
     int r = machine_files_open_disk(disk, false, files, err);
     if (r || !helper_nbd_is_silent(files->fds[BLOCK_IN_IMAGE], disk->path, NBD_SILENCE_MS))
         return r;
+    const struct disk_config *held = trial_find_client(trial->predecessor, disk->path);
+    if (!held)
+        return 0; // the machine's creation waits for the server, as in a real start
     block_files_close(files);
+    if (strcmp(held->path, disk->path) == 0 && trial_server_hangs(trial, held))
+        return error_set(err, ETIMEDOUT,
+                         "disk '%s': its server answers neither a new client nor the running "
+                         "machine: repair or restart the server",
+                         disk->path);
     text_list_add(trial->untried, sizeof(trial->untried), "; ",
                   "disk%u, whose server doesn't answer a second client", disk->number);
     return 1;

@@ -57,7 +57,11 @@ int kill_cluster_machine(const struct common_options *common, const char *name, 
 static int kill_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct common_options *common = opaque;
+    json_auto_t *deleted = vm_list_deleted_disks(common, name);
     int r = kill_cluster_machine(common, name, err);
+    for (size_t i = 0; i < json_array_size(deleted) && !r; i++)
+        fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,
+                json_string_value(json_array_get(deleted, i)) ?: "");
     if (!r)
         output_ended(name, "killed", common->format);
     return r;

@@ -2,8 +2,10 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/machine_trial.h"
+#include "host/machines/restart_lock.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_command.h"
@@ -85,6 +87,7 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
 {
     const struct vm_options *o = opaque;
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
+    auto_close int lock = restart_lock_take(runtime_dir, name);
     const bool is_alive = runtime_dir_may_run(dir, name);
     int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, err);
     if (r)
@@ -135,7 +138,9 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
     const struct vm_options *o = opaque;
     struct vm_options stop = *o;
     stop.wait = true;
-    int r = vm_check_restart(&o->common, name, false, err);
+    int r = vm_refuse_deleted_disks(&o->common, name, err);
+    if (!r)
+        r = vm_check_restart(&o->common, name, false, err);
     if (r)
         return r;
     r = vm_change(&stop, name, "vm.stop", "stopped", err);

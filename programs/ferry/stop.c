@@ -8,6 +8,7 @@
 #include "base/ids.h"
 #include "base/retry.h"
 #include "host/backups/disk_rescue.h"
+#include "host/machines/restart_lock.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/agent_access.h"
@@ -162,6 +163,7 @@ static int stop_one(const struct runtime_dir *dir, const char *name, void *opaqu
 {
     const struct stop_options *o = opaque;
     const char *how;
+    restart_lock_await(o->vm.common.runtime_dir, name); // its start would undo this stop
     int r = stop_machine(dir, o->vm.common.runtime_dir, name, stop_timeout(&o->vm), &how, err);
     if (r)
         return r;
@@ -172,7 +174,9 @@ static int stop_one(const struct runtime_dir *dir, const char *name, void *opaqu
 
 static int stop_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    return vm_change_and_print(opaque, name, "vm.stop", "stopped", err);
+    const struct stop_options *o = opaque;
+    const int r = vm_refuse_deleted_disks(&o->vm.common, name, err);
+    return r ? r : vm_change_and_print(&o->vm, name, "vm.stop", "stopped", err);
 }
 
 // ---- at shutdown ----
@@ -266,7 +270,7 @@ const struct subcommand command_stop = {
     .arguments = "NAME... | --at-shutdown",
     .summary = "shuts machines down: presses the power button, and kills them after a timeout",
     .details = "If a disk's file was deleted or replaced while the machine ran, the command saves "
-               "that disk as FILE.rescued.",
+               "that disk as FILE.rescued. In a cluster, it refuses to stop such a machine.",
     .examples = "ferry stop web db\n"
                 "ferry stop web --timeout 2m\n",
     .options = options,

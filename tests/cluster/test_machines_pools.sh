@@ -181,6 +181,10 @@ if nsenter --target "$(cat "$work/init2")" --mount mount --bind "$work/fstab" /e
     check "and gets no disk" has_volumes "$work/near2" astray 0
 fi
 
+# ---- without TLS, hosts can't ask each other for a trial start ----
+require "a machine is bound to a host" create untried data:1M --host h1
+says "a restart from another host says so" 0 "*note: not tried*host 'h1' can't be asked*" on 2 restart untried
+
 check "no machine ran twice" check_traces
 passing || sed 's/^/# /' "$work/output" "$LVM_STAND_IN/log"
 finish

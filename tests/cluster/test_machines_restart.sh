@@ -53,6 +53,28 @@ check "the repeated removal succeeds" quiet on 1 device remove plugged disk1
 check "and so does a snapshot" quiet on 1 snapshot plugged one
 delete plugged
 
+# ---- a base in a pool ----
+qemu-img create -q -f qcow2 "$work/pool/base.qcow2" 1M
+require "a machine has no overlay yet" create based --disk data:1M
+says "a qcow2 file isn't plugged in as a base" 1 "*base.qcow2*must be raw*" on 1 device add based --disk data:new.img,base=data:base.qcow2
+check "unless it is called raw" quiet on 1 device add based --disk data:raw.img,base=data:base.qcow2,format=raw
+quiet on 1 vm set based --disk data:new.img,base=data:base.qcow2
+says "a restart refuses such a base" 1 "*couldn't start again*must be raw*" on 1 restart based
+says "and so does a start" 1 "*must be raw*" eval 'on 1 kill based && on 1 start based --timeout 10s'
+check "no overlay was made" test ! -e "$work/pool/new.img"
+delete based
+
+# ---- a deleted disk ----
+head -c 1M /dev/urandom >"$work/pool/only.img"
+require "a machine has a disk" create only --disk data:only.img,format=raw
+rm "$work/pool/only.img"
+says "after its deletion, a stop is refused" 1 "*'only' runs on*only copy of disk0*ferry backup only*" on 2 stop only
+says "and so is a restart" 1 "*'only' runs on*only copy of disk0*" on 1 restart only
+echo secret >"$work/password"
+says "a backup gets the data" 0 "*is complete*" on 2 backup only --to "$work/backups" --password-file "$work/password"
+says "a kill says what is lost" 0 "*data is lost*disk0*" on 2 kill only
+delete only
+
 # ---- the pool is full ----
 in_host1() { nsenter --target "$(cat "$work/init1")" --mount "$@"; }
 if in_host1 mount -t tmpfs -o size=16M tmpfs "$work/near1"; then

@@ -179,6 +179,16 @@ int machine_remove_device(struct machine *machine, const char *id, bool force, b
     *gone = force;
     return strcmp(id, "disk0") == 0 ? 0 : error_set(error, ENODEV, "no such device");
 }
+int machine_ping_disk(struct machine *machine, const char *id, uint64_t *answers, struct error *err)
+{
+    return error_set(err, ENODEV, "there is no disk '%s' of an NBD server", id);
+}
+
+void machine_watch_backing(struct machine *machine, unsigned index,
+                           const int fds[DISK_BACKING_LIMIT])
+{
+}
+
 int machine_resize_disk(struct machine *machine, const char *id, uint64_t *size,
                         struct error *error)
 {

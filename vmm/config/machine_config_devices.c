@@ -109,6 +109,8 @@ static int config_read_disk(struct machine_config *config, json_t *value, struct
         if (!r)
             r = read_disk_key(&disk, key, member, err);
     }
+    if (disk.base && !json_object_get(value, "format"))
+        disk.is_raw = false; // nobody has vouched for the base, so a new overlay examines it
     if (!r && !disk.path)
         r = error_set(err, EINVAL, "no path given");
     if (r) {
@@ -150,6 +152,8 @@ json_t *disk_config_to_json(const struct disk_config *disk)
     r |= json_object_set_new(object, "path", json_string(disk->path));
     if (disk->base)
         r |= json_object_set_new(object, "base", json_string(disk->base));
+    if (disk->base && disk->is_raw)
+        r |= json_object_set_new(object, "format", json_string("raw"));
     if (disk->is_qcow2) {
         r |= json_object_set_new(object, "format", json_string("qcow2"));
         r |= json_object_set_new(object, "backing", disk_config_backing_json(disk));

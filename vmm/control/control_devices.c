@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/control/control_server.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
@@ -24,10 +25,11 @@ struct connecting {
     struct control_devices *owner;
     struct control_request *request;
     json_t *disk;
-    struct block_files files;       // a duplicate of the control socket
-    int epoch_fd;                   // for machine_add_disk()
-    uint64_t backing_sum;           // for machine_changes_set_backing()
-    struct machine_config one_disk; // contains only this disk, for the thread
+    struct block_files files;            // a duplicate of the control socket
+    int epoch_fd;                        // for machine_add_disk()
+    uint64_t backing_sum;                // for machine_changes_set_backing()
+    int backing_fds[DISK_BACKING_LIMIT]; // for machine_watch_backing()
+    struct machine_config one_disk;      // contains only this disk, for the thread
     pthread_t thread;
     uv_async_t done;
     atomic_bool cancelled;
@@ -102,6 +104,8 @@ static void end_connecting(struct connecting *c, bool taken)
         block_files_close(&c->files);
     if (!taken && c->epoch_fd >= 0)
         close(c->epoch_fd);
+    for (unsigned layer = 0; layer < DISK_BACKING_LIMIT && !taken; layer++)
+        cleanup_close(&c->backing_fds[layer]);
     uv_close((uv_handle_t *)&c->done, free_connecting);
 }
 
@@ -115,8 +119,10 @@ static void on_connected(uv_async_t *done)
     int rc = c->result;
     if (rc == 0) // the machine may have changed in the meantime: check everything again
         rc = machine_add_disk(machine, c->disk, &c->files, c->backend, c->epoch_fd, id, &c->err);
-    if (rc == 0)
+    if (rc == 0) {
         machine_changes_set_backing(machine, index, c->backing_sum);
+        machine_watch_backing(machine, index, c->backing_fds);
+    }
     if (rc < 0)
         control_request_fail_error(c->request, &c->err);
     else
@@ -174,6 +180,12 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
         close(c->socket);
         uv_close((uv_handle_t *)&c->done, free_connecting);
         return error_set_errno(err, -rc, "starting a thread for a disk");
+    }
+    const json_t *backing = json_object_get(params, "backing_files");
+    for (unsigned layer = 0; layer < DISK_BACKING_LIMIT; layer++) {
+        const json_t *file = json_array_get(backing, layer);
+        const int taken = file ? control_request_take_fd(request, file, &(struct error){0}) : -1;
+        c->backing_fds[layer] = taken < 0 ? -1 : taken;
     }
     d->connecting[one_disk] = c;
     return 0;
@@ -347,6 +359,19 @@ static void device_set(void *opaque, struct control_request *request, json_t *pa
     control_request_reply(request, reply);
 }
 
+static void device_ping(void *opaque, struct control_request *request, json_t *params)
+{
+    struct error err = {0};
+    uint64_t answers;
+    const char *id = control_devices_read_id(request, params);
+    if (!id)
+        return;
+    if (machine_ping_disk(machine_of(opaque), id, &answers, &err) != 0)
+        control_request_fail_error(request, &err);
+    else
+        control_request_reply(request, json_pack("{s:I}", "answers", (json_int_t)answers));
+}
+
 static void device_list(void *opaque, struct control_request *request, json_t *params)
 {
     control_request_reply(request,
@@ -354,8 +379,13 @@ static void device_list(void *opaque, struct control_request *request, json_t *p
 }
 
 static const struct control_method methods[] = {
-    {"device.add", device_add}, {"device.remove", device_remove}, {"device.resize", device_resize},
-    {"device.set", device_set}, {"device.list", device_list},     {NULL, NULL},
+    {"device.add", device_add},
+    {"device.remove", device_remove},
+    {"device.resize", device_resize},
+    {"device.set", device_set},
+    {"device.list", device_list},
+    {"device.ping", device_ping},
+    {NULL, NULL},
 };
 
 static const char *const features[] = {"devices", "disk-identity", NULL};

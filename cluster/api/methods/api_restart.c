@@ -14,6 +14,7 @@
 #include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/quota.h"
+#include "host/machines/machine_trial.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
@@ -91,7 +92,7 @@ json_t *api_restart_describe_trial(struct api_call *call, const struct machine_e
 }
 
 static void restart_try_here(struct api_call *call, const struct machine_entry *entry,
-                             struct error *obstacle)
+                             struct error *obstacle, char untried[TRIAL_UNTRIED_SIZE])
 {
     json_t *request = api_restart_describe_trial(call, entry);
     json_object_set(request, "restore", json_object_get(call->params, "restore"));
@@ -99,16 +100,23 @@ static void restart_try_here(struct api_call *call, const struct machine_entry *
         request ? api_ask_worker(call, "trial", request, "trying the machine's start") : NULL;
     if (!result)
         error_set(obstacle, EBUSY, "on host '%s': %s", call->api->host, call->err.message);
+    snprintf(untried, TRIAL_UNTRIED_SIZE, "%s", json_field_text(result, "untried"));
 }
 
 // A host that doesn't answer is no obstacle: the machine may start on another one.
 static void restart_ask_host(struct api_call *call, const struct machine_entry *entry,
-                             const char *host, struct error *obstacle)
+                             const char *host, struct error *obstacle,
+                             char untried[TRIAL_UNTRIED_SIZE])
 {
     if (reach_host(call, host, call->method->name,
                    json_pack("{s:s, s:b, s:O*}", "name", entry->uuid, "here", true, "restore",
-                             json_object_get(call->params, "restore"))) != 0)
+                             json_object_get(call->params, "restore"))) != 0) {
+        snprintf(untried, TRIAL_UNTRIED_SIZE,
+                 "the whole start, because host '%s' can't be asked: %.250s", host,
+                 call->err.message);
         return;
+    }
+    snprintf(untried, TRIAL_UNTRIED_SIZE, "%s", json_field_text(call->result, "untried"));
     const char *text = json_field_text(call->result, "obstacle");
     if (text[0])
         error_set(obstacle, EBUSY, "%s", text);
@@ -117,7 +125,7 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
 
 // Returns an error only if the records can't be read.
 static int restart_find_obstacle(struct api_call *call, const struct machine_entry *entry,
-                                 struct error *obstacle)
+                                 struct error *obstacle, char untried[TRIAL_UNTRIED_SIZE])
 {
     const char *state = machine_state_of(&call->view, entry);
     const struct host_entry *host = record_view_host(&call->view, entry->owner.host);
@@ -138,23 +146,26 @@ static int restart_find_obstacle(struct api_call *call, const struct machine_ent
     if (r || obstacle->code || !chosen[0])
         return r;
     if (strcmp(chosen, call->api->host) == 0)
-        restart_try_here(call, entry, obstacle);
+        restart_try_here(call, entry, obstacle, untried);
     else
-        restart_ask_host(call, entry, chosen, obstacle);
+        restart_ask_host(call, entry, chosen, obstacle, untried);
     return 0;
 }
 
 int api_vm_check_restart(struct api_call *call)
 {
     struct error obstacle = {0};
+    char untried[TRIAL_UNTRIED_SIZE] = "";
     const struct machine_entry *entry =
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
-    if (!entry || restart_find_obstacle(call, entry, &obstacle))
+    if (!entry || restart_find_obstacle(call, entry, &obstacle, untried))
         return -call->err.code;
     // Other details than a tenant's own limits would reveal resources and paths.
     if (obstacle.code && obstacle.code != EDQUOT && call->caller->tenant[0])
         error_set(&obstacle, EBUSY, "no host fits: ask an operator");
+    if (untried[0] && call->caller->tenant[0])
+        snprintf(untried, sizeof(untried), "a part of the start, or all of it");
     call->err = (struct error){0};
-    call->result = json_pack("{s:s}", "obstacle", obstacle.message);
+    call->result = json_pack("{s:s, s:s}", "obstacle", obstacle.message, "untried", untried);
     return 0;
 }

@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cluster/records/records.h"
+#include "host/diagnose/measure.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_net.h"
 #include "programs/ferry/cluster/vm.h"
@@ -294,9 +295,40 @@ int vm_check_restart(const struct common_options *common, const char *name, bool
     if (r)
         return r;
     const char *obstacle = output_text_of(result, "obstacle");
+    const char *untried = output_text_of(result, "untried");
+    if (untried[0] && !obstacle[0])
+        fprintf(stderr, "note: not tried for the next start of '%s': %s\n", name, untried);
     if (!obstacle[0])
         return 0;
     return error_set(err, EBUSY, "'%s' runs, and couldn't start again: %s", name, obstacle);
+}
+
+json_t *vm_list_deleted_disks(const struct common_options *common, const char *name)
+{
+    enum { ASK_MS = 3000 };
+    json_auto_t *answer = NULL, *texts = json_array();
+    const json_t *finding;
+    size_t i;
+    // A machine must stay stoppable while its host or its process doesn't answer.
+    daemon_call_for(common, ASK_MS, "vm.why",
+                    json_pack("{s:s, s:I}", "name", name, "interval_ns", (json_int_t)WHY_GLANCE_NS),
+                    &answer, &(struct error){0});
+    json_array_foreach (json_object_get(answer, "findings"), i, finding)
+        if (strcmp(output_text_of(finding, "kind"), "deleted-disk") == 0)
+            json_array_append(texts, json_object_get(finding, "text"));
+    return json_array_size(texts) ? json_incref(texts) : NULL;
+}
+
+int vm_refuse_deleted_disks(const struct common_options *common, const char *name,
+                            struct error *err)
+{
+    json_auto_t *texts = vm_list_deleted_disks(common, name);
+    if (!texts)
+        return 0;
+    return error_set(err, ESTALE,
+                     "'%s' runs on. %s Save the data with `ferry backup %s`, and then end the "
+                     "machine with `ferry kill %s`",
+                     name, json_string_value(json_array_get(texts, 0)) ?: "", name, name);
 }
 
 // ---- migrate ----

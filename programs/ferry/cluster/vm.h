@@ -54,9 +54,15 @@ int vm_change(const struct vm_options *o, const char *name, const char *method, 
 int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
                         const char *state, struct error *err);
 // Returns -EBUSY if the machine runs, and couldn't start again after a stop. With `for_restore`,
-// its writable disks may be missing.
+// its writable disks may be missing. Prints a note about what couldn't be tried.
 int vm_check_restart(const struct common_options *common, const char *name, bool for_restore,
                      struct error *err);
+// Returns a new array with a sentence about each deleted disk (host/machines/running_disks.h) of
+// the machine. Returns NULL if there is none, or if the machine's host can't be asked.
+json_t *vm_list_deleted_disks(const struct common_options *common, const char *name);
+// Returns -ESTALE with a message if the machine has such a disk, which its end would lose.
+int vm_refuse_deleted_disks(const struct common_options *common, const char *name,
+                            struct error *err);
 
 // Migrates a machine to o->host, or to the best host, and prints its name. Takes ownership of
 // `params`, which has further parameters of vm.migrate.

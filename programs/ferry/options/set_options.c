@@ -154,6 +154,8 @@ static int set_options_clear(struct machine_config *config, const char *name, st
 {
     const struct set_setting *setting = set_options_find_removable(name);
     if (setting) {
+        if (strcmp(name, "hugepages") == 0 && config->tuning.hugepages)
+            config->tuning.prealloc = false; // --hugepages has implied it
         memset((char *)config + setting->offset, 0, setting->size);
         config->tuning.hugepages &= config->tuning.prealloc;
         return machine_config_reset(config, setting->member, err);

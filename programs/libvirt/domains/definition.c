@@ -98,6 +98,8 @@ static int definition_inherit_disk(struct disk_config *disk, const struct disk_c
     disk->sector_size = disk->sector_size ?: before->sector_size;
     disk->limits = before->limits;
     disk->reconnect_delay = before->reconnect_delay;
+    if (before->base && (!disk->base || strcmp(disk->base, before->base) == 0))
+        disk->is_raw = before->is_raw;
     const bool keeps_backing = disk->is_qcow2 && definition_has_backing(before, disk);
     if (keeps_backing)
         disk_config_clear_backing(disk);

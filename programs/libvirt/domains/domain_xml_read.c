@@ -109,8 +109,10 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
         disk.cache = BLOCK_CACHE_UNSAFE;
     // `virsh detach-disk` leaves the base out. The inventory knows it, as for a disk called raw.
     const char *base = reading_file_of(xml_find(node, "backingStore"));
-    if (xml_is(node, "driver/@type", DOMAIN_OVERLAY_FORMAT) && *base)
+    if (xml_is(node, "driver/@type", DOMAIN_OVERLAY_FORMAT) && *base) {
         disk.base = (char *)base;
+        disk.is_raw = xml_is(node, "backingStore/format/@type", "raw");
+    }
     int r = disk_config_set_serial(&disk, xml_text(node, "serial"), err)
                 ?: machine_config_append_disk(config, &disk, number, err);
     if (!r && xml_is(node, "@type", "volume"))

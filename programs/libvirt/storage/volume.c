@@ -259,7 +259,8 @@ static int storage_resolve_disk(const struct storage *storage, struct disk_confi
     // A guest that got such a file as a raw disk could write the header for the next definition.
     if (is_untyped && *volume.path == '/' && volume_is_meant_as_qcow2(storage, volume.path))
         disk->is_qcow2 = true;
-    disk->is_raw = !disk->is_qcow2;
+    if (!disk->base) // otherwise <backingStore> has the format
+        disk->is_raw = !disk->is_qcow2;
     if (is_untyped && volume.format == VOLUME_UNKNOWN)
         return libvirt_fail(storage->call, LIBVIRT_UNSUPPORTED_XML,
                             "'%s' begins like a qcow2 image, but a guest could have written that: "

@@ -209,6 +209,24 @@ unless" ferry start --at-boot
 ferry stop always unless --timeout 1s >/dev/null
 check "no supervisor is left" await no_supervisor
 
+# ---- commands during a restart ----
+# The guest ignores its power button, so the first restart lasts until its timeout.
+begin_restart() {
+    ferry restart raced --timeout 1s >"$work/first" 2>&1 &
+    first=$!
+    await grep -q "OFDLCK.*READ.*:$(stat -c %i "$machines/raced") " /proc/locks
+}
+run raced idle >/dev/null
+begin_restart
+says "a second restart waits for the first" 0 "*raced" ferry restart raced --timeout 1ms
+check "which succeeds, too" wait "$first"
+begin_restart
+check "so does a stop" ferry stop raced --timeout 1ms
+check "which isn't overtaken" eval 'wait "$first" && is_state raced ended'
+ferry set raced --hugepages >/dev/null 2>&1
+ferry set raced --remove hugepages >/dev/null
+says "--remove hugepages also removes the preallocation" 0 null sh -c 'ferry inspect raced | jq .tuning'
+
 # ---- a start that fails ----
 says "a kernel that is none" 1 "*kernel*" run bad hello --disk "$work/new.img,size=1M" --kernel tests/lib/machine.sh
 check "leaves no new disk" [ ! -e "$work/new.img" ]

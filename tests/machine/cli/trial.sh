@@ -116,8 +116,16 @@ at_exit "kill $server"
 await [ -S "$work/nbd" ]
 require "a machine whose NBD server takes one client" run served idle --disk "nbd+unix:///?socket=$work/nbd"
 says "restarts, with a note" 0 "note: not tried*disk0*served" ferry restart served --timeout 1ms
+server_has_answered() { ask served '{"id": 1, "method": "device.ping", "params": {"id": "disk0"}}' | grep -q '"answers": *[1-9]'; }
+ferry pause served >/dev/null
+check "a paused machine gets the server's answer, too" await server_has_answered
+ferry resume served >/dev/null
+kill -STOP "$server"
+says "but not if the server hangs" 1 "*'served' runs on*answers neither*" ferry restart served --timeout 1ms
+kill -CONT "$server"
+says "and again when it has recovered" 0 "note: not tried*disk0*served" ferry restart served --timeout 1ms
 mv "$work/nbd" "$work/nbd.gone"
-says "but not if the server refuses" 1 "*'served' runs on*can't be reached*" ferry restart served --timeout 1ms
+says "nor if the server refuses" 1 "*'served' runs on*can't be reached*" ferry restart served --timeout 1ms
 ferry rm --force served >/dev/null
 
 require "a machine that will boot with UEFI" run uefi idle --disk "$work/uefi,size=1M"

@@ -13,7 +13,19 @@ for kind in qcow2 vhd raw.gz changes; do
     says "ferry run refuses base.$kind" 2 "*base.$kind*format=raw*" run other idle --disk "$disk"
     says "so does ferry set" 1 "*base.$kind*format=raw*" ferry set web --disk "$disk"
     says "and ferry device add" 1 "*base.$kind*format=raw*" ferry device add web --disk "$disk"
+    ferry inspect web | jq --arg new "$work/new" --arg base "$work/base.$kind" \
+        'del(.name, .uuid) | .disks = [{path: $new, base: $base}]' >"$work/config"
+    says "and --config" 2 "*base.$kind*format=raw*" ferry run --detach --name other --config "$work/config"
 done
 check "no disk was made" test ! -e "$work/new"
 check "a guest may have written such a header" ferry device add web --disk "$work/new,base=$work/base.qcow2,format=raw"
+jq '.disks[0] += {path: (.disks[0].path + "2"), format: "raw"}' "$work/config" >"$work/vouched"
+check "a description can say so, too" ferry run --detach --name vouched --config "$work/vouched"
+ferry kill vouched >/dev/null
+jq 'del(.disks[0].format)' "$work/vouched" >"$work/settled"
+ferry rm --yes vouched >/dev/null
+check "an existing overlay needs no format" ferry run --detach --name settled --config "$work/settled"
+require "a guest's disk begins like a qcow2 file" run forged idle --disk "$work/base.qcow2.raw,format=raw,size=1M"
+dd if="$work/base.qcow2" of="$work/base.qcow2.raw" conv=notrunc status=none
+check "its clone starts" ferry clone forged
 finish

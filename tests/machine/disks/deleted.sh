@@ -71,6 +71,14 @@ says "nor dropped by a restart" 1 "*'web' runs on*only copy*" ferry restart web 
 says "nor dropped by a restore" 1 "*only copy*isn't part of the snapshot*" ferry restore web before --yes
 says "ferry kill says what is lost" 0 "*the data of disk2 is lost*" ferry kill web
 
+fresh && qemu-img create -q -f qcow2 -b base -F raw one
+boot plugged power --disk other,size=1M,serial=S0,iops=500
+ferry device add plugged --disk one,format=qcow2,backing=base >/dev/null
+rm base other
+says "a disk that was plugged in shows its deleted backing file" 0 "*only copy of disk1*" ferry why plugged --interval 10ms
+says "a stop saves it, and its advice keeps a disk's options" 0 "*other.rescued,format=raw,serial=S0,iops=500*'$work/one.rescued'*" ferry stop plugged
+check "completely" cmp one.rescued expected
+
 # ---- the guest's end, and the host's ----
 has_ended() { ferry ps | grep -q "paused (guest ended, disk0 is deleted)"; }
 fresh && mkdir folder && cp base folder/one

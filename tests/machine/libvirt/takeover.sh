@@ -52,6 +52,12 @@ virsh undefine web >/dev/null
 if described over '.disks[0].base' >/dev/null; then
     says "an overlay isn't called raw" 0 "*'ferry-overlay'*/changes'*<backingStore*/c'*" virsh dumpxml over
     check "and its dump is true" dump_is_true over
+    for format in '<format type="qcow2"/>' ''; do
+        echo "<disk type='file'><driver type='ferry-overlay'/><source file='$work/new'/><target dev='vdb'/>
+            <backingStore type='file'>$format<source file='$work/middle'/></backingStore></disk>" >based.xml
+        says "a qcow2 file isn't its base" 1 "*/middle*format=raw*" eval 'virsh start over; virsh attach-device over based.xml'
+    done
+    virsh destroy over >/dev/null
 else
     skip "an overlay isn't called raw" "the file system has reflinks"
 fi
