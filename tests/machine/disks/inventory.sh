@@ -329,7 +329,7 @@ LC_ALL=C sed 's/ferry 0\.3\.0/ferry 0.2.0/g' "$old/ferry-machine" >"$work/older/
 chmod +x "$work/older/ferry-machine"
 PATH=$work/older:$PATH new outdated
 says "a machine of an even older version is listed" 0 "*outdated*running*" at a ferry ps
-says "but gets no snapshot" 1 "*older than ferry 0.3.0: stop and start*" at a ferry snapshot outdated one
+says "but gets no snapshot" 1 "*older than ferry 0.3.0: restart the machine*" at a ferry snapshot outdated one
 says "and no disk" 1 "*older than ferry 0.3.0*" at a ferry device add outdated --disk "$work/brief.iso,ro"
 check "it can be stopped" at a ferry stop outdated --timeout 1s
 check "and starts with this version" at a ferry start outdated
