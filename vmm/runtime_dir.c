@@ -672,7 +672,8 @@ void runtime_dir_note_start_error(const struct runtime_dir *dir, const char *nam
 {
     if (!name_is_valid(name) || runtime_dir_is_alive(dir, name) == 1)
         return;
-    auto_close int lock = list_lock(dir, NULL); // others remove empty directories
+    // Others remove empty directories.
+    __attribute__((unused)) auto_close int lock = list_lock(dir, NULL);
     mkdirat(dir->fd, name, 0700);
     auto_close int machine = open_machine_dir(dir, name);
     if (machine < 0)
