@@ -87,7 +87,7 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
 {
     const struct vm_options *o = opaque;
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
-    auto_close int lock = restart_lock_take(runtime_dir, name);
+    __attribute__((unused)) auto_close int lock = restart_lock_take(runtime_dir, name);
     const bool is_alive = runtime_dir_may_run(dir, name);
     int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, err);
     if (r)
