@@ -11,10 +11,10 @@ options="--name web --kernel $GUEST --initrd $work/initrd --append test=idle --c
     --screen --agent on --cpu-weight 200 --cpu-cap 150% --cpu-slice 2ms --balloon --vsock cid=7,socket=$work/vsock
     --restart on-failure:3 --on-reboot exit --on-triple-fault reset --on-panic pause --debug-exit --force"
 
-# Prints the members in which a machine's description differs from the original's. A disk has a base unless it is a reflink.
+# Prints the members in which a machine's description differs from the original's. A disk has a base, with its format, unless it is a reflink.
 differences() {
     jq -rs 'map([paths(type != "object" and type != "array") as $path | {key: $path | join("."), value: getpath($path)}] | from_entries) |
-        . as [$a, $b] | [$a + $b | keys[] | select($a[.] != $b[.])] - ["disks.0.base"] | join(" ")' \
+        . as [$a, $b] | [$a + $b | keys[] | select($a[.] != $b[.])] - ["disks.0.base", "disks.0.format"] | join(" ")' \
         "$machines/web/description.json" "$machines/$1/description.json"
 }
 identify_socket() { stat -c %i "$work/vsock"; }
