@@ -290,3 +290,23 @@ int running_disks_check_not_deleted(struct control_client *machine, const char *
                      "that disk: `ferry stop` saves it, and so does `ferry disk export`",
                      json_field_text(disk, "id"));
 }
+
+struct held_devices running_disks_hold_devices(const struct machine_config *config)
+{
+    struct held_devices held = {0};
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct stat status;
+        if (stat(config->disks[i].path, &status) != 0 || !S_ISBLK(status.st_mode))
+            continue;
+        const int fd = open(config->disks[i].path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+        if (fd >= 0)
+            held.fds[held.count++] = fd;
+    }
+    return held;
+}
+
+void running_disks_release_devices(struct held_devices *held)
+{
+    while (held->count)
+        close(held->fds[--held->count]);
+}

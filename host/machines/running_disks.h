@@ -13,6 +13,16 @@
 // machine's lock. Don't call this while the machine migrates, because it then releases its locks.
 int running_disks_check_same_files(const struct machine_config *running, struct error *err);
 
+// Keeps a machine's block devices open between its stop and its next start. Some devices vanish
+// with their last user, such as a loop device after `losetup -d`.
+struct held_devices {
+    int fds[MACHINE_DISKS_LIMIT];
+    unsigned count;
+};
+struct held_devices running_disks_hold_devices(const struct machine_config *config);
+void running_disks_release_devices(struct held_devices *held);
+#define auto_held_devices __attribute__((cleanup(running_disks_release_devices)))
+
 // Opens the deleted files of each writable disk for reading, through the machine's process: images,
 // overlay maps and bases. All other descriptors become -1. The caller closes them.
 void running_disks_open_deleted(struct control_client *machine,

@@ -44,9 +44,10 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
     return 0;
 }
 
-// Checks that the machine can start again, before it is stopped.
+// Checks that the machine can start again, before it is stopped, and holds its block devices.
 static int restart_check(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
-                         bool is_alive, bool no_command, struct error *err)
+                         bool is_alive, bool no_command, struct held_devices *held,
+                         struct error *err)
 {
     struct machine_config config;
     if (!saved_machine_exists(runtime_dir, name))
@@ -67,8 +68,10 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
         r = saved_command_read_for(runtime_dir, &config, &command, err);
         saved_command_free(&command);
     }
-    if (!r && is_alive)
+    if (!r && is_alive) {
+        *held = running_disks_hold_devices(&config);
         r = restart_try(dir, runtime_dir, name, &config, err);
+    }
     machine_config_free(&config);
     return r;
 }
@@ -89,7 +92,8 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
     __attribute__((unused)) auto_close int lock = restart_lock_take(runtime_dir, name);
     const bool is_alive = runtime_dir_may_run(dir, name);
-    int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, err);
+    auto_held_devices struct held_devices held = {0};
+    int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, &held, err);
     if (r)
         return r;
     if (is_alive)

@@ -232,4 +232,15 @@ says "a kernel that is none" 1 "*kernel*" run bad hello --disk "$work/new.img,si
 check "leaves no new disk" [ ! -e "$work/new.img" ]
 says "memory that no host has" 1 "*" run bad hello --disk "$work/new.img,size=1M" --memory 60T
 check "leaves none either" [ ! -e "$work/new.img" ]
+
+truncate -s 1M "$work/looped" "$work/beside"
+if loop=$(losetup -f --show "$work/looped" 2>/dev/null); then
+    check "a machine has a loop device" run looped idle --disk "$loop,ro" --disk "$work/beside"
+    losetup -d "$loop" # takes effect when the last user closes the device
+    ferry snapshot looped before >/dev/null
+    check "which outlasts a restart" ferry restart looped --timeout 1ms
+    check "and a restore" ferry restore looped before --yes
+else
+    skip "a loop device outlasts a restart" "no right to make loop devices"
+fi
 finish
