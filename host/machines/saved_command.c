@@ -158,6 +158,15 @@ int saved_command_start(const char *runtime_dir, const char *name, struct error 
     return error_prefix(err, "starting the command of '%s' (--no-command boots without it)", name);
 }
 
+bool saved_command_is_left_out(const struct runtime_dir *dir, const char *runtime_dir,
+                               const char *name)
+{
+    char record[PATH_MAX];
+    return saved_command_exists(runtime_dir, name) &&
+           runtime_dir_path(dir, name, RUNTIME_COMMAND_RECORD, record) == 0 &&
+           access(record, F_OK) != 0;
+}
+
 bool saved_command_has_succeeded(const char *runtime_dir, const char *name)
 {
     char path[PATH_MAX];

@@ -32,6 +32,9 @@ struct saved_command {
 int saved_command_write(const char *runtime_dir, const char *name,
                         const struct saved_command *command, struct error *err);
 bool saved_command_exists(const char *runtime_dir, const char *name);
+// Whether a running machine has a saved command, but was started without it.
+bool saved_command_is_left_out(const struct runtime_dir *dir, const char *runtime_dir,
+                               const char *name);
 // Leaves `arguments` NULL if the machine has no command. Free `command` also after a failure.
 int saved_command_read(const char *runtime_dir, const char *name, struct saved_command *command,
                        struct error *err);

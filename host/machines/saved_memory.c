@@ -17,6 +17,7 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/running_machine.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
@@ -115,9 +116,12 @@ static int saved_memory_record(const struct saved_memory *request,
     for (unsigned i = 0; i < config->disk_count; i++)
         json_array_append_new(stamps, saved_memory_stamp(&config->disks[i]));
     relocation_note_root(record, root);
+    const bool no_command =
+        saved_command_is_left_out(request->dir, request->runtime_dir, request->machine);
     r = json_object_set_new(record, DETAILS,
-                            json_pack("{s:b, s:I, s:O}", "runs", runs, "file",
-                                      saved_memory_identify(path), "stamps", stamps));
+                            json_pack("{s:b, s:b, s:I, s:O}", "runs", runs, "no_command",
+                                      no_command, "file", saved_memory_identify(path), "stamps",
+                                      stamps));
     auto_free char *text = r ? NULL : json_dumps(record, JSON_INDENT(2));
     r = text ? replace_file_in(directory, RECORD_FILE, text, 0600) : -ENOMEM;
     return r ? error_set_errno(err, -r, "writing '%s/" RECORD_FILE "'", directory) : 0;
@@ -260,7 +264,7 @@ static int saved_memory_read(const struct saved_memory *request, struct machine_
 
 int saved_memory_continue(const struct saved_memory *request, struct error *err)
 {
-    const struct start_request start = {
+    struct start_request start = {
         .runtime_dir = request->runtime_dir, .save = true, .again = true, .load_whole = true};
     auto_config struct machine_config config = {0};
     json_auto_t *details = NULL;
@@ -269,6 +273,7 @@ int saved_memory_continue(const struct saved_memory *request, struct error *err)
     if (!path || saved_memory_read(request, &config, &details, err) ||
         saved_memory_check(&config, details, path, err))
         return -err->code;
+    start.no_command = request->no_command || json_is_true(json_object_get(details, "no_command"));
     if (machine_spawn_with_memory(&config, path, &start, err) != STATUS_OK)
         return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
     // The guest is paused, as it was for saving. Once it runs, the memory is out of date.

@@ -20,6 +20,7 @@ struct saved_memory {
     const char *path; // NULL: the machine's own file
     // How the guest continues. If neither is set, it keeps its state.
     bool runs, stays_paused;
+    bool no_command; // continue without the command of `ferry run --detach`
 };
 
 enum saved_memory_place saved_memory_find(const char *runtime_dir, const char *machine);

@@ -29,6 +29,8 @@ static int machine_snapshot_copy(const struct machine_snapshot *request,
     r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(request->runtime_dir, request->machine),
                             &descriptions.now, request->name, err);
     copy.next = descriptions.differ ? &descriptions.next : NULL;
+    copy.no_command =
+        client && saved_command_is_left_out(request->dir, request->runtime_dir, request->machine);
     if (!r)
         r = client
                 ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze, err)
@@ -75,6 +77,7 @@ struct machine_snapshot_launch {
     const char *runtime_dir, *machine, *snapshot;
     const struct machine_config *config; // the one that the memory needs
     int record;                          // keeps other processes from starting the machine
+    bool no_command;
 };
 
 // Starts the machine from the snapshot's memory. The guest is paused, as it was for the snapshot.
@@ -86,6 +89,7 @@ static int machine_snapshot_launch(void *opaque, struct error *err)
                                     .name = launch->machine,
                                     .save = true,
                                     .again = true,
+                                    .no_command = launch->no_command,
                                     .record = launch->record};
     bool was_stopped = migration_record_read(launch->record, NULL) == SAVED_STOPPED;
     int r = snapshot_file_path(SNAPSHOTS_OF(request.runtime_dir, launch->machine), launch->snapshot,
@@ -139,7 +143,8 @@ static int machine_snapshot_replace(const struct machine_snapshot *request,
                                              .machine = request->machine,
                                              .snapshot = request->name,
                                              .config = &restore->continued,
-                                             .record = record};
+                                             .record = record,
+                                             .no_command = restore->no_command};
     int r = saved_migration_check(request->runtime_dir, request->machine, err);
     if (r)
         return r;
@@ -208,6 +213,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     if (!r) // the copying may have taken a long time
         r = machine_snapshot_check_at_home(&home, err);
     const bool has_begun = !r;
+    auto_held_devices struct held_devices held __attribute__((unused)) =
+        running_disks_hold_devices(&running);
     if (!r && runtime_dir_may_run(dir, machine))
         r = kill_machine(dir, machine, err);
     if (!r)
@@ -216,10 +223,9 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
         r = machine_snapshot_replace(request, &restore, record, err);
     if (!r)
         json_array_extend(notes, restore.notes);
-    if (!r && restore.has_memory && saved_command_exists(request->runtime_dir, machine))
-        json_array_append_new(notes, json_sprintf("the machine continues without its command, "
-                                                  "which `ferry restart %s` runs again",
-                                                  machine));
+    if (!r && restore.has_memory && !restore.no_command &&
+        saved_command_exists(request->runtime_dir, machine))
+        json_array_append_new(notes, json_string("the machine's command starts again"));
     snapshot_restore_end(&restore);
     if (!r) // saved memory belongs to the disks that were replaced
         r = saved_memory_discard(request->runtime_dir, machine, err);

@@ -30,6 +30,7 @@ static const struct record_field snapshot_fields[] = {
     FIELD(snapshot_record, created_ns, RECORD_U64),
     FIELD(snapshot_record, memory, RECORD_BOOL),
     FIELD(snapshot_record, running, RECORD_BOOL),
+    FIELD(snapshot_record, no_command, RECORD_BOOL),
     FIELD(snapshot_record, own_paths, RECORD_BOOL),
     FIELD(snapshot_record, parent, RECORD_TEXT, .may_be_empty = true),
     FIELD(snapshot_record, parent_created_ns, RECORD_U64, .may_be_empty = true),

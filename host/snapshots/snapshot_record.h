@@ -14,8 +14,9 @@ struct snapshot_record {
     uint64_t created_ns; // identifies the snapshot, also on other hosts
     bool memory;
     bool running;
-    bool own_paths; // this host has chosen the paths in `description`
-    char *parent;   // "": none
+    bool no_command; // the machine ran without its saved command
+    bool own_paths;  // this host has chosen the paths in `description`
+    char *parent;    // "": none
     uint64_t parent_created_ns;
     json_t *files; // one entry for each copy
     json_t *description;

@@ -613,6 +613,7 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
     if (restore->home.config && random_bytes(&attempt, sizeof(attempt)))
         return error_set(err, EIO, "getrandom() failed");
     restore->was_running = json_is_true(json_object_get(source->record, "running"));
+    restore->no_command = json_is_true(json_object_get(source->record, "no_command"));
     restore->has_memory = source->has_memory && !restore->home.without_memory;
     if (machine_config_copy(&restore->before, &source->present, err))
         return -ENOMEM;

@@ -463,6 +463,7 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
                                            .created_ns = clock_realtime_ns(),
                                            .memory = copy->has_state,
                                            .running = copy->was_running,
+                                           .no_command = copy->no_command,
                                            .own_paths = true,
                                            .parent = copy->parent,
                                            .parent_created_ns =

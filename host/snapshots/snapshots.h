@@ -71,6 +71,7 @@ struct snapshot_copy {
     struct machine_config config;
     const struct machine_config *next; // set by the caller if the next start has other settings
     bool has_state, was_running;
+    bool no_command;   // set by the caller if the machine runs without its saved command
     bool is_elsewhere; // set by the caller if `home` is not the machine's own directory
 };
 
@@ -114,6 +115,7 @@ struct snapshot_restore {
     json_t *notes;                // messages for the user about added and removed disks
     int *claims;                  // the machine's files, locked; 0 or below: none
     bool was_running;             // the machine was running when the snapshot was taken
+    bool no_command;              // and without its saved command
     bool has_memory;              // the machine continues from saved memory
     bool is_committed;
     // For each disk of the next description: 1 + the index of its qcow2 file in "files", or 0.

@@ -182,15 +182,20 @@ int machine_launch(struct machine_config *config, struct start_request *request,
 
 // ---- where the machine comes from ----
 
-// Starts a saved machine, and then the command that `ferry run --detach` has saved for it.
-static int machine_launch_with_command(struct machine_config *config, struct start_request *request,
-                                       struct error *err)
+int machine_launch_with_command(struct machine_config *config, struct start_request *request,
+                                struct error *err)
 {
     struct saved_command command;
-    // A guest that continues from its memory doesn't boot, and may have run the command already.
-    if (request->no_command || request->offline || request->command || request->snapshot)
+    if (request->no_command || request->offline || request->command)
         return machine_launch(config, request, err);
     int r = saved_command_read_for(request->runtime_dir, config, &command, err);
+    if (r && request->snapshot) { // the memory is worth more than the command
+        fprintf(stderr, "warning: '%s' continues without its command: %s\n", config->name,
+                err->message);
+        *err = (struct error){0};
+        saved_command_free(&command);
+        return machine_launch(config, request, err);
+    }
     if (!r && command.arguments && !command.is_prepared)
         fprintf(stderr,
                 "warning: '%s' boots without its command, because its first run has ended before "

@@ -11,6 +11,11 @@
 // Starts a machine from a complete description. This function and the ones below overwrite
 // request->started and request->opaque.
 int machine_launch(struct machine_config *config, struct start_request *request, struct error *err);
+// The same for a saved machine, and then starts the command that `ferry run --detach` has saved.
+// A guest that continues from its memory needs that, too: it kills the command that it was running,
+// because that command's client is gone.
+int machine_launch_with_command(struct machine_config *config, struct start_request *request,
+                                struct error *err);
 // Starts a saved machine again, unless it may run on another host.
 int machine_launch_saved(const char *name, struct start_request *request, struct error *err);
 // Starts a machine from the snapshot in the file `path`, with request->name and request->grants.

@@ -187,7 +187,9 @@ static int machine_program_start_new(struct parsed_request *parsed, struct error
         r = snapshot_open(&parsed->request.snapshot, memory, err);
     if (r)
         return start_failure_status(config);
-    const int status = machine_launch(config, &parsed->request, err);
+    const int status = memory && parsed->request.again
+                           ? machine_launch_with_command(config, &parsed->request, err)
+                           : machine_launch(config, &parsed->request, err);
     if (memory)
         snapshot_close(parsed->request.snapshot);
     return status;

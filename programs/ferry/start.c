@@ -41,11 +41,12 @@ static const struct option_spec options[] = {
 };
 
 // Continues a guest that `virsh managedsave` has stopped.
-static int start_from_memory(const char *runtime_dir, const char *name, int format,
+static int start_from_memory(const char *runtime_dir, const char *name, bool no_command, int format,
                              struct error *err)
 {
     struct runtime_dir dir;
-    const struct saved_memory request = {.dir = &dir, .runtime_dir = runtime_dir, .machine = name};
+    const struct saved_memory request = {
+        .dir = &dir, .runtime_dir = runtime_dir, .machine = name, .no_command = no_command};
     if (runtime_dir_open(&dir, runtime_dir, err))
         return STATUS_FAILED;
     const int r = saved_memory_continue(&request, err);
@@ -71,7 +72,7 @@ static int start_saved(const struct start_options *o, const char *name, struct e
     if (o->attach && !o->vm.no_command && saved_command_exists(request.runtime_dir, name))
         fprintf(stderr, "note: with --attach, '%s' boots without its command\n", name);
     return !o->attach && saved_memory_find(request.runtime_dir, name) == SAVED_MEMORY_OWN_FILE
-               ? start_from_memory(request.runtime_dir, name, format, err)
+               ? start_from_memory(request.runtime_dir, name, o->vm.no_command, format, err)
                : machine_spawn_saved(name, &request, err);
 }
 

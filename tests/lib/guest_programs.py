@@ -15,6 +15,7 @@ import time
 
 BEGIN, END = b"\xf5", b"\xf6"
 READY = BEGIN + bytes([16]) + bytes(16) + END
+NO_CLIENT_RETURNS = BEGIN + bytes([18]) + bytes(16) + END  # the first frame for a restored guest
 CONTAINER = """
 mkdir -p etc/ssh usr dev proc root run tmp var
 if [ ! -e etc/passwd ]; then
@@ -95,6 +96,9 @@ def follow(machine, guests):
                 guest.container.kill()  # the guest has booted again
                 guest.container.wait()
                 guest = None
+            with open(f"{machine}/console.log", "rb") as log:
+                if guest and guest.machine_pid != summary["pid"] and log.read(len(NO_CLIENT_RETURNS)) == NO_CLIENT_RETURNS:
+                    guest.port.sendall(NO_CLIENT_RETURNS)
             guest = guests[summary["uuid"]] = guest or Guest(summary["uuid"])
             guest.machine_pid = summary["pid"]
             guest.attach(console)

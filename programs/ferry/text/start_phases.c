@@ -12,7 +12,9 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/regular_file.h"
+#include "base/json_fields.h"
 #include "base/wait_ready.h"
+#include "host/machines/machine_client.h"
 #include "host/machines/ssh_server.h"
 #include "programs/ferry/text/status_line.h"
 
@@ -279,8 +281,20 @@ static bool has_only_console(const struct view *v)
            (!v->find || clock_monotonic_ns() - v->heard > SSH_LIMIT_S * NSEC_PER_SEC);
 }
 
+static bool start_phases_is_paused(const struct view *v)
+{
+    json_auto_t *summary = NULL;
+    return v->dir &&
+           machine_client_call(v->dir, v->name, "query", &summary, &(struct error){0}) == 0 &&
+           strcmp(json_field_text(summary, "state"), "paused") == 0;
+}
+
 static int start_phases_check_stuck(struct view *v, struct error *err)
 {
+    // A paused guest can't print.
+    if (clock_monotonic_ns() - v->heard > SILENCE_LIMIT_S / 2 * NSEC_PER_SEC &&
+        start_phases_is_paused(v))
+        v->heard = clock_monotonic_ns();
     if (v->phases.repair)
         return start_phases_fail(
             v, EIO, "can't start its system, and waits for repairs at its console", err);
@@ -341,7 +355,8 @@ int start_phases_await(const struct runtime_dir *dir, const char *name, enum sta
                        start_phases_step *step, void *opaque, struct error *err)
 {
     auto_close int console = start_phases_open_console(dir, name);
-    struct view v = {.name = name,
+    struct view v = {.dir = dir,
+                     .name = name,
                      .phases.phase = first,
                      .console = console,
                      .begin = clock_monotonic_ns(),

@@ -13,7 +13,7 @@ counts='echo >>"$0"; n=$(wc -l <"$0")'
 SECRET=$(printf 'hush\nhush') BYTE=$(printf '\377')
 export SECRET BYTE
 require "a server runs" ferry run $command_image -d --name web -e SECRET -e BYTE -w /root/site \
-    sh -c "$counts"'; echo run $n $SECRET $PWD $(printf %s "$BYTE" | od -An -tx1); exec sleep 900' /root/web
+    sh -c "$counts"'; echo run $n $SECRET $PWD $(printf %s "$BYTE" | od -An -tx1); exec sleep 900.$1' /root/web $$
 unset SECRET BYTE
 await has_printed web "run 1"
 require "it restarts" ferry restart web --timeout 10ms
@@ -24,6 +24,7 @@ says "which only a private file has" 0 600 sh -c 'grep -rlD skip SECRET= "$FERRY
 
 require "a restart can leave the command out" ferry restart web --timeout 10ms --no-command
 says "then there is none" 0 null command_of web
+ferry snapshot web repairs >/dev/null
 require "a clone starts" ferry clone web --name twin
 ferry kill web twin >/dev/null
 require "and starts again" ferry start twin
@@ -31,16 +32,22 @@ says "without the command" 0 null command_of twin
 require "the original starts" ferry start web
 check "with it" await has_printed web "run 3"
 ferry snapshot web saved >/dev/null
-says "a restore says that the command is gone" 0 "*continues without its command*" ferry restore web saved --yes
+require "memory from a run without the command is restored" ferry restore web repairs --yes
+says "without the command" 0 null command_of web
+says "other memory with it" 0 "*command starts again*" ferry restore web saved --yes
+check "which runs" await has_printed web "run 4"
+has_one_server() { [ "$(pgrep -fc "^sleep 900\\.$$\$")" = 1 ]; }
+check "in the place of the old one" await has_one_server
 ferry set web --agent off >/dev/null
 says "the command needs the agent" 1 "*needs ferry's agent*" ferry restart web --timeout 10ms
 check "so the machine runs on" is_state web running
 ferry set web --agent auto >/dev/null
 require "until the agent is back" ferry restart web --timeout 10ms
-check "and the command with it" await has_printed web "run 4"
+check "and the command with it" await has_printed web "run 5"
 truncate -s 30 "$FERRY_RUNTIME_DIR/.machines/web/command"
 says "a damaged command is refused" 1 "*is damaged*--no-command*" ferry restart web
 check "before the stop" is_state web running
+says "but doesn't prevent a restore" 0 "*continues without its command*is damaged*" ferry restore web saved --yes
 check "the machines can be removed" ferry rm -f --yes twin web
 
 require "a job fails twice" ferry run $command_image -d --name job --restart on-failure sh -c "$counts"'; echo try $n; [ $n = 3 ]' /root/job
