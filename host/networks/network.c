@@ -529,24 +529,6 @@ static int network_has_bridge_of(const struct network *other, const char *direct
            strcmp(other->bridge, network->bridge) == 0;
 }
 
-static int network_check_nat_on_bridge(const struct network *network, struct error *err)
-{
-    auto_host_links struct host_links host = {0};
-    if (!network->subnet.prefix)
-        return error_set(err, EINVAL, "NAT on an existing bridge needs the bridge's subnet");
-    const int r = host_links_read(&host, err);
-    if (r)
-        return r;
-    const struct host_link *other = network_links_find_bystander(network, &host, NULL);
-    if (!other)
-        return 0;
-    return error_set(
-        err, EBUSY,
-        "the bridge '%s' has the port '%s', whose routed packets --nat would translate "
-        "or drop, too: leave out --nat, or leave out --bridge",
-        network->bridge, other->name);
-}
-
 int network_settle(struct network *network, struct error *err)
 {
     network->own_bridge |= !*network->bridge;
@@ -554,7 +536,9 @@ int network_settle(struct network *network, struct error *err)
         // An existing bridge may lead to another DHCP server, so only serve DHCP if a subnet was
         // given.
         network->dhcp = network->dhcp && network->subnet.prefix;
-        return network->nat ? network_check_nat_on_bridge(network, err) : 0;
+        if (network->nat && !network->subnet.prefix)
+            return error_set(err, EINVAL, "NAT on an existing bridge needs the bridge's subnet");
+        return 0;
     }
     if (!*network->bridge)
         snprintf(network->bridge, sizeof(network->bridge), "br-%s", network->name);

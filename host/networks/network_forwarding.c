@@ -43,6 +43,12 @@ static void forwarding_plan_free(struct forwarding_plan *plan)
         json_decref(lists[i]);
 }
 
+bool network_forwarding_is_users(const char *interface)
+{
+    const unsigned value = host_read_sysctl("ipv4/conf/%s/forwarding", interface);
+    return value && value != ON_BY_FERRY;
+}
+
 static int forwarding_add_network(const struct network *network, const char *directory,
                                   void *opaque)
 {

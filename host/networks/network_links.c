@@ -552,23 +552,6 @@ int network_links_down(const struct network *network, struct error *err)
                : r;
 }
 
-const struct host_link *network_links_find_bystander(const struct network *network,
-                                                     const struct host_links *host,
-                                                     const json_t *ports)
-{
-    const struct host_link *bridge = network_links_find_bridge(network, host);
-    const struct host_link *own_link = network_find_link(network, host);
-    if (!bridge || network->own_bridge || !network->nat)
-        return NULL;
-    for (size_t i = 0; i < host->link_count; i++) {
-        const struct host_link *link = &host->links[i];
-        if (link->master == bridge->index && link != own_link && strcmp(link->kind, "dummy") != 0 &&
-            !json_list_find(ports, "interface", link->name))
-            return link;
-    }
-    return NULL;
-}
-
 // A bridge without an address of its own takes the lowest one of its ports, and the host's
 // neighbours then lose the host. A tap's address is higher than any card's, which leaves only
 // bridges that have no other port. Their present address is made their own.

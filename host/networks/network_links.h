@@ -30,12 +30,6 @@ int network_links_admit(const struct network *network, const struct host_links *
                         struct error *err);
 // Returns -EEXIST with a message if another program's interface has the name of the link.
 int network_links_check_name(const struct network *network, struct error *err);
-// The rules of --nat decide about all that the host routes to and from a bridge. For a network with
-// NAT on the user's bridge, returns a port of the bridge that isn't the network's, or NULL. `ports`
-// is from network_ports_list().
-const struct host_link *network_links_find_bystander(const struct network *network,
-                                                     const struct host_links *host,
-                                                     const json_t *ports);
 // Creates the missing interfaces. A new bridge stays down until network_links_enable(), so that no
 // frame passes before the rules exist. `plan` is NULL except for a cluster's network.
 int network_links_make(const struct network *network, const struct host_links *host,

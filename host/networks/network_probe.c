@@ -52,7 +52,7 @@ struct probe {
 
 static int probe_connect(const struct network *network, struct probe_end *end, struct error *err)
 {
-    char tap[IFNAMSIZ] = "ferry-try%d";
+    char tap[IFNAMSIZ] = NETWORK_PROBE_TAPS "%d";
     int r = random_bytes(end->mac, sizeof(end->mac));
     if (r)
         return error_set_errno(err, -r, "getrandom() failed");

@@ -3,6 +3,7 @@
 #include <netinet/in.h>
 #include <string.h>
 // These need the types of <netinet/in.h>.
+#include <linux/netfilter/nf_conntrack_common.h>
 #include <linux/netfilter/nf_conntrack_tcp.h>
 #include <linux/netfilter/nfnetlink.h>
 #include <linux/netfilter/nfnetlink_conntrack.h>
@@ -236,6 +237,17 @@ static struct publish_end publish_read_end(struct netlink_bytes tuple, uint16_t 
         .port = port.size == 2 ? (unsigned)port.data[0] << 8 | port.data[1] : 0};
 }
 
+static bool publish_has_status(struct netlink_bytes entry, uint32_t bits)
+{
+    return ntohl(netlink_find_u32(entry, CTA_STATUS)) & bits;
+}
+
+static void publish_forget(struct netlink_bytes original)
+{
+    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_DELETE);
+    netlink_command(&query, CTA_TUPLE_ORIG, original);
+}
+
 static bool publish_is_local(const struct host_links *host, uint32_t address)
 {
     for (size_t i = 0; i < host->route_count; i++)
@@ -274,12 +286,11 @@ static bool publish_sweep_connection(const void *head, struct netlink_bytes entr
         publish_read_end(netlink_find(entry, CTA_TUPLE_REPLY), CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT);
     const unsigned target = publish_find_target(sweep, is_tcp, asked);
     const bool reaches_card = reached.address == sweep->address && asked.address != sweep->address;
-    // A TCP client notices a dead connection, and makes a new one.
-    const bool is_stale = reaches_card ? reached.port != target : target && !is_tcp;
-    if (is_stale && !(sweep->spares_loopback && is_tcp && publish_is_loopback(asked.address))) {
-        const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_DELETE);
-        netlink_command(&query, CTA_TUPLE_ORIG, original);
-    }
+    // A TCP client notices a dead connection, and makes a new one, unless it still has no answer.
+    const bool keeps_trying = !is_tcp || !publish_has_status(entry, IPS_SEEN_REPLY);
+    const bool is_stale = reaches_card ? reached.port != target : target && keeps_trying;
+    if (is_stale && !(sweep->spares_loopback && is_tcp && publish_is_loopback(asked.address)))
+        publish_forget(original);
     return true;
 }
 
@@ -292,6 +303,23 @@ void network_publish_forget_stale(const struct network *network, const json_t *p
                                   network_publish_has_localnet(network)};
     if (sweep.address && (!*sweep.forwards || host_links_read(&host, NULL) == 0))
         netlink_dump(&query, publish_sweep_connection, &sweep);
+}
+
+static bool publish_sweep_untranslated(const void *head, struct netlink_bytes entry, void *subnet)
+{
+    const struct netlink_bytes original = netlink_find(entry, CTA_TUPLE_ORIG);
+    const uint32_t sender = publish_read_end(original, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT).address;
+    if (subnet_overlaps(subnet, &(struct subnet){sender, 32}) &&
+        !publish_has_status(entry, IPS_SEEN_REPLY | IPS_NAT_MASK))
+        publish_forget(original);
+    return true;
+}
+
+void network_publish_forget_untranslated(const struct network *network)
+{
+    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
+    struct subnet subnet = network->subnet;
+    netlink_dump(&query, publish_sweep_untranslated, &subnet);
 }
 
 // ---- the setting of version 0.3.0 ----

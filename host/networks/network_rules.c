@@ -11,6 +11,7 @@
 #include "base/text/text_list.h"
 #include "host/networks/host_filter.h"
 #include "host/networks/network_firewall.h"
+#include "host/networks/network_forwarding.h"
 #include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
 #include "host/networks/network_ports.h"
@@ -23,6 +24,14 @@
 #define RARP         "0x8035" // announces a machine after a migration
 #define LOOPBACK     "127.0.0.0/8"
 #define IS_PROBE     "meta l4proto udp @th,64,64 " NETWORK_PROBE_MAGIC
+// What may reach a guest from outside. To be established isn't enough, because a stranger may have
+// connected while the rules were missing.
+#define ACCEPT_INVITED "ct direction reply accept\nct state related accept\nct status dnat accept\n"
+
+// One bit of a packet's mark, by which the tables `bridge` and `ip` inform each other.
+#define HAS_BIT   "meta mark & 0x1000 != 0"
+#define SET_BIT   "meta mark set meta mark | 0x1000"
+#define CLEAR_BIT "meta mark set meta mark & 0xffffefff"
 
 #define TABLE_PREFIX "ferry-"
 #define SEAL_CHAIN   "complete"
@@ -171,6 +180,65 @@ static void rules_limit_ports(FILE *out, const struct card_rules *rules)
     fputs("udp dport >= 32768 accept\ngoto closed_port\n", out);
 }
 
+// ---- NAT on the user's bridge ----
+
+// Such a bridge may have other ports, whose packets aren't ferry's business. Only the table
+// `bridge` sees the port, and only the table `ip` sees the route and the connection.
+static bool rules_share_bridge(const struct network *network)
+{
+    return network->nat && !network->own_bridge && network->filters;
+}
+
+// For the table `bridge`: marks what guests send to the host, and drops what the table `ip` has
+// marked if it is for a guest. The guests of other hosts are behind the link.
+static void rules_mark_guests(FILE *out, const struct network *network)
+{
+    char link[IFNAMSIZ], subnet[SUBNET_TEXT_SIZE];
+    network_link_name(network, link);
+    rules_begin_hook(out, "guests_to_host", "filter", "prerouting", "filter");
+    fputs("meta pkttype != host accept\nmeta protocol != ip accept\n"
+          "iifname @taps " SET_BIT "\niifname \"" NETWORK_PROBE_TAPS "*\" " SET_BIT "\n",
+          out);
+    if (network->vxlan)
+        fprintf(out, "iifname \"%s\" " SET_BIT "\n", link);
+    fputs("}\n", out);
+    rules_begin_hook(out, "strangers_to_guests", "filter", "output", "filter");
+    if (network->vxlan)
+        fprintf(out, "oifname \"%s\" " HAS_BIT " drop\n", link);
+    fputs("oifname @taps " HAS_BIT " drop\n}\n", out);
+    rules_begin_hook(out, "unmark", "filter", "postrouting", "filter");
+    fprintf(out, "ip daddr %s " CLEAR_BIT "\n}\n", subnet_format(&network->subnet, subnet));
+}
+
+// For the table `ip`: collects the senders of marked packets in the set `guests`, before any other
+// chain sees the mark or changes it.
+static void rules_collect_guests(FILE *out, const struct network *network)
+{
+    fputs("set guests {\ntype ipv4_addr\nflags dynamic, timeout\ntimeout 1m\nsize 65536\n}\n"
+          "chain note_guest {\nupdate @guests { ip saddr } accept\ndrop\n}\n",
+          out);
+    rules_begin_hook(out, "from_guests", "filter", "prerouting", "-1001");
+    fprintf(out, "iifname \"%s\" " HAS_BIT " goto note_guest\n}\n", network->bridge);
+    rules_begin_hook(out, "unmark", "filter", "prerouting", "-1000");
+    fprintf(out, "iifname \"%s\" " CLEAR_BIT "\n}\n", network->bridge);
+}
+
+// Returns what a rule of the table `ip` needs to match only the guests among the bridge's senders.
+static const char *rules_match_guests(const struct network *network)
+{
+    return rules_share_bridge(network) ? "ip saddr @guests " : "";
+}
+
+// For the table `ip`: marks the routed packets that no guest may get, after all other chains.
+static void rules_mark_strangers(FILE *out, const struct network *network)
+{
+    rules_begin_hook(out, "from_strangers", "filter", "postrouting", "1000000");
+    fprintf(out,
+            "oifname != \"%s\" accept\niif 0 accept\niifname \"%s\" accept\n" ACCEPT_INVITED SET_BIT
+            "\n}\n",
+            network->bridge, network->bridge);
+}
+
 // ---- the table `bridge` ----
 
 // Rules refer to a tap by its name. With an index, a saved `nft list ruleset` wouldn't load at the
@@ -267,6 +335,8 @@ static void rules_write_bridge(FILE *out, const struct network *network, const j
         rules_separate_hosts(out, network);
     if (network->cluster.id || (network->own_bridge && network->subnet.prefix))
         rules_skip_tracking(out, network);
+    if (rules_share_bridge(network))
+        rules_mark_guests(out, network);
     fputs("}\n", out);
     rules_write_seal(out, network, NFPROTO_BRIDGE, "ports");
     json_array_foreach (ports, i, port)
@@ -279,6 +349,7 @@ static void rules_write_bridge(FILE *out, const struct network *network, const j
 struct rules_surroundings {
     struct network_shields shields;
     char outer_bridges[256]; // for a set of nft; only with shields.containers
+    bool routes_others;      // the user lets the host route for the bridge's other ports
     char comment[32];        // identifies all this
 };
 
@@ -295,8 +366,10 @@ static struct rules_surroundings rules_read_surroundings(const struct network *n
             strlen(bridges) + 2 * IFNAMSIZ < sizeof(found.outer_bridges))
             text_list_add(bridges, sizeof(found.outer_bridges), ", ", "\"%s\"", link->name);
     }
-    snprintf(found.comment, sizeof(found.comment), "host %d %d %08x", found.shields.containers,
-             found.shields.host, crc32c(0, bridges, strlen(bridges)));
+    found.routes_others =
+        rules_share_bridge(network) && network_forwarding_is_users(network->bridge);
+    snprintf(found.comment, sizeof(found.comment), "host %d %d %d %08x", found.shields.containers,
+             found.shields.host, found.routes_others, crc32c(0, bridges, strlen(bridges)));
     return found;
 }
 
@@ -415,19 +488,22 @@ static void rules_write_way_out(FILE *out, const struct network *network, const 
 }
 
 // Blocks new connections from outside to the machines, unless a DNAT rule forwards them. With
-// br_netfilter, frames within the network pass this hook, too.
-static void rules_write_forward(FILE *out, const struct network *network)
+// br_netfilter, frames within the network pass this hook, too. The other ports of the user's bridge
+// are routed only if they would be without ferry.
+static void rules_write_forward(FILE *out, const struct network *network, bool routes_others)
 {
     const char *bridge = network->bridge;
     const bool routes = network_may_route(network);
     rules_begin_hook(out, "forward", "filter", "forward", "filter");
-    fprintf(out,
-            "iifname \"%s\" oifname \"%s\" accept\n"
-            "iifname \"%s\" %s\n"
-            "oifname != \"%s\" accept\n%s"
-            "drop\n}\n",
-            bridge, bridge, bridge, routes ? "goto way_out" : "drop", bridge,
-            routes ? "ct state established,related accept\nct status dnat accept\n" : "");
+    fprintf(out, "iifname \"%s\" oifname \"%s\" accept\n", bridge, bridge);
+    if (routes)
+        fprintf(out, "iifname \"%s\" %sgoto way_out\n", bridge, rules_match_guests(network));
+    if (!routes_others)
+        fprintf(out, "iifname \"%s\" drop\noifname != \"%s\" accept\n%sdrop\n", bridge, bridge,
+                routes ? ACCEPT_INVITED : "");
+    fputs("}\n", out);
+    if (routes_others)
+        rules_mark_strangers(out, network);
 }
 
 // A guest sees a client's own address, if its answers to that address go through the host.
@@ -438,8 +514,8 @@ static void rules_write_nat(FILE *out, const struct network *network)
     subnet_format(&network->subnet, subnet);
     rules_begin_hook(out, "nat", "nat", "postrouting", "srcnat");
     if (network->nat)
-        fprintf(out, "ip saddr %s oifname != \"%s\" masquerade\nip saddr != %s accept\n", subnet,
-                bridge, subnet);
+        fprintf(out, "ip saddr %s oifname != \"%s\" %smasquerade\nip saddr != %s accept\n", subnet,
+                bridge, rules_match_guests(network), subnet);
     fprintf(out, "oifname \"%s\" ct status dnat masquerade\n}\n", bridge);
     // Clients at a loopback address go through a socket (port_relay.h).
     fputs("chain published {\n}\n", out);
@@ -497,12 +573,14 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
         rules_check_errors(out, network);
     if ((network->dhcp && cluster->is_isolated) || surroundings.shields.host)
         rules_protect_host(out, network, router);
+    if (rules_share_bridge(network))
+        rules_collect_guests(out, network);
     if (network_may_route(network)) {
         rules_write_way_out(out, network, plan, &surroundings);
         rules_write_nat(out, network);
     }
     if (network->own_bridge || network->nat)
-        rules_write_forward(out, network);
+        rules_write_forward(out, network, surroundings.routes_others);
     fputs("}\n", out);
     rules_write_seal(out, network, NFPROTO_IPV4, surroundings.comment);
     return 0;

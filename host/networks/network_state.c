@@ -220,13 +220,6 @@ static bool network_compare_taps(const struct network *network, const char *dire
     const json_t *port;
     bool differs = false;
     size_t i;
-    const struct host_link *other = network_links_find_bystander(network, host, ports);
-    if (other)
-        network_report(differences, NETWORK_RISK,
-                       "move that port to another bridge, or create the network without --nat",
-                       "the bridge %s has the port %s, whose routed packets the network's NAT "
-                       "translates or drops, too",
-                       network->bridge, other->name);
     json_array_foreach (ports, i, port) {
         const struct host_link *tap = host_links_find(host, json_field_text(port, "interface"));
         if (!tap || (bridge && tap->master == bridge->index && tap->is_up))
@@ -342,8 +335,8 @@ static int network_apply_firewall(const struct network *network, bool is_forced,
     return is_forced ? error_set(err, why.code, "%s", why.message) : 0;
 }
 
-// While the rules were missing, the kernel may have tracked clients of published ports without
-// translating them.
+// While the rules were missing, the kernel may have tracked connections of guests and clients of
+// published ports without translating them.
 static int network_apply_rules(const struct network *network, const char *directory,
                                struct error *err)
 {
@@ -354,6 +347,8 @@ static int network_apply_rules(const struct network *network, const char *direct
     for (size_t i = 0; !r && i < json_array_size(ports); i++)
         if (json_object_get(json_array_get(ports, i), "forward"))
             network_publish_forget_stale(network, json_array_get(ports, i));
+    if (!r && network->nat)
+        network_publish_forget_untranslated(network);
     return r;
 }
 

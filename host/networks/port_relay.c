@@ -2,7 +2,9 @@
 
 #include <arpa/inet.h>
 #include <fcntl.h>
+#include <linux/filter.h>
 #include <linux/rtnetlink.h>
+#include <netinet/ip.h>
 #include <netinet/tcp.h>
 #include <stdatomic.h>
 #include <string.h>
@@ -81,11 +83,6 @@ static int relay_watch(const struct relay *relay, struct relay_socket *socket)
 {
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = socket};
     return epoll_ctl(relay->epoll, EPOLL_CTL_ADD, socket->fd, &event) == 0 ? 0 : -errno;
-}
-
-static bool relay_is_loopback(struct in_addr address)
-{
-    return ntohl(address.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
 }
 
 // Returns a socket that is connected to the guest, or is connecting, or -1. It is bound to the
@@ -215,19 +212,14 @@ static bool relay_start_connection(struct relay *relay, int client, int guest)
     return !failure;
 }
 
-// While the rules are missing, clients from outside arrive here, too. The guest would take them for
-// the host, so they are refused.
 static void relay_accept(struct relay *relay, const struct relay_socket *listener)
 {
-    union relay_address asked = {0};
     const int client = accept4(listener->fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
     if (client < 0) {
         clock_sleep_ns(POLL_MS * NSEC_PER_MSEC); // without descriptors, the listener stays ready
         return;
     }
-    getsockname(client, &asked.any, &(socklen_t){sizeof(asked)});
-    const bool is_local = asked.any.sa_family == AF_INET6 || relay_is_loopback(asked.v4.sin_addr);
-    int guest = is_local ? relay_connect(relay, SOCK_STREAM, listener->guest_port) : -1;
+    int guest = relay_connect(relay, SOCK_STREAM, listener->guest_port);
     if (guest >= 0 && relay_start_connection(relay, client, guest))
         return;
     cleanup_close(&guest);
@@ -285,8 +277,6 @@ static void relay_pass_request(struct relay *relay, const struct relay_socket *l
     if (CMSG_FIRSTHDR(&message))
         memcpy(&info, CMSG_DATA(&control.header), sizeof(info));
     sender.asked = info.ipi_addr;
-    if (sender.address.any.sa_family == AF_INET && !relay_is_loopback(sender.asked))
-        return; // as in relay_accept()
     struct relay_udp_client *client = relay_find_client(relay, &sender);
     if (!client)
         return;
@@ -318,6 +308,20 @@ static void relay_pass_answer(struct relay *relay, struct relay_udp_client *clie
 
 // ---- the helper ----
 
+// While the rules are missing, packets from outside arrive at an IPv4 listener, too. The guest
+// would take a new client for the host, and the kernel would reset the guest's open connections. So
+// the listener drops these packets, and TCP sends them again. Returns 0 or -errno.
+static int relay_hear_only_loopback(int listener)
+{
+    struct sock_filter steps[] = {
+        BPF_STMT(BPF_LD | BPF_B | BPF_ABS, (uint32_t)SKF_NET_OFF + offsetof(struct iphdr, daddr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, IN_LOOPBACKNET, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, UINT32_MAX), // the number of bytes to keep
+        BPF_STMT(BPF_RET | BPF_K, 0)};
+    const struct sock_fprog filter = {.len = sizeof(steps) / sizeof(steps[0]), .filter = steps};
+    return setsockopt(listener, SOL_SOCKET, SO_ATTACH_FILTER, &filter, sizeof(filter)) ? -errno : 0;
+}
+
 // Returns 0 or -errno.
 static int relay_listen(struct relay *relay, const union relay_address *address, bool is_tcp,
                         uint16_t guest_port)
@@ -331,6 +335,9 @@ static int relay_listen(struct relay *relay, const union relay_address *address,
     if (address->any.sa_family == AF_INET) {
         relay_enable(fd, IPPROTO_IP, IP_PKTINFO);
         relay_enable(fd, IPPROTO_IP, IP_FREEBIND); // the host may have lost the address for a while
+        const int r = relay_hear_only_loopback(fd);
+        if (r)
+            return r;
     }
     if (bind(fd, &address->any, sizeof(*address)) != 0 || (is_tcp && listen(fd, SOMAXCONN) != 0))
         return -errno;
@@ -421,29 +428,35 @@ static int relay_open(struct relay *relay, struct error *err)
     return r;
 }
 
+static struct relay the_relay; // its threads may outlast relay_run()
+
+// Low ports need a capability, and so does the filter of a TCP socket in newer kernels.
+static int relay_prepare(void *arguments, struct error *err)
+{
+    the_relay.card = *(const struct relay_arguments *)arguments;
+    helper_leave_directory(NULL);
+    return relay_open(&the_relay, err);
+}
+
 static int relay_run(void *arguments, struct error *err)
 {
-    static struct relay relay; // its threads may outlast this function
-    relay.card = *(const struct relay_arguments *)arguments;
-    helper_leave_directory(NULL);
-    int r = relay_open(&relay, err);
-    if (r)
-        return r;
+    struct relay *relay = &the_relay;
     helper_send(HELPER_SOCKET, "", 1, -1);
-    relay_serve(&relay);
-    for (const struct relay_socket *listener = relay.listeners; listener; listener = listener->next)
+    relay_serve(relay);
+    for (const struct relay_socket *listener = relay->listeners; listener;
+         listener = listener->next)
         close(listener->fd);
     close(LOCK_FD);
     // Clients may still be reading what the guest has sent last.
     struct retry retry = retry_begin(DRAIN_MS, POLL_MS);
-    while (relay.connections && retry_pause(&retry))
+    while (relay->connections && retry_pause(&retry))
         continue;
     return 0;
 }
 
 // It keeps root's user ID, because the network's rules refuse the IDs of sandboxes.
-HELPER_KIND(relay_helper, .name = "ferry-ports", .calls = CALLS_INTERNET,
-            .capabilities = UINT64_C(1) << CAP_NET_BIND_SERVICE, .run = relay_run);
+HELPER_KIND(relay_helper, .name = "ferry-ports", .calls = CALLS_INTERNET, .prepare = relay_prepare,
+            .run = relay_run);
 
 // ---- for those who start it ----
 

@@ -48,7 +48,7 @@ KINDS = {
     "ferry-nbd-guard": Kind(capable=True),
     "ferry-net": Kind(2, capable=True),
     "ferry-ovf": Kind(own_user=True),
-    "ferry-ports": Kind(files=("/.relays",), capable=True),
+    "ferry-ports": Kind(4, files=("/.relays", "[eventpoll]")),
     "ferry-qcow2": Kind(files=(".qcow2", "descriptors.so (deleted)"), own_user=True),
     "ferry-rbd": Kind(variables=("HOME", "CEPH_CONF"), capable=True),
     "ferry-relay": Kind(2, own_user=True),

@@ -57,12 +57,6 @@ check "then it answers" await ping -c 1 -W 1 10.9.0.5
 check "and the bridge has its card's address" test "$(mac_of br0)" = fc:00:00:00:00:01
 says "it publishes no port there" 1 "*only where this host is the guest's gateway*" run web idle --net office -p 8080:80
 quiet ferry kill desk
-says "NAT refuses a bridge that others use" 1 "*'br0' has the port 'eth1'*--nat*" ferry net create wide --bridge br0 --nat --subnet 10.9.0.0/24
-ip link set eth1 nomaster
-require "but not an empty one" ferry net create wide --bridge br0 --nat --subnet 10.9.0.0/24 --no-dhcp
-ip link set eth1 master br0
-says "a port that comes later is reported" 0 "*br0 has the port eth1*" ferry net ls
-quiet ferry net rm wide
 
 # ---- after a reboot, the user has a bridge with the name of ferry's ----
 check "a network, with the PATH of cron" env PATH=/usr/bin:/bin "$(command -v ferry)" net create home --subnet 10.6.0.0/24
