@@ -39,6 +39,8 @@ fake apt-cache 'echo "  Candidate: 1.0"'
 says "a renamed package counts, and virtiofsd is installed" 0 "*installed make * seabios virtiofsd bzip2 *" env PATH="$work/bin" "$work/setup" test
 fake apt-cache 'echo "  Candidate: (none)"'
 says "or QEMU's, in older releases" 0 "*installed * seabios qemu-system-common bzip2 *" env PATH="$work/bin" "$work/setup" test
+fake apt-get 'case $* in *update*) exit 100 ;; esac'
+says "a broken source of the user's doesn't stop it" 0 "*installed make *" env PATH="$work/bin" "$work/setup" test
 
 # Other packages have the files, or are in the way.
 fake apt-get 'echo "$*" >>"${0%/*}/apt.log"; case $1 in --simulate) echo "Remv the-users-own [1.0]" ;; esac'
