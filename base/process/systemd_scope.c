@@ -13,11 +13,11 @@
 #include "base/process/run_program.h"
 #include "base/retry.h"
 
-enum { TIMEOUT_MS = 25000, ARGUMENTS_LIMIT = 64, BUS_SIZE = 64 };
+enum { TIMEOUT_MS = 25000, ARGUMENTS_LIMIT = 128, BUS_SIZE = 64 };
 
 // The command line of busctl.
 struct systemd_call {
-    char text[1024]; // the words, with spaces between
+    char text[2048]; // the words, with spaces between
     const char *arguments[ARGUMENTS_LIMIT];
 };
 
@@ -45,7 +45,7 @@ static void systemd_call_begin(struct systemd_call *call, const char *method)
     char bus[BUS_SIZE];
     *call = (struct systemd_call){0};
     systemd_call_add(call,
-                     "busctl --address=unix:path=%s call org.freedesktop.systemd1 "
+                     "busctl --address=unix:path=%s -- call org.freedesktop.systemd1 "
                      "/org/freedesktop/systemd1 org.freedesktop.systemd1.Manager %s",
                      systemd_bus_path(bus), method);
 }
@@ -79,17 +79,39 @@ bool systemd_scope_is_available(void)
            strcmp(init, "systemd\n") == 0;
 }
 
+// systemd stops a scope with SIGKILL at once if it can't send SIGTERM to all that is there. A
+// user's manager may not signal KVM's kernel thread, and systemd 252 can't list threaded control
+// groups. So this service stops before the scope: it sends the signal, and waits.
+static void systemd_call_add_stopper(struct systemd_call *call, const char *stopper,
+                                     const struct systemd_scope *scope, bool is_system)
+{
+    const char *manager = is_system ? "--system" : "--user";
+    systemd_call_add(call, " %s %d Type s oneshot RemainAfterExit b true", stopper, 7 + is_system);
+    systemd_call_add(call, " CollectMode s inactive-or-failed StandardOutput s null");
+    systemd_call_add(call, " BindsTo as 1 %s After as 1 %s", scope->unit, scope->unit);
+    if (is_system)
+        systemd_call_add(call, " Before as 1 ferry-machines.service");
+    // The scope stays active until it is empty. Tabs keep the script one word of the call.
+    systemd_call_add(call,
+                     " ExecStop a(sasb) 1 sh 3 sh -c systemctl\t%s\tkill\t%s;"
+                     "while\tsystemctl\t%s\tis-active\t%s;do\tsleep\t0.2;done true",
+                     manager, scope->unit, manager, scope->unit);
+}
+
 int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scope_config *config,
                           struct error *err)
 {
     const bool is_system = geteuid() == 0;
+    const bool has_stopper = !config->stops_at_once && (!is_system || config->delegates_cpu);
+    char stopper[SYSTEMD_UNIT_SIZE];
     struct systemd_call call;
+    snprintf(stopper, sizeof(stopper), "ferry-stop-%s-%d.service", config->name, (int)config->pid);
     *scope = (struct systemd_scope){.pid = config->pid};
     snprintf(scope->unit, sizeof(scope->unit), "ferry-%s-%s-%d.scope", config->kind, config->name,
              (int)config->pid);
     systemd_call_begin(&call, "StartTransientUnit ssa(sv)a(sa(sv))");
     systemd_call_add(&call, " %s fail %d", scope->unit,
-                     4 + config->stops_at_once + (config->cpu_weight ? 1 : 0) +
+                     4 + has_stopper + config->stops_at_once + (config->cpu_weight ? 1 : 0) +
                          (is_system ? 3 : 0));
     systemd_call_add(&call, " PIDs au 1 %d CollectMode s inactive-or-failed TasksMax t %ju",
                      (int)config->pid, (uintmax_t)UINT64_MAX);
@@ -103,7 +125,11 @@ int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scop
     if (is_system)
         systemd_call_add(&call, " Slice s machine.slice Before as 1 ferry-machines.service"
                                 " After as 2 network.target remote-fs.target");
-    systemd_call_add(&call, " 0");
+    if (has_stopper)
+        systemd_call_add(&call, " Wants as 1 %s", stopper);
+    systemd_call_add(&call, " %d", has_stopper); // the number of further units
+    if (has_stopper)
+        systemd_call_add_stopper(&call, stopper, scope, is_system);
     scope->errors = memfd_create("errors", MFD_CLOEXEC);
     if (scope->errors < 0)
         return error_set_errno(err, errno, "starting busctl");

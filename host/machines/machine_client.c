@@ -13,6 +13,7 @@
 #include "host/machines/machine_scope.h"
 #include "host/machines/run_record.h"
 #include "vmm/recorded_process.h"
+#include "vmm/sched/cpu_cgroup.h"
 
 static bool machine_client_describe_migration(const json_t *end, const char *name,
                                               struct error *note)
@@ -161,7 +162,8 @@ bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name
     return machine_client_describe_migration(end, name, note);
 }
 
-// `changed` is the machine's answer to a change of its settings.
+// `changed` is the machine's answer to a change of its settings. A machine that has started without
+// any has no control groups of its own, but its scope competes with the other scopes all the same.
 static int machine_client_update_scope(struct control_client *client, const json_t *changed,
                                        struct error *err)
 {
@@ -172,9 +174,8 @@ static int machine_client_update_scope(struct control_client *client, const json
         r = control_client_call(client, "stats", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &stats, err);
     if (r)
         return r;
-    const char *backend = json_field_text(json_object_get(stats, "cpu"), "backend");
     const size_t vcpus = json_array_size(json_object_get(stats, "vcpus"));
-    if (strncmp(backend, "cgroup", strlen("cgroup")) != 0 || vcpus > CPU_SETTINGS_VCPUS)
+    if (!cpu_cgroup_is_wanted(&settings) || vcpus > CPU_SETTINGS_VCPUS)
         return 0;
     return machine_scope_update_weight(control_client_peer_pid(client), &settings, (unsigned)vcpus,
                                        err);

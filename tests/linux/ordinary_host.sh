@@ -83,6 +83,32 @@ before_reboot() {
 
 runs() { ferry ps | grep "^$1 *running"; }
 
+has_logged() { runuser -u "$1" -- ferry logs "$2" | grep "$3"; } # USER MACHINE TEXT
+
+# systemd can neither list the control groups of single vCPUs, nor signal KVM's kernel thread as a user.
+check_scopes_stop() {
+    require "a machine with a weight for one vCPU" ferry run $idle --name uneven -d --cpu-weight 0=500
+    for name in late uneven; do
+        await has_logged root $name "power ready"
+        check "systemd stops the scope of $name" systemctl stop "$(basename "$(scope_of $name)")"
+        check "whose guest shuts down" await has_logged root $name "power presses=1"
+    done
+    has_no_stopper() { [ -z "$(systemctl list-units --all --no-legend 'ferry-stop-uneven-*')" ]; }
+    check "no unit of that machine stays" await has_no_stopper
+    loginctl enable-linger anna
+    require "a user who lingers starts a machine" login anna "ferry run $idle --name hers -d"
+    await has_logged anna hers "power ready"
+    local pid
+    pid=$(runuser -u anna -- ferry ps --format json | jq '.[0].pid')
+    kill -STOP "$pid" # her guest is slow
+    check "her service manager stops, as at a reboot" systemctl stop --no-block "user@$(id -u anna)"
+    sleep 10
+    require "which waits for the machine" kill -CONT "$pid"
+    check "until her guest has shut down" await has_logged anna hers "power presses=1"
+    has_stopped() { [ "$(systemctl is-active "user@$(id -u anna)")" = inactive ]; }
+    check "and then ends" await has_stopped
+}
+
 after_reboot() {
     for user in root anna; do
         invariant "the last write of $user's guest is on its qcow2 disk" in_qcow2 $user "last words"
@@ -96,10 +122,9 @@ after_reboot() {
     check "it starts when its storage has come" await runs late
     says "what it has started for its network has scopes of its own" 0 "*ferry-dns-lan-*ferry-firewall-*" \
         systemctl list-units 'ferry-*.scope'
-    has_logged() { ferry logs late | grep "$1"; }
-    await has_logged "power ready"
-    check "systemd stops a machine's scope" systemctl stop "$(basename "$(scope_of late)")"
-    check "whose guest shuts down" await has_logged "power presses=1"
+    check "a machine without a weight gets one" ferry cpu late --cpu-weight 400
+    says "and so does its scope" 0 400 cat "/sys/fs/cgroup$(scope_of late)/cpu.weight"
+    check_scopes_stop
     says "no unit has failed" 0 "" systemctl --failed --no-legend
     passing || journalctl --boot -1 --lines 60 --no-pager | sed 's/^/# /'
 }
