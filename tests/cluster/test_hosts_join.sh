@@ -197,8 +197,8 @@ left_two() { [ "$(on 1 cluster hosts --format json | jq -c '[.[].name]')" = '["h
 check "the others don't know it any more" await left_two
 ferryd_kill 3
 : >"$work/log3"
-mkdir -p "$work/data3/history" "$work/data3/history-copies" "$work/data3/lost+found"
-touch "$work/data3/history/host" "$work/data3/history-copies/machine"
+mkdir -p "$work/data3/history" "$work/data3/lost+found"
+touch "$work/data3/history/host"
 own_files="backup.tmp db.img history/notes lost+found/found snap-shot tls/web.key wal-nut"
 (cd "$work/data3" && touch $own_files)
 rm "$work/data3/tls/ca.pem" # as after a cluster with --insecure, which must not decide about the next one

@@ -45,7 +45,9 @@ await hosts_alive 2
 
 # ---- the whole cluster stops ----
 
-await console_says 2 "$db" "power ready"
+# Until the new process has started, the log is that of the guest which was shut down above.
+db_awaits_the_button() { ! console_says 2 "$db" "presses=" && console_says 2 "$db" "power ready"; }
+await db_awaits_the_button
 await grep -q "new incarnation [2-9]" "$work/log1" # until then, h1 would count as booted after the stop
 await both_run
 places() { echo "$(machine_field web host) $(machine_field db host)"; }
