@@ -62,6 +62,7 @@ def members():
     """Lies in each member of a description."""
     source = open("vmm/config/machine_config_json.c").read()
     names = set(re.findall(r'^    \{"(\w+)", CONFIG_', source, re.M)) | {"image", "unknown"}
+    names |= set(re.findall(r"^    SETTING\(.*, +(\w+), +(?:true|false),", open("vmm/config/builtin_devices.h").read(), re.M))
     assert {"nets", "disks", "kernel"} | OF_GUEST <= names
     before, refusals = protected(), 0
     for name in sorted(names):
