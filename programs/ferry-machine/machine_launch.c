@@ -232,6 +232,7 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     if (!r && request->offline && config.temporary)
         r = error_set(err, EINVAL,
                       "'%s' is removed when it ends (--rm), so it can't migrate offline", name);
+    cpu_settings_note_removed_backend(&config.cpu_time);
     int status = r ? STATUS_FAILED : machine_launch_with_command(&config, request, err);
     machine_config_free(&config);
     return status;

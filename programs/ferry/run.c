@@ -93,6 +93,7 @@ static int read_config(void *values, const char *path, struct error *err)
     int r = run_describe_options(&o->config, &before, err);
     if (!r)
         r = machine_config_from_file(&o->config, path, ORIGIN_USER, err);
+    cpu_settings_note_removed_backend(&o->config.cpu_time);
     if (!r)
         r = run_check_overridden(&before, &o->config, err);
     o->file_cards = o->config.net_count;

@@ -369,11 +369,19 @@ static int vcpus_from_json(struct cpu_settings *settings, const json_t *object, 
     return 0;
 }
 
+void cpu_settings_note_removed_backend(const struct cpu_settings *settings)
+{
+    if (settings->names_removed_backend)
+        fputs("note: the CPU backend 'sched' no longer exists: the default, 'auto', replaces it\n",
+              stderr);
+}
+
 static int backend_from_json(struct cpu_settings *settings, const json_t *value, struct error *err)
 {
     const char *text = json_string_value(value);
-    // No warning: commands also read the descriptions of other machines, and of old snapshots.
-    if (text && strcmp(text, "sched") == 0)
+    // The note comes later: commands also read the descriptions of other machines and of snapshots.
+    settings->names_removed_backend = text && strcmp(text, "sched") == 0;
+    if (settings->names_removed_backend)
         text = cpu_backend_names[CPU_BACKEND_AUTO];
     for (int i = 0; text && cpu_backend_names[i]; i++) {
         if (strcmp(text, cpu_backend_names[i]) != 0)

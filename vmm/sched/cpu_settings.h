@@ -31,11 +31,14 @@ struct cpu_setting {
 
 struct cpu_settings {
     enum cpu_backend backend;
+    bool names_removed_backend; // the JSON had "sched", which counts as CPU_BACKEND_AUTO
     bool core_group;            // its vCPUs share a core with no other process
     struct cpu_setting machine; // its cap is for all vCPUs together, the rest for each
     struct cpu_setting vcpu[CPU_SETTINGS_VCPUS];
 };
 
+// Prints a note to standard error if the settings were read with a backend that no longer exists.
+void cpu_settings_note_removed_backend(const struct cpu_settings *settings);
 // Whether any setting needs control of CPU time.
 bool cpu_settings_any(const struct cpu_settings *settings);
 bool cpu_settings_are_default(const struct cpu_settings *settings);

@@ -36,9 +36,9 @@ int cpu_option_add_whole(void *member, const char *key, const char *text, struct
     struct cpu_settings scratch = {0};
     if (!*changes)
         *changes = json_object();
-    if (strcmp(key, "backend") == 0 && strcmp(text, "sched") == 0)
-        fputs("note: the CPU backend 'sched' no longer exists: the default, 'auto', replaces it\n",
-              stderr);
     json_object_set_new(*changes, key, json_string(text));
-    return cpu_settings_from_json(&scratch, *changes, err);
+    const int r = cpu_settings_from_json(&scratch, *changes, err);
+    if (strcmp(key, "backend") == 0)
+        cpu_settings_note_removed_backend(&scratch);
+    return r;
 }
