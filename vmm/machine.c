@@ -73,10 +73,10 @@ void machine_end(struct machine *m, enum machine_stop_reason reason)
 }
 
 // The process may have the only copy of a disk. The machine then stays paused, until a user saves
-// that disk or gives it up. A cluster has no state for such a machine.
+// that disk or gives it up.
 static void machine_end_by_guest(struct machine *m, enum machine_stop_reason reason)
 {
-    const struct disk_config *deleted = m->managed ? NULL : machine_disks_find_deleted(m);
+    const struct disk_config *deleted = machine_disks_find_deleted(m);
     if (!deleted) {
         machine_end(m, reason);
         return;

@@ -68,7 +68,15 @@ static void agent_sort_slots(struct agent_driver *driver)
 
 // ---- actions ----
 
-static void agent_shut_down(struct agent_driver *driver, struct agent_slot *slot)
+// A machine that was deleted gives its disks up, and a process of an earlier epoch must end.
+static bool agent_may_keep_disks(const struct agent_slot *slot, const struct machine_entry *entry)
+{
+    return entry && entry->machine.mod && !entry->tombstone.mod &&
+           entry->owner.epoch == slot->report.view.epoch;
+}
+
+static void agent_shut_down(struct agent_driver *driver, struct agent_slot *slot,
+                            const struct machine_entry *entry)
 {
     struct error err = {0};
     uint64_t now = clock_boottime_ns();
@@ -82,8 +90,11 @@ static void agent_shut_down(struct agent_driver *driver, struct agent_slot *slot
         if (local_press_power(&driver->local, slot->uuid, &err))
             log_debug("machine %s: power button: %s", slot->uuid, err.message);
     }
-    if (now - slot->asked_to_end > driver->options->stop_timeout_ns &&
-        local_kill(&driver->local, slot->uuid, &err))
+    if (now - slot->asked_to_end <= driver->options->stop_timeout_ns)
+        return;
+    const int r = agent_may_keep_disks(slot, entry) ? local_finish(&driver->local, slot->uuid, &err)
+                                                    : local_kill(&driver->local, slot->uuid, &err);
+    if (r)
         log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
 }
 
@@ -317,7 +328,7 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
                               action == AGENT_LIFT ? LEASE_UNBOUNDED : self->deadline);
         break;
     case AGENT_SHUT_DOWN:
-        agent_shut_down(driver, slot);
+        agent_shut_down(driver, slot, entry);
         break;
     case AGENT_SPAWN_INCOMING:
         agent_receive(driver, slot, entry, self);

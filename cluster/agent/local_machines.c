@@ -268,6 +268,9 @@ static void take_query(const json_t *query, struct local_report *report)
         snprintf(
             report->reason, sizeof(report->reason),
             "its disk is incomplete: run ferryd 0.3.0 on this host until the image has arrived");
+    if (json_is_true(json_object_get(query, "guest_has_ended")))
+        snprintf(report->reason, sizeof(report->reason),
+                 "it keeps the only copy of a deleted disk: use `ferry backup`, then `ferry kill`");
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(lease, "stopped_ns"));
@@ -705,6 +708,12 @@ int local_press_power(struct local_machines *machines, const char *uuid, struct 
 {
     runtime_dir_note_stop_request(&machines->dir, uuid);
     return local_call(machines, uuid, "power-button", NULL, CALL_TIMEOUT_MS, NULL, err);
+}
+
+int local_finish(struct local_machines *machines, const char *uuid, struct error *err)
+{
+    return local_call(machines, uuid, "kill", json_pack("{s:b}", "keep_deleted_disks", true),
+                      KILL_TIMEOUT_MS, NULL, err);
 }
 
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err)

@@ -123,5 +123,7 @@ int local_change_deadline(struct local_machines *machines, const char *uuid, uin
                           uint64_t revision, uint64_t deadline_ns, struct error *err);
 int local_press_power(struct local_machines *machines, const char *uuid, struct error *err);
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err);
+// Like local_kill(), but a machine that has the only copy of a deleted disk is paused instead.
+int local_finish(struct local_machines *machines, const char *uuid, struct error *err);
 // Removes the files of a machine that has ended for good.
 void local_forget(struct local_machines *machines, const char *uuid);

@@ -70,10 +70,17 @@ require "a machine has a disk" create only --disk data:only.img,format=raw
 rm "$work/pool/only.img"
 says "after its deletion, a stop is refused" 1 "*'only' runs on*only copy of disk0*ferry backup only*" on 2 stop only
 says "and so is a restart" 1 "*'only' runs on*only copy of disk0*" on 1 restart only
+require "the API accepts a stop" quiet on 1 api vm.stop name=only
+keeps_its_disk() { on 1 vm show "$1" | grep -q "only copy of a deleted disk"; }
+check "but the machine keeps the disk, and says so" await keeps_its_disk only
 echo secret >"$work/password"
 says "a backup gets the data" 0 "*is complete*" on 2 backup only --to "$work/backups" --password-file "$work/password"
 says "a kill says what is lost" 0 "*data is lost*disk0*" on 2 kill only
 delete only
+head -c 1M /dev/urandom >"$work/pool/unwanted.img"
+require "another machine has a disk" create unwanted --disk data:unwanted.img,format=raw
+rm "$work/pool/unwanted.img"
+check "the machine's deletion gives its deleted disk up" quiet on 1 vm delete unwanted --wait
 
 # ---- the pool is full ----
 in_host1() { nsenter --target "$(cat "$work/init1")" --mount "$@"; }

@@ -329,7 +329,10 @@ static void control_kill_machine(void *opaque, struct control_request *request, 
     struct control *control = opaque;
     struct error none = {0};
     control->asked_to_end = true;
-    machine_kill(control->machine);
+    if (json_is_true(json_object_get(params, "keep_deleted_disks")))
+        machine_finish(control->machine);
+    else
+        machine_kill(control->machine);
     answer_state(control, request, 0, &none);
 }
 
