@@ -19,7 +19,6 @@ host/backups/backup_restore.c
 host/machines/incoming_files.c
 host/machines/peer_request.c
 host/machines/running_machine.c
-host/machines/ssh_server.c
 programs/ferry-machine/machine_launch.c
 vmm/config/claimed_settings.c
 vmm/config/machine_offer.c

@@ -299,8 +299,8 @@ static const struct {
     {1, "cpu.cfs_period_us", NULL, -ENOENT, "the machine's control group"},
     {2, "cpu.weight", NULL, -ENOTSUP, "other processes"}, // the group has no cpu controller
     {2, "cgroup.procs", "/dev/full", -ENOSPC, "preparing the control group"},
-    {2, "vcpu1/cgroup.type", NULL, -ENOENT, "preparing the control group"},
-    {2, "cgroup.subtree_control", "/dev/full", -ENOSPC, "preparing the control group"},
+    {2, "vcpu1/cgroup.type", NULL, -ENOENT, "control groups of the vCPUs"},
+    {2, "cgroup.subtree_control", "/dev/full", -ENOSPC, "control groups of the vCPUs"},
     {2, "vcpu0/cpu.max", "/dev/full", -ENOSPC, "control group of vCPU 0"},
     {2, "vcpu0/cgroup.threads", "/dev/full", -ENOSPC, "control group of vCPU 0"},
     {2, "vcpu1/cpuset.cpus", NULL, -ENOENT, "control group of vCPU 1"},
@@ -316,6 +316,7 @@ START_TEST(groups_whose_files_refuse)
     char file[128];
     pid_t tids[2] = {(pid_t)syscall(SYS_gettid), (pid_t)syscall(SYS_gettid)};
     say(&settings, "cap", "50%");
+    say(&settings, "weight", "0=200"); // so version 2 needs the groups of the vCPUs, too
     make_group(place);
     make_group(path_of("ferry-%d", getpid()));
     make_group(path_of("ferry-%d/vcpu0", getpid()));
