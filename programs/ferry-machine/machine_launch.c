@@ -186,7 +186,8 @@ int machine_launch_with_command(struct machine_config *config, struct start_requ
                                 struct error *err)
 {
     struct saved_command command;
-    if (request->no_command || request->offline || request->command)
+    // With `awaits_client`, the caller runs a command itself, as `ferry run` does in a cached boot.
+    if (request->no_command || request->offline || request->command || request->awaits_client)
         return machine_launch(config, request, err);
     int r = saved_command_read_for(request->runtime_dir, config, &command, err);
     if (r && request->snapshot) { // the memory is worth more than the command
