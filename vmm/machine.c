@@ -811,10 +811,12 @@ void machine_kill(struct machine *m)
 
 void machine_finish(struct machine *m)
 {
-    if (m->frozen || (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED))
-        machine_kill(m);
-    else if (!m->guest_has_ended)
+    if (m->guest_has_ended)
+        return;
+    if (!m->frozen && (m->state == MACHINE_RUNNING || m->state == MACHINE_PAUSED))
         machine_end_by_guest(m, MACHINE_STOP_KILLED);
+    else if (!m->managed || !machine_disks_find_deleted(m)) // otherwise, ferryd asks again
+        machine_kill(m);
 }
 
 void machine_fail(struct machine *m)
