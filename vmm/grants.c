@@ -380,6 +380,9 @@ static const struct net_config *grants_choose_user_net(const struct offered_card
 {
     static const struct net_config plain = {.kind = NET_USER, .queues = 1};
     const struct net_config *net = recorded && recorded->kind == NET_USER ? recorded : &plain;
+    const char *allow = offered->allow.unchecked;
+    if (allow && *allow && !port_forwards_cover(allow, net->allow)) // the record allows more
+        return NULL;
     return reaches_the_usual(net) &&
                    port_forwards_cover(net->forwards, offered->forwards.unchecked) &&
                    port_forwards_cover(net->allow, offered->allow.unchecked)
@@ -436,6 +439,14 @@ static int apply_net(const struct grants *grants, const struct offered_card *off
         .listens = offered->listens,
         .interface = offered->kind == NET_SOCKET ? path : offered->interface.unchecked};
     const struct net_config *granted = machine_config_find_net(&grants->devices, net->number);
+    // An option that only changes a card's ports must not let the guest reach more than before.
+    if (granted && !grants->config && granted->kind == NET_USER && !granted->allow &&
+        offered->allow.unchecked && *offered->allow.unchecked)
+        return error_set(err, EACCES,
+                         "the machine's net%u has allow rules, and --net net%u=user has none. Name "
+                         "them there, as in ,allow=none, or lift them with "
+                         ",allow=internet,allow=private",
+                         net->number, net->number);
     if (!granted && offered->kind == NET_SOCKET &&
         is_allowed(grants, offered->interface.unchecked, true, path))
         granted = &allowed;

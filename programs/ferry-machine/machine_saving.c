@@ -104,6 +104,19 @@ static int machine_saving_write_incoming(const struct machine_saving *saving, st
                            : saved_machine_write(request->runtime_dir, &next, err);
 }
 
+// Whether a card has allow rules that its old description would lift or change at the next start.
+static bool machine_saving_has_new_rules(const struct machine_config *old,
+                                         const struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->net_count; i++) {
+        const struct net_config *card = &config->nets[i];
+        const struct net_config *before = machine_config_find_net(old, card->number);
+        if (card->allow && before && strcmp(card->allow, before->allow ?: "") != 0)
+            return true;
+    }
+    return false;
+}
+
 // Saves a machine that was here before. If it comes back with its disks, its old copy stays as it
 // is until the machine runs.
 static int save_return(struct machine_saving *saving, const struct machine_config *old,
@@ -123,8 +136,8 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     if (saving->is_next)
         return machine_saving_write_incoming(saving, err);
     // A migration over SSH carries along the changes that were made on the other host.
-    bool is_same =
-        !saving->request->requested && !incoming_files->login && !saving->request->offline;
+    bool is_same = !saving->request->requested && !incoming_files->login &&
+                   !saving->request->offline && !machine_saving_has_new_rules(old, saving->config);
     return r || is_same ? r : machine_saving_write_incoming(saving, err);
 }
 

@@ -147,6 +147,7 @@ static const struct {
     {NULL, USER(PORT), NAMED(PORT)},
     {"user,allow=internet", PLAIN_USER, USER("'allow': ['internet']")},
     {NULL, USER("'allow': ['internet']"), PLAIN_USER},
+    {NULL, USER("'allow': ['internet']"), USER("'allow': ['internet', 'private']")},
     {NULL, USER("'allow': ['host']"), USER("'allow': ['host']")},
 };
 

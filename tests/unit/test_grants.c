@@ -226,6 +226,19 @@ START_TEST(only_an_option_publishes_ports)
 }
 END_TEST
 
+START_TEST(an_option_for_ports_lifts_no_rule)
+{
+    describe("{" MACHINE ", \"nets\": [{\"kind\": \"user\", \"allow\": [\"none\"]}]}");
+    ck_assert_int_eq(grants_add_net(&options, "net0=user,tcp=8443:443", &err), 0);
+    refused("net0 has allow rules");
+    grants_free(&options);
+    ck_assert_int_eq(grants_init(&options), 0);
+    ck_assert_int_eq(grants_add_net(&options, "net0=user,tcp=8443:443,allow=internet", &err), 0);
+    ck_assert_int_eq(apply(), 0);
+    ck_assert_str_eq(config.nets[0].allow, "internet");
+}
+END_TEST
+
 START_TEST(the_gate_checks_each_value)
 {
     static const char *const invalid[] = {"[]",
@@ -297,6 +310,7 @@ int main(void)
     tcase_add_test(tests, an_allowed_directory_is_not_left);
     tcase_add_test(tests, allowed_networks);
     tcase_add_test(tests, only_an_option_publishes_ports);
+    tcase_add_test(tests, an_option_for_ports_lifts_no_rule);
     tcase_add_test(tests, the_gate_checks_each_value);
     tcase_add_test(tests, allowed_named_networks);
     tcase_add_test(tests, a_description_of_this_side_decides);

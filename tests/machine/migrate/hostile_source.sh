@@ -61,6 +61,9 @@ says "nor does a snapshot" 1 "*--net net0=user,tcp=4443*" at b ferry restore "$w
 admit b --net net0=user,tcp=4444,iops=5
 says "the user learns what stays behind" 0 "*restart policy, CPU time, I/O limits*" move a ports
 says "the target's options decide" 0 "- - tcp=4444 5" described b ports "$host_part"
+admit a --net net0=user,tcp=4443,allow=none
+check "a machine returns with a new rule" move b ports
+says "which also counts for its next start" 0 none jq -r '.nets[0].allow[]' "$work/a/.machines/ports/description.json"
 check "the snapshot is restored" at b ferry restore "$work/state" second -d --net net0=user
 says "without its settings" 0 "- - - -" described b second "$host_part"
 at a ferry snapshot taken "$work/state" >/dev/null
