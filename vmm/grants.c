@@ -12,6 +12,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/net/net_reach.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/config/card_changes.h"
@@ -54,9 +55,22 @@ int grants_add_disk(void *to, const char *text, struct error *err)
     return r;
 }
 
+// An option replaces a card of --config. The card keeps its allow rules if the option has none.
 int grants_add_net(void *to, const char *text, struct error *err)
 {
-    return machine_config_set_net(&((struct grants *)to)->devices, text, err);
+    struct machine_config *devices = &((struct grants *)to)->devices;
+    auto_free char *allow = NULL;
+    unsigned number;
+    if (!take_id(text, "net", &number, err))
+        return -EINVAL;
+    struct net_config *card = machine_config_find_net(devices, number);
+    int r = card ? machine_config_set_text(&allow, card->allow, err) : 0;
+    if (r == 0)
+        r = machine_config_set_net(devices, text, err);
+    card = r ? NULL : machine_config_find_net(devices, number);
+    if (card && card->kind == NET_USER && !card->allow)
+        r = machine_config_set_text(&card->allow, allow, err);
+    return r;
 }
 
 static int set_path(char **member, const char *path, struct error *err)
