@@ -526,8 +526,8 @@ static enum agent_action step_started(struct step *s)
     if (s->machine->to_start == s->owner->epoch && s->machine->to_continue == s->local->epoch)
         return AGENT_CONTINUE;
     // A process that keeps a deleted disk needs its lease for a backup. Its guest stays paused.
-    const bool keeps_disk = strstr(s->local->failure, "only copy of a deleted disk");
-    if ((!agent_should_run(s->entry) && !keeps_disk) || !memory_is_current(s) || s->owner->offline)
+    const bool is_needed = agent_should_run(s->entry) || s->local->keeps_deleted_disk;
+    if (!is_needed || !memory_is_current(s) || s->owner->offline)
         return AGENT_DESTROY;
     return commit_start(s, s->local->epoch);
 }

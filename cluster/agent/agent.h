@@ -72,6 +72,7 @@ struct local_view {
     uint64_t stopped_at;
     uint64_t disk_mib;                // with `ran`: size of its writable disks
     char disks[DISK_SIZES_SIZE];      // size of each disk; "" for an older process
+    bool keeps_deleted_disk;          // its guest has ended, and it has the only copy of a disk
     bool writes_disks;                // with `ran`: it has claimed writable disks
     struct recorded_disks identities; // identities of the claimed disks
     // See deadline.h.

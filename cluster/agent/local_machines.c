@@ -268,7 +268,8 @@ static void take_query(const json_t *query, struct local_report *report)
         snprintf(
             report->reason, sizeof(report->reason),
             "its disk is incomplete: run ferryd 0.3.0 on this host until the image has arrived");
-    if (json_is_true(json_object_get(query, "guest_has_ended"))) // step_started() reads this text
+    report->view.keeps_deleted_disk = json_is_true(json_object_get(query, "guest_has_ended"));
+    if (report->view.keeps_deleted_disk)
         snprintf(report->reason, sizeof(report->reason),
                  "it keeps the only copy of a deleted disk: use `ferry backup`, then `ferry kill`");
     report->view.epoch = (uint64_t)json_integer_value(epoch);

@@ -17,6 +17,7 @@ require "the API stops it after its disk was replaced" quiet on 1 api vm.stop na
 process_is() { [ "$(process_field "$uuid" 1 state)" = "$1" ]; }
 require "it stays paused" await process_is paused
 pid=$(process_field "$uuid" 1 pid)
+says "an export doesn't take the other file for its disk" 1 "*ferry backup only*" on 1 disk export only/disk0 "$work/export"
 
 sleep 3 # from its stop timeout on, ferryd asks the machine to end several times a second
 takes_snapshots() { for i in 1 2 3 4 5 6 7 8; do quiet on 1 snapshot only "s$i" || return; done; }

@@ -78,6 +78,9 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
     bool in_cluster = is_name && o->common.in_cluster;
     if (o->snapshot && !in_cluster && !(is_name && name_is_valid(machine)))
         return options_usage_error(command, "with --snapshot, name the disk like web/disk0");
+    // The file at the path of a deleted disk isn't that disk.
+    if (in_cluster && !o->snapshot && vm_refuse_deleted_disks(&o->common, machine, err))
+        return -err->code;
     int r = 1;
     if (in_cluster)
         r = vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err);
