@@ -19,5 +19,5 @@ bool network_forwarding_compare(const struct network *network, const struct host
 // Turns forwarding on where it is needed. If no network needs it, undoes what ferry has changed.
 // Returns 0, or -errno with a message.
 int network_forwarding_apply(struct error *err);
-// Whether the interface forwards packets, and somebody else than ferry has turned that on.
+// Whether the interface forwards packets, and ferry has not turned that on itself.
 bool network_forwarding_is_users(const char *interface);

@@ -110,7 +110,7 @@ static int config_read_disk(struct machine_config *config, json_t *value, struct
             r = read_disk_key(&disk, key, member, err);
     }
     if (disk.base && !json_object_get(value, "format"))
-        disk.is_raw = false; // nobody has vouched for the base, so a new overlay examines it
+        disk.is_raw = false; // the base has no format=raw, so a new overlay examines it
     if (!r && !disk.path)
         r = error_set(err, EINVAL, "no path given");
     if (r) {
