@@ -9,9 +9,20 @@
 enum { PART_LIMIT = 256 << 10, DEPTH_LIMIT = 4, ID_SIZE = 32 };
 
 // The members of a vCPU or a device that hold only counters. Steal time is part of a vCPU's state.
-static const char *const counter_keys[] = {
-    "exits_total", "exits",     "cpu_ns",    "run_delay_ns", "queues",     "latency", "errors",
-    "drops",       "throttled", "kvm_exits", "page_faults",  "migrations", NULL};
+static const char *const counter_keys[] = {"exits_total",
+                                           "exits",
+                                           "cpu_ns",
+                                           "run_delay_ns",
+                                           "queues",
+                                           "latency",
+                                           "errors",
+                                           "drops",
+                                           "throttled",
+                                           "kvm_exits",
+                                           "page_faults",
+                                           "migrations",
+                                           "storage_read_bytes",
+                                           NULL};
 
 // Returns a new reference to the sum of two numbers, or of objects or arrays of numbers. `own` may
 // be NULL, and is changed. `earlier` may be hostile.

@@ -55,6 +55,7 @@ static json_t *process_stats(const struct machine *m)
     machine_stats_set_integer(process, "cpu_ns", clock_read_ns(CLOCK_PROCESS_CPUTIME_ID));
     machine_stats_set_integer(process, "page_faults",
                               (uint64_t)(usage.ru_minflt + usage.ru_majflt));
+    machine_stats_set_integer(process, "storage_read_bytes", (uint64_t)usage.ru_inblock * 512);
     machine_stats_set_integer(process, "migrations", m->earlier_counters != NULL);
     return process;
 }

@@ -142,6 +142,9 @@ int guest_command_start(struct guest_client *client, const struct guest_command 
     request_write_list(&body, command->arguments);
     request_write_list(&body, command->environment);
     byte_writer_u8(&body, command->is_detached);
+    byte_writer_u8(&body, command->is_measured);
+    for (int i = 0; i < 2 && command->is_measured; i++)
+        byte_writer_u32(&body, command->held_bytes[i]);
     return request_begin(client, GUEST_MESSAGE_RUN, &body, -1, session, err);
 }
 
@@ -153,5 +156,12 @@ int guest_exit_read(struct guest_channel *session, struct guest_exit *end, struc
     end->user_ns = byte_reader_u64(body);
     end->system_ns = byte_reader_u64(body);
     end->max_rss_bytes = byte_reader_u64(body);
+    if (byte_reader_left(body)) {
+        end->signal = byte_reader_u8(body);
+        for (int i = 0; i < 2; i++)
+            end->is_cut[i] = byte_reader_u8(body);
+        if (!byte_reader_string(body, end->leftovers, sizeof(end->leftovers)))
+            return guest_message_refuse(err);
+    }
     return body->failed ? guest_message_refuse(err) : 0;
 }

@@ -40,6 +40,10 @@ struct guest_command {
     bool has_input, has_terminal;
     bool is_detached; // GUEST_MESSAGE_EXIT comes as soon as the command runs
     uint16_t rows, columns;
+    // The guest sends the output only after the command's end, and names the processes that are
+    // left. It holds the last `held_bytes` of standard output and standard error.
+    bool is_measured;
+    uint32_t held_bytes[2];
 };
 // Starts a command. The caller exchanges the further messages on *session.
 int guest_command_start(struct guest_client *client, const struct guest_command *command,
@@ -49,6 +53,10 @@ int guest_command_start(struct guest_client *client, const struct guest_command 
 struct guest_exit {
     int status; // 0 to 255, as in a shell
     uint64_t elapsed_ns, user_ns, system_ns, max_rss_bytes;
+    int signal; // that has ended the command; 0: none, or the program of 0.3.0 doesn't say
+    // Of a measured command:
+    bool is_cut[2];                       // the stream had more than its `held_bytes`
+    char leftovers[GUEST_LEFTOVERS_SIZE]; // the names of the processes that it has left behind
 };
 // Decodes GUEST_MESSAGE_EXIT.
 int guest_exit_read(struct guest_channel *session, struct guest_exit *end, struct error *err);

@@ -5,12 +5,14 @@
 #include <pty.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/signalfd.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "programs/ferry-guest/measured_command.h"
 #include "programs/ferry-guest/requests.h"
 
 enum { PIPE_LIMIT = 1 << 20 };       // the most that a pipe or a terminal holds
@@ -30,6 +32,8 @@ struct command {
     uint8_t input[GUEST_CHUNK_SIZE];
     size_t input_start, input_end;
     uint64_t output_bytes;
+    bool is_measured;
+    struct held_output held[3]; // with `is_measured`, for the two output streams
 };
 
 // ---- the start ----
@@ -64,6 +68,13 @@ static int command_read_request(struct command *c, struct error *err)
     c->arguments = command_read_list(body);
     char **environment = command_read_list(body);
     c->is_detached = byte_reader_left(body) && byte_reader_u8(body);
+    c->is_measured = byte_reader_left(body) && byte_reader_u8(body);
+    for (int i = STDOUT_FILENO; i <= STDERR_FILENO && c->is_measured; i++) {
+        c->held[i].size = byte_reader_u32(body);
+        c->held[i].ring = c->held[i].size ? malloc(c->held[i].size) : NULL;
+        if (c->held[i].size && !c->held[i].ring)
+            return error_set(err, ENOMEM, "there is no memory for the command's output");
+    }
     if (!has_directory || body->failed || !c->arguments || !*c->arguments || !environment)
         return guest_message_refuse(err);
     if (c->has_terminal)
@@ -80,6 +91,13 @@ static bool command_open_streams(struct command *c)
         return false;
     for (int i = 0; i < 3; i++) {
         int ends[2];
+        if (i != STDIN_FILENO && c->is_measured && !c->held[i].size) {
+            c->ours[i] = -1;
+            c->theirs[i] = open("/dev/null", O_WRONLY | O_CLOEXEC);
+            if (c->theirs[i] < 0)
+                return false;
+            continue;
+        }
         if (!c->has_terminal && pipe2(ends, O_CLOEXEC) != 0)
             return false;
         c->ours[i] = c->has_terminal ? fcntl(master, F_DUPFD_CLOEXEC, 3) : ends[i == 0];
@@ -126,6 +144,8 @@ static int command_start(struct command *c, struct error *err)
     c->child_signal = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK);
     if (c->child_signal < 0 || !command_open_streams(c) || pipe2(failure, O_CLOEXEC) != 0)
         return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
+    if (c->is_measured)
+        prctl(PR_SET_CHILD_SUBREAPER, 1);
     c->pid = fork();
     if (c->pid < 0)
         return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
@@ -190,22 +210,36 @@ static int command_pass_input(struct command *c, struct error *err)
     return guest_message_send(c->channel, GUEST_MESSAGE_INPUT_TAKEN, NULL, 0, err);
 }
 
-// Sends what the stream has, until at least `enough` bytes are sent.
+static uint8_t command_output_type(int stream)
+{
+    return stream == STDOUT_FILENO ? GUEST_MESSAGE_OUTPUT : GUEST_MESSAGE_ERROR_OUTPUT;
+}
+
+// Sends or holds what the stream has, until at least `enough` bytes are read.
 static int command_pass_output(struct command *c, int stream, ssize_t enough, struct error *err)
 {
-    const uint8_t type =
-        stream == STDOUT_FILENO ? GUEST_MESSAGE_OUTPUT : GUEST_MESSAGE_ERROR_OUTPUT;
     uint8_t chunk[GUEST_CHUNK_SIZE];
     int r = 0;
     for (ssize_t n = 1; !r && n > 0 && enough > 0 && c->ours[stream] >= 0; enough -= n) {
-        n = read(c->ours[stream], chunk, sizeof(chunk));
+        n = c->is_measured ? held_output_read(&c->held[stream], c->ours[stream])
+                           : read(c->ours[stream], chunk, sizeof(chunk));
         c->output_bytes += n > 0 ? (size_t)n : 0;
-        if (n > 0)
-            r = guest_message_send(c->channel, type, chunk, (size_t)n, err);
-        else if (n == 0 || errno != EAGAIN)
+        if (n > 0 && !c->is_measured)
+            r = guest_message_send(c->channel, command_output_type(stream), chunk, (size_t)n, err);
+        else if (n == 0 || (n < 0 && errno != EAGAIN))
             command_close_stream(c, stream);
     }
     return r;
+}
+
+// Returns whether the command has ended. Also collects the orphans of a measured command.
+static bool command_collect_children(const struct command *c, int *status, struct rusage *usage)
+{
+    pid_t child;
+    while ((child = wait4(-1, status, WNOHANG, usage)) > 0)
+        if (child == c->pid)
+            return true;
+    return false;
 }
 
 static int command_await_exit(struct command *c, int *status, struct rusage *usage,
@@ -221,7 +255,7 @@ static int command_await_exit(struct command *c, int *status, struct rusage *usa
                                {.fd = c->child_signal, .events = POLLIN}};
         poll(fds, sizeof(fds) / sizeof(fds[0]), -1);
         if (fds[4].revents && read(c->child_signal, &info, sizeof(info)) > 0 &&
-            wait4(c->pid, status, WNOHANG, usage) == c->pid)
+            command_collect_children(c, status, usage))
             return 0;
         for (int i = 0; i < 3 && !r; i++)
             if (fds[i].revents)
@@ -316,12 +350,21 @@ int request_run(struct guest_channel *channel, struct error *err)
     byte_writer_u64(&body, command_ns_of(usage.ru_utime));
     byte_writer_u64(&body, command_ns_of(usage.ru_stime));
     byte_writer_u64(&body, (uint64_t)usage.ru_maxrss * 1024);
+    char leftovers[GUEST_LEFTOVERS_SIZE] = "";
+    if (c.is_measured)
+        leftovers_list(leftovers);
     if (c.was_signalled)
         kill(-c.pid, SIGKILL);
     if (c.is_executed)
         command_release_terminal(&c);
     else
         r = command_finish_output(&c, err);
+    for (int i = STDOUT_FILENO; i <= STDERR_FILENO && !r; i++)
+        r = held_output_send(&c.held[i], channel, command_output_type(i), err);
     command_discard_output(&c);
+    byte_writer_u8(&body, WIFSIGNALED(status) ? WTERMSIG(status) : 0);
+    for (int i = STDOUT_FILENO; i <= STDERR_FILENO; i++)
+        byte_writer_u8(&body, c.held[i].total > c.held[i].size);
+    byte_writer_string(&body, leftovers);
     return r ? r : guest_message_send_writer(channel, GUEST_MESSAGE_EXIT, &body, err);
 }

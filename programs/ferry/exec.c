@@ -344,6 +344,11 @@ static int exec(const struct subcommand *command, void *values, struct error *er
     return status;
 }
 
+static const char *const measure_names[] = {[MEASURE_OFF] = "off",
+                                            [MEASURE_WITHOUT_OUTPUT] = "without-output",
+                                            [MEASURE_WITH_OUTPUT] = "with-output",
+                                            NULL};
+
 static const struct option_spec options[] = {
     FLAG_OPTION("detach", struct exec_options, command.is_detached,
                 "return when the command runs, and drop its output", .letter = 'd'),
@@ -361,6 +366,8 @@ static const struct option_spec options[] = {
                 .scope = OPTION_HERE),
     NUMBER_OPTION("started-fd", "N", struct exec_options, started_fd, NULL, .min = 3,
                   .max = INT_MAX),
+    CHOICE_OPTION("measure", "HOW", measure_names, struct exec_options, command.measure, NULL,
+                  .excludes = "tty"),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},

@@ -4,7 +4,9 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "host/machines/machine_client.h"
+#include "programs/ferry/guest/stop_signals.h"
 
 int command_report_open(struct command_report *report, const struct command_options *options,
                         const char *runtime_dir, const char *name, char *const *arguments,
@@ -50,6 +52,33 @@ static void *command_report_sampler_main(void *opaque)
     return NULL;
 }
 
+// An exit status doesn't tell this, because a command can exit with 124, too.
+static const char *command_report_outcome(struct guest_client *client, int result,
+                                          const struct guest_exit *end, const struct error *err)
+{
+    if (stop_signals_status())
+        return stop_signals_status() == STATUS_TIMEOUT ? "timeout" : "interrupted";
+    if (result)
+        return command_session_has_crashed(client, err) ? "crash" : "failure";
+    return end->signal ? "signal" : "exit";
+}
+
+static json_t *command_report_describe_exit(const struct guest_exit *end)
+{
+    return json_from_fields((const struct json_field[]){
+        {"exit_status", json_integer(end->status)},
+        {"signal", json_integer(end->signal)},
+        {"elapsed_s", json_real((double)end->elapsed_ns / 1e9)},
+        {"user_s", json_real((double)end->user_ns / 1e9)},
+        {"system_s", json_real((double)end->system_ns / 1e9)},
+        {"max_rss_bytes", json_integer((json_int_t)end->max_rss_bytes)},
+        {"stdout_is_cut", json_boolean(end->is_cut[0])},
+        {"stderr_is_cut", json_boolean(end->is_cut[1])},
+        {"left_running", json_string(end->leftovers) ?: json_string("?")},
+        {0},
+    });
+}
+
 int command_report_run(struct command_report *report, struct guest_client *client,
                        const struct command_options *options, char *const *arguments,
                        struct guest_exit *end, struct error *err)
@@ -68,12 +97,10 @@ int command_report_run(struct command_report *report, struct guest_client *clien
     r = command_session_run(client, options, arguments, end, err);
     sleeping_thread_stop(&report->sampler);
     report->is_complete = command_report_sample(report);
+    run_report_set(&report->file, "outcome",
+                   json_string(command_report_outcome(client, r, end, err)));
     if (!r)
-        run_report_set(&report->file, "guest",
-                       json_pack("{s:f, s:f, s:f, s:I}", "elapsed_s", (double)end->elapsed_ns / 1e9,
-                                 "user_s", (double)end->user_ns / 1e9, "system_s",
-                                 (double)end->system_ns / 1e9, "max_rss_bytes",
-                                 (json_int_t)end->max_rss_bytes));
+        run_report_set(&report->file, "guest", command_report_describe_exit(end));
     return r;
 }
 

@@ -16,6 +16,10 @@
 
 #define GRACE_NS (3 * NSEC_PER_SEC) // from a signal until the command is killed
 
+// What the guest holds of each stream of a measured command. The end of standard error explains a
+// failure, so it is never dropped.
+enum { HELD_OUTPUT_BYTES = 64 << 20, HELD_ERRORS_BYTES = 64 << 10 };
+
 #define BYTE_ORDER_MARK "\xef\xbb\xbf"
 
 struct command_session {
@@ -289,15 +293,20 @@ int command_session_run(struct guest_client *client, const struct command_option
                                             session_choose_output(options, STDERR_FILENO)}};
     // In the background, -i keeps the input open, so that a shell waits.
     const bool keeps_input = options->interactive && options->is_in_background;
-    const struct guest_command command = {.arguments = (const char *const *)arguments,
-                                          .environment = options->environment,
-                                          .user = options->user,
-                                          .directory = options->directory,
-                                          .has_input = s.has_input || keeps_input,
-                                          .is_detached = options->is_detached,
-                                          .has_terminal = options->terminal,
-                                          .rows = size.ws_row,
-                                          .columns = size.ws_col};
+    const bool holds_all = options->measure == MEASURE_WITH_OUTPUT;
+    const struct guest_command command = {
+        .arguments = (const char *const *)arguments,
+        .environment = options->environment,
+        .user = options->user,
+        .directory = options->directory,
+        .has_input = s.has_input || keeps_input,
+        .is_detached = options->is_detached,
+        .has_terminal = options->terminal,
+        .rows = size.ws_row,
+        .columns = size.ws_col,
+        .is_measured = options->measure != MEASURE_OFF,
+        .held_bytes = {holds_all ? HELD_OUTPUT_BYTES : 0,
+                       holds_all ? HELD_OUTPUT_BYTES : HELD_ERRORS_BYTES}};
     if (options->terminal && has_keyboard)
         terminal_make_raw(STDIN_FILENO);
     int r = guest_command_start(client, &command, &s.channel, err);
@@ -320,10 +329,16 @@ void command_session_continue(struct guest_client *client)
     guest_client_limit(client, stop_signals_fd(), clock_monotonic_ns() + seconds * NSEC_PER_SEC);
 }
 
+bool command_session_has_crashed(struct guest_client *client, const struct error *err)
+{
+    const struct guest_state state = client ? guest_client_state(client) : (struct guest_state){0};
+    return state.has_crashed || err->code == EOWNERDEAD ||
+           (state.was_reset && err->code == ECONNRESET);
+}
+
 int command_session_fail(const struct subcommand *command, struct guest_client *client,
                          const struct error *err)
 {
-    const struct guest_state state = client ? guest_client_state(client) : (struct guest_state){0};
     if (stop_signals_status() == STATUS_TIMEOUT)
         fprintf(stderr, "ferry: %s: the timeout has expired\n", command->name);
     if (stop_signals_status())
@@ -331,8 +346,5 @@ int command_session_fail(const struct subcommand *command, struct guest_client *
     if (err->code == EPIPE && client) // as in `ferry exec web yes | head`
         return STATUS_SIGNAL + SIGPIPE;
     command_fail(command, err);
-    return state.has_crashed || err->code == EOWNERDEAD ||
-                   (state.was_reset && err->code == ECONNRESET)
-               ? STATUS_GUEST_CRASHED
-               : STATUS_FERRY_FAILED;
+    return command_session_has_crashed(client, err) ? STATUS_GUEST_CRASHED : STATUS_FERRY_FAILED;
 }

@@ -7,6 +7,9 @@
 
 enum { COMMAND_VARIABLES_LIMIT = 256, COMMAND_FILES_LIMIT = 16 };
 
+// How a benchmark runs a command: the guest holds the output until the clock has stopped.
+enum command_measure { MEASURE_OFF, MEASURE_WITHOUT_OUTPUT, MEASURE_WITH_OUTPUT };
+
 struct command_options {
     const char *environment[COMMAND_VARIABLES_LIMIT + 1]; // NAME=VALUE; ends with NULL
     char *variable_files[COMMAND_FILES_LIMIT]; // the contents, into which `environment` points
@@ -22,6 +25,7 @@ struct command_options {
     bool is_detached;                    // and the session ends as soon as the command runs
     bool is_aside;                       // the command's output goes to standard error, too
     const struct command_record *record; // also gets the output; may be NULL
+    int measure;                         // enum command_measure
     uint64_t timeout_ns;                 // 0: none
 };
 
@@ -47,6 +51,8 @@ void command_options_free(struct command_options *options);
 // within a few seconds then; it is killed with the session.
 int command_session_run(struct guest_client *client, const struct command_options *options,
                         char *const *arguments, struct guest_exit *end, struct error *err);
+// Whether the failure `err` comes from a crash or a reset of the guest. `client` may be NULL.
+bool command_session_has_crashed(struct guest_client *client, const struct error *err);
 // Prints why `command` has failed or was stopped, and returns its exit status. `client` may be
 // NULL.
 int command_session_fail(const struct subcommand *command, struct guest_client *client,

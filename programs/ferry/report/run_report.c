@@ -41,6 +41,8 @@ static void report_count_disk(json_t *counters, const json_t *disk)
         report_count(counters, kinds[i], kind, "count");
         report_count(counters, "disk_wait_ns", kind, "total_ns");
         report_count(counters, "disk_bytes", kind, "bytes");
+        if (strcmp(kinds[i], "disk_reads") == 0)
+            report_count(counters, "disk_read_bytes", kind, "bytes");
     }
     report_count(counters, "disk_errors", disk, "errors");
 }
@@ -81,6 +83,7 @@ static json_t *report_counters(const json_t *stats, const json_t *zero)
                             report_difference(json_field_number(process, "cpu_ns"),
                                               json_field_number(counters, "vcpu_ns")));
     report_count(counters, "page_faults", process, "page_faults");
+    report_count(counters, "storage_read_bytes", process, "storage_read_bytes");
     report_count(counters, "migrations", process, "migrations");
     json_array_foreach (json_object_get(stats, "devices"), i, each) {
         if (json_object_get(each, "latency"))
