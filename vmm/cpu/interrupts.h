@@ -15,7 +15,9 @@
 #include "devices/machine_ops.h"
 #include "vmm/cpu/kvm.h"
 
-enum { INTERRUPT_VECTORS = 1024 };
+// Enough for the largest machine, whose disks each have a queue for each vCPU. KVM allows 4096
+// routes.
+enum { INTERRUPT_VECTORS = 2048 };
 
 struct msi_vector {
     bool used;
