@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 
 void guest_memory_init(struct guest_memory *mem)
 {
@@ -103,6 +104,29 @@ uint64_t guest_memory_discard(struct guest_memory *mem, uint64_t gpa, uint64_t l
     // old contents would be sent, and the discard would never be reported.
     guest_memory_written(mem, gpa, length);
     return length;
+}
+
+void guest_memory_keep_hole(struct guest_memory *mem, uint64_t gpa, uint64_t length)
+{
+    // Each section can become a mapping of its own, and a process may have only 65530 mappings.
+    enum { SECTIONS_LIMIT = 4096, HUGE_PAGE = 2 << 20 };
+    const struct guest_memory_region *r = find_region(mem, gpa, length);
+    if (!r || length == 0)
+        return;
+    const uint64_t section = roundup(howmany(r->size, SECTIONS_LIMIT), HUGE_PAGE);
+    const uint64_t start = (gpa - r->gpa) / section * section;
+    const uint64_t end = MIN(roundup(gpa - r->gpa + length, section), r->size);
+    atomic_store(&mem->has_holes, true);
+    madvise(r->hva + start, end - start, MADV_NOHUGEPAGE);
+}
+
+void guest_memory_forget_holes(struct guest_memory *mem)
+{
+    if (!atomic_exchange(&mem->has_holes, false))
+        return;
+    for (unsigned i = 0; i < mem->count; i++)
+        if (!mem->regions[i].from_file)
+            madvise(mem->regions[i].hva, mem->regions[i].size, MADV_HUGEPAGE);
 }
 
 int guest_memory_read(const struct guest_memory *mem, uint64_t gpa, void *out, size_t length)

@@ -24,8 +24,10 @@ struct guest_memory_region {
     uint64_t size; // bytes, page-aligned, not 0
     uint8_t *hva;  // page-aligned; whoever added the region owns the mapping
     // Pages that were never accessed have the contents of a file (a restored snapshot), and are not
-    // zero.
+    // zero. The file's descriptor belongs to whoever has mapped it.
     bool from_file;
+    int file_fd;
+    uint64_t file_offset;
     // One bit for each page, allocated with the region. Marks pages that ferry itself wrote while
     // the log was on.
     _Atomic uint64_t *log;
@@ -38,6 +40,7 @@ struct guest_memory {
     // All pages are allocated, and must not be discarded. They may be huge pages, of which
     // MADV_DONTNEED silently leaves a partly covered one as it is.
     bool is_preallocated;
+    atomic_bool has_holes; // guest_memory_keep_hole() was called since the balloon was last empty
 };
 
 void guest_memory_init(struct guest_memory *mem);
@@ -60,6 +63,11 @@ void guest_memory_written(struct guest_memory *mem, uint64_t gpa, uint64_t lengt
 // pages of RAM. I/O in flight to these pages loses its data, but does no other harm, because the
 // addresses stay valid.
 uint64_t guest_memory_discard(struct guest_memory *mem, uint64_t gpa, uint64_t length);
+// Call it before a range is discarded for the balloon. Turns off huge pages around the range,
+// because khugepaged would fill the hole again. Ignores ranges outside of RAM.
+void guest_memory_keep_hole(struct guest_memory *mem, uint64_t gpa, uint64_t length);
+// Allows huge pages in all RAM again.
+void guest_memory_forget_holes(struct guest_memory *mem);
 
 // Copy from and to RAM. guest_memory_write() also marks the range as written. Return 0, or -EFAULT
 // if nothing was copied.

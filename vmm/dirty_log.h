@@ -22,6 +22,16 @@ struct page_bitmap {
     unsigned regions;
 };
 
+static inline bool page_bit(const uint64_t *words, uint64_t page)
+{
+    return words[page / 64] >> page % 64 & 1;
+}
+
+static inline void page_bit_set(uint64_t *words, uint64_t page)
+{
+    words[page / 64] |= UINT64_C(1) << page % 64;
+}
+
 int page_bitmap_init(struct page_bitmap *bitmap, const struct guest_memory *memory);
 void page_bitmap_free(struct page_bitmap *bitmap);
 uint64_t page_bitmap_count(const struct page_bitmap *bitmap);

@@ -27,6 +27,7 @@
 #include <unistd.h>
 
 #include "base/filter/thread_filter.h"
+#include "base/page_map.h"
 
 enum {
     MAIN = 1 << THREAD_FILTER_MAIN,
@@ -232,6 +233,8 @@ static const struct argument_rule argument_rules[] = {
     {LOOPS, "ioctl", 1, EXACT, BLKZEROOUT},
     // A snapshot's copy of a disk shares its blocks. Both files are open already.
     {MAIN | MIGRATION, "ioctl", 1, EXACT, FICLONE},
+    // Finds the pages that the guest has used.
+    {MAIN | MIGRATION, "ioctl", 1, EXACT, PAGE_MAP_SCAN},
     // The terminal of a foreground run: its mode and size. TIOCSTI is not allowed, because it
     // simulates input of the user.
     {MAIN, "ioctl", 1, EXACT, TCGETS},

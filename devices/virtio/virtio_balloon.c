@@ -76,6 +76,12 @@ static bool is_reporting_queue(const struct virtio_device *d, unsigned index)
 
 // Inflating
 
+static uint64_t balloon_take_pages(struct guest_memory *memory, uint64_t first, uint64_t count)
+{
+    guest_memory_keep_hole(memory, first << GUEST_PAGE_SHIFT, count << GUEST_PAGE_SHIFT);
+    return guest_memory_discard(memory, first << GUEST_PAGE_SHIFT, count << GUEST_PAGE_SHIFT);
+}
+
 // Discards the pages whose numbers are in the chain, neighbouring pages with one call. Returns the
 // number of page numbers that it has read.
 static size_t discard_listed(struct virtio_balloon *b, struct virtio_queue *q)
@@ -94,13 +100,12 @@ static size_t discard_listed(struct virtio_balloon *b, struct virtio_queue *q)
                 count++;
                 continue;
             }
-            total +=
-                guest_memory_discard(memory, first << GUEST_PAGE_SHIFT, count << GUEST_PAGE_SHIFT);
+            total += balloon_take_pages(memory, first, count);
             first = page;
             count = 1;
         }
     } while (got == sizeof(numbers) && offset < (size_t)NUMBERS_LIMIT * PAGE_NUMBER_SIZE);
-    total += guest_memory_discard(memory, first << GUEST_PAGE_SHIFT, count << GUEST_PAGE_SHIFT);
+    total += balloon_take_pages(memory, first, count);
     atomic_fetch_add_explicit(&b->discarded, total, memory_order_relaxed);
     virtio_queue_count_bytes(q, total);
     return offset / PAGE_NUMBER_SIZE;
@@ -198,6 +203,8 @@ static void balloon_config_write(struct virtio_device *d, uint32_t offset, unsig
     pthread_mutex_lock(&d->config_lock);
     bytes_put_u32(d->config + CONFIG_ACTUAL, (uint32_t)value);
     pthread_mutex_unlock(&d->config_lock);
+    if ((uint32_t)value == 0)
+        guest_memory_forget_holes(d->machine->memory);
     notify_changed(balloon_from_virtio(d));
 }
 
@@ -215,6 +222,7 @@ static void balloon_reset(struct virtio_device *d)
     pthread_mutex_lock(&d->config_lock);
     bytes_put_u32(d->config + CONFIG_ACTUAL, 0);
     pthread_mutex_unlock(&d->config_lock);
+    guest_memory_forget_holes(d->machine->memory);
     forget_statistics(b);
 }
 

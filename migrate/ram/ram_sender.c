@@ -1,16 +1,15 @@
 #include "migrate/ram/ram_sender.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "base/clock.h"
 #include "base/filter/thread_filter.h"
 #include "migrate/protocol.h"
+#include "vmm/used_pages.h"
 
 enum {
     PIECE_PAGES = 512, // whole words of the bitmap, so that no two pieces share one
@@ -18,10 +17,6 @@ enum {
     AHEAD = 3,        // pieces that a connection announces to the target in advance
     SAMPLE_STEP = 64, // distance between the pages that are sampled for that
 };
-
-// Bits of a page map entry (Linux, Documentation/admin-guide/mm/pagemap.rst).
-#define PAGEMAP_PRESENT (UINT64_C(1) << 63)
-#define PAGEMAP_SWAPPED (UINT64_C(1) << 62)
 
 struct stream {
     struct ram_sender *sender;
@@ -36,7 +31,7 @@ struct ram_sender {
     const struct guest_memory *memory;
     struct stream streams[MIGRATE_STREAMS_LIMIT];
     unsigned stream_count;
-    int pagemap_fd;             // -1: every page counts as touched
+    struct used_pages used;
     struct page_bitmap nonzero; // pages of which the target has the contents
     uint64_t piece_count;
     struct disk_sender *disks; // NULL for none
@@ -109,20 +104,13 @@ static struct piece ram_sender_find_piece(const struct ram_sender *s, uint64_t i
     }
 }
 
-// Reads which pages of the piece are in memory or swap. Without a page map, all count as touched.
+// Finds the pages of the piece that the guest has used. Later rounds have only such pages.
 static void read_touched(const struct ram_sender *s, struct piece *p)
 {
-    uint64_t entries[PIECE_PAGES];
-    const uint8_t *hva = piece_hva(s, p);
-    ssize_t wanted = (ssize_t)(p->pages * sizeof(entries[0]));
-    memset(p->touched, 0xff, sizeof(p->touched));
-    if (!s->first_round || s->pagemap_fd < 0 || s->memory->regions[p->region].from_file ||
-        pread(s->pagemap_fd, entries, (size_t)wanted,
-              (off_t)((uintptr_t)hva / GUEST_PAGE_SIZE * sizeof(entries[0]))) != wanted)
-        return;
-    for (unsigned i = 0; i < p->pages; i++)
-        if (!(entries[i] & (PAGEMAP_PRESENT | PAGEMAP_SWAPPED)))
-            p->touched[i / 64] &= ~(UINT64_C(1) << i % 64);
+    if (s->first_round)
+        used_pages_find(&s->used, p->region, p->first_page, p->pages, p->touched);
+    else
+        memset(p->touched, 0xff, sizeof(p->touched));
 }
 
 static bool bit(const uint64_t *words, unsigned i)
@@ -336,7 +324,8 @@ static int64_t ram_sender_count_round(const struct ram_sender *s)
     for (uint64_t i = 0; i < s->piece_count; i++) {
         struct piece piece = ram_sender_find_piece(s, i);
         read_touched(s, &piece);
-        count += count_pages(&piece, 0, piece.pages);
+        for (unsigned w = 0; w < (piece.pages + 63) / 64; w++)
+            count += __builtin_popcountll(piece.words[w] & piece.touched[w]);
     }
     return count;
 }
@@ -398,7 +387,11 @@ int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memo
 {
     struct ram_sender *s = calloc(1, sizeof(*s));
     int rc = s ? page_bitmap_init(&s->nonzero, memory) : -ENOMEM;
+    if (rc == 0)
+        rc = used_pages_open(&s->used, memory);
     if (rc < 0) {
+        if (s)
+            page_bitmap_free(&s->nonzero);
         free(s);
         return error_set_errno(err, -rc, "preparing to send RAM");
     }
@@ -406,7 +399,6 @@ int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memo
     s->disks = disks;
     send_rate_init(&s->rate, options->bandwidth);
     s->options = *options;
-    s->pagemap_fd = open("/proc/self/pagemap", O_RDONLY | O_CLOEXEC);
     for (unsigned i = 0; i < memory->count; i++)
         s->piece_count +=
             (memory->regions[i].size / GUEST_PAGE_SIZE + PIECE_PAGES - 1) / PIECE_PAGES;
@@ -455,8 +447,7 @@ void ram_sender_stop(struct ram_sender *s)
         free(s->streams[i].buffer);
         packer_free(&s->streams[i].packer);
     }
-    if (s->pagemap_fd >= 0)
-        close(s->pagemap_fd);
+    used_pages_close(&s->used);
     page_bitmap_free(&s->nonzero);
     pthread_mutex_destroy(&s->lock);
     send_rate_destroy(&s->rate);

@@ -6,8 +6,7 @@
 // once.
 //
 // Two kinds of pages are never sent: pages that the guest has not touched, and zero pages that are
-// zero on the target already. The page map shows which pages were touched; reading the pages
-// themselves would allocate them.
+// zero on the target already. vmm/used_pages.h knows which pages were touched.
 #pragma once
 
 #include <stdint.h>

@@ -227,6 +227,8 @@ static int snapshot_reader_map_region(const struct snapshot_file *f,
              (off_t)from->offset) == MAP_FAILED)
         return error_set_errno(err, errno, "mapping the snapshot's RAM");
     to->from_file = true;
+    to->file_fd = f->fd;
+    to->file_offset = from->offset;
     return 0;
 }
 

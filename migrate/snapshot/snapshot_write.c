@@ -18,6 +18,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
+#include "vmm/used_pages.h"
 
 enum {
     RUN_LIMIT = 256,       // pages in one write
@@ -206,8 +207,7 @@ static int snapshot_writer_write_image(struct snapshot_writer *s, unsigned which
     return rc;
 }
 
-// Zero pages are holes in the file, unless something was written there before. Reading pages that
-// the guest never touched allocates no memory where the kernel maps its zero page.
+// Zero pages are holes in the file, unless something was written there before.
 static bool is_wanted(const struct snapshot_writer *s, unsigned region, uint64_t page)
 {
     return s->pages.words[region][page / 64] >> page % 64 & 1 &&
@@ -246,6 +246,9 @@ static int write_pages(struct snapshot_writer *s, struct error *err)
 {
     // The log is cleared before the first page is read.
     int rc = s->fd < 0 ? 0 : dirty_log_take(&s->log, &s->pages, err);
+    if (rc == 0 && s->fd >= 0 && s->first &&
+        used_pages_collect(machine_memory(s->machine), &s->pages) != 0)
+        rc = error_set_errno(err, ENOMEM, "writing the snapshot");
     for (unsigned i = 0; i < s->pages.regions && rc == 0; i++)
         rc = write_region(s, i, err);
     page_bitmap_clear(&s->pages);
@@ -308,7 +311,6 @@ static int begin_memory(struct snapshot_writer *s, struct error *err)
         rc = -errno;
     if (rc < 0)
         return error_set_errno(err, -rc, "writing the snapshot");
-    page_bitmap_fill(&s->pages, memory);
     for (unsigned i = 0; i < 2 && rc == 0; i++)
         rc = snapshot_writer_write_image(s, i, err);
     return rc < 0 ? rc : dirty_log_start(&s->log, machine_kvm(s->machine), memory, err);
