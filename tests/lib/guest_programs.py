@@ -1,7 +1,7 @@
 """guest_programs.py PROGRAM DIRECTORY RUNTIME_DIR...: gives each machine with "test=program" a ferry-guest.
 
 The program runs in a container that can write only below DIRECTORY, and follows its machine from one runtime directory to
-another. See guest_program.sh.
+another. See guest_program.sh. GUEST_CONTAINER names a script that starts another container (debian_guest.sh).
 """
 import contextlib
 import glob
@@ -39,9 +39,9 @@ class Guest:
         os.makedirs(root, exist_ok=True)
         self.port, theirs = socket.socketpair()
         self.console, self.lock = None, threading.Lock()
+        small = ["unshare", "-Urmunpf", "--kill-child", "sh", "-ec", CONTAINER, sys.argv[1]]
         with theirs:
-            self.container = subprocess.Popen(["unshare", "-Urmunpf", "--kill-child", "sh", "-ec", CONTAINER, sys.argv[1]],
-                                              stdin=theirs, cwd=root)
+            self.container = subprocess.Popen(os.environ.get("GUEST_CONTAINER", small), stdin=theirs, cwd=root)
         self.machine_pid = None
         threading.Thread(target=self.pass_output, daemon=True).start()
 
