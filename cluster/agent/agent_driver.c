@@ -365,7 +365,7 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
     driver->busy = true;
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
     const bool was_aborted = entry && entry->owner.migration.stage == MIGRATION_ABORTED;
-    agent_slot_add_end(change, slot, entry && entry->owner.offline);
+    agent_slot_add_end(change, slot, entry);
     enum change_outcome outcome = record_client_commit(&driver->records, change, &revision, &err);
     agent_machine_outcome(&slot->machine, outcome);
     if (outcome != CHANGE_COMMITTED || record_view_apply(&driver->view, change, revision))

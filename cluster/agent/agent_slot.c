@@ -25,7 +25,7 @@ static const char *state_text(const struct agent_slot *slot, const struct owner_
     case LOCAL_LOST:
         return "lease-lost";
     case LOCAL_STARTING:
-        return "starting";
+        return slot->hangs ? "hung" : "starting";
     default:
         if (slot->out_of_sight && owner->unbounded)
             return "lost";
@@ -40,7 +40,8 @@ static void fill_state(struct state_record *state, const struct agent_slot *slot
                        const char *host)
 {
     *state = (struct state_record){.since_ms = clock_realtime_ns() / NSEC_PER_MSEC,
-                                   .restarts = slot->machine.failures};
+                                   .restarts = slot->machine.failures,
+                                   .is_blocked = slot->report.is_blocked};
     snprintf(state->state, sizeof(state->state), "%s", text);
     snprintf(state->host, sizeof(state->host), "%s", host);
     snprintf(state->reason, sizeof(state->reason), "%s", slot->report.reason);
@@ -48,16 +49,19 @@ static void fill_state(struct state_record *state, const struct agent_slot *slot
 
 void agent_slot_explain_silence(struct agent_slot *slot)
 {
-    enum { PATIENCE_SECONDS = 10 }; // a loaded host delays single answers, too
+    // A loaded host delays single answers, too, and a new process first fills its memory.
+    const uint64_t patience_ns =
+        (slot->machine.started_at && !slot->machine.has_run ? 300 : 10) * NSEC_PER_SEC;
     const uint64_t now = clock_boottime_ns();
-    if (slot->report.view.process != LOCAL_STARTING || !slot->machine.has_run)
+    if (slot->report.view.process != LOCAL_STARTING)
         slot->silent_since = 0;
     else if (!slot->silent_since)
         slot->silent_since = now;
-    else if (now - slot->silent_since > PATIENCE_SECONDS * NSEC_PER_SEC && !slot->report.reason[0])
+    slot->hangs = slot->silent_since && now - slot->silent_since > patience_ns;
+    if (slot->hangs && !slot->report.reason[0])
         snprintf(slot->report.reason, sizeof(slot->report.reason),
                  "its process doesn't answer: check the host's storage and load, or end the "
-                 "process there with `kill -KILL`");
+                 "process with `ferry kill`");
 }
 
 void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
@@ -66,7 +70,8 @@ void agent_slot_report_state(struct agent_driver *driver, const struct machine_e
     const struct state_record *old = &entry->state;
     const char *text = state_text(slot, &entry->owner);
     if (entry->state.mod && strcmp(old->state, text) == 0 && strcmp(old->host, driver->host) == 0 &&
-        strcmp(old->reason, slot->report.reason) == 0)
+        strcmp(old->reason, slot->report.reason) == 0 && old->restarts == slot->machine.failures &&
+        old->is_blocked == slot->report.is_blocked)
         return;
     struct change change;
     struct error err;
@@ -79,8 +84,26 @@ void agent_slot_report_state(struct agent_driver *driver, const struct machine_e
         record_view_apply(&driver->view, &change, revision);
 }
 
-void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bool offline)
+// Returns the new desired_version if the change stops a machine whose guest hasn't ended by itself.
+static uint64_t agent_slot_find_giving_up(const struct change *change,
+                                          const struct agent_slot *slot,
+                                          const struct machine_entry *entry)
 {
+    if (entry->machine.desired != DESIRED_RUNNING ||
+        (slot->report.view.end == END_CLEAN && !entry->machine.restore[0]))
+        return 0;
+    for (unsigned i = 0; i < change->put_count; i++) {
+        const struct change_put *put = &change->puts[i];
+        if (put->key.kind == RECORD_MACHINE && put->value.machine.desired == DESIRED_STOPPED)
+            return put->value.machine.desired_version;
+    }
+    return 0;
+}
+
+void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
+                        const struct machine_entry *entry)
+{
+    const bool offline = entry && entry->owner.offline;
     const struct change_put *first = &change->puts[0];
     if (change->put_count == CHANGE_PUTS || first->key.kind != RECORD_OWNER || first->remove ||
         first->value.owner.stage != OWNER_NONE)
@@ -89,6 +112,7 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bo
     const char *text = failed && !offline ? "failed" : "stopped";
     struct state_record *state = &change_put(change, RECORD_STATE, first->key.name)->state;
     fill_state(state, slot, text, "");
+    state->given_up_version = entry ? agent_slot_find_giving_up(change, slot, entry) : 0;
     if (offline && first->value.owner.migration.stage != MIGRATION_ABORTED)
         state->reason[0] = 0;
     else if (offline && !failed)
@@ -115,7 +139,8 @@ void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record 
         return;
     if (owner->migration.reason[0])
         agent_slot_note_failure(slot, owner, owner->migration.reason);
-    if (slot->report.view.process == LOCAL_LIVE && slot->report.view.ran)
+    if (slot->report.view.process == LOCAL_LIVE && slot->report.view.ran &&
+        !slot->report.is_blocked)
         migration_describe_failure(&owner->migration, slot->report.reason,
                                    sizeof(slot->report.reason));
 }

@@ -32,7 +32,8 @@ struct agent_slot {
     uint64_t asked_to_end; // when the power button was first pressed, or 0
     uint64_t pressed;      // when it was last pressed
     uint64_t spawned_at;   // when a process was started that is to boot the guest, and hasn't; or 0
-    uint64_t silent_since; // when the process of a guest that has run stopped answering, or 0
+    uint64_t silent_since; // since when the process hasn't answered, or 0
+    bool hangs;            // the process hasn't answered for too long
     bool start_has_hung;   // the last start was ended (hung_starts.h)
     bool orphan_logged, has_own_disks, is_bound;
     bool out_of_sight; // agent_machine_is_out_of_sight()
@@ -44,12 +45,13 @@ bool agent_slot_is_working(const struct agent_slot *slot);
 void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
                              const struct agent_slot *slot);
 // Adds the machine's last state to the transaction that releases the machine.
-void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bool offline);
+void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
+                        const struct machine_entry *entry);
 // Logs why the outgoing migration has failed, and keeps the reason for the abort's transaction.
 void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record *owner,
                              const char *reason);
 // On the machine's host: logs the reason of an aborted migration, and adds it to the report. So the
 // machine's state shows the reason until the next migration or start.
 void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record *owner);
-// Gives the report a reason if the process of a guest that has run hasn't answered for a while.
+// Sets `hangs`, and gives the report a reason, if the process hasn't answered for a while.
 void agent_slot_explain_silence(struct agent_slot *slot);

@@ -272,6 +272,7 @@ static void take_query(const json_t *query, struct local_report *report)
     if (report->view.keeps_deleted_disk)
         snprintf(report->reason, sizeof(report->reason),
                  "it keeps the only copy of a deleted disk: use `ferry backup`, then `ferry kill`");
+    report->is_blocked = report->reason[0];
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(lease, "stopped_ns"));

@@ -57,6 +57,7 @@ struct local_report {
     struct local_view view;
     bool searched;                 // /proc was searched, and has no process of the machine
     bool settled;                  // the machine is running, and sends an event on any change
+    bool is_blocked;               // the guest can't run until what `reason` names has changed
     char state[24];                // as the machine reports it, or ""
     char reason[RECORD_TEXT_SIZE]; // how it ended, why its start failed, or what it waits for
 };

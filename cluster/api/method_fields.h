@@ -68,7 +68,7 @@ enum { OPTIONAL = true };
 #define DEVICE {"id", API_STRING, "the device's ID, such as `disk1`", .min = 1, .max = 10}
 
 #define STATES                                                                                     \
-    "pending|starting|running|paused|lease-lost|failed|stopped|unknown|lost|deleting|deleted"
+    "pending|starting|running|paused|hung|lease-lost|failed|stopped|unknown|lost|deleting|deleted"
 
 // Fields that deleted machines have, too.
 #define MACHINE_BASICS                                                                             \

@@ -24,7 +24,8 @@ const char *machine_state_of(const struct record_view *view, const struct machin
     if (!owner_is_for_guest(owner))
         return entry->state.mod && strcmp(state->state, "failed") == 0 ? "failed" : "stopped";
     const struct host_entry *host = record_view_host(view, owner->host);
-    if (host && host_health_of(host).condition == HOST_SILENT)
+    // The last report of an agent that no longer works says nothing about the present.
+    if (host && host->status.mod && !host_health_of(host).takes_machines)
         return "unknown";
     return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
 }

@@ -342,6 +342,8 @@ static const struct field state_fields[] = {
     FIELD("reason", state_record, reason, FIELD_TEXT, true),
     FIELD("since_ms", state_record, since_ms, FIELD_NUMBER, true),
     FIELD("restarts", state_record, restarts, FIELD_SMALL, true),
+    FIELD("blocked", state_record, is_blocked, FIELD_BOOL, true),
+    FIELD("given_up", state_record, given_up_version, FIELD_NUMBER, true),
     {0},
 };
 

@@ -31,7 +31,8 @@ enum {
     RECORD_NAME_SIZE = NAME_LIMIT + 1 + REQUEST_ID_LIMIT + 1,
     RECORD_TEXT_SIZE = 200,
     RECORD_ADDRESS_SIZE = 280,
-    RECORD_FILES_SIZE = 512
+    RECORD_FILES_SIZE = 512,
+    VERDICT_REASON_SIZE = 640
 };
 
 enum record_kind {
@@ -422,11 +423,14 @@ struct owner_record {
 
 struct state_record {
     uint64_t mod;
-    char state[24]; // starting, running, stopped, failed, lost, pending
+    char state[24]; // starting, running, hung, stopped, failed, lost, pending
     char host[NAME_LIMIT + 1];
     char reason[RECORD_TEXT_SIZE];
     uint64_t since_ms; // CLOCK_REALTIME
     uint32_t restarts;
+    bool is_blocked; // the process waits for what `reason` names, such as a lock or disk space
+    // The desired_version with which the agent has stopped the machine after a failure, or 0.
+    uint64_t given_up_version;
 };
 
 struct tenant_record {

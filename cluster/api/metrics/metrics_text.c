@@ -129,8 +129,9 @@ static void metrics_text_put_survey(FILE *out, const json_t *survey)
 
 static void put_states(FILE *out, const struct record_view *view)
 {
-    static const char *const states[] = {"pending", "starting", "running", "paused", "lease-lost",
-                                         "failed",  "stopped",  "unknown", "lost",   "deleting"};
+    static const char *const states[] = {"pending", "starting",   "running", "paused",
+                                         "hung",    "lease-lost", "failed",  "stopped",
+                                         "unknown", "lost",       "deleting"};
     enum { STATES = sizeof(states) / sizeof(states[0]) };
     uint64_t counts[STATES + 1] = {0};
     for (size_t i = 0; i < view->machine_count; i++) {

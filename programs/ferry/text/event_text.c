@@ -70,6 +70,7 @@ static bool write_state(const char *name, const json_t *event, const char *desir
         {"paused", "is paused"},
         {"stopped", "has stopped"},
         {"failed", "has failed"},
+        {"hung", "hangs"},
         {"pending", "waits for a host"},
         {"lease-lost", "has stopped, because its host is cut off"},
         {NULL, NULL}};

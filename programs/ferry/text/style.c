@@ -36,8 +36,9 @@ enum style style_of_state(const char *state)
         {"unmanaged", STYLE_WARNING}, {"unreported", STYLE_WARNING}, {"deleting", STYLE_FAINT},
         {"deleted", STYLE_FAINT},     {"stopped", STYLE_FAINT},      {"ended", STYLE_FAINT},
         {"failed", STYLE_BAD},        {"lost", STYLE_BAD},           {"lease-lost", STYLE_BAD},
-        {"dead", STYLE_BAD},          {"silent", STYLE_BAD},         {"unknown", STYLE_BAD},
-        {"unresponsive", STYLE_BAD},  {"crashed", STYLE_BAD},
+        {"hung", STYLE_BAD},          {"stuck", STYLE_BAD},          {"dead", STYLE_BAD},
+        {"silent", STYLE_BAD},        {"unknown", STYLE_BAD},        {"unresponsive", STYLE_BAD},
+        {"crashed", STYLE_BAD},
     };
     for (size_t i = 0; i < sizeof(styles) / sizeof(styles[0]); i++) {
         size_t length = strlen(styles[i].state);

@@ -1,0 +1,197 @@
+#include "cluster/records/verdict.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "base/utf8.h"
+#include "cluster/records/constraints.h"
+#include "cluster/records/host_health.h"
+#include "cluster/records/machine_counts.h"
+#include "cluster/records/own_disks.h"
+
+enum { FAILURES_OF_STUCK = 3 }; // consecutive failures after which the next start will fail, too
+
+struct verdict verdict_make(enum verdict_kind kind, const char *format, ...)
+{
+    struct verdict verdict = {.kind = kind};
+    va_list arguments;
+    uint32_t character;
+    va_start(arguments, format);
+    vsnprintf(verdict.reason, sizeof(verdict.reason), format, arguments);
+    va_end(arguments);
+    // A text may have been cut within a character, and JSON only holds valid UTF-8.
+    for (size_t at = 0, length = strlen(verdict.reason); at < length;) {
+        const size_t size = utf8_decode(verdict.reason + at, length - at, &character);
+        if (!size)
+            verdict.reason[at] = '?';
+        at += size ? size : 1;
+    }
+    return verdict;
+}
+
+const char *verdict_name(enum verdict_kind kind)
+{
+    static const char *const names[] = {
+        [VERDICT_FINE] = "fine",
+        [VERDICT_IN_PROGRESS] = "in-progress",
+        [VERDICT_UNKNOWN] = "unknown",
+        [VERDICT_STUCK] = "stuck",
+    };
+    return names[kind];
+}
+
+bool machine_is_given_up(const struct machine_entry *entry)
+{
+    return entry->machine.desired == DESIRED_STOPPED && entry->state.given_up_version &&
+           entry->state.given_up_version == entry->machine.desired_version;
+}
+
+// ---- what a machine depends on ----
+
+static struct verdict verdict_of_disks(const struct record_view *view,
+                                       const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct host_entry *host = record_view_host(view, own_disks_holder(owner));
+    // After a restore, each host has a new data directory. That says nothing about its pools.
+    if (!host || (owner->restored && !host->status.fenced))
+        return (struct verdict){0};
+    const bool is_dead = host->status.fenced && !host->status.declared_dead;
+    if (is_dead && own_disks_are_on(view, entry, host))
+        return verdict_make(VERDICT_STUCK,
+                            "host '%s' is dead, and has its only disks: keep the host's local "
+                            "pools if you reinstall it",
+                            host->name);
+    if (own_disks_holder_is_replaced(view, owner) && own_disks_are_on(view, entry, host))
+        return verdict_make(VERDICT_STUCK,
+                            "host '%s' was installed anew, and had its only disks: restore the "
+                            "disks and start the machine, or delete it",
+                            host->name);
+    return (struct verdict){0};
+}
+
+static struct verdict verdict_of_rules(const struct record_view *view,
+                                       const struct machine_record *machine)
+{
+    struct verdict verdict = {0};
+    struct constraints constraints;
+    if (machine->host[0] && !record_view_host(view, machine->host))
+        return verdict_make(VERDICT_STUCK,
+                            "it is bound to host '%s', which isn't in the cluster: `ferry set %s "
+                            "--any-host`",
+                            machine->host, machine->name);
+    // Few machines have a rule about a host, and parsing the rules of all would be slow.
+    if (!machine->placement || !strstr(machine->placement, "\"host:") ||
+        constraints_read(&constraints, machine->tenant, machine->placement, NULL))
+        return verdict;
+    for (unsigned i = 0; i < constraints.rule_count; i++) {
+        const struct placement_rule *rule = &constraints.rules[i];
+        if (rule->scope == PLACEMENT_HOST && !record_view_host(view, rule->value))
+            verdict = verdict_make(VERDICT_STUCK,
+                                   "a rule names host '%s', which isn't in the cluster: change the "
+                                   "rules, or `ferry set %s --no-rules`",
+                                   rule->value, machine->name);
+    }
+    constraints_free(&constraints);
+    return verdict;
+}
+
+// ---- what a machine does ----
+
+static struct verdict verdict_with_cause(enum verdict_kind kind, const char *text,
+                                         const char *cause)
+{
+    return verdict_make(kind, "%s%s%s", text, cause[0] ? ": " : "", cause);
+}
+
+// The machine should run, and has no host, or only a lost one.
+static struct verdict verdict_of_unplaced(const struct record_view *view,
+                                          const struct machine_entry *entry)
+{
+    if (view->settings.held)
+        return verdict_make(VERDICT_STUCK, "the cluster was restored, and starts no machines yet");
+    if (strcmp(entry->state.state, "pending") == 0)
+        return verdict_with_cause(VERDICT_STUCK, "it has no host", entry->state.reason);
+    if (entry->owner.failed_hosts[0])
+        return verdict_with_cause(VERDICT_STUCK, "it keeps failing", entry->state.reason);
+    return verdict_make(VERDICT_IN_PROGRESS, "it is about to get a host");
+}
+
+// The machine should run, and its host has reported `state`.
+static struct verdict verdict_of_placed(const struct machine_entry *entry, const char *state)
+{
+    const struct owner_record *owner = &entry->owner;
+    const bool is_reported = strcmp(entry->state.host, owner->host) == 0;
+    const char *cause = entry->state.reason;
+    if (strcmp(state, "lease-lost") == 0)
+        return verdict_make(VERDICT_STUCK, "it is paused, because its host has lost its lease");
+    if (is_reported && entry->state.is_blocked)
+        return verdict_make(VERDICT_STUCK, "%s", cause);
+    if (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0)
+        return migration_is_under_way(owner)
+                   ? verdict_make(VERDICT_IN_PROGRESS, "it migrates to '%s'",
+                                  owner->migration.target)
+                   : (struct verdict){0};
+    if (owner->failed_hosts[0] || (is_reported && entry->state.restarts >= FAILURES_OF_STUCK))
+        return verdict_with_cause(VERDICT_STUCK, "it keeps failing", cause);
+    if (strcmp(state, "failed") == 0)
+        return verdict_with_cause(VERDICT_IN_PROGRESS, "it has failed, and starts again", cause);
+    return verdict_with_cause(VERDICT_IN_PROGRESS, "it is starting", is_reported ? cause : "");
+}
+
+static struct verdict verdict_of_process(const struct record_view *view,
+                                         const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct host_entry *host = record_view_host(view, owner->host);
+    const bool is_over = record_view_owner_is_over(view, owner);
+    const enum host_condition condition = host ? host_health_of(host).condition : HOST_UNKNOWN;
+    const char *state = machine_state_of(view, entry);
+    if (owner->unseen || (is_over && !record_view_owner_has_stopped(view, owner)))
+        return verdict_make(VERDICT_STUCK,
+                            "it has no deadline, and may still run on host '%s': run `ferry vm "
+                            "declare-dead` if it has stopped",
+                            owner->host);
+    if (!is_over && condition == HOST_SILENT)
+        return verdict_make(VERDICT_UNKNOWN, "its host '%s' doesn't renew its lease", owner->host);
+    if (!is_over && condition == HOST_UNMANAGED)
+        return verdict_make(VERDICT_UNKNOWN, "ferryd on its host '%s' is dead or hangs",
+                            owner->host);
+    if (!is_over && strcmp(entry->state.state, "hung") == 0 &&
+        strcmp(entry->state.host, owner->host) == 0)
+        return verdict_make(VERDICT_STUCK, "%s", entry->state.reason);
+    if (entry->tombstone.mod)
+        return verdict_make(VERDICT_IN_PROGRESS, "it is being deleted");
+    if (host_is_cluster(owner->host) || owner->offline)
+        return verdict_make(VERDICT_IN_PROGRESS, "it migrates");
+    if (machine_is_given_up(entry))
+        return verdict_make(VERDICT_STUCK,
+                            "it has failed, and isn't started again (start it, or accept that "
+                            "with `ferry stop`): %s",
+                            entry->state.reason);
+    if (entry->machine.desired == DESIRED_STOPPED && owner->stage == OWNER_NONE)
+        return (struct verdict){0};
+    if (entry->machine.desired == DESIRED_STOPPED)
+        return verdict_make(VERDICT_IN_PROGRESS, "it is stopping");
+    return owner->stage == OWNER_NONE || is_over ? verdict_of_unplaced(view, entry)
+                                                 : verdict_of_placed(entry, state);
+}
+
+struct verdict verdict_of_machine(const struct record_view *view, const struct machine_entry *entry)
+{
+    if (!entry->machine.mod)
+        return verdict_make(VERDICT_IN_PROGRESS, "it is deleted, and hosts have to clean up");
+    const struct verdict process = verdict_of_process(view, entry);
+    if (entry->tombstone.mod)
+        return process;
+    // These two explain why a machine has no host, so they come first.
+    const struct verdict disks = verdict_of_disks(view, entry);
+    if (disks.kind && process.kind == VERDICT_STUCK && entry->owner.unbounded)
+        return verdict_make(VERDICT_STUCK, "%s; %s", process.reason, disks.reason);
+    if (disks.kind)
+        return disks;
+    const struct verdict rules = verdict_of_rules(view, &entry->machine);
+    if (rules.kind && verdict_is_bad(process.kind))
+        return verdict_make(VERDICT_STUCK, "%s; %s", rules.reason, process.reason);
+    return rules.kind ? rules : process;
+}
