@@ -171,3 +171,13 @@ void guest_memory_log_take(struct guest_memory *mem, unsigned index, uint64_t *b
             bitmap[w] |= atomic_exchange_explicit(&r->log[w], 0, memory_order_acq_rel);
     }
 }
+
+void guest_memory_log_clear(struct guest_memory *mem, unsigned index, const uint64_t *bitmap,
+                            uint64_t first, uint64_t end)
+{
+    _Atomic uint64_t *log = mem->regions[index].log;
+    for (uint64_t w = first; w < end; w++) {
+        if (atomic_load_explicit(&log[w], memory_order_relaxed) & bitmap[w])
+            atomic_fetch_and_explicit(&log[w], ~bitmap[w], memory_order_acq_rel);
+    }
+}

@@ -80,6 +80,10 @@ void guest_memory_log_stop(struct guest_memory *mem);
 // Adds the log of region `index` to `bitmap` (one bit for each page, in whole 64-bit words) and
 // clears the log. Read a page's contents only after this call: a later write marks the page again.
 void guest_memory_log_take(struct guest_memory *mem, unsigned index, uint64_t *bitmap);
+// Clears the bits that `bitmap` has, in the words from `first` to before `end`. The same rule
+// applies to these pages.
+void guest_memory_log_clear(struct guest_memory *mem, unsigned index, const uint64_t *bitmap,
+                            uint64_t first, uint64_t end);
 static inline uint64_t guest_memory_log_words(const struct guest_memory_region *region)
 {
     return (region->size / GUEST_PAGE_SIZE + 63) / 64;

@@ -106,7 +106,7 @@ static int source_freeze(struct migration_source *s, struct error *err)
     if (call.result < 0)
         return call.result;
     s->state.data[4] = s->was_running;
-    return dirty_log_take(&s->log, &s->pages, err);
+    return dirty_log_read(&s->log, &s->pages, err);
 }
 
 static int release_disks(struct migration_source *s, struct error *err)

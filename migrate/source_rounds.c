@@ -131,6 +131,7 @@ static int start_log(struct migration_source *s, struct error *err)
     s->log_started = true;
     struct ram_sender *sender;
     const struct ram_sender_options options = {
+        .log = &s->log,
         .bandwidth = s->params.bandwidth,
         .announce = s->target_minor >= MIGRATE_MINOR_COMING,
         .may_pack = s->target_features & MIGRATE_FEATURE_PACKED,
@@ -187,8 +188,7 @@ static int source_measure_round(struct migration_source *s, struct convergence_s
 {
     const uint64_t start = clock_monotonic_ns();
     const struct ram_sender_totals before = ram_sender_totals(s->sender);
-    // Both dirty logs are cleared before the first page is read.
-    int rc = dirty_log_take(&s->log, &s->pages, err);
+    int rc = dirty_log_read(&s->log, &s->pages, err);
     if (rc < 0)
         return rc;
     // Pages that the guest has zeroed cost nothing to send, but count as remaining.
@@ -266,7 +266,7 @@ static int run_round(struct migration_source *s, enum convergence_decision *deci
     struct convergence_sample sample = {0};
     int rc = source_measure_round(s, &sample, err);
     if (rc == 0)
-        rc = dirty_log_take(&s->log, &s->pages, err);
+        rc = dirty_log_read(&s->log, &s->pages, err);
     if (rc < 0)
         return rc;
     sample.cpu_share = machine_writers_share(s->machine);

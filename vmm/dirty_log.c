@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/param.h>
 
 // The number of pages that one call clears. KVM holds its MMU lock during the call.
 enum { CLEAR_STEP = 64 * 1024 };
@@ -67,7 +68,7 @@ static int set_logging(const struct dirty_log *log, unsigned slot, bool on)
 }
 
 // With manual clearing, KVM write-protects a page again only just before its contents are read.
-// "Initially set" avoids protecting all of RAM at the start. The first call of dirty_log_take()
+// "Initially set" avoids protecting all of RAM at the start. The first call of dirty_log_read()
 // then reports every page as dirty, which is correct.
 static bool enable_manual(const struct kvm *kvm)
 {
@@ -112,16 +113,34 @@ void dirty_log_stop(struct dirty_log *log)
     *log = (struct dirty_log){0};
 }
 
-static int clear_kvm(const struct dirty_log *log, unsigned region)
+int dirty_log_read(struct dirty_log *log, struct page_bitmap *bitmap, struct error *err)
 {
-    uint64_t pages = log->memory->regions[region].size / GUEST_PAGE_SIZE;
-    for (uint64_t first = 0; first < pages; first += CLEAR_STEP) {
-        uint64_t count = pages - first < CLEAR_STEP ? pages - first : CLEAR_STEP;
+    for (unsigned i = 0; i < log->memory->count; i++) {
+        uint64_t *words = log->scratch.words[i];
+        memset(words, 0, log->scratch.word_count[i] * sizeof(uint64_t));
+        struct kvm_dirty_log get = {.slot = i, .dirty_bitmap = words};
+        int r = kvm_vm_ioctl(log->kvm, KVM_GET_DIRTY_LOG, &get);
+        if (r < 0)
+            return error_set_errno(err, -r, "reading KVM's dirty log");
+        for (uint64_t w = 0; w < log->scratch.word_count[i]; w++)
+            bitmap->words[i][w] |= words[w];
+        guest_memory_log_take(log->memory, i, bitmap->words[i]);
+    }
+    return 0;
+}
+
+int dirty_log_clear(struct dirty_log *log, const struct page_bitmap *bitmap, unsigned region,
+                    uint64_t first, uint64_t count)
+{
+    uint64_t *words = bitmap->words[region];
+    const uint64_t end = first + count;
+    guest_memory_log_clear(log->memory, region, words, first / 64, howmany(end, 64));
+    for (uint64_t page = first; log->manual && page < end; page += CLEAR_STEP) {
         struct kvm_clear_dirty_log clear = {
             .slot = region,
-            .first_page = first,
-            .num_pages = (uint32_t)count,
-            .dirty_bitmap = &log->scratch.words[region][first / 64],
+            .first_page = page,
+            .num_pages = (uint32_t)MIN(end - page, CLEAR_STEP),
+            .dirty_bitmap = &words[page / 64],
         };
         int r = kvm_vm_ioctl(log->kvm, KVM_CLEAR_DIRTY_LOG, &clear);
         if (r < 0)
@@ -132,20 +151,13 @@ static int clear_kvm(const struct dirty_log *log, unsigned region)
 
 int dirty_log_take(struct dirty_log *log, struct page_bitmap *bitmap, struct error *err)
 {
+    int r = dirty_log_read(log, bitmap, err);
+    if (r < 0)
+        return r;
     for (unsigned i = 0; i < log->memory->count; i++) {
-        uint64_t *words = log->scratch.words[i];
-        memset(words, 0, log->scratch.word_count[i] * sizeof(uint64_t));
-        struct kvm_dirty_log get = {.slot = i, .dirty_bitmap = words};
-        int r = kvm_vm_ioctl(log->kvm, KVM_GET_DIRTY_LOG, &get);
-        // Copies the log to the caller's bitmap before anything is cleared, so that a failure loses
-        // nothing.
-        for (uint64_t w = 0; r == 0 && w < log->scratch.word_count[i]; w++)
-            bitmap->words[i][w] |= words[w];
-        if (r == 0 && log->manual)
-            r = clear_kvm(log, i);
+        r = dirty_log_clear(log, bitmap, i, 0, log->memory->regions[i].size / GUEST_PAGE_SIZE);
         if (r < 0)
-            return error_set_errno(err, -r, "reading KVM's dirty log");
-        guest_memory_log_take(log->memory, i, bitmap->words[i]);
+            return error_set_errno(err, -r, "clearing KVM's dirty log");
     }
     return 0;
 }

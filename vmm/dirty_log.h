@@ -1,9 +1,9 @@
 // Tracks which pages of RAM were written. Combines KVM's log of writes by vCPUs with the log of
 // ferry's own writes (devices/guest_memory.h).
 //
-// Invariant: dirty_log_take() clears both logs before it returns. If a page is read afterwards and
-// then written again, the next call reports it. If the caller fails to send pages, nothing is lost:
-// it keeps its bitmap, and the next call adds to it.
+// Invariant: a page's dirty bits are cleared before the page is read. If the page is written again,
+// the next dirty_log_read() reports it. If the caller fails to send pages, nothing is lost: it
+// keeps its bitmap, and the next call adds to it.
 //
 // Threads: only one thread at a time may call these functions. vCPUs and I/O threads may run
 // meanwhile.
@@ -50,6 +50,15 @@ struct dirty_log {
 // then both logs are off.
 int dirty_log_start(struct dirty_log *log, const struct kvm *kvm, struct guest_memory *memory,
                     struct error *err);
-// Adds the pages that were written since the last call, or since the start, to `bitmap`.
+// Adds the pages that were written since they were last cleared to `bitmap`. Where KVM has no
+// manual clearing, this also clears KVM's log. Returns 0, or -errno with a message.
+int dirty_log_read(struct dirty_log *log, struct page_bitmap *bitmap, struct error *err);
+// Clears the dirty bits of those pages in a range that `bitmap` has, and of no others. The caller
+// must read these pages afterwards, and also find out afterwards whether they were ever used.
+// `first` and `count` are pages of the region, and multiples of 64, except at the region's end.
+// Returns 0 or -errno.
+int dirty_log_clear(struct dirty_log *log, const struct page_bitmap *bitmap, unsigned region,
+                    uint64_t first, uint64_t count);
+// Reads the log, and clears all pages of `bitmap` at once.
 int dirty_log_take(struct dirty_log *log, struct page_bitmap *bitmap, struct error *err);
 void dirty_log_stop(struct dirty_log *log);

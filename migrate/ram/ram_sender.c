@@ -5,6 +5,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "base/filter/thread_filter.h"
@@ -14,8 +15,9 @@
 enum {
     PIECE_PAGES = 512, // whole words of the bitmap, so that no two pieces share one
     PIECE_WORDS = PIECE_PAGES / 64,
-    AHEAD = 3,        // pieces that a connection announces to the target in advance
-    SAMPLE_STEP = 64, // distance between the pages that are sampled for that
+    AHEAD = 3,          // pieces that a connection announces to the target in advance
+    SAMPLE_STEP = 64,   // distance between the pages that are sampled for that
+    CLEAR_PIECES = 128, // the most pieces whose dirty bits are cleared at once
 };
 
 struct stream {
@@ -28,7 +30,7 @@ struct stream {
 };
 
 struct ram_sender {
-    const struct guest_memory *memory;
+    struct guest_memory *memory;
     struct stream streams[MIGRATE_STREAMS_LIMIT];
     unsigned stream_count;
     struct used_pages used;
@@ -45,6 +47,9 @@ struct ram_sender {
     unsigned busy; // streams that have not finished the round
     const struct page_bitmap *pages;
     bool first_round;
+
+    pthread_mutex_t clear_lock; // guards the dirty log and `cleared_pieces` during a round
+    uint64_t cleared_pieces;
 
     _Atomic uint64_t next_piece;
     _Atomic uint64_t page_total, zero_total;
@@ -64,6 +69,7 @@ static unsigned run_limit(const struct ram_sender *s)
 // ---- one piece ----
 
 struct piece {
+    uint64_t index; // in all RAM
     unsigned region;
     uint64_t first_page; // in the region
     unsigned pages;
@@ -85,16 +91,17 @@ static uint64_t piece_gpa(const struct ram_sender *s, const struct piece *p)
 
 static struct piece ram_sender_find_piece(const struct ram_sender *s, uint64_t index)
 {
-    unsigned region = 0;
-    for (;; region++) {
+    uint64_t rest = index;
+    for (unsigned region = 0;; region++) {
         uint64_t pages = s->memory->regions[region].size / GUEST_PAGE_SIZE;
         uint64_t pieces = (pages + PIECE_PAGES - 1) / PIECE_PAGES;
-        if (index >= pieces) {
-            index -= pieces;
+        if (rest >= pieces) {
+            rest -= pieces;
             continue;
         }
-        uint64_t first = index * PIECE_PAGES;
+        uint64_t first = rest * PIECE_PAGES;
         return (struct piece){
+            .index = index,
             .region = region,
             .first_page = first,
             .pages = (unsigned)(pages - first < PIECE_PAGES ? pages - first : PIECE_PAGES),
@@ -210,7 +217,8 @@ static bool is_full(const struct ram_sender *s, const struct piece *p)
 static int announce(struct stream *t, struct piece *p)
 {
     struct ram_sender *s = t->sender;
-    if (!s->options.announce || !s->first_round || !is_full(s, p))
+    read_touched(s, p);
+    if (!is_full(s, p))
         return 0;
     p->is_announced = true;
     return send_range(t, MIGRATE_COMING, piece_gpa(s, p), p->pages);
@@ -224,6 +232,42 @@ static void note_emptied_piece(const struct ram_sender *s, const struct piece *p
         return;
     for (unsigned i = 0; i < p->pages; i++)
         p->nonzero[i / 64] |= UINT64_C(1) << i % 64;
+    guest_memory_written(s->memory, piece_gpa(s, p), (uint64_t)p->pages * GUEST_PAGE_SIZE);
+}
+
+// ---- the dirty log ----
+
+// Each call of KVM interrupts all vCPUs. So pieces with few pages are cleared together.
+static int ram_sender_clear_next(struct ram_sender *s)
+{
+    const struct piece first = ram_sender_find_piece(s, s->cleared_pieces);
+    const uint64_t left =
+        s->memory->regions[first.region].size / GUEST_PAGE_SIZE - first.first_page;
+    uint64_t count = 0, dirty = 0;
+    while (count < MIN(left, CLEAR_PIECES * PIECE_PAGES) && dirty < PIECE_PAGES) {
+        const uint64_t end = MIN(count + PIECE_PAGES, left);
+        for (uint64_t w = count / 64; w < howmany(end, 64); w++)
+            dirty += (uint64_t)__builtin_popcountll(first.words[w]);
+        count = end;
+    }
+    int r = dirty ? dirty_log_clear(s->options.log, s->pages, first.region, first.first_page, count)
+                  : 0;
+    if (r == 0)
+        s->cleared_pieces += howmany(count, PIECE_PAGES);
+    return r;
+}
+
+// Clears the dirty bits of the round's pages, at least up to the end of this piece.
+static int ram_sender_clear(struct ram_sender *s, const struct piece *p)
+{
+    int r = 0;
+    if (!s->options.log || !s->rate.capped) // no round follows the switch
+        return 0;
+    pthread_mutex_lock(&s->clear_lock);
+    while (r == 0 && s->cleared_pieces <= p->index)
+        r = ram_sender_clear_next(s);
+    pthread_mutex_unlock(&s->clear_lock);
+    return r;
 }
 
 // ---- rounds ----
@@ -253,16 +297,20 @@ static int send_pages(struct stream *t)
         while (rc == 0 && claimed - sent <= ahead &&
                ram_sender_claim(s, &pieces[claimed % (AHEAD + 1)])) {
             struct piece *piece = &pieces[claimed++ % (AHEAD + 1)];
-            read_touched(s, piece);
-            rc = announce(t, piece);
+            rc = ahead ? announce(t, piece) : 0;
         }
         if (claimed == sent)
             return rc;
         if (atomic_load(&s->rate.cancelled))
             return -ECANCELED;
-        const struct piece *next = &pieces[sent++ % (AHEAD + 1)];
+        struct piece *next = &pieces[sent++ % (AHEAD + 1)];
         if (rc == 0)
-            rc = send_piece(t, next);
+            rc = ram_sender_clear(s, next);
+        if (rc < 0)
+            return rc;
+        // Only now: a page that was first used after the announcement has just lost its dirty bit.
+        read_touched(s, next);
+        rc = send_piece(t, next);
         if (rc < 0)
             return rc;
         note_emptied_piece(s, next);
@@ -344,6 +392,7 @@ int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint
         disk_sender_begin_round(s->disks);
     s->busy = s->stream_count;
     atomic_store(&s->next_piece, 0);
+    s->cleared_pieces = 0;
     s->round = round;
     pthread_cond_broadcast(&s->changed);
     while (s->busy > 0)
@@ -381,7 +430,7 @@ static int ram_sender_start_stream(struct ram_sender *s, struct channel *channel
     return rc;
 }
 
-int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memory,
+int ram_sender_start(struct ram_sender **sender, struct guest_memory *memory,
                      struct disk_sender *disks, struct channel *channels, unsigned count,
                      const struct ram_sender_options *options, struct error *err)
 {
@@ -403,6 +452,7 @@ int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memo
         s->piece_count +=
             (memory->regions[i].size / GUEST_PAGE_SIZE + PIECE_PAGES - 1) / PIECE_PAGES;
     pthread_mutex_init(&s->lock, NULL);
+    pthread_mutex_init(&s->clear_lock, NULL);
     pthread_cond_init(&s->changed, NULL);
     for (unsigned i = 0; i < count && rc == 0; i++)
         rc = ram_sender_start_stream(s, &channels[i]);
@@ -450,6 +500,7 @@ void ram_sender_stop(struct ram_sender *s)
     used_pages_close(&s->used);
     page_bitmap_free(&s->nonzero);
     pthread_mutex_destroy(&s->lock);
+    pthread_mutex_destroy(&s->clear_lock);
     send_rate_destroy(&s->rate);
     pthread_cond_destroy(&s->changed);
     free(s);

@@ -5,6 +5,9 @@
 // the next round only after the target has confirmed the last one, so a page is in flight at most
 // once.
 //
+// The dirty bits of a piece's pages are cleared just before the piece is read. So a page that the
+// guest writes before its turn is sent only once.
+//
 // Two kinds of pages are never sent: pages that the guest has not touched, and zero pages that are
 // zero on the target already. vmm/used_pages.h knows which pages were touched.
 #pragma once
@@ -28,13 +31,14 @@ struct ram_sender_totals {
 };
 
 struct ram_sender_options {
-    uint64_t bandwidth; // of all connections together, in bytes per second; 0 = no limit
-    bool announce;      // the target understands COMING
-    bool may_pack;      // the target understands PACKED
+    struct dirty_log *log; // the sender clears it during rounds; NULL for none
+    uint64_t bandwidth;    // of all connections together, in bytes per second; 0 = no limit
+    bool announce;         // the target understands COMING
+    bool may_pack;         // the target understands PACKED
 };
 
 // `channels` must be connected and outlive the sender, as `disks` (NULL for none).
-int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memory,
+int ram_sender_start(struct ram_sender **sender, struct guest_memory *memory,
                      struct disk_sender *disks, struct channel *channels, unsigned count,
                      const struct ram_sender_options *options, struct error *err);
 // Sends what changed on the disks, the set and the barrier on every connection. Returns when the

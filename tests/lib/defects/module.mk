@@ -38,6 +38,7 @@ $(B)/tests/unit/test_failure_point: $(FAILURE_POINT_OBJS)
 $(B)/tests/unit/test_migrate $(B)/tests/unit/test_migrate_arbiter: $(filter-out %/snapshot_write.o,$(filter $(B)/defects/migrate/%,$(DEFECT_COPIES))) \
     $(FAILURE_POINT_OBJS) $(MUTANT_OBJ)
 
+$(B)/tests/machine/migrate/dirty_bits: $(B)/defects/vmm/dirty_log.o $(B)/defects/migrate/ram/ram_sender.o $(MUTANT_OBJ)
 $(B)/tests/unit/test_lock_helper: $(B)/defects/host/disks/lock_helper.o $(DIRECTORY_LOCK_OBJ)
 
 # The programs with the defects, for tests that make processes fail, and tests/cluster/mutants.py.
