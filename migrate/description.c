@@ -7,6 +7,7 @@
 #include "base/units.h"
 #include "migrate/protocol.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/host_memory.h"
 
 // One entry: [leaf, subleaf, flags, eax, ebx, ecx, edx].
 enum { CPUID_NUMBERS = 7 };
@@ -151,6 +152,8 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
     if (d->config.lineage.restores &&
         json_object_set_new(object, "restored", machine_lineage_to_json(&d->config.lineage)) != 0)
         complete = false;
+    if (d->has_holes && json_object_set_new(object, "ballooned", json_true()) != 0)
+        complete = false;
     char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     json_decref(object);
     if (text)
@@ -160,46 +163,28 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
     return rc;
 }
 
-// The sum of two lines of /proc/meminfo in bytes; UINT64_MAX if it is unknown.
-static uint64_t host_memory(const char *first, const char *second)
-{
-    char line[128];
-    unsigned long long kib, sum = 0;
-    FILE *file = fopen("/proc/meminfo", "re");
-    while (file && fgets(line, sizeof(line), file)) {
-        const char *colon = strchr(line, ':');
-        size_t length = colon ? (size_t)(colon - line) : 0;
-        bool wanted = (length == strlen(first) && memcmp(line, first, length) == 0) ||
-                      (length == strlen(second) && memcmp(line, second, length) == 0);
-        if (wanted && sscanf(colon + 1, "%llu", &kib) == 1)
-            sum += kib << 10;
-    }
-    if (file)
-        fclose(file);
-    return sum ? sum : UINT64_MAX;
-}
-
+// `there` is 0 if it is unknown.
 static int check_memory(uint64_t wanted, uint64_t there, const char *what, const char *whose,
                         struct error *err)
 {
     char sizes[2][32];
-    return wanted <= there
-               ? 0
-               : error_set(err, ENOMEM, "the machine's %s %s, and this host has only %s%s", what,
-                           units_format_size(wanted, sizes[0], sizeof(sizes[0])),
-                           units_format_size(there, sizes[1], sizeof(sizes[1])), whose);
+    if (wanted <= there || there == 0)
+        return 0;
+    return error_set(err, ENOMEM, "the machine's %s %s, and this host has only %s%s", what,
+                     units_format_size(wanted, sizes[0], sizeof(sizes[0])),
+                     units_format_size(there, sizes[1], sizeof(sizes[1])), whose);
 }
 
 int migrate_images_check(const struct migrate_description *d, struct error *err)
 {
-    return check_memory(d->image_size[0] + d->image_size[1], host_memory("MemAvailable", ""),
+    return check_memory(d->image_size[0] + d->image_size[1], host_memory_figure("MemAvailable:"),
                         "kernel and initrd need", " of memory left", err);
 }
 
 int migrate_ram_check(const struct migrate_description *d, struct error *err)
 {
-    return check_memory(d->config.memory, host_memory("MemTotal", "SwapTotal"), "RAM needs",
-                        " of memory", err);
+    const uint64_t total = host_memory_figure("MemTotal:") + host_memory_figure("SwapTotal:");
+    return check_memory(d->config.memory, total, "RAM needs", " of memory", err);
 }
 
 static int decode_sizes(struct migrate_description *d, const json_t *object, struct error *err)
@@ -244,6 +229,7 @@ static int description_decode(struct migrate_description *d, const json_t *objec
         rc = decode_sizes(d, object, err);
     if (rc == 0)
         rc = disks_from_json(d, json_object_get(object, "disks"), err);
+    d->has_holes = json_is_true(json_object_get(object, "ballooned"));
     const char *version = json_string_value(json_object_get(object, "version"));
     snprintf(d->version, sizeof(d->version), "%s", version ? version : "unknown");
     return rc;
@@ -279,6 +265,7 @@ int migrate_description_preview(struct migrate_description *d, const json_t *mac
 {
     const json_t *cpuid = json_object_get(preview, "cpuid");
     memset(d, 0, sizeof(*d));
+    d->used_memory = (uint64_t)json_integer_value(json_object_get(preview, "used_memory"));
     int rc = machine_config_init(&d->config)
                  ? error_set(err, ENOMEM, "out of memory")
                  : machine_offer_read(&d->offer, machine, ORIGIN_STREAM, err);

@@ -24,6 +24,8 @@ struct migrate_description {
     struct cpuid_table cpuid;
     uint64_t image_size[2];                         // kernel, initrd or VGA BIOS; 0 for none
     struct migrate_disk disks[MACHINE_DISKS_LIMIT]; // as in `config`; zero from older sources
+    uint64_t used_memory; // bytes; only a preview has it, and 0 if it is unknown
+    bool has_holes;       // only for a snapshot: the balloon was inflated
     unsigned streams;
     char version[32]; // of the source's ferry
 };

@@ -17,6 +17,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/used_pages.h"
 
 struct migrate_control {
     uv_loop_t *loop;
@@ -344,6 +345,20 @@ static void migrate_control_processor(void *opaque, struct control_request *requ
     control_request_reply(request, migrate_processor_to_json(machine_cpuid(mc->machine)));
 }
 
+static void migrate_control_used_memory(void *opaque, struct control_request *request,
+                                        json_t *params)
+{
+    const struct guest_memory *memory = machine_memory(((struct migrate_control *)opaque)->machine);
+    struct page_bitmap pages;
+    if (page_bitmap_init(&pages, memory) == 0 && used_pages_collect(memory, &pages) == 0)
+        control_request_reply(request,
+                              json_pack("{s:I}", "used_bytes",
+                                        (json_int_t)(page_bitmap_count(&pages) * GUEST_PAGE_SIZE)));
+    else
+        control_request_fail(request, "failed", "out of memory");
+    page_bitmap_free(&pages);
+}
+
 static void cancel(void *opaque, struct control_request *request, json_t *params)
 {
     struct migrate_control *mc = opaque;
@@ -472,6 +487,7 @@ static const struct control_method methods[] = {
     {"migrate.status", status},
     {"migrate.cancel", cancel},
     {"migrate.processor", migrate_control_processor},
+    {"migrate.memory", migrate_control_used_memory},
     {"migration.decide", migrate_control_decide},
     {NULL, NULL},
 };

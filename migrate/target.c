@@ -468,6 +468,8 @@ static void load_on_main(void *opaque)
     struct byte_reader r;
     byte_reader_init(&r, call->state->data + 5, call->state->length - 5);
     call->result = machine_state_load(t->machine, &r, &t->gap, call->err);
+    if (call->result == 0 && t->listener.loaded)
+        call->result = t->listener.loaded(t->listener.opaque, call->err);
     // After LOADED the arbiter can give the machine to this side, whatever happens here.
     if (call->result == 0 && t->arbiter.present && t->listener.starting)
         call->result = t->listener.starting(t->listener.opaque, call->err);
@@ -623,9 +625,9 @@ static int target_receive(struct migration_target *t, bool *running, struct erro
     byte_writer_init(&frame);
     int rc = accept_data(t, err);
     if (rc == 0)
-        rc = ram_receiver_start(&t->receiver, machine_memory(t->machine),
-                                t->receives_disks ? &t->disks : NULL, t->data,
-                                t->description.streams, &events, err);
+        rc = ram_receiver_start(
+            &t->receiver, machine_memory(t->machine), machine_host_memory(t->machine),
+            t->receives_disks ? &t->disks : NULL, t->data, t->description.streams, &events, err);
     if (rc == 0)
         rc = expect(t, MIGRATE_STATE, MIGRATE_STATE_LIMIT, &frame, err);
     if (rc == 0 && frame.length < 5)

@@ -139,6 +139,7 @@ static int reset_halted(struct machine *m, struct error *err)
     // The guest keeps its generation ID: a new one would mean that it is a copy.
     uint8_t generation[GENERATION_ID_SIZE];
     bool keep = generation_id_read(&m->ram.memory, m->layout->generation_id, generation);
+    machine_memory_stop_loading(m);
     ram_clear(&m->ram);
     rc = machine_boot(m, err);
     if (rc == 0 && keep)
@@ -292,6 +293,7 @@ static void machine_on_wake_up(uv_async_t *wake_up)
     machine_space_serve(m);
     machine_hotplug_serve(m);
     machine_guest_serve(m);
+    machine_memory_serve(m);
     if (atomic_exchange(&m->balloon_changed, false))
         machine_emit(m, MACHINE_EVENT_BALLOON);
     if (atomic_exchange(&m->screen.changed, false))
@@ -384,7 +386,8 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
     rc = kvm_create_vm(&m->kvm, m->layout->kvm_identity, err);
     if (rc < 0)
         return rc;
-    rc = ram_create(&m->ram, &m->kvm, m->layout, m->config.memory, &m->config.tuning, err);
+    rc = ram_create(&m->ram, &m->kvm, m->layout, m->config.memory, &m->config.tuning,
+                    &m->files.host_memory, err);
     if (rc < 0)
         goto close_vm;
     cpu_time_create(&m->cpu_time, &m->ram.memory, m->config.cpus, &machine_bus_ops, m);
@@ -408,7 +411,7 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
         goto destroy_vcpus;
     // With this descriptor, an attacker in the process could create other VMs.
     cleanup_close(&m->files.kvm_fd);
-    m->kvm.fd = -1;
+    m->files.kvm_fd = m->kvm.fd = -1;
     return open_statistics(m);
 
 destroy_vcpus:
@@ -492,6 +495,7 @@ void machine_destroy(struct machine *m)
         return;
     machine_announce_stop(m);
     machine_renewal_stop(m);
+    machine_memory_stop_loading(m);
     machine_space_forget(m);
     vcpus_destroy(&m->vcpus);
     machine_devices_destroy(m);
@@ -613,6 +617,7 @@ int machine_start_loaded(struct machine *m, bool running, struct error *err)
     int rc = start_vcpus(m, err);
     if (rc < 0)
         return rc;
+    machine_memory_settle_holes(m);
     m->state = running ? MACHINE_RUNNING : MACHINE_PAUSED;
     m->started_ns = clock_monotonic_ns();
     machine_emit(m, running ? MACHINE_EVENT_RUNNING : MACHINE_EVENT_PAUSED);

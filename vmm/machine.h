@@ -18,6 +18,7 @@
 #include "devices/guest_memory.h"
 #include "devices/virtio/fs_server.h"
 #include "vmm/config/machine_config.h"
+#include "vmm/host_memory.h"
 
 struct machine;
 struct console_hub;
@@ -94,7 +95,8 @@ struct machine_files {
     struct net_facts net_facts[MACHINE_NETS_LIMIT];
     int vsock_fd, vsock_helper_fd; // for the host's clients, for the guest's connections; or -1
     struct fs_server_files shares[MACHINE_SHARES_LIMIT];
-    uid_t share_user; // as whom virtiofsd can act; 0: as any user
+    uid_t share_user;               // as whom virtiofsd can act; 0: as any user
+    struct host_memory host_memory; // open while RAM is to be filled
 };
 
 // Closes all descriptors of `files`, and sets them to -1.

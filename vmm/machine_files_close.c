@@ -12,6 +12,7 @@ static void machine_files_close_one(int *fd)
 
 void machine_files_close(struct machine_files *files)
 {
+    host_memory_close(&files->host_memory);
     machine_files_close_one(&files->kvm_fd);
     machine_files_close_one(&files->kernel_fd);
     machine_files_close_one(&files->initrd_fd);

@@ -26,6 +26,7 @@
 #include "vmm/disks/machine_changes.h"
 #include "vmm/machine.h"
 #include "vmm/ram.h"
+#include "vmm/ram_loader.h"
 
 // One thread for the slow devices, one for vsock, and one for each disk, network and shared folder.
 enum { MACHINE_IO_THREADS = 2 + MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT + MACHINE_SHARES_LIMIT };
@@ -75,6 +76,7 @@ struct machine {
     const struct machine_layout *layout;
     struct kvm kvm;
     struct ram ram;
+    struct ram_loader *ram_loader; // after a restore, or NULL
     struct interrupts interrupts;
     struct bus ports, mmio;
     struct machine_bus bus;
@@ -221,6 +223,13 @@ typedef int builtin_create(struct device **device, const struct virtio_environme
                            struct error *err);
 #define BUILTIN_DECLARE(name, position, id, create, ...) builtin_create create;
 BUILTIN_DEVICE_TABLE(BUILTIN_DECLARE, BUILTIN_SKIP)
+
+// machine_memory.c
+// Applies the step that the loader of RAM has prepared, if the machine can be halted now.
+void machine_memory_serve(struct machine *machine);
+void machine_memory_stop_loading(struct machine *machine);
+// Call it when RAM and state were loaded: only an inflated balloon keeps huge pages off.
+void machine_memory_settle_holes(struct machine *machine);
 
 // machine_screen.c: creates the devices of m->screen.
 int machine_screen_create_devices(struct machine *machine, struct virtio_environment *env,

@@ -135,6 +135,11 @@ int machine_renew_generation(struct machine *machine, struct error *err);
 
 // Runs a machine after its RAM and state were loaded. If `running` is false, it stays paused.
 int machine_start_loaded(struct machine *machine, bool running, struct error *err);
+// The host's figures, for host_memory_fill(). Any thread may use them until the next function.
+struct host_memory *machine_host_memory(struct machine *machine);
+// Call it once, when the machine has started. With `loads_file`, RAM that is mapped from a snapshot
+// is loaded in the background (vmm/ram_loader.h). Otherwise it stays shared with other clones.
+void machine_memory_end_filling(struct machine *machine, bool loads_file);
 // After a migration: asks the guest to announce its addresses to the network, and announces them
 // for the guest several times within a second.
 void machine_announce(struct machine *machine);

@@ -16,7 +16,7 @@ static void advise(void *start, uint64_t size)
 
 // Guest and host addresses have the same offset within 2 MiB, so that second-level page tables can
 // use 2 MiB entries.
-static void *ram_map_region(uint64_t size, struct error *err)
+void *ram_map_region(uint64_t size, struct error *err)
 {
     uint64_t padded = size + HUGE_PAGE_SIZE;
     uint8_t *mapping =
@@ -59,13 +59,13 @@ static void *ram_map_huge_pages(uint64_t size, struct error *err)
 
 // If a NUMA node or a control group lacks huge pages, this fails, and the guest gets no SIGBUS
 // later.
-static int ram_preallocate(struct guest_memory *memory, struct error *err)
+static int ram_preallocate(struct guest_memory *memory, struct host_memory *host, struct error *err)
 {
+    if (madvise(memory->regions[0].hva, 0, MADV_POPULATE_WRITE) != 0)
+        return error_set_errno(err, errno, "preallocating guest RAM, which needs Linux 5.14");
     for (unsigned i = 0; i < memory->count; i++)
-        if (madvise(memory->regions[i].hva, memory->regions[i].size, MADV_POPULATE_WRITE) != 0)
-            return error_set_errno(err, errno == EFAULT ? ENOMEM : errno,
-                                   "preallocating guest RAM%s",
-                                   errno == EINVAL ? ", which needs Linux 5.14" : "");
+        if (host_memory_fill(host, memory->regions[i].hva, memory->regions[i].size, err) != 0)
+            return error_prefix(err, "--prealloc");
     memory->is_preallocated = true;
     return 0;
 }
@@ -90,7 +90,8 @@ static int add_region(struct ram *ram, const struct kvm *kvm, uint64_t gpa, uint
 }
 
 int ram_create(struct ram *ram, const struct kvm *kvm, const struct machine_layout *layout,
-               uint64_t size, const struct host_tuning *tuning, struct error *err)
+               uint64_t size, const struct host_tuning *tuning, struct host_memory *host,
+               struct error *err)
 {
     guest_memory_init(&ram->memory);
     uint64_t low = size < layout->low_ram_end ? size : layout->low_ram_end;
@@ -102,7 +103,7 @@ int ram_create(struct ram *ram, const struct kvm *kvm, const struct machine_layo
     if (r == 0 && size > low)
         r = add_region(ram, kvm, LAYOUT_HIGH_RAM, size - low, tuning->hugepages, err);
     if (r == 0 && tuning->prealloc)
-        r = ram_preallocate(&ram->memory, err);
+        r = ram_preallocate(&ram->memory, host, err);
     if (r < 0)
         ram_destroy(ram);
     return r;

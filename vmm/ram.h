@@ -11,6 +11,7 @@
 #include "devices/guest_memory.h"
 #include "vmm/config/host_tuning.h"
 #include "vmm/cpu/kvm.h"
+#include "vmm/host_memory.h"
 #include "vmm/layout.h"
 
 enum { RAM_SLOTS = 3, MAPPED_SLOTS = 16 };
@@ -26,9 +27,12 @@ static inline uint64_t ram_total(const struct machine_layout *layout, uint64_t s
 }
 
 // Maps `size` bytes, and registers them with the accessor and the VM. `size` is page-aligned and at
-// least LAYOUT_RAM_MINIMUM.
+// least LAYOUT_RAM_MINIMUM. `host` limits preallocation, and may be NULL.
 int ram_create(struct ram *ram, const struct kvm *kvm, const struct machine_layout *layout,
-               uint64_t size, const struct host_tuning *tuning, struct error *err);
+               uint64_t size, const struct host_tuning *tuning, struct host_memory *host,
+               struct error *err);
+// Maps zero memory that may get huge pages. Returns its address, or NULL with a message.
+void *ram_map_region(uint64_t size, struct error *err);
 // Checks that the kernel would grant a region of `size` bytes, which is page-aligned and not 0.
 // Touches no memory. Returns 0 or -errno with a message.
 int ram_check_size(uint64_t size, struct error *err);

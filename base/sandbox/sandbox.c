@@ -215,13 +215,18 @@ static void lower(int resource, rlim_t limit)
         log_warning("sandbox: resource limit %d is unchanged", resource);
 }
 
+void sandbox_allow_descriptors(void)
+{
+    enum { DESCRIPTORS = 16384 }; // mostly eventfds: two for each queue of a device
+    lower(RLIMIT_NOFILE, DESCRIPTORS);
+}
+
 // Lowers resource limits. The size of files stays unlimited: disks may be added and resized later,
 // and a lowered limit cannot be raised again.
 static void limit(void)
 {
-    enum { DESCRIPTORS = 16384 }; // mostly eventfds: two for each queue of a device
-    lower(RLIMIT_CORE, 0);        // a core file would contain the guest's memory
-    lower(RLIMIT_NOFILE, DESCRIPTORS);
+    lower(RLIMIT_CORE, 0); // a core file would contain the guest's memory
+    sandbox_allow_descriptors();
     lower(RLIMIT_MSGQUEUE, 0);
 }
 

@@ -64,5 +64,7 @@ void sandbox_filter_main(void);
 // For a helper that copies files: from now on it can only open, and with `writes` change, what is
 // below the directory `top` (-1: nothing). Does nothing on a kernel without landlock.
 int sandbox_limit_to_tree(int top, bool writes, struct error *err);
+// The part of sandbox_shut() that allows as many descriptors as the largest machine needs.
+void sandbox_allow_descriptors(void);
 // The part of sandbox_shut() that gives up all capabilities but `kept` (1 << CAP_...).
 int sandbox_drop_capabilities(uint64_t kept, struct error *err);

@@ -220,9 +220,11 @@ static void balloon_reset(struct virtio_device *d)
     struct virtio_balloon *b = balloon_from_virtio(d);
     // Without a driver the guest has all its pages again. The requested size remains.
     pthread_mutex_lock(&d->config_lock);
+    const bool was_inflated = bytes_get_u32(d->config + CONFIG_ACTUAL) != 0;
     bytes_put_u32(d->config + CONFIG_ACTUAL, 0);
     pthread_mutex_unlock(&d->config_lock);
-    guest_memory_forget_holes(d->machine->memory);
+    if (was_inflated) // loading a state begins with a reset, too, when the holes have just arrived
+        guest_memory_forget_holes(d->machine->memory);
     forget_statistics(b);
 }
 

@@ -4,6 +4,7 @@
 // - report=1 reports the whole range as free once, and waits until the host asks for memory.
 // - churn=1 puts pages into the balloon and takes them back all the time, with half of the range in
 //   the balloon. It checks each page before and after, and ends when the host asks for memory.
+// - scatter=1 gives every second page first.
 // - stale=1 also accepts that a page comes back with its old contents.
 #include "guest/drivers/virtio.h"
 #include "guest/drivers/virtio_common.h"
@@ -32,6 +33,7 @@ enum {
 static struct virtio_device device;
 static struct virtqueue inflate, deflate, statistics, reporting;
 static uint32_t numbers[CHUNK];
+static bool scatters;
 static struct __attribute__((packed)) {
     uint16_t tag;
     uint64_t value;
@@ -55,6 +57,12 @@ static void statistics_offer(uint64_t free_bytes)
     virtqueue_kick(&statistics);
 }
 
+// Returns the page of the range that goes into the balloon after `given` others.
+static uint64_t balloon_page(const struct range *range, uint64_t given)
+{
+    return scatters ? 2 * given % range->pages + 2 * given / range->pages : given;
+}
+
 // Grows or shrinks the balloon from page `from` of the range to page `to`, one chunk at a time.
 static void balloon_move(const struct range *range, uint64_t from, uint64_t to)
 {
@@ -63,7 +71,7 @@ static void balloon_move(const struct range *range, uint64_t from, uint64_t to)
         uint64_t left = to > from ? to - from : from - to, count = left < CHUNK ? left : CHUNK;
         uint64_t first = to > from ? from : from - count;
         for (uint64_t i = 0; i < count; i++)
-            numbers[i] = (uint32_t)(range->start / PAGE_BYTES + first + i);
+            numbers[i] = (uint32_t)(range->start / PAGE_BYTES + balloon_page(range, first + i));
         ask(queue,
             (struct virtqueue_buffer){numbers, (uint32_t)(count * sizeof(numbers[0])), false});
         from = to > from ? from + count : from - count;
@@ -81,10 +89,11 @@ static void range_fill(const struct range *range)
 static bool range_check(const struct range *range, uint64_t given)
 {
     for (uint64_t i = 0; i < range->pages; i++) {
-        uint64_t value = *(volatile uint64_t *)(range->start + i * PAGE_BYTES);
-        uint64_t wanted = i < given ? 0 : 0x5a5a000000000000ul + i;
+        uint64_t page = balloon_page(range, i);
+        uint64_t value = *(volatile uint64_t *)(range->start + page * PAGE_BYTES);
+        uint64_t wanted = i < given ? 0 : 0x5a5a000000000000ul + page;
         if (value != wanted) {
-            console_line("balloon page=%lu of=%lu given=%lu value=0x%lx", i, range->pages, given,
+            console_line("balloon page=%lu of=%lu given=%lu value=0x%lx", page, range->pages, given,
                          value);
             return false;
         }
@@ -248,6 +257,7 @@ static bool balloon_churn(const struct range *range)
 
 bool test_balloon(void)
 {
+    scatters = option_number("scatter", 0);
     struct range range;
     cpu_start_all();
     if (!range_take(&range, 64 << 20) ||

@@ -1,5 +1,6 @@
 // touch: measures the cost of writing a byte to each page of size= bytes, for the first time and
 // then passes= times (5; 0: until the machine ends, with one line every report= seconds).
+// With spread=N it writes to N new pages a second instead, and checks all pages again and again.
 #include "guest/lib/arithmetic.h"
 #include "guest/lib/console.h"
 #include "guest/lib/cpu.h"
@@ -40,12 +41,49 @@ static void touch_for_ever(const struct range *range)
     }
 }
 
+enum { SPREAD_STRIDE = 16 }; // pages; each lap over the range begins one page later
+
+// Whether the first `count` pages of the walk hold their addresses, and the others are zero. Pages
+// ahead of the first lap aren't read, because the host would map them.
+static bool touch_check_spread(const struct range *range, uint64_t count)
+{
+    const uint64_t lap = range->pages / SPREAD_STRIDE;
+    for (uint64_t page = 0; page < (count < lap ? count : lap) * SPREAD_STRIDE; page++) {
+        const uint64_t address = range->start + page * PAGE_BYTES;
+        const bool is_written = page % SPREAD_STRIDE * lap + page / SPREAD_STRIDE < count;
+        const uint64_t value = *(volatile uint64_t *)address;
+        if (value == (is_written ? address : 0))
+            continue;
+        console_line("touch error gpa=0x%lx value=0x%lx", address, value);
+        return false;
+    }
+    return true;
+}
+
+static bool touch_spread(const struct range *range, uint64_t pages_a_second)
+{
+    const uint64_t lap = range->pages / SPREAD_STRIDE;
+    for (uint64_t count = 0;; count++) {
+        if (count % pages_a_second == 0) {
+            if (!touch_check_spread(range, count))
+                return false;
+            console_line("touch checked=%lu", count);
+        }
+        const uint64_t page = count % lap * SPREAD_STRIDE + count / lap % SPREAD_STRIDE;
+        const uint64_t address = range->start + page * PAGE_BYTES;
+        *(volatile uint64_t *)address = address;
+        time_sleep_ns(1000000000 / pages_a_second);
+    }
+}
+
 bool test_touch(void)
 {
     struct range range;
     cpu_start_all();
     if (!range_take(&range, 1ul << 30))
         return false;
+    if (option_number("spread", 0))
+        return touch_spread(&range, option_number("spread", 0));
     uint64_t passes = option_number("passes", 5);
     uint64_t first = touch(&range, 1), best = ~0ul;
     console_line("touch gpa=0x%lx pages=%lu", range.start, range.pages);

@@ -20,6 +20,7 @@
 #include "host/networks/network_check.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/cpu_host.h"
+#include "vmm/host_memory.h"
 
 struct preview {
     struct start_request *request;
@@ -246,7 +247,10 @@ static int preview_check_name(struct preview *p, struct error *err)
 
 static int preview_check_memory(struct preview *p, struct error *err)
 {
-    return migrate_ram_check(&p->description, err);
+    int r = migrate_ram_check(&p->description, err);
+    if (r || p->source.tuning.prealloc) // the check of the tuning then asks for all RAM
+        return r;
+    return host_memory_check(&p->source.tuning, p->description.used_memory, "the guest uses", err);
 }
 
 static int preview_check_processor(struct preview *p, struct error *err)

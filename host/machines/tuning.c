@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/files/bounded_read.h"
+#include "vmm/host_memory.h"
 #include "vmm/sched/sched_attributes.h"
 
 #define NODE_DIRECTORY "/sys/devices/system/node/node%u"
@@ -57,23 +58,6 @@ static int tuning_check_huge_pages(const struct machine_config *config, uint64_t
                      pool);
 }
 
-// Allocating more than is available would call the OOM killer, which may choose another machine.
-static int tuning_check_free_memory(const struct machine_config *config, const char *node,
-                                    uint64_t freed, struct error *err)
-{
-    const uint64_t kib = config->tuning.has_numa_node
-                             ? tuning_read_number(node, "meminfo", "MemFree:") +
-                                   tuning_read_number(node, "meminfo", " Active(file):") +
-                                   tuning_read_number(node, "meminfo", " Inactive(file):")
-                             : tuning_read_number("/proc", "meminfo", "MemAvailable:");
-    if (kib + (freed >> 10) >= config->memory >> 10)
-        return 0;
-    return error_set(err, ENOMEM,
-                     "--prealloc: the machine needs %" PRIu64 " MiB, and only %" PRIu64
-                     " MiB are available: free some memory, or choose less with --memory",
-                     config->memory >> 20, (kib >> 10) + (freed >> 20));
-}
-
 int tuning_check_host(const struct machine_config *config, const struct machine_config *running,
                       struct error *err)
 {
@@ -95,7 +79,11 @@ int tuning_check_host(const struct machine_config *config, const struct machine_
         running && running->tuning.hugepages == t->hugepages ? running->memory : 0;
     if (t->hugepages)
         return tuning_check_huge_pages(config, freed, err);
-    return t->prealloc ? tuning_check_free_memory(config, node, freed, err) : 0;
+    if (!t->prealloc || config->memory <= freed)
+        return 0;
+    return host_memory_check(
+        t, config->memory - freed,
+        freed ? "--prealloc: the machine needs another" : "--prealloc: the machine needs", err);
 }
 
 int tuning_bind_process(const struct machine_config *config, struct error *err)

@@ -239,7 +239,7 @@ static json_t *request_list_mtus(const struct migration_request *q)
 
 static json_t *request_make_preview(struct migration_request *q)
 {
-    json_auto_t *processor = NULL;
+    json_auto_t *processor = NULL, *memory = NULL;
     struct error ignored = {0}; // the migration itself compares the processors, too
     json_t *disks = json_array();
     for (unsigned i = 0; i < q->config.disk_count; i++) {
@@ -255,12 +255,18 @@ static json_t *request_make_preview(struct migration_request *q)
     if (q->client)
         control_client_call(q->client, "migrate.processor", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
                             &processor, &ignored);
+    if (q->client)
+        control_client_call(q->client, "migrate.memory", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &memory,
+                            &ignored);
+    if (q->dry_run && processor && !memory)
+        request_report(q->notes, "only the migration itself checks that the guest's memory fits");
     if (q->dry_run && !processor)
         request_report(q->notes, "only the migration itself compares the hosts' processors");
-    return json_pack("{s:o, s:o, s:o, s:o*, s:O*, s:O*}", "disks", disks, "addressing",
+    return json_pack("{s:o, s:o, s:o, s:o*, s:O*, s:O*, s:O*}", "disks", disks, "addressing",
                      request_list_addressing(q), "mtus", request_list_mtus(q), "network_stack",
                      incoming_check_network_stack(), "cpuid", json_object_get(processor, "cpuid"),
-                     "processor", json_object_get(processor, "processor"));
+                     "processor", json_object_get(processor, "processor"), "used_memory",
+                     json_object_get(memory, "used_bytes"));
 }
 
 // ---- the request ----

@@ -3,13 +3,8 @@
 #include <pthread.h>
 #include <stdbool.h>
 #include <stdlib.h>
-#include <sys/mman.h>
 
 #include "base/filter/thread_filter.h"
-
-#ifndef MADV_POPULATE_WRITE
-#define MADV_POPULATE_WRITE 23 // linux/mman.h, which older headers lack
-#endif
 
 enum { PIECE_LIMIT = 8 }; // remembered; the source announces two or three ahead
 
@@ -22,6 +17,7 @@ struct piece {
 };
 
 struct ram_prefault {
+    struct host_memory *host;
     pthread_t thread;
     pthread_mutex_t lock; // guards what follows
     pthread_cond_t changed;
@@ -29,11 +25,6 @@ struct ram_prefault {
     unsigned next;
     bool ending;
 };
-
-static void ram_prefault_populate(uint8_t *hva, size_t length)
-{
-    madvise(hva, length, MADV_POPULATE_WRITE);
-}
 
 static struct piece *oldest_wanted(struct ram_prefault *p)
 {
@@ -50,7 +41,8 @@ static void work_at(struct ram_prefault *p, struct piece *piece)
 {
     piece->state = PIECE_WORKED_AT;
     pthread_mutex_unlock(&p->lock);
-    ram_prefault_populate(piece->hva, piece->length);
+    // The receiving thread meets a failure again, and reports it.
+    host_memory_fill(p->host, piece->hva, piece->length, &(struct error){0});
     pthread_mutex_lock(&p->lock);
     piece->state = PIECE_THERE;
     pthread_cond_broadcast(&p->changed);
@@ -73,11 +65,12 @@ static void *prefault_main(void *opaque)
     return NULL;
 }
 
-struct ram_prefault *ram_prefault_start(void)
+struct ram_prefault *ram_prefault_start(struct host_memory *host)
 {
     struct ram_prefault *p = calloc(1, sizeof(*p));
     if (!p)
         return NULL;
+    p->host = host;
     pthread_mutex_init(&p->lock, NULL);
     pthread_cond_init(&p->changed, NULL);
     if (pthread_create(&p->thread, NULL, prefault_main, p) == 0)
@@ -114,18 +107,15 @@ static struct piece *ram_prefault_find_piece(struct ram_prefault *p, const uint8
 
 void ram_prefault_finish(struct ram_prefault *p, uint8_t *hva, size_t length)
 {
-    struct piece *piece = NULL;
-    if (p) {
-        pthread_mutex_lock(&p->lock);
-        piece = ram_prefault_find_piece(p, hva, length);
-        if (piece && piece->state == PIECE_WANTED)
-            work_at(p, piece);
-        while (piece && piece->state == PIECE_WORKED_AT)
-            pthread_cond_wait(&p->changed, &p->lock);
-        pthread_mutex_unlock(&p->lock);
-    }
-    if (!piece)
-        ram_prefault_populate(hva, length);
+    if (!p)
+        return;
+    pthread_mutex_lock(&p->lock);
+    struct piece *piece = ram_prefault_find_piece(p, hva, length);
+    if (piece && piece->state == PIECE_WANTED)
+        work_at(p, piece);
+    while (piece && piece->state == PIECE_WORKED_AT)
+        pthread_cond_wait(&p->changed, &p->lock);
+    pthread_mutex_unlock(&p->lock);
 }
 
 void ram_prefault_stop(struct ram_prefault *p)

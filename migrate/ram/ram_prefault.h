@@ -12,14 +12,15 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "vmm/host_memory.h"
+
 struct ram_prefault;
 
-// NULL if there is no memory or thread for it: then ram_prefault_finish() does all the work.
-struct ram_prefault *ram_prefault_start(void);
+// NULL if there is no memory or thread for it.
+struct ram_prefault *ram_prefault_start(struct host_memory *host);
 // These whole pages will be written soon. If too many requests are waiting, this one is dropped.
 void ram_prefault_ask(struct ram_prefault *prefault, uint8_t *hva, size_t length);
-// Returns when the bytes have memory, whether they were requested or not. Kernels before 5.14
-// cannot allocate ahead; there the pages get their memory when they are written. NULL is allowed.
+// Completes the request that contains these bytes, if there is one. NULL is allowed.
 void ram_prefault_finish(struct ram_prefault *prefault, uint8_t *hva, size_t length);
 // NULL is allowed.
 void ram_prefault_stop(struct ram_prefault *prefault);

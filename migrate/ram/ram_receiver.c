@@ -24,6 +24,7 @@ struct stream {
 
 struct ram_receiver {
     struct guest_memory *memory;
+    struct host_memory *host;
     struct stream streams[MIGRATE_STREAMS_LIMIT];
     unsigned stream_count;
     struct disk_receiver *disks; // NULL for none
@@ -59,11 +60,12 @@ static uint8_t *find_pages(const struct ram_receiver *r, uint64_t gpa, uint64_t 
 // the socket locked. Clearing 2 MiB takes long, in particular if this host is itself a guest that
 // gets page by page from its own host. Meanwhile the sender receives no acknowledgement, assumes
 // that packets were lost, and slows down.
-static void ram_receiver_populate(const struct stream *t, uint8_t *hva, uint64_t pages)
+static int ram_receiver_fill(const struct stream *t, uint8_t *hva, size_t length, struct error *err)
 {
-    // Pages that were written once have memory.
-    if (!t->later)
-        ram_prefault_finish(t->prefault, hva, pages * GUEST_PAGE_SIZE);
+    if (t->receiver->memory->is_preallocated)
+        return 0;
+    ram_prefault_finish(t->prefault, hva, length);
+    return host_memory_fill(t->receiver->host, hva, length, err);
 }
 
 static int receive_pages(struct stream *t, uint32_t length, struct error *err)
@@ -80,7 +82,9 @@ static int receive_pages(struct stream *t, uint32_t length, struct error *err)
     uint8_t *hva = find_pages(r, bytes_get_u64(gpa), pages);
     if (!hva)
         return bad(err, "a run of pages lies outside of RAM");
-    ram_receiver_populate(t, hva, pages);
+    rc = ram_receiver_fill(t, hva, pages * GUEST_PAGE_SIZE, err);
+    if (rc < 0)
+        return rc;
     rc = unpacker_receive(&t->unpacker, hva, pages * GUEST_PAGE_SIZE);
     return rc < 0 ? receive_failed(rc, err) : 0;
 }
@@ -101,7 +105,7 @@ static int receive_coming(struct stream *t, uint32_t length, struct error *err)
     if (t->later || t->receiver->memory->is_preallocated)
         return 0;
     if (!t->prefault)
-        t->prefault = ram_prefault_start();
+        t->prefault = ram_prefault_start(t->receiver->host);
     if (t->prefault)
         ram_prefault_ask(t->prefault, hva, pages * GUEST_PAGE_SIZE);
     return 0;
@@ -119,6 +123,9 @@ static int receive_zero(struct stream *t, uint32_t length, struct error *err)
     uint8_t *hva = find_pages(t->receiver, bytes_get_u64(run), pages);
     if (!hva)
         return bad(err, "a run of zero pages lies outside of RAM");
+    // The pages may be in the balloon. If the state has an empty one, huge pages are allowed again.
+    if (!t->receiver->memory->is_preallocated)
+        guest_memory_keep_hole(t->receiver->memory, bytes_get_u64(run), pages * GUEST_PAGE_SIZE);
     // The memory is private and anonymous: discarded pages read as zero.
     if (t->receiver->memory->is_preallocated ||
         madvise(hva, pages * GUEST_PAGE_SIZE, MADV_DONTNEED) < 0)
@@ -224,13 +231,15 @@ static int ram_receiver_start_stream(struct ram_receiver *r, struct stream *t,
 }
 
 int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memory,
-                       struct disk_receiver *disks, struct channel *channels, unsigned count,
+                       struct host_memory *host, struct disk_receiver *disks,
+                       struct channel *channels, unsigned count,
                        const struct ram_receiver_events *events, struct error *err)
 {
     struct ram_receiver *r = calloc(1, sizeof(*r));
     if (!r)
         return error_set_errno(err, ENOMEM, "preparing to receive RAM");
     r->memory = memory;
+    r->host = host;
     r->disks = disks;
     r->events = *events;
     r->stream_count =

@@ -13,6 +13,7 @@
 #include "devices/guest_memory.h"
 #include "migrate/channel.h"
 #include "migrate/disk_receiver.h"
+#include "vmm/host_memory.h"
 
 struct ram_receiver;
 
@@ -24,10 +25,11 @@ struct ram_receiver_events {
     void *opaque;
 };
 
-// The memory must be fresh, that is all zero. `channels` must outlive the receiver, as `disks`
-// (NULL for none).
+// The memory must be fresh, that is all zero. `channels` must outlive the receiver, as `host` and
+// `disks`, which may be NULL.
 int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memory,
-                       struct disk_receiver *disks, struct channel *channels, unsigned count,
+                       struct host_memory *host, struct disk_receiver *disks,
+                       struct channel *channels, unsigned count,
                        const struct ram_receiver_events *events, struct error *err);
 // Any thread: bytes received so far, which shows whether the source is alive.
 uint64_t ram_receiver_bytes(const struct ram_receiver *receiver);

@@ -170,12 +170,25 @@ static int send_zero(struct stream *t, uint64_t gpa, unsigned count)
     return send_range(t, MIGRATE_ZERO, gpa, count);
 }
 
+// Whether the balloon may have taken a part of the piece. The target must learn that before the
+// first page, or it would fill the holes with a huge page.
+static bool piece_has_holes(const struct ram_sender *s, const struct piece *p)
+{
+    if (!s->first_round || !atomic_load(&s->memory->has_holes))
+        return false;
+    const int64_t used = count_pages(p, 0, p->pages);
+    return used > 0 && used < p->pages;
+}
+
 static int send_piece(struct stream *t, const struct piece *p)
 {
     const struct ram_sender *s = t->sender;
     uint8_t *hva = piece_hva(s, p);
     uint64_t gpa = piece_gpa(s, p);
     unsigned limit = run_limit(s);
+    int r = piece_has_holes(s, p) ? send_range(t, MIGRATE_ZERO, gpa, p->pages) : 0;
+    if (r)
+        return r;
     for (unsigned i = 0; i < p->pages;) {
         enum page_kind kind = classify(p, hva, i);
         unsigned run = 1;
@@ -218,7 +231,7 @@ static int announce(struct stream *t, struct piece *p)
 {
     struct ram_sender *s = t->sender;
     read_touched(s, p);
-    if (!is_full(s, p))
+    if (!is_full(s, p) || piece_has_holes(s, p))
         return 0;
     p->is_announced = true;
     return send_range(t, MIGRATE_COMING, piece_gpa(s, p), p->pages);

@@ -11,7 +11,8 @@
 // before, and the file has no header, so it cannot be loaded.
 //
 // A restore maps the RAM copy-on-write from the file, so that the machine runs at once. Then the
-// file must not change while that machine exists. Alternatively the RAM is loaded as a whole.
+// file must not change until vmm/ram_loader.h has loaded it, or while a clone exists. Alternatively
+// the RAM is loaded first.
 #pragma once
 
 #include <stdbool.h>

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -232,12 +233,23 @@ static int snapshot_reader_map_region(const struct snapshot_file *f,
     return 0;
 }
 
-static int read_region(const struct snapshot_file *f, const struct snapshot_region *from,
-                       struct guest_memory_region *to, struct error *err)
+static int snapshot_reader_load_region(const struct snapshot_file *f,
+                                       const struct snapshot_region *from,
+                                       struct guest_memory_region *to, struct machine *machine,
+                                       struct error *err)
 {
     const uint64_t end = from->offset + from->size;
     for (uint64_t at = from->offset, length; (length = file_range_find_data(f->fd, &at, end));
          at += length) {
+        // A file system's blocks may be smaller than pages.
+        const uint64_t start = (at - from->offset) / GUEST_PAGE_SIZE * GUEST_PAGE_SIZE;
+        const uint64_t stop = roundup(at - from->offset + length, GUEST_PAGE_SIZE);
+        if (f->description.has_holes && start % HUGE_PAGE_SIZE)
+            guest_memory_keep_hole(machine_memory(machine), to->gpa + start, 1);
+        if (f->description.has_holes && stop % HUGE_PAGE_SIZE)
+            guest_memory_keep_hole(machine_memory(machine), to->gpa + stop - 1, 1);
+        if (host_memory_fill(machine_host_memory(machine), to->hva + start, stop - start, err) != 0)
+            return error_prefix(err, "loading the snapshot's RAM");
         int rc = snapshot_reader_read_at(f->fd, to->hva + (at - from->offset), length, at, err);
         if (rc < 0)
             return rc;
@@ -262,8 +274,8 @@ int snapshot_load(struct snapshot_file *f, struct machine *machine, bool whole,
             return error_set(
                 err, EPROTO,
                 "the snapshot's RAM layout differs from that of this version of ferry");
-        int rc =
-            whole ? read_region(f, from, to, err) : snapshot_reader_map_region(f, from, to, err);
+        int rc = whole ? snapshot_reader_load_region(f, from, to, machine, err)
+                       : snapshot_reader_map_region(f, from, to, err);
         if (rc < 0)
             return rc;
     }

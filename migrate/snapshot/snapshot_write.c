@@ -101,6 +101,7 @@ static void snapshot_writer_freeze_on_main(void *opaque)
     s->paused_since_ns = clock_monotonic_ns();
     s->code = machine_freeze(s->machine, &s->layout.running, &s->err);
     s->frozen = s->code == 0;
+    s->description.has_holes = atomic_load(&machine_memory(s->machine)->has_holes);
     if (s->code == 0)
         s->code = snapshot_disks_set_points(&s->disks, &s->err);
     if (s->code == 0 && s->fd >= 0)

@@ -212,6 +212,16 @@ static int machine_creation_open_changes(const struct process *p)
     return saved_changes_open(SNAPSHOTS_OF(request->runtime_dir, p->config->name), brings_maps);
 }
 
+// A boot and a clone that shares its memory get their pages only when the guest uses them.
+static bool machine_creation_fills_ram(const struct process *p)
+{
+    const struct start_request *request = p->request;
+    if (request->incoming || p->config->tuning.prealloc)
+        return true;
+    return request->snapshot &&
+           (!request->is_clone || request->load_whole || p->config->tuning.has_numa_node);
+}
+
 // Enters the sandbox. This happens after the last file is opened by name, and before the first
 // thread starts. Returns 1 if a trial can go no further.
 static int enter_sandbox(struct process *p, struct error *err)
@@ -226,6 +236,8 @@ static int enter_sandbox(struct process *p, struct error *err)
         r = tuning_bind_process(p->config, err);
     if (!r && p->request->trial)
         r = trial_prepare_memory(p->request->trial, p->config, err);
+    if (!r && machine_creation_fills_ram(p))
+        r = host_memory_open(&p->files.host_memory, &p->config->tuning, err);
     if (r)
         return r;
     allowed.cgroups =
@@ -242,6 +254,7 @@ static int enter_sandbox(struct process *p, struct error *err)
     runtime_dir_close(&p->dir);
     if (!p->request->sandbox_off)
         return sandbox_shut(&allowed, err);
+    sandbox_allow_descriptors();
     log_warning("sandbox: off: an attacker in this process has all rights of its user");
     return 0;
 }
@@ -370,9 +383,11 @@ static int create_incoming(struct process *p, struct error *err)
         r = open_epochs(p, err);
     if (!r)
         r = machine_creation_receive_snapshots(p, err);
+    oom_score_open(&p->oom_score);
     if (!r)
         r = enter_sandbox(p, err);
     if (!r) {
+        oom_score_raise(&p->oom_score); // all other processes of the machine have been started
         if (!p->request->own_images)
             migration_target_give_images(target, &p->files);
         r = machine_create_incoming(&p->machine, p->config, migration_target_cpuid(target),

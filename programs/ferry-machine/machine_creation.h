@@ -4,6 +4,7 @@
 #include <time.h>
 #include <uv.h>
 
+#include "base/process/oom_score.h"
 #include "devices/execution_trace.h"
 #include "migrate/migrate_control.h"
 #include "programs/ferry-machine/foreground.h"
@@ -55,6 +56,7 @@ struct process {
     struct lease_listener *lease_listener;
     struct migrate_control *migrate;
     struct cpu_prepared cpu;
+    struct oom_score oom_score; // raised while an incoming machine is only a copy
     bool is_undecided; // the machine has arrived, and its cluster decides whether it runs here
     bool may_have_run; // the guest of an arrived machine
     struct error incoming_err; // why a machine from another host never ran here

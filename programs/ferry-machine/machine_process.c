@@ -170,6 +170,13 @@ static void on_migration_ended(void *opaque)
 
 // ---- a machine from another host ----
 
+static int on_incoming_loaded(void *opaque, struct error *err)
+{
+    struct process *p = opaque;
+    const int r = oom_score_restore(&p->oom_score);
+    return r ? error_set_errno(err, -r, "restoring the OOM score of the machine's process") : 0;
+}
+
 static int on_incoming_starting(void *opaque, struct error *err)
 {
     struct process *p = opaque;
@@ -201,6 +208,7 @@ static void on_incoming_started(void *opaque)
 {
     struct process *p = opaque;
     p->started = time(NULL);
+    machine_memory_end_filling(p->machine, false);
     runtime_machine_set_arriving(&p->runtime, false);
     log_info("the machine was migrated to this host");
     machine_saving_try_record(&p->saving, SAVED_AT_HOME);
@@ -386,11 +394,15 @@ static int process_start_machine(struct process *p, struct error *err)
     process_pass_changes(p);
     const struct start_request *request = p->request;
     const bool stays_paused = request->offline || request->paused;
-    if (!request->snapshot)
+    if (!request->snapshot) {
+        machine_memory_end_filling(p->machine, false);
         return stays_paused ? machine_start_loaded(p->machine, false, err)
                             : machine_start(p->machine, err);
+    }
     const bool runs = request->is_clone || snapshot_was_running(request->snapshot);
     r = machine_start_loaded(p->machine, runs && !stays_paused, err);
+    if (!r)
+        machine_memory_end_filling(p->machine, !request->is_clone);
     if (!r && !request->is_clone) // ferry-guest gives a clone its new identity
         machine_renew_addresses(p->machine);
     return r;
@@ -531,6 +543,7 @@ static int process_prepare(struct process *p, struct error *err)
 static int start_incoming(struct process *p, struct error *err)
 {
     const struct migration_target_listener listener = {
+        .loaded = on_incoming_loaded,
         .starting = on_incoming_starting,
         .runs = on_incoming_runs,
         .started = on_incoming_started,
@@ -683,6 +696,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         .machine_lock = -1,
         .way_in = -1,
         .changes_fd = -1,
+        .oom_score.fd = -1,
         .cpu.run_queue_fd = -1,
         .listener = {.event = on_machine_event, .device_event = on_device_event, .opaque = &p},
     };

@@ -10,6 +10,7 @@
 #include "host/clones/clone.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_scope.h"
+#include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -46,6 +47,7 @@ static const struct option_spec options[] = {
                 "give each clone its own copy of the memory before it runs, for measurements"),
     FLAG_OPTION("rm", struct clone_options, temporary, "remove each clone when it has ended",
                 .excludes = "no-start", .scope = OPTION_HERE),
+    OPTION_MEMORY_MARGIN(.needs = "preload", .scope = OPTION_HERE),
     OPTIONS_COMMON,
     {0},
 };

@@ -74,6 +74,7 @@ static const struct option_spec options[] = {
                 "for `ferry migrate --offline`: the machine isn't started here", .needs = "stdio"),
     OPTION_LEASE(struct receive_options, lease),
     OPTIONS_GRANTS,
+    OPTION_MEMORY_MARGIN(),
     OPTION_SANDBOX(struct receive_options, sandbox),
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -85,8 +86,9 @@ static int receive_check_options(const struct subcommand *command, const struct 
     const bool takes_no_disks =
         receiver->new_disks ? strcmp(receiver->new_disks, "off") == 0 : receiver->insecure;
     if (receiver->stdio)
-        return options_check_form(command, o->granted.common.given, "with --stdio",
-                                  "stdio offline new-disks allow-images sandbox runtime-dir");
+        return options_check_form(
+            command, o->granted.common.given, "with --stdio",
+            "stdio offline new-disks allow-images memory-margin sandbox runtime-dir");
     if (receiver->allow_images && takes_no_disks)
         return options_usage_error(
             command, "--allow-images has no effect without new disks: add --new-disks DIR");

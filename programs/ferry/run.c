@@ -132,6 +132,7 @@ static const struct option_spec run_options[] = {
                    .max = INT64_MAX),
     OPTIONS_RUN_COMMAND(struct run_options, command),
     OPTION_LEASE(struct run_options, lease),
+    OPTION_MEMORY_MARGIN(),
     OPTION_SANDBOX(struct run_options, sandbox),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -146,7 +147,7 @@ static const struct option_group run_groups[] = {
     {"The boot", "kernel initrd append firmware firmware-vars boot"},
     {"The end", "restart on-reboot on-panic on-triple-fault"},
     {"CPUs and memory", "cpu cpu-weight cpu-cap cpu-slice cpu-affinity cpu-backend cpu-group "
-                        "io-affinity numa-node prealloc hugepages"},
+                        "io-affinity numa-node prealloc hugepages memory-margin"},
     {0},
 };
 

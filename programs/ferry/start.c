@@ -33,6 +33,7 @@ static const struct option_spec options[] = {
                 .scope = OPTION_HERE),
     OPTION_NO_COMMAND(struct start_options, vm.no_command),
     OPTION_USE_ROOM(struct start_options, vm.use_room),
+    OPTION_MEMORY_MARGIN(.scope = OPTION_HERE),
     OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
     VM_OPTION_WAIT,
     VM_OPTION_TIMEOUT,
@@ -125,8 +126,9 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
     o->vm.any_disks = o->force;
     if (o->at_boot ? *names || o->attach || o->force : !*names)
         return options_usage_error(command, "give names, or only --at-boot");
-    if (o->at_boot && options_check_form(command, o->vm.common.given, "with --at-boot",
-                                         "at-boot sandbox wait format runtime-dir") != OPTIONS_GO)
+    if (o->at_boot &&
+        options_check_form(command, o->vm.common.given, "with --at-boot",
+                           "at-boot memory-margin sandbox wait format runtime-dir") != OPTIONS_GO)
         return STATUS_USAGE;
     if (o->at_boot)
         return start_at_boot(&(struct start_at_boot){.runtime_dir = o->vm.common.runtime_dir,

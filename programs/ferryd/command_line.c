@@ -12,6 +12,7 @@
 #include "base/units.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/path_policy.h"
+#include "vmm/host_memory.h"
 
 // ---- options of the member ----
 
@@ -93,6 +94,13 @@ static int add_pool(void *values, const char *text, struct error *err)
 static int command_line_add_directory(void *values, const char *text, struct error *err)
 {
     return path_policy_add_directory(facts_of(values), text, err);
+}
+
+static int command_line_set_margin(void *values, const char *text, struct error *err)
+{
+    int64_t margin;
+    ((struct command_line *)values)->memory_margin = text;
+    return host_memory_parse_margin(text, &margin, err);
 }
 
 static int set_cpu_ratio(void *values, const char *text, struct error *err)
@@ -204,6 +212,7 @@ const struct option_spec command_line_options[] = {
                 .heading = "What machines can use on this host", .live = true),
     SIZE_OPTION("host-memory", "SIZE", struct command_line, host.memory, "memory (three quarters)",
                 .live = true),
+    CALL_OPTION("memory-margin", "SIZE|off", command_line_set_margin, HOST_MEMORY_MARGIN_HELP),
     CALL_OPTION("host-cpu-ratio", "N", set_cpu_ratio, "vCPUs per CPU (4)", .live = true),
     CALL_OPTION("host-memory-ratio", "N", set_memory_ratio, "memory overcommit ratio (1)",
                 .live = true),

@@ -8,6 +8,7 @@
 #include "programs/ferryd/daemon.h"
 
 struct command_line {
+    const char *memory_margin; // NULL: the default
     struct member_options member;
     struct host_daemon_options host; // the caller owns `facts`
     bool store_only, insecure, version, check;

@@ -36,6 +36,7 @@
 #include "programs/ferryd/restore.h"
 #include "programs/ferryd/supervision.h"
 #include "programs/ferryd/waiting.h"
+#include "vmm/host_memory.h"
 
 enum { STOP_SIGNALS = 3 };
 
@@ -660,6 +661,8 @@ int ferryd_run(int argc, char **argv, const struct ferryd_test *test)
     int code = command_line_parse(&line, argc, argv, stderr);
     if (code == OPTIONS_GO) {
         log_open(STDERR_FILENO, (enum log_level)line.log_level);
+        if (line.memory_margin) // machines inherit it
+            setenv(HOST_MEMORY_MARGIN, line.memory_margin, 1);
         daemon.host_options = line.host;
         daemon.store_only = line.store_only;
         daemon.insecure = line.insecure;

@@ -61,7 +61,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
             abort();
         channel_adopt(&channels[i], fds[i][0]);
     }
-    if (ram_receiver_start(&receiver, &memory, NULL, channels, count, &events, &err) < 0)
+    if (ram_receiver_start(&receiver, &memory, NULL, NULL, channels, count, &events, &err) < 0)
         abort();
     // All fits into a socket's buffer: one that waits for the other at a barrier holds up nothing.
     for (unsigned i = 0; i < count; i++) {

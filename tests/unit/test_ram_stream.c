@@ -90,7 +90,8 @@ START_TEST(test_all_arrives)
     ck_assert_int_eq(page_bitmap_init(&pages, &from.memory), 0);
     page_bitmap_fill(&pages, &from.memory);
     ck_assert_int_eq(
-        ram_receiver_start(&receiver, &to.memory, NULL, to.channels, streams, &events, &err), 0);
+        ram_receiver_start(&receiver, &to.memory, NULL, NULL, to.channels, streams, &events, &err),
+        0);
     ck_assert_int_eq(ram_sender_start(&sender, &from.memory, NULL, from.channels, streams,
                                       &(struct ram_sender_options){.announce = announce}, &err),
                      0);

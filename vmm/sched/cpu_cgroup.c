@@ -20,6 +20,7 @@
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
 #include "base/log.h"
+#include "base/process/own_cgroup.h"
 #include "base/retry.h"
 #include "vmm/sched/sched_attributes.h"
 
@@ -47,74 +48,15 @@ struct cpu_cgroup {
 
 // ---- finding the hierarchies ----
 
-// Finds the mount point of a hierarchy in /proc/self/mountinfo, by its type and, for version 1, by
-// the controller among its options.
-static bool find_mount(int version, const char *controller, char *out, size_t size)
-{
-    FILE *mounts = fopen("/proc/self/mountinfo", "re");
-    char line[4096];
-    bool found = false;
-    while (mounts && !found && fgets(line, sizeof(line), mounts)) {
-        char point[1024], type[64], options[1024];
-        const char *rest = strstr(line, " - ");
-        if (!rest || sscanf(line, "%*s %*s %*s %*s %1023s", point) != 1 ||
-            sscanf(rest, " - %63s %*s %1023s", type, options) != 2)
-            continue;
-        if (version == 2) {
-            found = strcmp(type, "cgroup2") == 0;
-        } else if (strcmp(type, "cgroup") == 0) {
-            char *save;
-            for (char *o = strtok_r(options, ",", &save); o && !found;
-                 o = strtok_r(NULL, ",", &save))
-                found = strcmp(o, controller) == 0;
-        }
-        if (found)
-            snprintf(out, size, "%s", point);
-    }
-    if (mounts)
-        fclose(mounts);
-    return found;
-}
-
-// Finds this process's group in /proc/self/cgroup: "0::/path" or "3:cpu,cpuacct:/path".
-static bool find_own(int version, const char *controller, char *out, size_t size)
-{
-    FILE *groups = fopen("/proc/self/cgroup", "re");
-    char line[4096];
-    bool found = false;
-    while (groups && !found && fgets(line, sizeof(line), groups)) {
-        line[strcspn(line, "\n")] = 0;
-        char *names = strchr(line, ':'), *path = names ? strchr(names + 1, ':') : NULL;
-        if (!path)
-            continue;
-        *path++ = 0;
-        names++;
-        if (version == 2) {
-            found = *names == 0;
-        } else {
-            char *save;
-            for (char *o = strtok_r(names, ",", &save); o && !found; o = strtok_r(NULL, ",", &save))
-                found = strcmp(o, controller) == 0;
-        }
-        if (found)
-            snprintf(out, size, "%s", strcmp(path, "/") == 0 ? "" : path);
-    }
-    if (groups)
-        fclose(groups);
-    return found;
-}
-
 static bool find_parent(int version, const char *controller, char out[4096])
 {
-    char mount[1024], own[2048];
-    if (!find_mount(version, controller, mount, sizeof(mount)) ||
-        !find_own(version, controller, own, sizeof(own)))
+    size_t mount_length;
+    if (!own_cgroup_find(version, controller, out, &mount_length))
         return false;
     // A supervisor starts its machine again from there.
-    char *last = strrchr(own, '/');
+    char *last = strrchr(out + mount_length, '/');
     if (last && strcmp(last + 1, HELPERS_GROUP) == 0)
         *last = 0;
-    snprintf(out, 4096, "%s%s", mount, own);
     return true;
 }
 

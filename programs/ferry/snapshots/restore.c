@@ -29,9 +29,8 @@ static const struct option_spec options[] = {
                 "start a machine from a file that `ferry snapshot --file` has written"),
     FLAG_OPTION("detach", struct restore_options, detach,
                 "run in the background: return when the machine runs", .letter = 'd'),
-    FLAG_OPTION(
-        "preload", struct restore_options, preload,
-        "read the whole file first. Otherwise, the file must not change while the machine runs"),
+    FLAG_OPTION("preload", struct restore_options, preload,
+                "read the whole file first. Otherwise, it is read while the machine runs"),
     FLAG_OPTION("keep-clock", struct restore_options, keep_clock,
                 "continue the guest's clock from the time of the snapshot, not from now"),
     FLAG_OPTION("yes", struct restore_options, yes,
@@ -47,6 +46,7 @@ static const struct option_spec options[] = {
         "belongs to a cluster. In a cluster, also if some disks of SNAPSHOT are gone"),
     OPTION_LEASE(struct restore_options, lease),
     OPTIONS_GRANTS,
+    OPTION_MEMORY_MARGIN(),
     OPTION_SANDBOX(struct restore_options, sandbox),
     OPTIONS_COMMON,
     {0},
@@ -119,7 +119,7 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
                      ? options_check_form(command, common->given, "on a machine of a cluster",
                                           "file force " RESTORE_MACHINE_OPTIONS)
                      : options_check_form(command, common->given, "without --file",
-                                          "name disks-only " RESTORE_MACHINE_OPTIONS);
+                                          "name disks-only memory-margin " RESTORE_MACHINE_OPTIONS);
     if (status != OPTIONS_GO)
         return status;
     if (common->in_cluster) {
