@@ -125,7 +125,7 @@ static int start_log(struct migration_source *s, struct error *err)
     if (rc < 0)
         return error_set_errno(err, -rc, "preparing to send RAM");
     page_bitmap_fill(&s->pages, memory);
-    rc = dirty_log_start(&s->log, machine_kvm(s->machine), memory, err);
+    rc = dirty_log_start(&s->log, machine_kvm(s->machine), memory, DIRTY_LOG_GRADUAL, err);
     if (rc < 0)
         return rc;
     s->log_started = true;

@@ -6,6 +6,8 @@
 #include <sys/ioctl.h>
 #include <sys/param.h>
 
+#include "base/bytes.h"
+
 // The number of pages that one call clears. KVM holds its MMU lock during the call.
 enum { CLEAR_STEP = 64 * 1024 };
 
@@ -70,27 +72,28 @@ static int set_logging(const struct dirty_log *log, unsigned slot, bool on)
 // With manual clearing, KVM write-protects a page again only just before its contents are read.
 // "Initially set" avoids protecting all of RAM at the start. The first call of dirty_log_read()
 // then reports every page as dirty, which is correct.
-static bool enable_manual(const struct kvm *kvm)
+static bool enable_manual(const struct kvm *kvm, bool is_initially_set)
 {
+    const uint64_t wanted =
+        KVM_DIRTY_LOG_MANUAL_PROTECT_ENABLE | (is_initially_set ? KVM_DIRTY_LOG_INITIALLY_SET : 0);
     int offered = ioctl(kvm->vm_fd, KVM_CHECK_EXTENSION, KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2);
     if (offered <= 0)
         return false;
     struct kvm_enable_cap cap = {
         .cap = KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2,
-        .args = {(uint64_t)offered &
-                 (KVM_DIRTY_LOG_MANUAL_PROTECT_ENABLE | KVM_DIRTY_LOG_INITIALLY_SET)},
+        .args = {(uint64_t)offered & wanted},
     };
     return kvm_vm_ioctl(kvm, KVM_ENABLE_CAP, &cap) == 0;
 }
 
 int dirty_log_start(struct dirty_log *log, const struct kvm *kvm, struct guest_memory *memory,
-                    struct error *err)
+                    enum dirty_log_beginning beginning, struct error *err)
 {
     *log = (struct dirty_log){.kvm = kvm, .memory = memory};
     int r = page_bitmap_init(&log->scratch, memory);
     if (r < 0)
         return error_set_errno(err, -r, "starting the dirty log");
-    log->manual = enable_manual(kvm);
+    log->manual = enable_manual(kvm, beginning == DIRTY_LOG_GRADUAL);
     guest_memory_log_start(memory);
     for (unsigned i = 0; i < memory->count; i++) {
         r = set_logging(log, i, true);
@@ -136,6 +139,8 @@ int dirty_log_clear(struct dirty_log *log, const struct page_bitmap *bitmap, uns
     const uint64_t end = first + count;
     guest_memory_log_clear(log->memory, region, words, first / 64, howmany(end, 64));
     for (uint64_t page = first; log->manual && page < end; page += CLEAR_STEP) {
+        if (bytes_are_zero(&words[page / 64], howmany(MIN(end - page, CLEAR_STEP), 64) * 8))
+            continue;
         struct kvm_clear_dirty_log clear = {
             .slot = region,
             .first_page = page,

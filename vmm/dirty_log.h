@@ -46,10 +46,17 @@ struct dirty_log {
     bool manual;                // KVM clears only the pages that KVM_CLEAR_DIRTY_LOG names
 };
 
+enum dirty_log_beginning {
+    // All pages may begin as dirty, and each is tracked from its first clearing on. The guest runs
+    // at full speed until then, but the clearing takes time for unused pages, too.
+    DIRTY_LOG_GRADUAL,
+    DIRTY_LOG_AT_ONCE, // no page begins as dirty
+};
+
 // Starts both logs. No write is missed after it has returned. Returns 0, or -errno with a message;
 // then both logs are off.
 int dirty_log_start(struct dirty_log *log, const struct kvm *kvm, struct guest_memory *memory,
-                    struct error *err);
+                    enum dirty_log_beginning beginning, struct error *err);
 // Adds the pages that were written since they were last cleared to `bitmap`. Where KVM has no
 // manual clearing, this also clears KVM's log. Returns 0, or -errno with a message.
 int dirty_log_read(struct dirty_log *log, struct page_bitmap *bitmap, struct error *err);

@@ -314,7 +314,9 @@ static int begin_memory(struct snapshot_writer *s, struct error *err)
         return error_set_errno(err, -rc, "writing the snapshot");
     for (unsigned i = 0; i < 2 && rc == 0; i++)
         rc = snapshot_writer_write_image(s, i, err);
-    return rc < 0 ? rc : dirty_log_start(&s->log, machine_kvm(s->machine), memory, err);
+    return rc < 0
+               ? rc
+               : dirty_log_start(&s->log, machine_kvm(s->machine), memory, DIRTY_LOG_AT_ONCE, err);
 }
 
 // Lets the client prepare the guest, which needs its full speed for that.

@@ -80,7 +80,7 @@ static void start(bool with_manual)
     ck_assert_int_eq(guest_memory_add(&memory, 0, low, sizeof(low)), 0);
     ck_assert_int_eq(guest_memory_add(&memory, UINT64_C(1) << 32, high, sizeof(high)), 0);
     ck_assert_int_eq(page_bitmap_init(&pages, &memory), 0);
-    ck_assert_int_eq(dirty_log_start(&dirty, &kvm, &memory, &err), 0);
+    ck_assert_int_eq(dirty_log_start(&dirty, &kvm, &memory, DIRTY_LOG_GRADUAL, &err), 0);
     ck_assert(logging[0] && logging[1]);
 }
 

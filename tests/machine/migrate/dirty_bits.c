@@ -157,7 +157,8 @@ int main(void)
     fill_first_piece();
     need(page_bitmap_init(&pages, &memory) == 0, "a bitmap is made");
     page_bitmap_fill(&pages, &memory);
-    need(dirty_log_start(&dirty, &kvm, &memory, &err) == 0, "the dirty log starts");
+    need(dirty_log_start(&dirty, &kvm, &memory, DIRTY_LOG_GRADUAL, &err) == 0,
+         "the dirty log starts");
     need(dirty.manual, "KVM has manual clearing");
     const struct ram_sender_options options = {.log = &dirty, .announce = true};
     need(ram_sender_start(&sender, &memory, NULL, &source, 1, &options, &err) == 0,
