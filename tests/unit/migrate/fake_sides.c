@@ -117,6 +117,11 @@ const struct kvm *machine_kvm(const struct machine *m)
 {
     return &m->kvm;
 }
+struct host_memory *machine_host_memory(struct machine *m)
+{
+    return NULL;
+}
+
 struct guest_memory *machine_memory(struct machine *m)
 {
     return &m->memory;
