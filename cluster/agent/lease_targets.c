@@ -28,20 +28,23 @@ void lease_targets_publish(struct agent_driver *driver, const struct agent_self 
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
         char path[PATH_MAX];
         const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
-        has_machines = has_machines || slot->unread || slot->report.view.process != LOCAL_NONE;
-        const struct local_view local = lease_targets_expect_process(driver, slot, entry);
-        if (!agent_machine_is_renewed(self, entry, &local) || local.process == LOCAL_NONE ||
-            local_control_path(&driver->local, slot->uuid, path))
+        if (!slot->unread && slot->report.view.process == LOCAL_NONE)
+            continue;
+        has_machines = true;
+        if (local_control_path(&driver->local, slot->uuid, path))
             continue;
         if (array_reserve(targets, count, capacity))
             break;
-        memset(&targets[count], 0, sizeof(*targets)); // targets are compared bytewise
-        targets[count].owner_mod = entry->owner.mod;
-        targets[count].owner_epoch = entry->owner.epoch;
-        snprintf(targets[count].uuid, sizeof(targets[count].uuid), "%s", slot->uuid);
-        snprintf(targets[count].path, sizeof(targets[count].path), "%.*s",
-                 LOCAL_SOCKET_PATH_LIMIT - 1, path);
-        targets[count++].epoch = local.epoch;
+        struct lease_target *target = &targets[count++];
+        memset(target, 0, sizeof(*target)); // targets are compared bytewise
+        snprintf(target->uuid, sizeof(target->uuid), "%s", slot->uuid);
+        snprintf(target->path, sizeof(target->path), "%.*s", LOCAL_SOCKET_PATH_LIMIT - 1, path);
+        const struct local_view local = lease_targets_expect_process(driver, slot, entry);
+        if (local.process == LOCAL_NONE || !agent_machine_is_renewed(self, entry, &local))
+            continue;
+        target->owner_mod = entry->owner.mod;
+        target->owner_epoch = entry->owner.epoch;
+        target->epoch = local.epoch;
     }
     host_lease_set_targets(driver->lease, targets, count, has_machines);
     free(targets);

@@ -67,15 +67,20 @@ static int deadline_link_connect(const char *path)
     return fd >= 0 ? fd : local_socket_connect_now(path);
 }
 
+static void deadline_link_refresh(struct deadline_link *link)
+{
+    if (link->fd >= 0)
+        deadline_link_drop_answers(link);
+    if (link->fd < 0)
+        link->fd = deadline_link_connect(link->target.path);
+}
+
 // If a machine doesn't read, so that the line can't be sent as a whole, the connection is closed.
 // The next deadline then goes over a new connection.
 static void deadline_link_send(struct deadline_link *link, const char *boot_id, uint64_t deadline)
 {
     char line[512];
-    if (link->fd >= 0)
-        deadline_link_drop_answers(link);
-    if (link->fd < 0)
-        link->fd = deadline_link_connect(link->target.path);
+    deadline_link_refresh(link);
     if (link->fd < 0)
         return; // the machine isn't listening yet, or has exited; the agent handles both
     int length = snprintf(line, sizeof(line),
@@ -94,11 +99,26 @@ bool deadlines_send(struct deadlines *deadlines, const char *boot_id, uint64_t d
     bool all_exist = true;
     for (size_t i = 0; i < deadlines->count; i++) {
         struct deadline_link *link = &deadlines->links[i];
-        if (deadline > link->sent && link->target.owner_mod <= revision)
+        if (link->target.epoch && deadline > link->sent && link->target.owner_mod <= revision)
             deadline_link_send(link, boot_id, deadline);
-        all_exist = all_exist && link->fd != -ENOENT;
+        all_exist = all_exist && (!link->target.epoch || link->fd != -ENOENT);
     }
     return all_exist;
+}
+
+bool deadlines_all_have_ended(struct deadlines *deadlines, uint64_t now, uint64_t patience_ns)
+{
+    bool have_ended = deadlines->count;
+    for (size_t i = 0; i < deadlines->count; i++) {
+        struct deadline_link *link = &deadlines->links[i];
+        deadline_link_refresh(link);
+        if (link->fd != -ECONNREFUSED && link->fd != -ENOENT)
+            link->gone_since = 0;
+        else if (!link->gone_since)
+            link->gone_since = now;
+        have_ended = have_ended && link->gone_since && now - link->gone_since >= patience_ns;
+    }
+    return have_ended;
 }
 
 const struct lease_target *deadlines_newest(const struct deadlines *deadlines)

@@ -77,6 +77,7 @@ static void heartbeat_take_tls(struct heartbeat *heartbeat, enum heartbeat_input
 static void heartbeat_take_targets(struct heartbeat *heartbeat,
                                    const struct heartbeat_targets *input)
 {
+    heartbeat->has_machines = input->has_machines;
     heartbeat->is_empty = !input->has_machines;
     if (deadlines_set_targets(&heartbeat->deadlines, input->targets, input->count)) {
         heartbeat->ends = true; // ferryd starts another heartbeat
@@ -325,6 +326,7 @@ int heartbeat_run(int link, int listener, int identity)
         .page = page,
         .lock = PTHREAD_MUTEX_INITIALIZER,
         .link = -1,
+        .has_machines = true,
         .state = {.version = HEARTBEAT_VERSION,
                   .program = stat(PROGRAM_SELF, &program) ? 0 : program.st_ino},
         .tls = {-1, -1, -1},

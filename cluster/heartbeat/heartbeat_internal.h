@@ -26,7 +26,8 @@ struct heartbeat {
     uint64_t read_at;  // with `rests`: when the store last answered
     uint64_t verified; // the store is known to have the owner records up to this revision
     uint64_t claimed;  // the last confirmations were for the owner records up to this revision
-    bool is_empty;     // ferryd has reported that the host has no machines
+    bool has_machines; // as ferryd has last reported, or true before its first report
+    bool is_empty;     // the host has no machines, or all have ended while ferryd was away
     bool rests;        // there is no ferryd and no machine, so let the lease expire
     bool ends;
     struct deadlines deadlines;

@@ -52,10 +52,10 @@ struct heartbeat_setup {
     bool in_etcd; // the store may lose changes
 };
 
-// A machine that gets deadlines.
+// A machine that has a process on the host.
 struct lease_target {
     char uuid[UUID_TEXT_SIZE];
-    uint64_t epoch;
+    uint64_t epoch; // 0: it gets no deadlines, and the heartbeat only watches whether it lives
     uint64_t owner_mod, owner_epoch;    // of the owner record that lets the machine run here
     char path[LOCAL_SOCKET_PATH_LIMIT]; // of its control socket
 };
