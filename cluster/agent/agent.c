@@ -240,8 +240,8 @@ static bool agent_starts_keep_failing(const struct step *s)
 static enum agent_action commit_failed_starts(struct step *s)
 {
     const enum agent_action action = commit_release(s, false);
-    failed_starts_record(s->self, s->view, s->entry, s->local, &s->change->puts[0].value.owner,
-                         s->change);
+    failed_starts_record(s->self, s->view, s->entry, s->local, s->machine,
+                         &s->change->puts[0].value.owner, s->change);
     return action;
 }
 
@@ -679,6 +679,8 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
         machine->has_run = true;
         machine->failed_starts = 0;
     }
+    if (entry && (!machine->turn_since || entry->owner.stage != OWNER_STARTED))
+        machine->turn_since = entry->owner.mod;
     if (local->process != LOCAL_LOST)
         machine->never_switched = false;
     if (local->process != LOCAL_NONE || self->over)

@@ -94,6 +94,7 @@ struct agent_machine {
     uint64_t unseen_at;     // when agent_machine_is_out_of_sight() first held, or 0
     uint32_t failures;      // consecutive failures
     uint32_t failed_starts; // the last of `failures`, in which the guest didn't even run
+    uint64_t turn_since;    // the revision at which the machine was assigned to this host
     bool has_run;           // the guest was seen running since the last start
     bool never_switched; // the store has confirmed that the LOCAL_LOST receiver never got the guest
     // The change that is being committed.

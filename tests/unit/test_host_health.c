@@ -308,7 +308,7 @@ START_TEST(test_later_failures_do_not_hide_a_sick_host)
         snprintf(other.uuid, sizeof(other.uuid), "other-%u", i);
         change_clear(&change);
         failed_starts_record(&self, &cluster.view, &other, &cluster.hosts[0].local,
-                             &(struct owner_record){0}, &change);
+                             &cluster.hosts[0].machine, &(struct owner_record){0}, &change);
         commit(&change);
     }
     char *text = record_encode(RECORD_HOST, &(union record_value){.host = host_of(0)->host}, 0);
@@ -340,6 +340,19 @@ START_TEST(test_a_machine_that_fails_everywhere_makes_no_host_sick)
     check_runs_on((unsigned)_i);
     for (unsigned i = 0; i < HOSTS; i++)
         ck_assert_int_eq(condition_of(i), HOST_HEALTHY);
+}
+END_TEST
+
+// Only "c" can start the machine. It is away for _i half minutes, while the others take turns.
+START_TEST(test_a_host_that_comes_back_gets_a_machine_that_fails_everywhere)
+{
+    cluster.hosts[0].fails = cluster.hosts[1].fails = true;
+    put(RECORD_HOST_STATUS, "c", (union record_value){.host_status = {.fenced = true}});
+    create_machine(NULL);
+    run_for(30 * (unsigned)_i);
+    put(RECORD_HOST_STATUS, "c", (union record_value){.host_status.incarnation = 1});
+    run_for(5);
+    check_runs_on(2);
 }
 END_TEST
 
@@ -465,6 +478,7 @@ int main(void)
     tcase_add_test(tc, test_a_machine_that_starts_after_a_change_says_nothing_about_a_host);
     tcase_add_test(tc, test_later_failures_do_not_hide_a_sick_host);
     tcase_add_loop_test(tc, test_a_machine_that_fails_everywhere_makes_no_host_sick, 0, HOSTS);
+    tcase_add_loop_test(tc, test_a_host_that_comes_back_gets_a_machine_that_fails_everywhere, 1, 9);
     tcase_add_test(tc, test_a_guest_that_crashes_stays_on_its_host);
     tcase_add_loop_test(tc, test_machines_wait_for_the_hosts_of_a_stopped_cluster, 0, 2);
     tcase_add_loop_test(tc, test_machines_return_to_their_hosts, 0, 2);
