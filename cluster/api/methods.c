@@ -6,6 +6,8 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/text/text_list.h"
+#include "base/text/utc.h"
+#include "base/tls/tls.h"
 #include "cluster/agent/host_lease.h"
 #include "cluster/api/audit.h"
 #include "cluster/api/tenant_budget.h"
@@ -67,12 +69,34 @@ int api_check_call(const struct api_caller *caller, const struct api_method_entr
     return r ? r : api_check_params(method, params, err);
 }
 
+// Other hosts refuse a certificate that has expired, which looks like a fault of the network.
+// Returns whether it has added that to the error.
+static bool api_explain_certificate(struct api_call *call)
+{
+    const char *path = call->api->records.certificate;
+    const struct error why = call->err;
+    struct tls_subject own;
+    char date[16];
+    if (!path || tls_file_subject(tls_source(path), &own, &(struct error){0}) ||
+        own.ends >= (int64_t)(clock_realtime_ns() / NSEC_PER_SEC))
+        return false;
+    utc_format((uint64_t)own.ends, "%F", date, sizeof(date));
+    error_set(
+        &call->err, why.code,
+        "%.400s; this host's certificate has expired on %s. Check this host's clock. If it is "
+        "right, remove the host from the cluster, and let it join again "
+        "(docs/reference/cluster.md, \"Renewal\")",
+        why.message, date);
+    return true;
+}
+
 // The store didn't answer, or has no leader. Adds to the error what this host's own member knows
 // about the reason.
 static void explain_silence(struct api_call *call)
 {
     struct error why = call->err;
-    if (why.answer || (why.code != EAGAIN && why.code != ETIMEDOUT))
+    if (why.answer || (why.code != EAGAIN && why.code != ETIMEDOUT) ||
+        api_explain_certificate(call))
         return;
     json_auto_t *status = call->api->client_host ? NULL : api_store_status(call);
     bool silent = !status || json_is_null(json_object_get(status, "leader"));
@@ -80,7 +104,7 @@ static void explain_silence(struct api_call *call)
     call->err = why;
     if (silent && fault)
         error_set(&call->err, why.code, "etcd, which has this cluster's data: %s", fault);
-    char names[200] = "";
+    char names[500] = "";
     const json_t *name;
     size_t i;
     json_array_foreach (json_object_get(status, "silent_voters"), i, name)

@@ -43,6 +43,9 @@ struct peer {
     uint64_t dialled;    // the tick of the last attempt
     uint32_t wait_ticks; // until the next attempt
     uint32_t tries;
+    char failure[TLS_FAILURE_SIZE + 8]; // why the last attempt has failed, or ""
+    bool is_refused_by_tls;
+    uint32_t one_way_tries;  // consecutive attempts that have failed although the member was heard
     uint32_t newest_command; // the newest command version that it understands
     uint8_t abilities;       // PEER_HOLDS_CA and PEER_REQUIRED
     // Earliest ticks for sending the CA's key or a certificate again.
@@ -205,8 +208,12 @@ static bool hello_is_too_old(const struct hello *hello)
 
 // ---- Outgoing connections ----
 
-static void peer_down(struct peer *peer)
+static void peer_down(struct peer *peer, const char *reason)
 {
+    const bool is_one_way = !peer->up && member_peer_is_heard(peer->member, peer->id);
+    snprintf(peer->failure, sizeof(peer->failure), "%s", peer->up ? "" : reason);
+    peer->is_refused_by_tls = false;
+    peer->one_way_tries = is_one_way ? peer->one_way_tries + 1 : 0;
     peer->connection = NULL;
     peer->up = false;
     peer->tries++;
@@ -219,7 +226,21 @@ static void peer_closed(void *owner, struct connection *connection, const char *
     if (peer->up)
         log_info("member %016" PRIx64 " at %s: connection lost: %s", peer->id, peer->address,
                  reason);
-    peer_down(peer);
+    peer_down(peer, reason);
+    peer->is_refused_by_tls = connection && connection_tls_has_failed(connection);
+}
+
+json_t *member_peer_describe_failure(struct member *member, const struct member_record *record)
+{
+    const struct peer *peer = member_peer_find(member, record->id);
+    if (!peer || peer->up || !peer->failure[0])
+        return NULL;
+    // A member that is simply down needs no explanation.
+    if (!peer->is_refused_by_tls &&
+        (peer->one_way_tries < 3 || !member_peer_is_heard(member, peer->id)))
+        return NULL;
+    return json_sprintf("'%s' can't connect to '%s' at %s: %s", member->self.name, record->name,
+                        peer->address, peer->failure);
 }
 
 static void peer_ready(void *owner, struct connection *connection)
@@ -403,7 +424,7 @@ static void peer_dial(struct peer *peer)
     if (peer->connection)
         connection_limit_silence(peer->connection, silence_limit(member), false);
     else
-        peer_down(peer);
+        peer_down(peer, "the address can't be used");
 }
 
 // Gives up an attempt to connect that takes too long. TCP retransmits its SYN with exponential
@@ -418,7 +439,7 @@ static void give_up_late_dial(struct peer *peer)
     if (peer->up || (member->ticks - peer->dialled) * member->tick_ns <= limit)
         return;
     connection_close(peer->connection);
-    peer_down(peer);
+    peer_down(peer, "no answer");
 }
 
 void member_peer_send(struct member *member, const struct raft_message *message)

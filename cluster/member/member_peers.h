@@ -29,6 +29,8 @@ bool member_peers_have_host(const struct member *member, const char *address);
 // Whether the peer sent something within the longest election timeout. Only useful on the leader,
 // because other members don't hear from each other.
 bool member_peer_is_heard(const struct member *member, uint64_t id);
+// Returns a new string if this member can't connect to one that is up, or NULL.
+json_t *member_peer_describe_failure(struct member *member, const struct member_record *record);
 // Whether the peer sent something within this many ticks.
 bool member_peer_was_heard_within(const struct member *member, uint64_t id, uint64_t ticks);
 // Whether the peer has recently reported that its disk is full.

@@ -293,16 +293,21 @@ static enum store_status request_hash(struct member *member, const struct reques
 
 // ---- what `ferry store` shows ----
 
-// The names of the other voters that this member doesn't hear from.
+// The other voters that this member doesn't hear from: their names, with the cause if it is known.
 static json_t *silent_voters(struct member *member, const struct raft_status *status)
 {
     struct member_record records[RAFT_MEMBERS_MAX];
     unsigned count = member_list_records(member, records, RAFT_MEMBERS_MAX);
     json_t *names = json_array();
-    for (unsigned i = 0; i < count; i++)
-        if (raft_configuration_roles(status->configuration, records[i].id) & RAFT_VOTER &&
-            records[i].id != member->id && !member_peer_is_heard(member, records[i].id))
-            json_array_append_new(names, json_string(records[i].name));
+    for (unsigned i = 0; i < count; i++) {
+        if (!(raft_configuration_roles(status->configuration, records[i].id) & RAFT_VOTER) ||
+            records[i].id == member->id || member_peer_is_heard(member, records[i].id))
+            continue;
+        json_auto_t *failure = member_peer_describe_failure(member, &records[i]);
+        json_array_append_new(
+            names, failure ? json_sprintf("%s (%s)", records[i].name, json_string_value(failure))
+                           : json_string(records[i].name));
+    }
     return names;
 }
 
@@ -365,6 +370,7 @@ static json_t *raft_backend_describe_member(struct member *member,
     json_t *problems = json_array();
     if (handover_disk_is_full(member, record->id))
         json_array_append_new(problems, json_string("the disk of its data directory is full"));
+    json_array_append_new(problems, member_peer_describe_failure(member, record));
     return json_pack("{s:s, s:o, s:b, s:o}", "role", role, "match", match, "alive",
                      is_self || member_peer_is_heard(member, record->id), "problems", problems);
 }

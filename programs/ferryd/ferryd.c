@@ -15,6 +15,7 @@
 #include "base/ids.h"
 #include "base/log.h"
 #include "base/net/host_port.h"
+#include "base/net/resolve.h"
 #include "base/process/fatal_signal.h"
 #include "base/sandbox/helper_process.h"
 #include "base/tls/tls.h"
@@ -336,15 +337,37 @@ static void ignore_connection(uv_stream_t *listener, int status)
 {
 }
 
-// Other hosts can't connect to a wildcard address. Hosts that are already in a cluster may
-// continue, because older versions accepted such addresses.
+// Whether a host's name means a loopback address here, as Debian's installer arranges it for the
+// host's own name. Whoever writes "localhost" or a number wants loopback.
+static bool ferryd_name_means_loopback(const char *name, char number[INET6_ADDRSTRLEN])
+{
+    struct resolved found;
+    if (strcmp(name, "localhost") == 0 || resolve_host(name, NULL, RESOLVE_NUMERIC, &found) ||
+        !resolve_host(name, NULL, 0, &found))
+        return false;
+    const struct resolved_address *first = &found.addresses[0];
+    uv_ip_name(&first->any, number, INET6_ADDRSTRLEN);
+    return first->any.sa_family == AF_INET6
+               ? IN6_IS_ADDR_LOOPBACK(&first->ipv6.sin6_addr)
+               : ntohl(first->ipv4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
+}
+
+// Other hosts can't connect to a wildcard address, nor to loopback. Hosts that are already in a
+// cluster may continue, because older versions accepted such addresses.
 static int ferryd_check_address(const char *option, const char *listens, const char *advertised,
                                 struct error *err)
 {
     struct host_port endpoint;
-    if (!listens || advertised || strncmp(listens, "unix:", 5) == 0 ||
-        !host_port_parse(listens, &endpoint) ||
-        (strcmp(endpoint.host, "0.0.0.0") != 0 && strcmp(endpoint.host, "::") != 0))
+    char number[INET6_ADDRSTRLEN];
+    if (!listens || strncmp(listens, "unix:", 5) == 0 || !host_port_parse(listens, &endpoint))
+        return 0;
+    if (ferryd_name_means_loopback(endpoint.host, number))
+        return error_set(err, EINVAL,
+                         "--listen-%s %s: on this host, '%s' means the loopback address %s, which "
+                         "other hosts can't reach: give the host's IP address, or correct "
+                         "/etc/hosts",
+                         option, listens, endpoint.host, number);
+    if (advertised || (strcmp(endpoint.host, "0.0.0.0") != 0 && strcmp(endpoint.host, "::") != 0))
         return 0;
     return error_set(err, EINVAL,
                      "--listen-%s %s: other hosts need an address to connect to: give one of this "

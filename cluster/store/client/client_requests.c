@@ -111,6 +111,7 @@ enum store_status store_client_request(struct store_client *client, enum protoco
     enum store_status status = STORE_NO_LEADER;
     bool refused = false; // a member answered, and refused the request
     bool reason_known = false;
+    struct error unreached = {0}; // why the leader that a member has named can't be reached
     unsigned hints = 0;
     const bool may_pass_on = kind == REQUEST_TXN && length > 0 && length <= DETOUR_MAX;
     bool asks_again = false; // the same member, which is to pass on the request
@@ -119,13 +120,15 @@ enum store_status store_client_request(struct store_client *client, enum protoco
         client->failing_since = clock_monotonic_ns();
     while (clock_monotonic_ns() < deadline) {
         struct error why = {0};
-        const bool is_detour = asks_again;
+        const bool is_detour = asks_again, is_leader = client->hint[0];
         asks_again = false;
         if (store_client_connect_any(client, deadline, &why)) {
             // If the last attempt only ran out of time, the earlier reason is more useful.
             if (err && (why.code != ETIMEDOUT || !reason_known))
                 *err = why;
             reason_known = true;
+            if (is_leader && (why.code != ETIMEDOUT || !unreached.code))
+                unreached = why;
             // This member does not belong to the pinned CA. Another attempt will not change that.
             if (client->pinned && client->link.stream.fault[0])
                 return STORE_NO_LEADER;
@@ -171,7 +174,9 @@ enum store_status store_client_request(struct store_client *client, enum protoco
         if (!client->hint[0] || ++hints > 2)
             client_pause(client, deadline);
     }
-    if (refused)
+    if (refused && status == STORE_NOT_LEADER && unreached.code)
+        error_set(err, ETIMEDOUT, "the store's leader can't be reached: %.800s", unreached.message);
+    else if (refused)
         error_set(err, ETIMEDOUT, "store: %s", store_status_text(status));
     return refused ? status : STORE_NO_LEADER;
 }

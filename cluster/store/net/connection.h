@@ -108,6 +108,8 @@ void connection_limit_frames(struct connection *connection, uint32_t max);
 void connection_admit_unauthenticated(struct connection *connection);
 // Returns whether the peer has shown no certificate. Valid after the handshake.
 bool connection_is_unauthenticated(const struct connection *connection);
+// Whether TLS has ended the connection, for example because a certificate was refused.
+bool connection_tls_has_failed(const struct connection *connection);
 // Also accepts certificates that are valid only for clients. Call it directly after
 // connection_accept().
 void connection_admit_clients(struct connection *connection);

@@ -109,6 +109,11 @@ bool connection_subject(const struct connection *connection, struct tls_subject 
     return false;
 }
 
+bool connection_tls_has_failed(const struct connection *connection)
+{
+    return connection->tls_reason[0];
+}
+
 bool connection_is_unauthenticated(const struct connection *connection)
 {
     return connection->tls && tls_session_is_unauthenticated(connection->tls->session);
