@@ -96,3 +96,10 @@ void sleeping_thread_stop(struct sleeping_thread *thread)
     sleeping_thread_join(thread);
     sleeper_close(&thread->sleeper);
 }
+
+void sleeping_thread_rest(struct sleeping_thread *thread, uint64_t earliest_ns, uint64_t latest_ns)
+{
+    sleeper_sleep(&thread->sleeper, latest_ns);
+    while (!atomic_load(&thread->stop) && clock_boottime_ns() < earliest_ns)
+        sleeper_sleep(&thread->sleeper, earliest_ns);
+}

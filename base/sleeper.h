@@ -47,3 +47,6 @@ int sleeping_thread_start(struct sleeping_thread *thread, void *(*run)(void *opa
 void sleeping_thread_join(struct sleeping_thread *thread);
 // The same, and closes the sleeper.
 void sleeping_thread_stop(struct sleeping_thread *thread);
+// For the thread itself: sleeps until `latest_ns`, or until it was woken and `earliest_ns` has come
+// (CLOCK_BOOTTIME). A stop ends the sleep at once.
+void sleeping_thread_rest(struct sleeping_thread *thread, uint64_t earliest_ns, uint64_t latest_ns);

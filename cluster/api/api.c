@@ -12,10 +12,10 @@
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
 #include "cluster/api/audit.h"
-#include "cluster/api/balance/survey.h"
 #include "cluster/api/events/change_waiters.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/record_rules.h"
+#include "cluster/api/slow_result.h"
 #include "cluster/api/tenant_budget.h"
 #include "cluster/api/tokens.h"
 #include "cluster/manager/placement_cache.h"
@@ -553,8 +553,10 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     api->audit = calloc(1, sizeof(*api->audit));
     api->jobs = calloc(1, sizeof(*api->jobs));
     api->budgets = calloc(1, sizeof(*api->budgets));
-    api->surveys = survey_cache_create();
-    if (!api->surveys || !api->budgets || !api->tokens || !api->audit || !api->jobs)
+    api->surveys = slow_result_create();
+    api->schedule_verdicts = slow_result_create();
+    if (!api->surveys || !api->schedule_verdicts || !api->budgets || !api->tokens || !api->audit ||
+        !api->jobs)
         return error_set(err, ENOMEM, "out of memory");
     TAILQ_INIT(&api->jobs->waiting);
     TAILQ_INIT(&api->jobs->limited);
@@ -605,8 +607,9 @@ void api_free(struct api *api)
         tenant_budgets_free(api->budgets);
     free(api->budgets);
     api->budgets = NULL;
-    survey_cache_destroy(api->surveys);
-    api->surveys = NULL;
+    slow_result_destroy(api->surveys);
+    slow_result_destroy(api->schedule_verdicts);
+    api->surveys = api->schedule_verdicts = NULL;
     free(api->tokens);
     free(api->audit);
     free(api->jobs);

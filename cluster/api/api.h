@@ -80,10 +80,10 @@ struct api {
     struct control_service service;
     struct control_server *server;
     struct api_jobs *jobs;
-    struct token_cache *tokens;     // (tokens.h)
-    struct audit *audit;            // (audit.h)
-    struct tenant_budgets *budgets; // (tenant_budget.h)
-    struct survey_cache *surveys;   // (balance/survey.h)
+    struct token_cache *tokens;                      // (tokens.h)
+    struct audit *audit;                             // (audit.h)
+    struct tenant_budgets *budgets;                  // (tenant_budget.h)
+    struct slow_result *surveys, *schedule_verdicts; // (slow_result.h)
 };
 
 // Returns the identity and rights of a valid certificate's owner. The peer address isn't set.

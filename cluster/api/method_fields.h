@@ -70,6 +70,14 @@ enum { OPTIONAL = true };
 #define STATES                                                                                     \
     "pending|starting|running|paused|hung|lease-lost|failed|stopped|unknown|lost|deleting|deleted"
 
+#define VERDICTS "fine|in-progress|stuck|unknown"
+#define VERDICT_FIELDS(...)                                                                        \
+    {"verdict", API_STRING, "its [verdict](cluster.md#verdicts)", .values = VERDICTS,              \
+     __VA_ARGS__},                                                                                 \
+    {                                                                                              \
+        "verdict_reason", API_STRING, "why it isn't fine, or \"\"", __VA_ARGS__                    \
+    }
+
 // Fields that deleted machines have, too.
 #define MACHINE_BASICS                                                                             \
     {"name", API_STRING, "its name"}, {"tenant", API_STRING, "the tenant that owns it, or \"\""},  \
@@ -82,7 +90,8 @@ enum { OPTIONAL = true };
         {"waits", API_STRING, "what it waits for, or \"\""},                                       \
         {"leaves", API_STRING,                                                                     \
          "the host from which the stopped machine's disks must be migrated, or \"\"", OPTIONAL},   \
-        {"stuck", API_BOOLEAN, "the machine needs an operator's attention"}
+        VERDICT_FIELDS(),                                                                          \
+        {"stuck", API_BOOLEAN, "the wait in `waits` only ends if an operator acts"}
 #define MACHINE_DETAILS                                                                            \
     {"incarnation", API_INTEGER, "of its host", OPTIONAL},                                         \
         {"since_ms", API_INTEGER, "when a host reported this state, in ms since 1970; 0: never",   \
@@ -119,6 +128,7 @@ static const struct api_field host_fields[] = {
     {"state", API_STRING, "", .values = "alive|drained|unmanaged|silent|dead|unreported|unknown"},
     {"health", API_STRING, "", OPTIONAL,
      .values = "healthy|degraded|unmanaged|silent|dead|unknown"},
+    VERDICT_FIELDS(.optional = true),
     {"problem", API_STRING, "why the host is degraded, unmanaged or silent, or \"\"", OPTIONAL},
     {"role", API_STRING,
      "role in the store: leader, voter, learner, leaving, joining, client, witness or \"\"",
@@ -402,7 +412,7 @@ static const struct api_field copy_fields[] = {
 static const struct api_field event_fields[] = {
     {"event", API_STRING, "[what happened](cluster-api.md#methods)",
      .values = "desired|owner|state|delete|gone|cleanup|cleaned-up|host-joined|host-changed|host-"
-               "alive|host-dead|declared-dead|host-removed|host-copied"},
+               "alive|host-dead|declared-dead|host-removed|host-copied|verdict"},
     {"time", API_STRING, "UTC, by the clock of the host that made the change; or \"\""},
     {"revision", API_INTEGER, "of the store"},
     {"uuid", API_STRING, "of the machine, or \"\""},
@@ -418,6 +428,8 @@ static const struct api_field event_fields[] = {
     {"state", API_STRING, "", OPTIONAL},
     {"reason", API_STRING, "", OPTIONAL},
     {"hosts", API_STRINGS, "", OPTIONAL},
+    {"verdict", API_STRING, "", OPTIONAL, .values = VERDICTS},
+    {"schedule", API_STRING, "", OPTIONAL},
     {"draining", API_BOOLEAN, "", OPTIONAL},
     {"incarnation", API_INTEGER, "", OPTIONAL},
     {0},

@@ -17,9 +17,10 @@ const struct api_method_entry api_methods[] = {
          {"on_confirmations", API_BOOLEAN,
           "the host that answers doesn't reach the store, and its machines run on confirmations of "
           "all other hosts ([details](../internals/failsafe.md)). Then other values may be old"},
-         {"warnings", API_STRINGS,
-          "conditions that reduce the cluster's fault tolerance, and services that don't run on a "
-          "host"},
+         {"verdicts", API_OBJECTS, "everything that is stuck or unknown, up to 200 of each kind",
+          .fields = FIELDS({"kind", API_STRING, "", .values = "cluster|host|schedule|machine"},
+                           {"name", API_STRING, "\"\" for the whole cluster"}, VERDICT_FIELDS())},
+         {"warnings", API_STRINGS, "the same, as sentences"},
          {"members", API_OBJECTS, "of the store", .fields = member_fields},
          {"client_hosts", API_INTEGER, "hosts that aren't members of the store"},
          {"voters", API_INTEGER, "members that vote"},

@@ -7,7 +7,7 @@
 #include "base/json_fields.h"
 #include "cluster/records/own_disks.h"
 
-static int record_list_add(void *opaque, const struct record *record, struct error *err)
+int record_list_add(void *opaque, const struct record *record, struct error *err)
 {
     struct record_list *list = opaque;
     if (array_reserve(list->items, list->count, list->capacity) ||
@@ -17,7 +17,7 @@ static int record_list_add(void *opaque, const struct record *record, struct err
     return 0;
 }
 
-static void record_list_free(struct record_list *list)
+void record_list_free(struct record_list *list)
 {
     for (size_t i = 0; i < list->count; i++)
         record_free(list->items[i].key.kind, &list->items[i].value);
@@ -153,6 +153,27 @@ void backup_records_visit_duties(const struct backup_records *all, const struct 
         duty.is_due = backup_is_due(&times, &duty.history, now_ms);
         visit(opaque, &duty);
     }
+}
+
+struct verdict verdict_of_duty(const struct backup_duty *duty, uint64_t now_ms)
+{
+    const struct backup_times times = {duty->schedule->every_ms, duty->schedule->offset_ms,
+                                       duty->schedule->zone};
+    const uint64_t good_ms = duty->history.good_ms;
+    if (!duty->is_due)
+        return (struct verdict){0};
+    if (duty->failure[0])
+        return verdict_make(VERDICT_STUCK, "the backup of '%s' has failed: %s", duty->name,
+                            duty->failure);
+    // A first backup may take many intervals.
+    if (duty->backup->job[0] && now_ms > duty->backup->begun_ms + times.every_ms + BACKUP_DAY_MS)
+        return verdict_make(VERDICT_STUCK, "the backup of '%s' on host '%s' doesn't end",
+                            duty->name, duty->backup->host);
+    if (!duty->backup->job[0] && good_ms &&
+        now_ms >= backup_times_next(&times, good_ms) + times.every_ms)
+        return verdict_make(VERDICT_STUCK, "'%s' got no backup during a whole interval",
+                            duty->name);
+    return verdict_make(VERDICT_IN_PROGRESS, "the backup of '%s' is due", duty->name);
 }
 
 // ---- after the loss of a host ----

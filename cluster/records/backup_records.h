@@ -9,6 +9,7 @@
 #pragma once
 
 #include "cluster/records/record_client.h"
+#include "cluster/records/verdict.h"
 #include "host/backups/backup_times.h"
 
 #define SCHEDULE_ALL        "all"
@@ -19,6 +20,11 @@ struct record_list {
     struct record *items;
     size_t count, capacity;
 };
+
+// Appends a copy of the record to the struct record_list `opaque`, as record_client_visit() needs
+// it.
+int record_list_add(void *opaque, const struct record *record, struct error *err);
+void record_list_free(struct record_list *list);
 
 struct backup_records {
     struct record_list repositories, schedules, backups;
@@ -63,6 +69,8 @@ void backup_records_visit_duties(const struct backup_records *all, const struct 
                                  const struct record_view *view, uint64_t now_ms,
                                  void (*visit)(void *opaque, const struct backup_duty *duty),
                                  void *opaque);
+// A schedule has the worst verdict of its duties.
+struct verdict verdict_of_duty(const struct backup_duty *duty, uint64_t now_ms);
 
 // What is known about the host that has a machine's only disks.
 enum disks_fate {

@@ -7,6 +7,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/verdict.h"
 
 const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry)
 {
@@ -94,13 +95,6 @@ bool machine_occupies_host(const struct record_view *view, const struct machine_
            (own_disks_are_drained(drained) && own_disks_are_on(view, entry, drained));
 }
 
-bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry)
-{
-    const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
-    return host && ((host->status.fenced && !host->status.declared_dead) ||
-                    own_disks_holder_is_replaced(view, &entry->owner));
-}
-
 bool machine_is_unsettled(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct machine_record *machine = &entry->machine;
@@ -139,13 +133,16 @@ void machine_counts_add(struct machine_counts *counts, const struct record_view 
     counts->deleted += !exists && entry->tombstone.mod ? sign : 0;
     counts->migrating += migration_takes_a_slot(entry) ? sign : 0;
     counts->waiting += migration_is_waiting(view, entry) ? sign : 0;
-    if (machine_holder_is_in_doubt(view, entry)) // if out of memory, the warning omits this machine
-        json_set_change(counts->endangered, entry->uuid, sign > 0);
+    // An unsettled machine may wait for a migration. If out of memory, the status omits a machine.
+    if (sign < 0)
+        json_set_change(counts->doubtful, entry->uuid, false);
+    else if (exists && (machine_is_unsettled(view, entry) || verdict_of_machine(view, entry).kind))
+        json_set_change(counts->doubtful, entry->uuid, true);
 }
 
 struct machine_counts machine_counts_of(const struct record_view *view)
 {
-    struct machine_counts counts = {.endangered = json_object()};
+    struct machine_counts counts = {.doubtful = json_object()};
     for (size_t i = 0; i < view->machine_count; i++)
         machine_counts_add(&counts, view, &view->machines[i], 1);
     return counts;

@@ -7,7 +7,7 @@
 struct machine_counts {
     long machines, running, pending, deleted;
     long migrating, waiting; // as in struct migration_queue
-    json_t *endangered;      // the set of UUIDs with machine_holder_is_in_doubt()
+    json_t *doubtful;        // the set of UUIDs of machines whose verdict may not be fine
 };
 
 // Returns the state of a machine, as docs/reference/cluster.md lists them: "running", "pending",
@@ -32,9 +32,6 @@ bool machine_involves_host(const struct record_view *view, const struct machine_
 // and the only disks of stopped machines count, too.
 bool machine_occupies_host(const struct record_view *view, const struct machine_entry *entry,
                            const char *host);
-// Whether the holder of the machine's own disks (if any) is fenced but not declared dead, or was
-// reinstalled.
-bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry);
 // Whether the manager may have something to do for the machine, or has to count it for the queue of
 // migrations. Beside the machine's records, this depends on those of its owner and of the holder of
 // its disks. Most machines are settled, and steps of the manager don't visit them.
@@ -46,5 +43,5 @@ const struct machine_entry **machines_unsettled(const struct record_view *view);
 // also depend on the records of hosts.
 void machine_counts_add(struct machine_counts *counts, const struct record_view *view,
                         const struct machine_entry *entry, int sign);
-// The caller releases `endangered`.
+// The caller releases `doubtful`.
 struct machine_counts machine_counts_of(const struct record_view *view);

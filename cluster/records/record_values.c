@@ -347,6 +347,14 @@ static const struct field state_fields[] = {
     {0},
 };
 
+static const struct field verdict_fields[] = {
+    FIELD("kind", verdict_record, kind, FIELD_TEXT, false),
+    FIELD("name", verdict_record, name, FIELD_TEXT, false),
+    FIELD("verdict", verdict_record, verdict, FIELD_TEXT, false),
+    FIELD("reason", verdict_record, reason, FIELD_TEXT, true),
+    {0},
+};
+
 static const struct field uuid_fields[] = {
     FIELD("uuid", uuid_record, uuid, FIELD_TEXT, false),
     {0},
@@ -535,6 +543,7 @@ static const struct field *const kind_fields[RECORD_KINDS] = {
     [RECORD_LOAD] = load_fields,
     [RECORD_OVERLOAD] = overload_fields,
     [RECORD_ADMISSION] = no_fields,
+    [RECORD_VERDICT] = verdict_fields,
 };
 
 // Reads an enum field. All these enums have the size of an int.

@@ -23,6 +23,7 @@ static const char *const kind_prefixes[RECORD_KINDS] = {
     [RECORD_REPOSITORY] = "ferry/repos/",   [RECORD_SCHEDULE] = "ferry/schedules/",
     [RECORD_BACKUP] = "ferry/backups/",     [RECORD_LOAD] = "ferry/loads/",
     [RECORD_OVERLOAD] = "ferry/overload",   [RECORD_ADMISSION] = "ferry/admission",
+    [RECORD_VERDICT] = "ferry/verdicts/",
 };
 
 // ---- keys ----

@@ -32,7 +32,8 @@ enum {
     RECORD_TEXT_SIZE = 200,
     RECORD_ADDRESS_SIZE = 280,
     RECORD_FILES_SIZE = 512,
-    VERDICT_REASON_SIZE = 640
+    VERDICT_REASON_SIZE = 640,
+    VERDICT_NAME_SIZE = 1200 // a schedule's name has the location of its repository
 };
 
 enum record_kind {
@@ -66,6 +67,7 @@ enum record_kind {
     RECORD_LOAD,        // by host name: its load, while guests suffer anywhere (loads.h)
     RECORD_OVERLOAD,    // a single record: when guests last suffered
     RECORD_ADMISSION,   // a single record, rewritten by each start that is checked for room
+    RECORD_VERDICT,     // by object: its last verdict, for events (cluster/api/verdicts/)
     RECORD_KINDS
 };
 
@@ -586,6 +588,14 @@ struct backup_record {
     uint64_t deleted_ms, restores, restored_ms; // with a proof: its time, and the machine's lineage
 };
 
+struct verdict_record {
+    uint64_t mod;
+    char kind[12]; // host, schedule, machine
+    char name[VERDICT_NAME_SIZE];
+    char verdict[12]; // as from verdict_name()
+    char reason[VERDICT_REASON_SIZE];
+};
+
 struct uuid_record { // RECORD_NAME
     uint64_t mod;
     char uuid[UUID_TEXT_SIZE];
@@ -669,6 +679,7 @@ union record_value {
     struct repository_record repository;
     struct schedule_record schedule;
     struct backup_record backup;
+    struct verdict_record verdict;
 };
 
 struct record {

@@ -237,6 +237,7 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
         return 0;
     }
     bool here = concerns_host(shared, &key);
+    const size_t host_count = shared->view.host_count;
     int r = 0;
     shared_view_count(shared, &key, -1);
     if (gone)
@@ -244,6 +245,8 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     else
         r = record_view_take(&shared->view, kv, err);
     shared_view_count(shared, &key, 1);
+    if (shared->view.host_count != host_count) // the rules of any machine may name that host
+        shared->has_counts = false;
     shared->changes_here += here || concerns_host(shared, &key);
     return r;
 }
@@ -551,7 +554,7 @@ static void shared_view_free(struct shared_view *shared)
     record_view_free(&shared->migrations);
     json_decref(shared->absent);
     json_decref(shared->machines);
-    json_decref(shared->counts.endangered);
+    json_decref(shared->counts.doubtful);
     json_decref(shared->sets);
     pthread_cond_destroy(&shared->progressed);
     pthread_mutex_destroy(&shared->progress);
@@ -683,6 +686,7 @@ static void shared_view_update(struct shared_view *shared)
                             [FOLLOWS_ALL] = shared->changes != before,
                             [FOLLOWS_IMAGE_JOBS] = shared->image_jobs != image_jobs,
                             [FOLLOWS_RECORDS] = shared->changed_at != changed_at,
+                            [FOLLOWS_VERDICTS] = shared->changed_at != changed_at,
                             [FOLLOWS_BACKUPS] = shared->backup_changes != backup_changes};
     shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
     if (r)
@@ -788,12 +792,12 @@ struct machine_counts shared_view_counts(struct shared_view *shared)
 {
     pthread_mutex_lock(&shared->progress);
     if (!shared->has_counts) {
-        json_decref(shared->counts.endangered);
+        json_decref(shared->counts.doubtful);
         shared->counts = machine_counts_of(&shared->view);
     }
     shared->has_counts = true;
     const struct machine_counts counts = shared->counts;
-    json_incref(counts.endangered);
+    json_incref(counts.doubtful);
     pthread_mutex_unlock(&shared->progress);
     return counts;
 }

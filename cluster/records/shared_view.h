@@ -29,6 +29,7 @@ enum shared_view_follower {
     FOLLOWS_ALL,        // changes of all hosts and machines
     FOLLOWS_IMAGE_JOBS, // this host's image jobs
     FOLLOWS_RECORDS,    // changes of all records, except that of the manager
+    FOLLOWS_VERDICTS,   // the same, for another thread
     FOLLOWS_BACKUPS,    // changes of repositories, schedules and backup jobs
     SHARED_VIEW_FOLLOWERS,
 };
@@ -127,7 +128,7 @@ int shared_view_begin_filtered(struct shared_view *shared, struct record_client 
 // Whether the view has all records of this machine, or shows that it has none. Call it before
 // shared_view_end().
 bool shared_view_knows(const struct shared_view *shared, const char *uuid);
-// Returns the counts of the view's machines. The caller releases `endangered`, and may read it
+// Returns the counts of the view's machines. The caller releases `doubtful`, and may read it
 // until shared_view_end().
 struct machine_counts shared_view_counts(struct shared_view *shared);
 // Returns the machines of a tenant, as record_view_select() does. Call it before shared_view_end().

@@ -40,6 +40,14 @@ const char *verdict_name(enum verdict_kind kind)
     return names[kind];
 }
 
+enum verdict_kind verdict_parse(const char *name)
+{
+    enum verdict_kind kind = VERDICT_STUCK;
+    while (kind && strcmp(name, verdict_name(kind)) != 0)
+        kind--;
+    return kind;
+}
+
 bool machine_is_given_up(const struct machine_entry *entry)
 {
     return entry->machine.desired == DESIRED_STOPPED && entry->state.given_up_version &&

@@ -25,6 +25,8 @@ struct verdict verdict_make(enum verdict_kind kind, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 // Returns "fine", "in-progress", "unknown" or "stuck".
 const char *verdict_name(enum verdict_kind kind);
+// Any other text counts as fine.
+enum verdict_kind verdict_parse(const char *name);
 
 // Whether the verdict makes the cluster degraded.
 static inline bool verdict_is_bad(enum verdict_kind kind)

@@ -23,6 +23,7 @@
 #include "cluster/api/metrics/metrics.h"
 #include "cluster/api/metrics/sampler.h"
 #include "cluster/api/remote.h"
+#include "cluster/api/verdicts/verdict_log.h"
 #include "cluster/images/image_context.h"
 #include "cluster/images/image_driver.h"
 #include "cluster/images/image_server.h"
@@ -55,6 +56,7 @@ struct host_daemon {
     struct image_driver *images;
     struct backup_scheduler backups;
     struct balancer balancer;
+    struct verdict_log verdict_log;
     struct api api;
     struct remote remote;
     struct control_service streams;
@@ -381,6 +383,8 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
         r = record_cleaner_start(&daemon->cleaner, err);
     if (!r && !daemon->api.client_host)
         r = backup_scheduler_start(&daemon->backups, &daemon->api, &daemon->manager.leads, err);
+    if (!r && !daemon->api.client_host)
+        r = verdict_log_start(&daemon->verdict_log, &daemon->api, &daemon->manager.leads, err);
     if (!r)
         r = balancer_start(&daemon->balancer, &daemon->api, &daemon->manager.leads, err);
     return r;
@@ -629,6 +633,7 @@ static void join_threads(uv_work_t *work)
     front_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
     backup_scheduler_stop(&daemon->backups);
+    verdict_log_stop(&daemon->verdict_log);
     balancer_stop(&daemon->balancer);
     image_server_destroy(daemon->remote.streams.images);
     // Signals all threads before it waits for the first thread, because each may be in the middle

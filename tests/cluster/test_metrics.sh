@@ -76,7 +76,7 @@ epoch=$(machine_field stays epoch)
 ferryd_kill 2
 ferryd_start 2
 has_problems() { # JQ-CONDITION
-    on 1 cluster status --format json | jq -e ".warnings | map(select(startswith(\"h2: \"))) | join(\"\") | $1" >/dev/null
+    on 1 cluster status --format json | jq -e ".verdicts | map(select(.name == \"h2\").verdict_reason) | join(\"\") | $1" >/dev/null
 }
 check "a port in use and a wrong key are reported by the cluster" \
     await has_problems 'test("metrics doesn.t run.*in use") and test("web server doesn.t run.*doesn.t belong")'

@@ -80,6 +80,12 @@ function create(name, values = {}) {
         restarts: 0,
         waits: '',
         stuck: false,
+        get verdict() {
+            return { running: 'fine', paused: 'fine', stopped: 'fine', pending: 'stuck', failed: 'stuck', lost: 'stuck' }[this.state] || 'in-progress';
+        },
+        get verdict_reason() {
+            return this.verdict === 'fine' ? '' : this.waits ? `it waits ${this.waits}` : this.reason || `it is ${this.state}`;
+        },
         queue_position: 0,
         revision: ++revision,
         cards: [{ name, id: 'net0', network: 'lan', ip: '10.80.0.130' }],

@@ -133,6 +133,7 @@ await check('all machines that need attention can be listed', async () => {
     await admin.getByText('2 of 10,000 machines').waitFor();
     await admin.getByRole('link', { name: 'build' }).waitFor();
     await admin.getByRole('link', { name: 'search' }).waitFor();
+    await admin.getByText('stuck: no host has 128 GiB').waitFor({ state: 'attached' });
 });
 await admin.close(); // an open page asks for live numbers, which slows the other checks down
 

@@ -3,6 +3,22 @@ rule_files:
   - ../../packaging/share/prometheus/ferry.rules.yml
 evaluation_interval: 30s
 tests:
+  - name: a machine is stuck, and another one only starts slowly
+    interval: 1m
+    input_series:
+      - series: 'ferry_verdict{kind="machine", name="web", verdict="stuck", instance="a"}'
+        values: "1x20"
+      - series: 'ferry_verdict{kind="machine", name="db", verdict="in-progress", instance="a"}'
+        values: "1x20"
+    alert_rule_test:
+      - alertname: FerryStuck
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: machine, name: web}
+            exp_annotations:
+              summary: The machine web is stuck or unknown
+              description: ferry cluster status has the reason.
+
   - name: a host is lost, as two ferryds see it
     interval: 30s
     input_series:

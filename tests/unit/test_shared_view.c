@@ -55,6 +55,7 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
     } else if (record.key.kind == RECORD_HOST) {
         record.value.host.draining = kv->mod_revision % 2;
     } else if (record.key.kind == RECORD_MACHINE) {
+        record.value.machine.desired = DESIRED_RUNNING;
         sprintf(record.value.machine.tenant, "at%lu", kv->mod_revision);
     } else if (record.key.kind == RECORD_STATE) {
         strcpy(record.value.state.state, "running");
@@ -364,24 +365,27 @@ START_TEST(test_which_machine_has_changed)
 END_TEST
 
 // Puts a record. The watch must have adjusted the numbers, so that no reader counts all machines.
-static void put_and_expect(enum record_kind kind, const char *name, long running, size_t endangered)
+static void put_and_expect(enum record_kind kind, const char *name, long running, size_t doubtful)
 {
     put_and_begin(kind, name);
-    ck_assert(shared.has_counts || kind == RECORD_MACHINE);
+    ck_assert(shared.has_counts || kind == RECORD_MACHINE || kind == RECORD_HOST);
     struct machine_counts counts = shared_view_counts(&shared);
     ck_assert_int_eq(counts.machines, 1);
     ck_assert_int_eq(counts.running, running);
-    ck_assert_uint_eq(json_object_size(counts.endangered), endangered);
-    json_decref(counts.endangered);
+    ck_assert_uint_eq(json_object_size(counts.doubtful), doubtful);
+    json_decref(counts.doubtful);
     shared_view_end(&shared);
 }
 
 START_TEST(test_the_numbers_follow_fences)
 {
-    put_and_expect(RECORD_MACHINE, MACHINE, 0, 0);
+    put_and_expect(RECORD_MACHINE, MACHINE, 0, 1);
     put_and_expect(RECORD_STATE, MACHINE, 1, 0);
+    put_and_expect(RECORD_HOST, "another", 1, 0); // a new host, which any rule may name
     put_and_expect(RECORD_HOST_STATUS, "another", 1, 0);
-    put_and_expect(RECORD_HOST_STATUS, "holder", 1, 1);
+    put_and_begin(RECORD_HOST, "at12");
+    json_decref(shared_view_counts(&shared).doubtful);
+    shared_view_end(&shared);
     put_and_expect(RECORD_HOST_STATUS, "at12", 0, 1);
 }
 END_TEST

@@ -105,7 +105,7 @@
                           {"zone", API_STRING, "of `offset_ms` and of the days in `keep`"},
                           {"keep", API_STRING, "or \"\""}, {"slow_guest", API_BOOLEAN, ""},
                           {"due", API_INTEGER, "backups that the present interval still lacks"},
-                          {"failure", API_STRING, "one of the last failures, or \"\""})})},
+                          {"failure", API_STRING, "one of the last failures, or \"\""}, VERDICT_FIELDS())})},
 {"backup.schedule_set", CHANGE(api_backup_schedule_set, NULL), API_OPERATOR, API_MEMBERS_ONLY,
  .for_tenants = true, .verb = "POST", .path = "/v1/backup-schedules",
  .summary = "Adds or replaces a repository's schedule for one machine, or for all others.",

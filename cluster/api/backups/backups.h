@@ -19,6 +19,8 @@ int backup_repository_check_machine(struct api_call *call, const struct record *
                                     const struct machine_record *machine);
 // Fails if the tenant has a repository, which a later tenant of that name could read.
 int backup_repositories_check_tenant_removal(struct api_call *call, const char *tenant);
+// Returns the rows of backup.schedules, by the names of the schedules' records.
+json_t *backup_schedules_judge(struct api_call *call);
 
 // ---- secrets.c ----
 

@@ -4,6 +4,7 @@
 #include "base/json_fields.h"
 #include "base/secret_digest.h"
 #include "cluster/api/backups/backups.h"
+#include "cluster/api/verdicts/verdicts.h"
 #include "host/backups/backup.h"
 
 // ---- repositories ----
@@ -227,21 +228,32 @@ int api_backup_schedule_remove(struct api_call *call, struct change *change)
 }
 
 // Adds a duty to its schedule's row. `rows` has the rows by the schedules' names.
-static void backup_schedule_count_duty(void *rows, const struct backup_duty *duty)
+struct schedule_rows {
+    json_t *by_name; // of the schedule's record
+    uint64_t now_ms;
+};
+
+static void backup_schedule_count_duty(void *opaque, const struct backup_duty *duty)
 {
-    json_t *row = json_object_get(rows, duty->schedule_name);
+    const struct schedule_rows *rows = opaque;
+    const struct verdict verdict = verdict_of_duty(duty, rows->now_ms);
+    json_t *row = json_object_get(rows->by_name, duty->schedule_name);
     json_object_set_new(row, "due",
                         json_integer((json_int_t)json_field_number(row, "due") + duty->is_due));
-    if (duty->failure[0])
+    if (duty->is_due && duty->failure[0])
         json_object_set_new(row, "failure", json_sprintf("%s: %s", duty->name, duty->failure));
+    if (verdict.kind > verdict_parse(json_field_text(row, "verdict")))
+        verdict_to_json(row, &verdict);
 }
 
 static void backup_schedule_list(struct api_call *call, const struct backup_records *all,
-                                 const struct record *repository, json_t *list)
+                                 const struct record *repository, json_t *rows)
 {
     const char *failure =
         record_list_find(&all->backups, repository->key.name)->value.backup.failure;
-    json_auto_t *rows = json_object();
+    const struct verdict retention =
+        verdict_make(VERDICT_STUCK, "old backups can't be removed: %s", failure);
+    const uint64_t now_ms = record_client_time_ms(&call->records);
     for (size_t i = 0; i < all->schedules.count; i++) {
         const struct record *record = &all->schedules.items[i];
         const struct schedule_record *schedule = &record->value.schedule;
@@ -265,22 +277,37 @@ static void backup_schedule_list(struct api_call *call, const struct backup_reco
             {"failure", json_string(schedule->keep[0] ? failure : "")},
             {0},
         });
-        json_object_set(rows, record->key.name, row);
-        json_array_append_new(list, row);
+        verdict_to_json(row, schedule->keep[0] && failure[0] ? &retention : &(struct verdict){0});
+        json_object_set_new(rows, record->key.name, row);
     }
-    backup_records_visit_duties(all, repository, &call->view, record_client_time_ms(&call->records),
-                                backup_schedule_count_duty, rows);
+    backup_records_visit_duties(all, repository, &call->view, now_ms, backup_schedule_count_duty,
+                                &(struct schedule_rows){rows, now_ms});
+}
+
+json_t *backup_schedules_judge(struct api_call *call)
+{
+    auto_backup_records struct backup_records all = {0};
+    if (backup_records_read(&all, &call->records, RECORD_BACKUP, &call->err) ||
+        (all.schedules.count && api_read(call)))
+        return NULL;
+    json_t *rows = json_object();
+    for (size_t i = 0; i < all.repositories.count; i++)
+        if (api_sees(call, all.repositories.items[i].value.repository.tenant))
+            backup_schedule_list(call, &all, &all.repositories.items[i], rows);
+    if (!rows)
+        error_set(&call->err, ENOMEM, "out of memory");
+    return rows;
 }
 
 int api_backup_schedules(struct api_call *call)
 {
-    auto_backup_records struct backup_records all = {0};
-    if (backup_records_read(&all, &call->records, RECORD_BACKUP, &call->err) || api_read(call))
+    json_auto_t *rows = backup_schedules_judge(call);
+    if (!rows)
         return -call->err.code;
-    json_t *list = json_array();
-    for (size_t i = 0; i < all.repositories.count; i++)
-        if (api_sees(call, all.repositories.items[i].value.repository.tenant))
-            backup_schedule_list(call, &all, &all.repositories.items[i], list);
+    json_t *list = json_array(), *row;
+    const char *name;
+    json_object_foreach (rows, name, row)
+        json_array_append(list, row);
     call->result = json_pack("{s:o}", "schedules", list);
     return 0;
 }

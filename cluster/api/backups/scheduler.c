@@ -228,29 +228,13 @@ static bool backup_round_play(struct backup_round *round)
     return true;
 }
 
-static uint64_t backup_scheduler_cpu_ns(void)
-{
-    struct timespec used;
-    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &used);
-    return (uint64_t)used.tv_sec * NSEC_PER_SEC + (uint64_t)used.tv_nsec;
-}
-
-// Sleeps until `latest_ns`, or until records have changed and `earliest_ns` has come.
-static void backup_scheduler_sleep(struct backup_scheduler *scheduler, uint64_t earliest_ns,
-                                   uint64_t latest_ns)
-{
-    sleeper_sleep(&scheduler->thread.sleeper, latest_ns);
-    while (!atomic_load(&scheduler->thread.stop) && clock_boottime_ns() < earliest_ns)
-        sleeper_sleep(&scheduler->thread.sleeper, earliest_ns);
-}
-
 static void *backup_scheduler_main(void *opaque)
 {
     struct backup_scheduler *scheduler = opaque;
     shared_view_set_follower(scheduler->api->shared, FOLLOWS_BACKUPS, &scheduler->thread.sleeper);
     while (!atomic_load(&scheduler->thread.stop)) {
         struct backup_round round = {.scheduler = scheduler};
-        const uint64_t cpu_ns = backup_scheduler_cpu_ns();
+        const uint64_t cpu_ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
         api_call_open(&round.call, scheduler->api, scheduler->api->records.timeout_ns);
         round.call.caller = &scheduler->api->here;
         const bool repeats = backup_round_play(&round);
@@ -259,8 +243,9 @@ static void *backup_scheduler_main(void *opaque)
         api_call_close(&round.call);
         const uint64_t now = clock_boottime_ns();
         const uint64_t round_ns = (round.is_hurried ? 1 : ROUND_SECONDS) * NSEC_PER_SEC;
-        backup_scheduler_sleep(scheduler, now + REST_FACTOR * (backup_scheduler_cpu_ns() - cpu_ns),
-                               repeats ? now + round_ns : INT64_MAX);
+        sleeping_thread_rest(&scheduler->thread,
+                             now + REST_FACTOR * (clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - cpu_ns),
+                             repeats ? now + round_ns : INT64_MAX);
     }
     shared_view_set_follower(scheduler->api->shared, FOLLOWS_BACKUPS, NULL);
     return NULL;

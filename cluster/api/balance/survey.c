@@ -10,14 +10,13 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/api/methods.h"
+#include "cluster/api/slow_result.h"
 #include "cluster/manager/restart.h"
 #include "cluster/records/loads.h"
 
 enum {
     NAMES_PER_HOST = 20, // of the machines that would stay down, so that an answer fits into a line
     NAMES_IN_ALL = 500,
-    REST_FACTOR = 20,
-    QUICK_MS = 50,               // a survey that takes less CPU time isn't used again
     RESTART_MS = 10 * 60 * 1000, // a start within this time after a stop may be a restart
 };
 
@@ -313,23 +312,6 @@ int api_cluster_balance(struct api_call *call)
 
 // ---- the status ----
 
-struct survey_cache *survey_cache_create(void)
-{
-    struct survey_cache *cache = calloc(1, sizeof(*cache));
-    if (cache)
-        pthread_mutex_init(&cache->lock, NULL);
-    return cache;
-}
-
-void survey_cache_destroy(struct survey_cache *cache)
-{
-    if (!cache)
-        return;
-    json_decref(cache->survey);
-    pthread_mutex_destroy(&cache->lock);
-    free(cache);
-}
-
 static json_t *survey_compute(struct api_call *call)
 {
     auto_survey struct survey survey = {0};
@@ -348,26 +330,7 @@ static json_t *survey_compute(struct api_call *call)
     return result;
 }
 
-// Threads don't share JSON values, because Jansson's reference counts aren't thread-safe.
 json_t *survey_cluster(struct api_call *call)
 {
-    struct survey_cache *cache = call->api->surveys;
-    pthread_mutex_lock(&cache->lock);
-    json_t *survey =
-        clock_monotonic_ns() < cache->valid_until_ns ? json_deep_copy(cache->survey) : NULL;
-    // While this thread makes a new survey, the others use the old one.
-    if (!survey && cache->survey)
-        cache->valid_until_ns = clock_monotonic_ns() + 10 * NSEC_PER_SEC;
-    pthread_mutex_unlock(&cache->lock);
-    if (survey)
-        return survey;
-    const uint64_t began = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
-    survey = survey_compute(call);
-    const uint64_t took = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - began;
-    pthread_mutex_lock(&cache->lock);
-    json_decref(cache->survey);
-    cache->survey = took >= QUICK_MS * NSEC_PER_MSEC ? json_deep_copy(survey) : NULL;
-    cache->valid_until_ns = clock_monotonic_ns() + REST_FACTOR * took;
-    pthread_mutex_unlock(&cache->lock);
-    return survey;
+    return slow_result_get(call->api->surveys, survey_compute, call);
 }

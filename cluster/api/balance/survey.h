@@ -4,22 +4,7 @@
 // the placement, while the manager goes on with the shared view.
 #pragma once
 
-#include <pthread.h>
-
 #include "cluster/api/api.h"
-
-// Keeps the last survey. It is used again until twenty times its duration has passed, so a small
-// cluster always gets a new one, and a large one doesn't spend its time on surveys.
-struct survey_cache {
-    pthread_mutex_t lock;    // guards the rest; never held while waiting for another lock
-    json_t *survey;          // may be NULL
-    uint64_t valid_until_ns; // CLOCK_MONOTONIC
-};
-
-// Returns NULL if out of memory.
-struct survey_cache *survey_cache_create(void);
-// NULL is allowed.
-void survey_cache_destroy(struct survey_cache *cache);
 
 // Returns an object with "room" and "balance", as cluster.status has them, or NULL with an error.
 // call->view must have all records. If it is the shared view, it is empty afterwards.

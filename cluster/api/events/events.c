@@ -69,6 +69,15 @@ static json_t *describe_desired(const struct machine_record *machine)
                      "reason", is_balanced ? machine->migrate_reason : NULL);
 }
 
+static json_t *events_describe_verdict(const struct verdict_record *record)
+{
+    json_t *event = json_pack("{s:s, s:s, s:s}", "event", "verdict", "verdict", record->verdict,
+                              "reason", record->reason);
+    if (strcmp(record->kind, "host") == 0 || strcmp(record->kind, "schedule") == 0)
+        json_object_set_new(event, record->kind, json_string(record->name));
+    return event;
+}
+
 static json_t *events_describe(const struct record_change *change)
 {
     const union record_value *value = &change->record->value;
@@ -92,6 +101,8 @@ static json_t *events_describe(const struct record_change *change)
     case RECORD_TOMBSTONE:
         return gone ? json_pack("{s:s}", "event", "cleaned-up")
                     : describe_tombstone(&value->tombstone);
+    case RECORD_VERDICT:
+        return gone ? NULL : events_describe_verdict(&value->verdict);
     default:
         return NULL;
     }
@@ -114,21 +125,23 @@ static bool is_of_host(enum record_kind kind)
 bool event_is_of_interest(enum record_kind kind)
 {
     return is_of_host(kind) || kind == RECORD_MACHINE || kind == RECORD_OWNER ||
-           kind == RECORD_STATE || kind == RECORD_TOMBSTONE;
+           kind == RECORD_STATE || kind == RECORD_TOMBSTONE || kind == RECORD_VERDICT;
 }
 
 json_t *event_describe(const struct record_change *change, const char *name, const char *tenant)
 {
     enum record_kind kind = change->record->key.kind;
-    bool is_host = is_of_host(kind);
+    const bool is_machine =
+        !is_of_host(kind) &&
+        (kind != RECORD_VERDICT || strcmp(change->record->value.verdict.kind, "machine") == 0);
     json_t *event = events_describe(change);
     if (!event)
         return NULL;
     json_object_set_new(event, "time", format_time(change->written_ms));
     json_object_set_new(event, "revision", json_integer((json_int_t)change->revision));
-    json_object_set_new(event, "uuid", json_string(is_host ? "" : change->record->key.name));
-    json_object_set_new(event, "name", json_string(is_host ? "" : name));
-    if (tenant[0] && !is_host)
+    json_object_set_new(event, "uuid", json_string(is_machine ? change->record->key.name : ""));
+    json_object_set_new(event, "name", json_string(is_machine ? name : ""));
+    if (tenant[0] && is_machine)
         json_object_set_new(event, "tenant", json_string(tenant));
     return event;
 }

@@ -14,6 +14,8 @@
 #include "cluster/api/methods.h"
 #include "cluster/api/methods/api_lease.h"
 #include "cluster/api/methods/api_maintenance.h"
+#include "cluster/api/verdicts/host_verdict.h"
+#include "cluster/api/verdicts/verdicts.h"
 #include "cluster/images/image_context.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/host_health.h"
@@ -187,7 +189,7 @@ struct host_sums *api_host_sums(const struct record_view *view)
 }
 
 static json_t *host_json(const struct host_entry *host, const struct host_sums *sums,
-                         const json_t *roles)
+                         const json_t *roles, const struct verdict *verdict)
 {
     const struct host_record *about = &host->host;
     char problem[HOST_PROBLEM_SIZE];
@@ -208,23 +210,22 @@ static json_t *host_json(const struct host_entry *host, const struct host_sums *
         {"address", json_string(about->address)},
         {NULL, NULL},
     });
+    verdict_to_json(object, verdict);
     add_facts(object, about);
     return object;
 }
 
-// Adds the witnesses: voters that run no machines, and so have no record of a host. An ordinary
-// host that has just joined has no record yet, either, but its desired role isn't "voter".
 static void add_witnesses(json_t *list, const struct record_view *view, const json_t *members)
 {
     const json_t *member;
     size_t i;
     json_array_foreach (json_object_get(members, "members"), i, member) {
-        const char *name = json_string_value(json_object_get(member, "name"));
-        const char *desired = json_string_value(json_object_get(member, "desired_role"));
-        if (!name || !desired || strcmp(desired, "voter") != 0 || record_view_host(view, name))
+        const char *name = json_field_text(member, "name");
+        if (!member_is_witness(view, member))
             continue;
+        const struct verdict verdict = verdict_of_witness(member);
         struct host_entry witness = {.name = ""};
-        json_t *object = host_json(&witness, &(struct host_sums){0}, NULL);
+        json_t *object = host_json(&witness, &(struct host_sums){0}, NULL, &verdict);
         json_object_set_new(object, "name", json_string(name));
         const bool is_alive = api_member_is_alive(member);
         json_object_set_new(object, "state", json_string(is_alive ? "alive" : "dead"));
@@ -266,10 +267,14 @@ int api_cluster_hosts(struct api_call *call)
         r = error_set(&call->err, ENOMEM, "out of memory");
     json_auto_t *roles = roles_json(members);
     list = json_array();
-    for (size_t i = 0; !r && i < call->view.host_count; i++)
+    call->view.time_ms = record_client_time_ms(&call->records);
+    for (size_t i = 0; !r && i < call->view.host_count; i++) {
+        const struct host_entry *host = &call->view.hosts[i];
+        const struct verdict verdict = verdict_of_host(&call->view, host, members);
         json_array_append_new(list, call->caller->tenant[0]
-                                        ? host_for_tenants(&call->view.hosts[i])
-                                        : host_json(&call->view.hosts[i], &sums[i], roles));
+                                        ? host_for_tenants(host)
+                                        : host_json(host, &sums[i], roles, &verdict));
+    }
     if (!r && !call->caller->tenant[0])
         add_witnesses(list, &call->view, members);
     free(sums);
@@ -319,81 +324,30 @@ static void api_cluster_name_held(const struct record_view *view, const struct m
                  entry->machine.name);
 }
 
-static bool api_cluster_may_be_installed_anew(const struct host_entry *host)
-{
-    return host->status.fenced && !host->status.declared_dead;
-}
-
-// Warns of local disks that reinstalling a host would destroy, or has destroyed.
-static void api_cluster_warn_of_disks(const struct record_view *view, json_t *endangered,
-                                      json_t *list)
-{
-    auto_free char(*names)[RECORD_TEXT_SIZE] = calloc(view->host_count + 1, sizeof(*names));
-    auto_free const struct machine_entry **machines = record_view_select(view, endangered);
-    for (size_t i = 0; names && machines && machines[i]; i++) {
-        const struct host_entry *host =
-            record_view_host(view, own_disks_holder(&machines[i]->owner));
-        api_cluster_name_held(view, machines[i], host, names[host - view->hosts]);
-    }
-    for (size_t i = 0; names && i < view->host_count; i++)
-        if (names[i][0])
-            json_array_append_new(
-                list,
-                json_sprintf(api_cluster_may_be_installed_anew(&view->hosts[i])
-                                 ? "host '%s' is dead, and has the only disks of %s: keep its "
-                                   "local pools if you reinstall it"
-                                 : "host '%s' was installed anew, and had the only disks of %s: "
-                                   "restore the disks and start these machines, or delete them",
-                             view->hosts[i].name, names[i]));
-}
-
-static void api_cluster_warn_of_hold(const struct record_view *view, json_t *list)
-{
-    for (size_t i = 0; i < view->host_count; i++) {
-        const struct host_entry *host = &view->hosts[i];
-        if (host->status.awaited && !host->status.fenced)
-            json_array_append_new(
-                list, json_sprintf("'%s' has joined, but is still stopping old processes, or isn't "
-                                   "the computer that had this name (its log says which). If that "
-                                   "computer runs no machines: `ferry cluster declare-dead %s`",
-                                   host->name, host->name));
-    }
-    if (view->settings.unasked[0])
-        json_array_append_new(
-            list,
-            json_sprintf("machines may have migrated to clusters that haven't answered yet (%s): "
-                         "copy clusters/ from the old data directory into the new one. Or delete "
-                         "the machines that have left, and run `ferry cluster release`",
-                         view->settings.unasked));
-}
-
 static json_t *api_cluster_describe_brake(struct api_call *call)
 {
     static const char *const reasons[] = {
         [BRAKE_OUTAGE] = "the cluster has just had an outage, so they get more time",
         [BRAKE_MANY] = "they stopped responding at the same time, so they get more time",
-        [BRAKE_MAJORITY] = "they are the majority, so the network has probably failed",
+        [BRAKE_MAJORITY] = "they are the majority, so they may well be running",
     };
     const struct record_view *view = &call->view;
     char names[RECORD_TEXT_SIZE] = "";
     for (size_t i = 0; i < view->host_count; i++)
         if (!view->hosts[i].status.fenced && record_view_renewal_is_old(view, &view->hosts[i]))
             text_list_add(names, sizeof(names), ", ", "%s", view->hosts[i].name);
-    return json_sprintf(
-        "silent hosts aren't fenced (%u%s%s): %s. Check the network. If a host is certainly off, "
-        "`ferry cluster declare-dead HOST` starts its machines elsewhere",
-        view->manager.overdue, names[0] ? ": " : "", names, reasons[view->manager.brake]);
+    return json_sprintf("silent hosts aren't fenced (%u%s%s): %s. If no other warning has the "
+                        "cause, check the network. If a host is certainly off, "
+                        "`ferry cluster declare-dead HOST` starts its machines elsewhere",
+                        view->manager.overdue, names[0] ? ": " : "", names,
+                        reasons[view->manager.brake]);
 }
 
-// Lists conditions that reduce the cluster's fault tolerance, and optional services that have
-// failed on hosts.
-static json_t *warnings_json(struct api_call *call, const json_t *members,
-                             const struct machine_counts *counts)
+// Lists what is wrong with the store, or with the cluster as a whole.
+static json_t *warnings_json(struct api_call *call, const json_t *members)
 {
     const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
     json_t *list = json_array();
-    call->view.time_ms = record_client_time_ms(&call->records);
-    api_maintenance_warn_of_stop(&call->view, list);
     api_lease_add_warnings(call, members, list);
     if (!json_object_get(members, "etcd"))
         api_maintenance_check_voters(&call->view, json_object_get(members, "members"), list);
@@ -406,17 +360,15 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
                          lost));
     if (call->view.manager.brake != BRAKE_NONE)
         json_array_append_new(list, api_cluster_describe_brake(call));
-    if (call->view.settings.held)
-        api_cluster_warn_of_hold(&call->view, list);
+    if (call->view.settings.held && call->view.settings.unasked[0])
+        json_array_append_new(
+            list,
+            json_sprintf("machines may have migrated to clusters that haven't answered yet (%s): "
+                         "copy clusters/ from the old data directory into the new one. Or delete "
+                         "the machines that have left, and run `ferry cluster release`",
+                         call->view.settings.unasked));
     if (call->api->unprotected)
         json_array_append_new(list, json_string(API_UNPROTECTED));
-    for (size_t i = 0; i < call->view.host_count; i++) {
-        const struct host_entry *host = &call->view.hosts[i];
-        if (host->host.problems[0] && !host->status.fenced)
-            json_array_append_new(list, json_sprintf("%s: %s", host->name, host->host.problems));
-    }
-    if (json_object_size(counts->endangered))
-        api_cluster_warn_of_disks(&call->view, counts->endangered, list);
     return list;
 }
 
@@ -454,7 +406,9 @@ int api_cluster_status(struct api_call *call)
     json_auto_t *members = read_members(call, confirmed);
     if (!members)
         return -call->err.code;
-    int r = api_read(call);
+    json_auto_t *verdicts = verdicts_list(call, call->records.stale ? NULL : members);
+    if (!verdicts)
+        return -call->err.code;
     const struct record_view *view = &call->view;
     const struct machine_counts counts =
         call->shares ? shared_view_counts(call->api->shared) : machine_counts_of(view);
@@ -472,39 +426,38 @@ int api_cluster_status(struct api_call *call)
         voters_alive += votes && api_member_is_alive(member);
     }
     int needed = voters / 2 + 1;
-    if (!r) {
-        call->result = json_from_fields((struct json_field[]){
-            {"unreported", unreported_json(view)},
-            {"copies", copies_json(view)},
-            {"settings", settings_json(&view->settings)},
-            {"revision", json_integer(view->revision)},
-            {"host", json_string(call->api->host)},
-            {"drain_at_shutdown_ns", json_integer(call->api->drain_at_shutdown_ns)},
-            {"manager", json_string(view->manager.host)},
-            {"on_confirmations", json_boolean(confirmed)},
-            {"warnings", warnings_json(call, members, &counts)},
-            {"members", json_incref(store)},
-            {"client_hosts",
-             json_integer(json_array_size(json_object_get(members, "client_hosts")))},
-            {"voters", json_integer(voters)},
-            {"voters_alive", json_integer(voters_alive)},
-            {"may_fail", json_integer(voters_alive > needed ? voters_alive - needed : 0)},
-            {"hosts", json_integer(view->host_count)},
-            {"hosts_alive", json_integer(alive)},
-            {"machines", json_integer(counts.machines)},
-            {"machines_running", json_integer(counts.running)},
-            {"machines_pending", json_integer(counts.pending)},
-            {"machines_deleted", json_integer(counts.deleted)},
-            {"migrations", json_integer(counts.migrating)},
-            {"migrations_waiting", json_integer(counts.waiting)},
-            {NULL, NULL},
-        });
-    }
-    json_decref(counts.endangered);
+    call->result = json_from_fields((struct json_field[]){
+        {"unreported", unreported_json(view)},
+        {"copies", copies_json(view)},
+        {"settings", settings_json(&view->settings)},
+        {"revision", json_integer(view->revision)},
+        {"host", json_string(call->api->host)},
+        {"drain_at_shutdown_ns", json_integer(call->api->drain_at_shutdown_ns)},
+        {"manager", json_string(view->manager.host)},
+        {"on_confirmations", json_boolean(confirmed)},
+        {"warnings", warnings_json(call, members)},
+        {"members", json_incref(store)},
+        {"client_hosts", json_integer(json_array_size(json_object_get(members, "client_hosts")))},
+        {"voters", json_integer(voters)},
+        {"voters_alive", json_integer(voters_alive)},
+        {"may_fail", json_integer(voters_alive > needed ? voters_alive - needed : 0)},
+        {"hosts", json_integer(view->host_count)},
+        {"hosts_alive", json_integer(alive)},
+        {"machines", json_integer(counts.machines)},
+        {"machines_running", json_integer(counts.running)},
+        {"machines_pending", json_integer(counts.pending)},
+        {"machines_deleted", json_integer(counts.deleted)},
+        {"migrations", json_integer(counts.migrating)},
+        {"migrations_waiting", json_integer(counts.waiting)},
+        {NULL, NULL},
+    });
+    json_decref(counts.doubtful);
     // The members of etcd aren't hosts, and a single host has no successor anyway.
     const bool needs_all =
         voters_alive <= needed && view->host_count > 1 && !json_object_get(members, "etcd");
-    return r ? r : api_cluster_add_survey(call, needs_all ? store : NULL);
+    int r = api_cluster_add_survey(call, needs_all ? store : NULL);
+    verdicts_add_to_status(call->result, verdicts);
+    return r;
 }
 
 // ---- after a restore ----

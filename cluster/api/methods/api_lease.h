@@ -3,6 +3,6 @@
 
 #include "cluster/api/methods.h"
 
-// Appends warnings to `list` about a slow store, hosts that aren't healthy, and unreachable
-// heartbeats. call->view must have been read. `store` is the store's answer to REQUEST_MEMBERS.
+// Appends warnings to `list` if the lease times don't suit the store, or the failsafe mode. `store`
+// is the answer to REQUEST_MEMBERS.
 void api_lease_add_warnings(struct api_call *call, const json_t *store, json_t *list);

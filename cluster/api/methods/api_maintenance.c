@@ -4,8 +4,6 @@
 #include <stdio.h>
 
 #include "base/json_fields.h"
-#include "base/text/text_list.h"
-#include "cluster/manager/restart.h"
 #include "cluster/records/host_health.h"
 
 enum { HOSTS_IN_A_CHANGE = CHANGE_PUTS - 2 }; // the rest is for the audit and the operation
@@ -66,24 +64,6 @@ int api_cluster_stop(struct api_call *call, struct change *change)
 int api_cluster_start(struct api_call *call, struct change *change)
 {
     return api_maintenance_fill(call, change, false);
-}
-
-static bool api_maintenance_host_is_awaited(const struct host_entry *host)
-{
-    return restart_misses_host(host) || (host->host.stop_boot_id[0] && !host->status.fenced);
-}
-
-void api_maintenance_warn_of_stop(const struct record_view *view, json_t *warnings)
-{
-    char names[RECORD_TEXT_SIZE] = "";
-    for (size_t i = 0; i < view->host_count; i++)
-        if (api_maintenance_host_is_awaited(&view->hosts[i]))
-            text_list_add(names, sizeof(names), ", ", "%s", view->hosts[i].name);
-    if (names[0])
-        json_array_append_new(
-            warnings, json_sprintf("the cluster was stopped, and these hosts run no machines until "
-                                   "they boot: %s. To start without a boot: `ferry cluster start`",
-                                   names));
 }
 
 // ---- drained voters ----

@@ -3,8 +3,6 @@
 
 #include "cluster/api/methods.h"
 
-// Appends a warning if hosts haven't come back from `ferry cluster stop`.
-void api_maintenance_warn_of_stop(const struct record_view *view, json_t *warnings);
 // Sets "hands_over" and "warning" in those `members` of the store whose hosts are drained, but
 // which the store still needs. The warnings are also appended to `warnings`.
 void api_maintenance_check_voters(const struct record_view *view, json_t *members,

@@ -85,7 +85,7 @@ const struct machine_entry *api_find_machine(struct api_call *call)
 static const char *machine_reason(const struct machine_entry *entry, const char *state)
 {
     if (strcmp(state, "unknown") == 0)
-        return "its host doesn't renew its lease (`ferry cluster status`)";
+        return "its host doesn't report (`ferry cluster status`)";
     // Once a machine is stopped, the reason why it was pending or lost is outdated.
     bool stale = strcmp(state, "stopped") == 0 && (strcmp(entry->state.state, "pending") == 0 ||
                                                    strcmp(entry->state.state, "lost") == 0);
@@ -94,8 +94,7 @@ static const char *machine_reason(const struct machine_entry *entry, const char 
 
 static json_t *machine_json(struct waits *waits, const struct machine_entry *entry)
 {
-    char text[RECORD_TEXT_SIZE];
-    bool stuck = waits_text(waits, entry, text);
+    const struct verdict verdict = waits_judge(waits, entry);
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     const struct state_record *state = &entry->state;
@@ -119,8 +118,10 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"reason", json_string(machine_reason(entry, now))},
         {"since_ms", json_integer(state->since_ms)},
         {"restarts", json_integer(state->restarts)},
-        {"waits", json_string(text)},
-        {"stuck", json_boolean(stuck)},
+        {"waits", json_string(waits->text)},
+        {"verdict", json_string(verdict_name(verdict.kind))},
+        {"verdict_reason", json_string(verdict.reason)},
+        {"stuck", json_boolean(waits->is_stuck)},
         {"queue_position",
          json_integer(waits->hidden
                           ? 0
@@ -164,6 +165,8 @@ static json_t *deleted_json(const struct machine_entry *entry)
         {"pending_cleanup", pending_cleanup},
         {"reason", json_string(tombstone->reason)},
         {"waits", json_string(text)},
+        {"verdict", json_string(verdict_name(VERDICT_IN_PROGRESS))},
+        {"verdict_reason", json_sprintf("it waits %s", text)},
         {"stuck", json_false()},
         {NULL, NULL},
     });
@@ -197,10 +200,11 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     bool deleted = !machine->mod;
     const char *state = deleted ? "deleted" : machine_state_of(&waits->call->view, entry);
     char text[2 * RECORD_TEXT_SIZE], sizes[48];
+    const struct verdict verdict = waits_judge(waits, entry);
     if (deleted)
         deleted_waits_text(&entry->tombstone, text);
     else
-        waits_text(waits, entry, text);
+        strcpy(text, waits->text);
     row_add_field(rows, wide ? entry->uuid : "", ' ');
     row_add_field(rows, deleted ? entry->tombstone.tenant : machine->tenant, ' ');
     row_add_field(rows, deleted ? entry->tombstone.name : machine->name, ' ');
@@ -209,6 +213,12 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     row_add_field(rows, deleted || entry->owner.offline ? "" : entry->owner.host, ' ');
     int length = sprintf(sizes, "%u %" PRIu64 " ", machine->cpus, machine->memory);
     byte_writer_bytes(rows, sizes, (size_t)length);
+    if (verdict_is_bad(verdict.kind)) {
+        row_add_field(rows, verdict_name(verdict.kind), ':');
+        byte_writer_u8(rows, ' ');
+        row_add_field(rows, verdict.reason, '\n');
+        return;
+    }
     row_add_field(rows, text[0] ? text : machine_reason(entry, state), '\n');
 }
 
@@ -325,8 +335,9 @@ int api_vm_show(struct api_call *call)
 {
     int r = api_read_machine(call);
     const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
-    // The position in the queue depends on all machines.
-    if (entry && !call->caller->tenant[0] && waits_may(&call->view, entry))
+    // The position in the queue depends on all machines, and a rule may name any host.
+    if (entry && ((!call->caller->tenant[0] && waits_may(&call->view, entry)) ||
+                  verdict_of_machine(&call->view, entry).kind == VERDICT_STUCK))
         r = api_read(call);
     entry = r ? NULL : find_deleted(call);
     if (entry) {
@@ -399,7 +410,8 @@ static int change_desired_state(struct api_call *call, struct change *change,
         return -call->err.code;
     if (entry->tombstone.mod)
         return error_set(&call->err, EBUSY, "the machine is being deleted");
-    if (entry->machine.desired == desired)
+    // A stop accepts the failure of a machine that its agent has given up.
+    if (entry->machine.desired == desired && !machine_is_given_up(entry))
         return 1;
     struct machine_record *machine = api_vm_edit(entry, change);
     machine->desired = desired;
@@ -762,7 +774,8 @@ int api_vm_explain(struct api_call *call)
     char text[RECORD_TEXT_SIZE] = "";
     bool hidden = call->caller->tenant[0]; // hide the hosts' resources and other users
     if (!hidden)
-        waits_text(&waits, entry, text);
+        waits_judge(&waits, entry);
+    strcpy(text, waits.text);
     waits_free(&waits);
     // If the machine's host has reported why the machine doesn't run, show that reason.
     const char *state = machine_state_of(&call->view, entry);

@@ -113,15 +113,16 @@ static bool describe_cross_cluster(const struct owner_record *owner, char text[R
     bool failed = owner->migration.stage == MIGRATION_ABORTED;
     if (owner_is_transferred(owner) && !owner->migration.id[0]) {
         snprintf(text, RECORD_TEXT_SIZE,
-                 "for `ferry vm delete`: it has migrated to '%s' after the backup", owner->host);
+                 "it has migrated to '%s' after the backup, and waits for `ferry vm delete`",
+                 owner->host);
         return true;
     }
-    snprintf(text, RECORD_TEXT_SIZE,
-             owner_is_transferred(owner)
-                 ? "for '%s' to report whether it has taken over the machine"
-             : failed ? "for '%s' to withdraw the incomplete migration (or `ferry vm delete`)"
-                      : "for its migration from '%s'",
-             owner->host);
+    snprintf(
+        text, RECORD_TEXT_SIZE,
+        owner_is_transferred(owner) ? "for '%s' to report whether it has taken over the machine"
+        : failed ? "it waits for '%s' to withdraw the incomplete migration (or `ferry vm delete`)"
+                 : "for its migration from '%s'",
+        owner->host);
     return failed;
 }
 
@@ -154,7 +155,9 @@ bool waits_may(const struct record_view *view, const struct machine_entry *entry
            (entry->machine.migrate_to[0] || (host && host->host.draining));
 }
 
-bool waits_text(struct waits *waits, const struct machine_entry *entry, char text[RECORD_TEXT_SIZE])
+// Returns true if an operator has to do something.
+static bool waits_text(struct waits *waits, const struct machine_entry *entry,
+                       char text[RECORD_TEXT_SIZE])
 {
     const struct record_view *view = &waits->call->view;
     const struct owner_record *owner = &entry->owner;
@@ -188,4 +191,14 @@ bool waits_text(struct waits *waits, const struct machine_entry *entry, char tex
     }
     return host && host->host.draining && entry->machine.desired == DESIRED_RUNNING &&
            describe_draining(waits, entry, text);
+}
+
+struct verdict waits_judge(struct waits *waits, const struct machine_entry *entry)
+{
+    const struct verdict verdict = verdict_of_machine(&waits->call->view, entry);
+    waits->is_stuck = waits_text(waits, entry, waits->text);
+    if (!waits->text[0] || verdict_is_bad(verdict.kind))
+        return verdict;
+    return waits->is_stuck ? verdict_make(VERDICT_STUCK, "%s", waits->text)
+                           : verdict_make(VERDICT_IN_PROGRESS, "it waits %s", waits->text);
 }

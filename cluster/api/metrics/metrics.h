@@ -37,7 +37,8 @@ struct metrics_own {
     uint64_t host_certificate_ends, ca_certificate_ends; // seconds since 1970; 0: it has none
     uint64_t clock_difference;                           // in seconds (common_clock.error_ms)
     const json_t *survey;                                // from survey_cluster(); may be NULL
-    const struct backup_records *backups;                // as of view->time_ms; may be NULL
+    const json_t *verdicts; // "kind", "name" and "verdict" of what isn't fine; may be NULL
+    const struct backup_records *backups; // as of view->time_ms; may be NULL
 };
 
 // Returns the text, which the caller frees, or NULL if out of memory. `view` is NULL if the store

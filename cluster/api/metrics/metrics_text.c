@@ -192,6 +192,21 @@ static void put_migrations(FILE *out, const struct record_view *view)
     }
 }
 
+// ---- verdicts ----
+
+static void metrics_text_put_verdicts(FILE *out, const json_t *verdicts)
+{
+    const json_t *one;
+    size_t i;
+    head(out, "ferry_verdict", "gauge",
+         "Always 1; a host, machine or backup schedule that is in progress, stuck or unknown.");
+    json_array_foreach (verdicts, i, one) {
+        fprintf(out, "ferry_verdict{kind=\"%s\",", json_field_text(one, "kind"));
+        put_label(out, "name", json_field_text(one, "name"));
+        fprintf(out, ",verdict=\"%s\"} 1\n", json_field_text(one, "verdict"));
+    }
+}
+
 // ---- backups ----
 
 static void metrics_text_put_age(FILE *out, const struct backup_records *all, const char *subject,
@@ -317,6 +332,8 @@ char *metrics_text(const struct metrics_own *own, const struct record_view *view
         put_machines(out, view);
         put_migrations(out, view);
     }
+    if (own->verdicts)
+        metrics_text_put_verdicts(out, own->verdicts);
     if (own->survey)
         metrics_text_put_survey(out, own->survey);
     if (view && own->backups)

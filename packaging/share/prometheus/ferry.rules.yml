@@ -99,6 +99,15 @@ groups:
           summary: Machine {{ $labels.machine }} should run, but doesn't
           description: ferry vm explain {{ $labels.machine }} says for each host why not.
 
+      - alert: FerryStuck
+        expr: max by (kind, name) (ferry_verdict{verdict=~"stuck|unknown"}) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The {{ $labels.kind }} {{ $labels.name }} is stuck or unknown
+          description: ferry cluster status has the reason.
+
       - alert: FerryNoRoom
         expr: max by (host) (ferry_host_loss_unplaced_machines) > 0
         for: 10m

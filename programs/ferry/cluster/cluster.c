@@ -177,9 +177,9 @@ static const struct subcommand cluster_status = {
     .arguments = "",
     .summary = "shows the state of the cluster",
     .details =
-        "Exit status: 3 if a host or voter isn't healthy, the cluster is held after a restore, "
-        "machines run on\nconfirmations, because the store doesn't answer, or there is a "
-        "warning.",
+        "Exit status: 3 if there is a warning, as for each machine, host and backup schedule that "
+        "is "
+        "stuck or\nunknown. Also 3 if a voter is down, or the cluster is held after a restore.",
     .options = options_common,
     .act = status_command,
 };
@@ -258,7 +258,11 @@ static void cluster_add_host(struct table *table, const json_t *host)
     table_add(table, "%s", output_text_of(host, "version"));
     table_add(table, "%s", output_text_of(host, "address"));
     table_add(table, "%s", format_has(host, has, sizeof(has)));
-    table_add(table, "%s", output_text_of(host, "problem"));
+    const char *reason = output_text_of(host, "verdict_reason");
+    if (reason[0])
+        table_add(table, "%s: %s", output_text_of(host, "verdict"), reason);
+    else
+        table_add(table, "%s", output_text_of(host, "problem"));
 }
 
 static const struct subcommand cluster_hosts = {

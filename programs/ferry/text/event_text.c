@@ -62,6 +62,18 @@ static bool write_host(const json_t *event, char *out)
     return true;
 }
 
+static bool write_verdict(const char *machine, const json_t *event, char *out)
+{
+    const char *host = output_text_of(event, "host"), *schedule = output_text_of(event, "schedule");
+    const char *verdict = output_text_of(event, "verdict"),
+               *reason = output_text_of(event, "reason");
+    const char *kind = host[0] ? "host " : schedule[0] ? "backup schedule " : "";
+    snprintf(out, EVENT_TEXT_SIZE, "%s%s%s%s is %s%s%s", kind, host, schedule, machine,
+             strcmp(verdict, "in-progress") == 0 ? "in progress" : verdict, reason[0] ? ": " : "",
+             reason);
+    return true;
+}
+
 static bool write_state(const char *name, const json_t *event, const char *desired, char *out)
 {
     static const struct phrase phrases[] = {
@@ -147,6 +159,8 @@ bool event_text_write(struct event_text *text, const json_t *event, char out[EVE
                *before = output_text_of(text->desired, uuid);
     bool is_new;
     name = name[0] ? name : uuid;
+    if (strcmp(kind, "verdict") == 0)
+        return write_verdict(name, event, out);
     if (!uuid[0])
         return write_host(event, out);
     if (strcmp(kind, "state") == 0)

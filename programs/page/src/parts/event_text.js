@@ -20,6 +20,7 @@ const TEXTS = {
     desired: (event) => (event.migrate_to ? `should migrate to ${event.migrate_to}${event.reason ? `, because ${event.reason}` : ''}` : event.desired === 'running' ? 'should run' : 'should be stopped'),
     owner,
     state: (event) => `${event.state}${event.host && event.state === 'running' ? ` on ${event.host}` : ''}${event.reason ? `: ${event.reason}` : ''}`,
+    verdict: (event) => `${event.schedule ? `the backup schedule ${event.schedule} ` : ''}is ${event.verdict.replace('-', ' ')}${event.reason ? `: ${event.reason}` : ''}`,
     delete: () => 'is being deleted',
     gone: () => 'deleted',
     cleanup: (event) => `${(event.hosts || []).join(', ')} must still confirm the cleanup`,
@@ -42,5 +43,6 @@ export function describe(event) {
 
 export function toneOf(event) {
     if (event.event === 'state') return tone(event.state) === 'bad' ? 'bad' : '';
+    if (event.event === 'verdict') return ['stuck', 'unknown'].includes(event.verdict) ? 'bad' : '';
     return ['declared-dead', 'host-dead', 'host-copied'].includes(event.event) || event.migration === 'aborted' ? 'bad' : '';
 }

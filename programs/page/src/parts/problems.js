@@ -19,7 +19,11 @@ function ofStore(state) {
         list.push({ bad: true, text: 'The store doesn’t answer. Machines continue as long as all hosts confirm each other.', href: to('cluster') });
     else if (state.voters_alive < state.voters && !state.may_fail)
         list.push({ bad: true, text: `Only ${state.voters_alive} of ${state.voters} voters are up. If one more fails, the store stops.`, href: to('cluster') });
-    for (const text of state.warnings || []) list.push({ bad: true, text, href: to('cluster') });
+    for (const one of state.verdicts || []) {
+        if (one.kind === 'cluster') list.push({ bad: true, text: sentence(one.verdict_reason), href: to('cluster') });
+        if (one.kind === 'host') list.push({ ...problemOf(one), name: one.name, href: to('hosts', one.name) });
+        if (one.kind === 'schedule') list.push({ bad: true, text: `The backup schedule ${one.name} ${problemOf(one).text}`, href: to('events') });
+    }
     // A cluster that keeps room has a warning already.
     const tight = state.settings?.keep_room ? [] : (state.room || []).filter(({ unplaced }) => unplaced);
     if (tight.length) list.push({ text: `There is no room for the failure of ${tight.length > 1 ? many(tight.length, 'host') : tight[0].host}.`, href: to('cluster') });
@@ -29,32 +33,23 @@ function ofStore(state) {
     return list;
 }
 
-function ofHosts(hosts, certificates) {
+function ofCertificates(certificates) {
     const now = Date.now() / 1000;
-    const lost = hosts.filter((host) => host.state === 'dead').map((host) => ({
-        bad: true,
-        name: host.name,
-        text: `is lost${host.machines ? `, with ${many(host.machines, 'machine')}` : ''}`,
-        href: to('hosts', host.name),
-    }));
-    const expiring = Object.entries(certificates).filter(([, end]) => end && end - now < SOON).map(([name, end]) => ({
+    return Object.entries(certificates).filter(([, end]) => end && end - now < SOON).map(([name, end]) => ({
         bad: end < now,
         name,
         text: end < now ? 'has an expired certificate' : `has a certificate that expires in ${many(Math.floor((end - now) / 86400), 'day')}`,
         href: to('hosts', name),
     }));
-    return [...lost, ...expiring];
 }
 
-const FAILED = { failed: 'has failed', lost: 'was on a lost host', unknown: 'may not be running', 'lease-lost': 'was stopped, because its host had no connection' };
+// The verdict of a machine, a host or a schedule in words, such as "stuck: it has no host". "" if it is fine.
+export const verdictText = ({ verdict, verdict_reason }) => (verdict_reason ? `${verdict.replace('-', ' ')}: ${verdict_reason}` : '');
 
-// Returns {bad, text}, or null if the machine needs no attention.
-export function problemOf({ state, waits, reason, stuck }) {
-    if (FAILED[state]) return { bad: true, text: `${FAILED[state]}${waits ? `, and waits ${waits}` : reason ? `: ${reason}` : ''}` };
-    if (waits) return { bad: stuck, text: `waits ${waits}` };
-    if (state === 'paused' && reason) return { bad: true, text: `is paused: ${reason}` };
-    if (state === 'pending') return { bad: false, text: reason ? `waits for a host: ${reason}` : 'waits for a host' };
-    return null;
+// Returns {bad, text}, or null if the object needs no attention. Of what is in progress, only a wait is worth a line.
+export function problemOf(one) {
+    const bad = one.verdict === 'stuck' || one.verdict === 'unknown';
+    return bad || one.waits ? { bad, text: `is ${verdictText(one)}` } : null;
 }
 
 function ofMachines(machines) {
@@ -70,12 +65,12 @@ const worstFirst = (list) => list.sort((a, b) => Boolean(b.bad) - Boolean(a.bad)
 
 const More = ({ list, words, href }) => list.length > SHOWN && html`<li class="more"><a href=${href}>${many(list.length - SHOWN, ...words)}</a></li>`;
 
-export function Problems({ state, hosts, machines, certificates }) {
+export function Problems({ state, machines, certificates }) {
     useEffect(() => {
         const timer = setInterval(() => document.hidden || refreshSoon(), LOAD_MS);
         return () => clearInterval(timer);
     }, []);
-    const general = [...ofStore(state), ...ofHosts(hosts, certificates)];
+    const general = [...ofStore(state), ...ofCertificates(certificates)];
     const single = worstFirst(ofMachines(machines));
     const shown = worstFirst([...general.slice(0, SHOWN), ...single.slice(0, SHOWN)]);
     if (!general.length && !single.length)

@@ -67,6 +67,7 @@ const TONES = {
     draining: 'busy',
     unreported: 'warn',
     failed: 'bad',
+    hung: 'bad',
     lost: 'bad',
     dead: 'bad',
     'lease-lost': 'bad',

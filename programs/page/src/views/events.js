@@ -21,13 +21,13 @@ function about(event) {
     return html`<span class="muted">${event.uuid ? event.uuid.slice(0, 8) : 'cluster'}</span>`;
 }
 
-const keyOf = (event) => `${event.revision} ${event.uuid || event.host} ${event.event}`;
+const keyOf = (event) => `${event.revision} ${event.uuid || event.host || event.schedule} ${event.event}`;
 
 // Hosts also change records in ways that no text tells. Then the same text would be there again.
 function withoutRepetitions(events) {
     const last = new Map(); // by machine or host
     return events.filter((event) => {
-        const about = event.uuid || event.host;
+        const about = event.uuid || event.host || event.schedule;
         const text = describe(event);
         return last.get(about) !== text && last.set(about, text);
     });

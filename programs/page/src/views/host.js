@@ -2,7 +2,7 @@
 import { html, useMemo } from '../html.js';
 import { path, request } from '../http.js';
 import { hosts, machines, refreshSoon } from '../live.js';
-import { bytes, count, many } from '../format.js';
+import { bytes, count, many, sentence } from '../format.js';
 import { go, to, toMachine } from '../router.js';
 import { may } from '../session.js';
 import { useTopic } from '../topic.js';
@@ -14,6 +14,7 @@ import { limitOf } from '../parts/capacity.js';
 import { Disks } from '../parts/disks.js';
 import { stop, typedName } from '../parts/machine_actions.js';
 import { fullName, hostState } from '../parts/names.js';
+import { verdictText } from '../parts/problems.js';
 import { useAnswer } from '../parts/use.js';
 import { HostGraphs } from '../parts/numbers.js';
 import { MachineRows } from './machines.js';
@@ -145,9 +146,7 @@ export function Host({ name }) {
         <//>`;
     const up = ['alive', 'drained'].includes(host.state);
     return html`<${Page} title=${host.name} state=${hostState(host)} actions=${html`<${HostActions} host=${host} items=${items} />`}>
-        ${host.state === 'dead' &&
-        html`<div class="callout bad"><${Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator. If you know that it is off, declare it dead: then they start, too.</p></div>`}
-        ${host.problem && html`<div class="callout bad"><${Icon} name="alert" /><p>This host is ${host.health}: ${host.problem}.</p></div>`}
+        ${host.verdict_reason && html`<div class="callout bad"><${Icon} name="alert" /><p>${sentence(`This host is ${verdictText(host)}`)}</p></div>`}
         <${Drain} host=${host} items=${items} />
         <div class="columns">
             <div>${up ? html`<${HostGraphs} names=${[host.name]} />` : html`<p class="hint">There are no graphs while this host is down, because only the host itself has its numbers.</p>`}</div>

@@ -14,7 +14,7 @@ import { CpuBar, MemoryBar, drain } from './host.js';
 
 const row = (host) => [
     html`<a href=${to('hosts', host.name)}>${host.name}</a>`,
-    html`<${State} of=${hostState(host)} />`,
+    html`<${State} of=${hostState(host)} />${host.verdict_reason && html`<p class="what bad" title=${host.verdict_reason}>${host.verdict}</p>`}`,
     many(host.machines, 'machine'),
     html`${many(host.cpus_used, 'vCPU')} in use<${CpuBar} host=${host} />`,
     html`${bytes(freeMemory(host))} free<${MemoryBar} host=${host} />`,

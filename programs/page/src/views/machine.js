@@ -108,10 +108,9 @@ function About({ machine }) {
 function Reason({ machine, toOutput }) {
     const problem = problemOf(machine);
     const note = noteOf(machine);
-    const differs = machine.desired === 'running' && machine.state === 'stopped';
-    if (!problem && !note && !differs) return null;
+    if (!note) return null;
     const retries = machine.state === 'failed' && machine.restarts > 0;
-    const text = problem ? `It ${problem.text}` : note || 'It should run, and doesn’t yet.';
+    const text = problem ? `This machine ${problem.text}` : note;
     return html`<div class="callout ${problem?.bad ? 'bad' : 'warn'}">
         <${Icon} name=${problem?.bad ? 'alert' : 'wait'} />
         <p>${sentence(text)} ${retries && `It was started again ${many(machine.restarts, 'time')}.`} ${toOutput && machine.state === 'failed' && html`<a href=${toOutput}>See its last output</a>`}</p>
@@ -154,7 +153,7 @@ function Summary({ machine }) {
 
 // ---- the console ----
 
-const LIVE = ['starting', 'running', 'paused', 'lease-lost']; // it has a process
+const LIVE = ['starting', 'running', 'paused', 'hung', 'lease-lost']; // it has a process
 
 function ConsoleView({ machine }) {
     const live = LIVE.includes(machine.state);

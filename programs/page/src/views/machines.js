@@ -8,7 +8,7 @@ import { USES, valueOf } from '../parts/busiest.js';
 import { SelectionActions } from '../parts/machine_actions.js';
 import { useMachineNumbers } from '../parts/numbers.js';
 import { fullName } from '../parts/names.js';
-import { ATTENTION, problemOf } from '../parts/problems.js';
+import { ATTENTION, problemOf, verdictText } from '../parts/problems.js';
 import { Rows } from '../parts/rows.js';
 import { Empty, Icon, Loading, Page, State } from '../parts/ui.js';
 
@@ -22,8 +22,9 @@ const COLUMNS = [
 ];
 
 // Why it isn't as it should be.
-export function noteOf({ state, waits, reason, since_ms }) {
-    if (waits || state === 'running') return waits;
+export function noteOf(machine) {
+    const { state, reason, since_ms } = machine;
+    if (machine.verdict_reason || state === 'running') return verdictText(machine);
     return state === 'stopped' && reason && since_ms ? `${reason} at ${time(since_ms)}` : reason;
 }
 

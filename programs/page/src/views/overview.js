@@ -67,7 +67,7 @@ export function Overview() {
     const certificates = useCertificates(up);
     if (!every && !state?.error) return html`<${Page} title="Overview"><${Loading} /><//>`;
     return html`<${Page} title="Overview" note=${every && html`<${Sums} state=${state} every=${every} />`} actions=${newMachineButton()}>
-        <${Problems} state=${state} hosts=${all || []} machines=${every || []} certificates=${certificates} />
+        <${Problems} state=${state} machines=${every || []} certificates=${certificates} />
         ${whole && up.length > 0 && html`<${HostGraphs} names=${up} incomplete=${up.length < all.length} />`}
         ${whole && every && html`<${Busiest} items=${every} />`}
         ${whole && all && html`<h2>Hosts</h2><${Hosts} all=${all} every=${every || []} />`}

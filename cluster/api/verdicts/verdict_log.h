@@ -1,0 +1,17 @@
+// Makes events of verdicts. Events are changes of records, but a verdict follows from many records.
+// So a thread on the manager's host writes a RECORD_VERDICT when an object becomes stuck or
+// unknown, and again when that is over. Nothing but the events reads these records.
+#pragma once
+
+#include "base/sleeper.h"
+#include "cluster/api/api.h"
+
+struct verdict_log {
+    const struct api *api;
+    const atomic_bool *manages;
+    struct sleeping_thread thread;
+};
+
+int verdict_log_start(struct verdict_log *log, const struct api *api, const atomic_bool *manages,
+                      struct error *err);
+void verdict_log_stop(struct verdict_log *log);

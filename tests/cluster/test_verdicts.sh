@@ -1,0 +1,95 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# The status, the lists, the events and the metrics show the same verdict of each machine, host and backup schedule.
+. tests/lib/hosts.sh
+lease_times="--lease 6s --deadline 5s --stop 500ms --renew 500ms"
+
+facts 1 --metrics 127.0.0.1:7002
+require "two hosts form a cluster" hosts_start 2 1
+
+create() { on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle" --memory 16M; }
+signal() { kill "-$1" $(pgrep -f "ferry-machine $(machine_field "$2" uuid) "); }
+status_is() {
+    on 1 cluster status >"$work/status"
+    [ $? = "$1" ]
+}
+metrics() { ip netns exec "$net-1" curl -s --noproxy '*' http://127.0.0.1:7002/metrics; }
+last_event_is() { # KIND NAME VERDICT
+    [ "$(on 1 events --since 1h --once --format json |
+        jq -r --arg name "$2" 'select(.event == "verdict" and (.host // .schedule // .name) == $name).verdict' | tail -n 1)" = "$3" ]
+}
+listed() { # KIND NAME
+    case $1 in
+    machine) on 1 vm ls --format json | jq -r ".[] | select(.name == \"$2\").verdict" ;;
+    host) on 1 cluster hosts --format json | jq -r ".[] | select(.name == \"$2\").verdict" ;;
+    schedule) on 1 backup schedule ls --format json | jq -r '.[0].verdict' ;;
+    esac
+}
+all_say() { # KIND NAME VERDICT WORDS
+    [ "$(listed "$1" "$2")" = "$3" ] && status_is 3 && grep -q "$1 '$2' is $3: .*$4" "$work/status" &&
+        metrics | grep -qxF "ferry_verdict{kind=\"$1\",name=\"$2\",verdict=\"$3\"} 1" && last_event_is "$@"
+}
+all_is_fine() { status_is 0 && ! metrics | grep -q '^ferry_verdict' && last_event_is "$1" "$2" fine; }
+
+# ---- machines ----
+
+quiet create frozen --host h1
+signal STOP frozen # the agent needs a while to notice that
+quiet create once --host h1 --restart never
+signal KILL once
+check "a machine that its agent has given up is stuck" await all_say machine once stuck "isn't started again"
+says "also in the table" 0 "*once*stopped*stuck: it has failed*" on 1 vm ls
+quiet on 1 vm stop once
+check "until a stop accepts that" await last_event_is machine once fine
+
+quiet on 1 vm create huge --kernel "$guest" --memory 900G
+check "a machine without a host is stuck" await all_say machine huge stuck "it has no host"
+quiet on 1 vm delete huge --wait
+
+# ---- a host without ferryd ----
+
+quiet create web --host h2
+quiet on 1 vm set web --any-host
+quiet create plain --host h2 --no-ha
+require "a machine with a deadline runs on h2" await machine_runs_with web .deadline
+ferryd_kill 2
+check "a host without ferryd is stuck" await all_say host h2 stuck "ferryd is dead"
+check "its machines are unknown" await all_say machine web unknown "ferryd on its host"
+check "also in their state" machine_is web unknown
+signal KILL web
+sleep 12 # the heartbeat's patience, and a lease
+check "the host keeps its lease for its last machine" test "$(machine_field plain state)" = unknown
+signal KILL plain
+check "when all have died, they start elsewhere" await machine_runs_off web h2 1
+check "except one without a deadline" await all_say machine plain stuck "declare-dead"
+
+# ---- a process that hangs ----
+
+check "a process that hangs has a state of its own" await machine_is frozen hung
+check "and is stuck" await all_say machine frozen stuck "doesn't answer"
+signal CONT frozen
+check "until it answers again" await machine_is frozen running
+
+# ---- a host that has left ----
+
+quiet on 1 vm set once --away host:h2
+quiet on 1 cluster declare-dead h2 --yes
+quiet on 1 vm delete plain --wait
+require "the host is removed" await quiet on 1 cluster remove h2
+check "a stopped machine whose rule names it is stuck" await all_say machine once stuck "host 'h2'"
+check "also when it is read alone" test "$(machine_field once verdict) $(machine_field web verdict)" = "stuck fine"
+quiet on 1 vm set once --no-rules
+check "without that rule, all is fine" await all_is_fine machine once
+
+# ---- a schedule ----
+
+if command -v restic >/dev/null; then
+    quiet on 1 backup repository add "$work/backups"
+    mv "$work/backups" "$work/unmounted"
+    quiet on 1 backup schedule web --every hour --to "$work/backups"
+    check "a schedule whose backups fail is stuck" await all_say schedule "web to $work/backups" stuck "has failed"
+else
+    skip "a schedule whose backups fail" "restic is missing"
+fi
+check "no machine ran twice" check_traces
+finish
