@@ -45,6 +45,8 @@ static void print_option(const struct subcommand *command, const struct option_s
     snprintf(left + used, sizeof(left) - (size_t)used, "--%s%s%s", option->name,
              option->argument ? " " : "", option->argument ? option->argument : "");
     snprintf(help, sizeof(help), "%s", option->help);
+    if (option->separator)
+        text_list_add(help, sizeof(help), "; ", "can be repeated");
     if (option->needs)
         text_list_add(help, sizeof(help), "; ", "needs --%s", option->needs);
     if (option->excludes)
@@ -420,6 +422,27 @@ int options_parse(const struct subcommand *command, int argc, char **argv, void 
     return options_parse_given(command, argc, argv, values, arguments, given);
 }
 
+// Returns the whole value of a list so far, which lasts as long as the process, or NULL if there is
+// no memory. `earlier` is the last result for this option, or NULL.
+static const char *options_join(const struct option_spec *option, const char *earlier,
+                                const char *text)
+{
+    static struct joined_list {
+        struct joined_list *next;
+        char text[];
+    } *lists;
+    if (!earlier || !option->separator)
+        return text;
+    const size_t size = strlen(earlier) + strlen(option->separator) + strlen(text) + 1;
+    struct joined_list *list = malloc(sizeof(*list) + size);
+    if (!list)
+        return NULL;
+    snprintf(list->text, size, "%s%s%s", earlier, option->separator, text);
+    list->next = lists;
+    lists = list;
+    return list->text;
+}
+
 // Afterwards the arguments begin at argv[optind].
 static int options_read(const struct subcommand *command, int argc, char **argv, void *values,
                         bool given[OPTIONS_LIMIT])
@@ -431,6 +454,7 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
         return options_usage_error(command, "%s: %s", word, foreign);
     struct getopt_tables tables = {0};
     char *first = NULL; // the first argument, with `takes_command`
+    const char *texts[OPTIONS_LIMIT] = {0};
     build_tables(command, &tables);
     opterr = 0;
     optind = 0; // makes glibc's getopt start again
@@ -467,8 +491,12 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
         word = argv[optind - 1];
         if (optarg == word + 2 && options_find_name(command, word + 1))
             return options_usage_error(command, "%s: write -%s, with two dashes", word, word);
-        given[option - command->options] = true;
-        if (options_set(values, option, optarg, &err) != 0)
+        const ptrdiff_t row = option - command->options;
+        given[row] = true;
+        texts[row] = options_join(option, texts[row], optarg ?: "");
+        if (!texts[row])
+            return options_usage_error(command, "--%s: out of memory", option->name);
+        if (options_set(values, option, texts[row], &err) != 0)
             return options_usage_error(command, "--%s: %s", option->name, err.message);
     }
     // In `ferry run debian -- $EMPTY`, the machine must not start without its command.

@@ -60,7 +60,9 @@ struct option_spec {
     const char *environment; // for OPTION_TEXT: the environment variable that is used if the option
                              // isn't given
     const char *heading;     // printed above this option in the help, where a group begins
-    bool repeats;            // it can be given several times
+    const char
+        *separator; // the value is a list: repeated options count as one, joined by this text
+    bool repeats;   // it can be given several times
     enum option_scope scope;
     // An accepted option must have an effect. Each of these names another option of the command,
     // without the dashes. The parser enforces them, and the help mentions them.

@@ -258,6 +258,8 @@ static int describe_image(struct cluster_machine *machine, json_t **image, struc
     if (!r)
         r = add_files(config, directory, err);
     if (!r)
+        config->disks[0].cache = machine->options.disk_cache;
+    if (!r)
         r = describe_seed(config, &machine->options.login, &seed, err);
     if (r) {
         json_decref(seed);
@@ -339,11 +341,12 @@ static int cluster_machine_complete(struct cluster_machine *machine, json_t **im
 {
     struct machine_config *config = &machine->config;
     struct new_machine_options *options = &machine->options;
-    if (!machine->image &&
-        (login_is_wanted(&options->login) || options->disk_size || machine->pool))
-        return error_set(err, EINVAL,
-                         "--user, --ssh-key, --user-data, --disk-size and --pool are for machines "
-                         "from an image: say --image");
+    if (!machine->image && (login_is_wanted(&options->login) || options->disk_size ||
+                            options->disk_cache || machine->pool))
+        return error_set(
+            err, EINVAL,
+            "--user, --ssh-key, --user-data, --disk-size, --disk-cache and --pool are for machines "
+            "from an image: say --image");
     if (!config->memory)
         config->memory = machine->image ? NEW_MACHINE_IMAGE_MEMORY : NEW_MACHINE_MEMORY;
     int r = new_machine_publish(options, config, err);

@@ -73,8 +73,22 @@ static int clone_create_login(struct new_clone *c, const json_t *seed, struct er
     return block_create(added.path, NULL, json_field_number(seed, "size"), false, err);
 }
 
+static int clone_begin_disk(const struct clone_template *from, struct disk_config *disk,
+                            bool is_preloaded, struct error *err)
+{
+    char path[PATH_MAX];
+    int r = template_files_disk_path(from->directory, disk->number, path, err);
+    if (r)
+        return r;
+    if (!is_preloaded || disk->cache != BLOCK_CACHE_NONE)
+        return machine_config_set_text(&disk->base, path, err);
+    free(disk->base);
+    disk->base = NULL;
+    return snapshot_copy_file(path, disk->path, err);
+}
+
 int clone_create_disks(const struct clone_template *from, struct machine_config *config,
-                       struct error *err)
+                       bool is_preloaded, struct error *err)
 {
     char path[PATH_MAX];
     int r = 0;
@@ -84,8 +98,7 @@ int clone_create_disks(const struct clone_template *from, struct machine_config 
         disk->is_raw = !disk->is_qcow2; // a guest has written the template
         r = disk_identity_create(&disk->identity, err);
         if (!r && !disk->read_only)
-            r = template_files_disk_path(from->directory, disk->number, path, err)
-                    ?: machine_config_set_text(&disk->base, path, err);
+            r = clone_begin_disk(from, disk, is_preloaded, err);
     }
     if (r)
         return r;
@@ -129,7 +142,7 @@ int clone_create(struct new_clone *c, struct error *err)
     c->record = record;
     int r = seed ? clone_create_login(c, seed, err) : 0;
     if (!r)
-        r = clone_create_disks(c->from, &c->config, err);
+        r = clone_create_disks(c->from, &c->config, c->is_preloaded, err);
     if (!r)
         r = machine_config_check(&c->config, err);
     return r ? r : clone_save(c, err);
@@ -137,7 +150,7 @@ int clone_create(struct new_clone *c, struct error *err)
 
 // ---- the start ----
 
-int clone_start(const struct new_clone *c, bool preload, struct error *err)
+int clone_start(const struct new_clone *c, struct error *err)
 {
     char state[PATH_MAX];
     const struct start_request request = {.runtime_dir = c->from->runtime_dir,
@@ -145,7 +158,7 @@ int clone_start(const struct new_clone *c, bool preload, struct error *err)
                                           .save = true,
                                           .again = true,
                                           .is_clone = true,
-                                          .load_whole = preload,
+                                          .load_whole = c->is_preloaded,
                                           .record = c->record};
     int r = template_files_path(c->from->directory, TEMPLATE_STATE, state, err);
     if (r)

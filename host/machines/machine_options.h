@@ -38,7 +38,8 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
         MEMBER_CALL_OPTION("initrd", "FILE", machine_option_set_initrd, type, config,              \
                            "initial RAM disk (the module of a multiboot kernel)"),                 \
         MEMBER_CALL_OPTION("append", "TEXT", machine_option_set_append, type, config,              \
-                           "the kernel's command line (console=ttyS0 for Linux)", .letter = 'a'),  \
+                           "the kernel's command line (console=ttyS0 for Linux)", .letter = 'a',   \
+                           .separator = " "),                                                      \
         MEMBER_CALL_OPTION("cpus", "N", machine_option_set_cpus, type, config,                     \
                            "virtual CPUs, 1 to 64 (1)", .letter = 'c'),                            \
         MEMORY_OPTION("memory", "SIZE", type, config.memory,                                       \

@@ -62,14 +62,14 @@ static json_t *boot_cache_list_keys(const struct login_keys *given)
     return lines;
 }
 
-// A script needn't be valid UTF-8.
-static json_t *boot_cache_list_scripts(const char *const *scripts)
+// Scripts and variables needn't be valid UTF-8.
+static json_t *boot_cache_list_texts(const char *const *texts)
 {
     json_t *list = json_array();
-    for (; scripts && *scripts; scripts++) {
-        const size_t length = strlen(*scripts);
+    for (; texts && *texts; texts++) {
+        const size_t length = strlen(*texts);
         auto_free char *text = malloc(2 * length + 1);
-        if (!text || json_array_append_new(list, json_string(hex_format((const uint8_t *)*scripts,
+        if (!text || json_array_append_new(list, json_string(hex_format((const uint8_t *)*texts,
                                                                         length, text))) != 0) {
             json_decref(list);
             return NULL;
@@ -84,8 +84,10 @@ static json_t *boot_cache_make_key(const struct boot_cache *cache,
                                    const struct machine_config *config)
 {
     char program[PATH_MAX];
-    json_auto_t *setup = boot_cache_list_scripts(cache->setup);
-    if (!setup || machine_program_find(program, &(struct error){0}) != 0)
+    json_auto_t *setup = boot_cache_list_texts(cache->setup);
+    json_auto_t *variables =
+        boot_cache_list_texts(json_array_size(setup) ? cache->variables : NULL);
+    if (!setup || !variables || machine_program_find(program, &(struct error){0}) != 0)
         return NULL;
     struct machine_config anonymous = *config;
     snprintf(anonymous.name, sizeof(anonymous.name), "vm");
@@ -100,9 +102,11 @@ static json_t *boot_cache_make_key(const struct boot_cache *cache,
         {"initrd", template_stamp_file(config->initrd)},
         {"firmware", boot_cache_stamp_firmware(config)},
         {"disk_size", json_integer((json_int_t)machine->options.disk_size)},
+        {"disk_cache", json_integer(machine->options.disk_cache)},
         {"user", json_string(login_find_user(&machine->options.login))},
         {"keys", boot_cache_list_keys(&machine->options.login.keys)},
         {"setup", json_incref(setup)},
+        {"variables", json_incref(variables)},
         {"resolver", template_stamp_file("/etc/resolv.conf")},
         {"ferry", template_stamp_file(PROGRAM_SELF)},
         {"ferry_machine", template_stamp_file(program)},
@@ -155,7 +159,7 @@ int boot_cache_spawn(struct boot_cache *cache, struct machine_config *config,
     continuing.name = config->name;
     continuing.again = continuing.is_clone = true;
     if (template_files_path(cache->found.directory, TEMPLATE_STATE, state, err) ||
-        clone_create_disks(&cache->found, config, err) ||
+        clone_create_disks(&cache->found, config, false, err) ||
         saved_machine_write(request->runtime_dir, config, err))
         return STATUS_FAILED;
     int status = machine_spawn_snapshot(state, &continuing, err);

@@ -14,7 +14,8 @@
 struct boot_cache {
     // The caller's scripts that run before boot_cache_fill(); ends with NULL. May be NULL.
     const char *const *setup;
-    json_t *key; // NULL: this boot can't be cached
+    const char *const *variables; // NAME=VALUE, which the scripts get; in the same form
+    json_t *key;                  // NULL: this boot can't be cached
     char image[IMAGE_NAME_SIZE];
     struct clone_template found;
     bool is_hit;

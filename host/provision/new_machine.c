@@ -215,10 +215,12 @@ static int new_machine_use_installer_image(struct new_machine *machine,
 {
     image_release(&machine->image);
     image_store_close(&machine->store);
-    if (login_is_wanted(&machine->options.login) || machine->options.disk_size)
-        return error_set(err, EINVAL,
-                         "--user, --ssh-key, --user-data and --disk-size have no effect on an "
-                         "installer: give the machine a disk with --disk FILE,size=20G");
+    if (login_is_wanted(&machine->options.login) || machine->options.disk_size ||
+        machine->options.disk_cache)
+        return error_set(
+            err, EINVAL,
+            "--user, --ssh-key, --user-data, --disk-size and --disk-cache have no effect on an "
+            "installer: give the machine a disk with --disk FILE,size=20G");
     return new_machine_add_installer(machine, config, machine->image.path, err);
 }
 
@@ -284,6 +286,8 @@ int new_machine_check_options(const struct new_machine *machine, struct error *e
                          "makes an image from a disk");
     if (!machine->from_image && machine->options.disk_size)
         return error_set(err, EINVAL, "--disk-size is for images: use --disk FILE,size=SIZE");
+    if (!machine->from_image && machine->options.disk_cache)
+        return error_set(err, EINVAL, "--disk-cache is for images: use --disk FILE,cache=MODE");
     return 0;
 }
 
@@ -369,6 +373,7 @@ static int add_own_disk(const struct new_machine *machine, struct machine_config
         return r;
     struct disk_config *disk = &config->disks[first ? 0 : config->disk_count - 1];
     disk->size = size;
+    disk->cache = machine->options.disk_cache;
     disk->is_raw = true; // the store has converted the image
     return machine_config_set_text(&disk->base, image->path, err);
 }

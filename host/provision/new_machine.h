@@ -28,8 +28,9 @@ struct new_machine_options {
     const char *ports[PORT_FORWARDS_LIMIT]; // --publish
     unsigned port_count;
     uint64_t disk_size; // for a machine from an image; 0: 10 GiB, or more if the image needs it
-    int agent;          // enum agent_choice
-    bool no_screen;     // add no screen, even for an ISO image
+    enum block_cache disk_cache; // of the disks that are made from the image
+    int agent;                   // enum agent_choice
+    bool no_screen;              // add no screen, even for an ISO image
     struct login_options login;
 };
 
@@ -40,6 +41,9 @@ struct new_machine_options {
 #define OPTIONS_FIRST_BOOT(type, options)                                                          \
     SIZE_OPTION("disk-size", "SIZE", type, options.disk_size,                                      \
                 "size of the disk of a machine from an image (10G)"),                              \
+        CHOICE_OPTION("disk-cache", "writeback|none|unsafe", config_disk_cache_names, type,        \
+                      options.disk_cache,                                                          \
+                      "the cache mode of that disk, as for --disk (writeback)"),                   \
         OPTIONS_LOGIN(type, options.login)
 #define OPTIONS_LASTING(type, config, options)                                                     \
     MEMBER_CALL_OPTION("publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish,  \
@@ -59,7 +63,7 @@ struct new_machine_options {
         MEMBER_CALL_OPTION(                                                                        \
             "boot", "DISK[,DISK]...", new_machine_option_boot, type, config,                       \
             "disks that firmware tries first, such as disk1,disk0 (in their order)",               \
-            .excludes = "kernel"),                                                                 \
+            .excludes = "kernel", .separator = ","),                                               \
         CHOICE_OPTION("agent", "auto|on|off", new_machine_agent_names, type, options.agent,        \
                       "ports for agents in the guest, which `ferry exec` needs (auto: QEMU's if "  \
                       "the machine starts from a disk, and ferry's with an image)")

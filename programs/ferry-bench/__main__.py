@@ -1,4 +1,4 @@
-"""`ferry bench` and `ferry bench compare`. The only argument is the JSON that programs/ferry/bench.c makes of the options."""
+"""`ferry bench` and `ferry bench compare`. The only argument is a descriptor, with the JSON that programs/ferry/bench.c makes of the options."""
 
 import importlib.util
 import json
@@ -10,6 +10,7 @@ import sys
 import time
 from pathlib import Path
 
+import inputs
 import page
 import plan
 import regression
@@ -54,6 +55,7 @@ def bench(request):
     parameters = plan.read_parameters(request)
     baseline = plan.read_baseline(request, parameters)
     planned = plan.make(request, parameters, directory)
+    inputs.refuse_compared_storage(planned)
     compares = len(planned["combinations"]) > 1 and stats.least_p(request["runs"], request["runs"]) <= stats.ALPHA
     check_needs(request, compares, True, directory)
     experiment = Experiment(request, planned, directory)
@@ -103,7 +105,9 @@ def complain(request, text):
 
 
 def main():
-    request = json.loads(sys.argv[1])
+    with open(int(sys.argv[1]), "rb") as file:
+        file.seek(0)
+        request = json.load(file)
     for number in END_SIGNALS:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, on_signal)

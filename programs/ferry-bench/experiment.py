@@ -9,6 +9,7 @@ import statistics
 import sys
 import time
 
+import inputs
 import one_run
 import results
 from errors import Failure, UsageError
@@ -61,8 +62,8 @@ class Experiment:
         self.templates = [self.machines.template_name(each, plan["warmup"]) for each in plan["combinations"]]
         if request["overwrite"] or "plan" not in self.state:
             self.begin()
-        elif self.state["plan"] != plan:
-            raise UsageError(f"'{directory}' has a benchmark with other arguments or input files: choose another --out, or add --overwrite")
+        elif changes := inputs.changes_since(self.state, plan):
+            raise UsageError(f"'{directory}' has a benchmark that differs in {', '.join(changes)}: choose another --out, or add --overwrite")
         elif self.state["finished_runs"] >= request["runs"] and not self.is_new_report():
             raise UsageError(f"'{directory}' has the finished benchmark: choose another --out, more --runs, or add --overwrite")
 
@@ -130,7 +131,7 @@ class Experiment:
         schedule = list(interleave(range(len(self.templates)), self.request["runs"]))
         pending = [turn for turn in schedule if not (self.folder_of(*turn) / "run.json").exists()]
         self.make_templates(sorted({index for _, index in pending}))
-        self.save_state(plan=self.plan)
+        self.save_state(plan=self.plan, inputs=inputs.fingerprints(self.plan, self.state["id"]))
         durations = {}
         for position, (number, index) in enumerate(pending):
             show_progress(f"run {len(schedule) - len(pending) + position + 1} of {len(schedule)}"
@@ -158,6 +159,7 @@ class Experiment:
             own = next(filter(None, map(results.read_report, folders)), {})
             report = report or own
             combinations.append({**combination, **self.state["templates"][self.templates[index]], "machine": own.get("machine"),
+                                 "disks": inputs.describe_disks(combination, own.get("machine") or {}),
                                  "runs": [json.loads((folder / "run.json").read_text()) for folder in folders]})
         title = shlex.join(self.request.get("command", [])) or " vs ".join(self.request["arguments"][1:])
         return results.analyse({**self.plan, "kind": "results", "format": results.FORMAT, "combinations": combinations,

@@ -18,6 +18,10 @@ def last_words(text):
     return " / ".join(text.strip().splitlines()[-3:])[-500:]
 
 
+def measure_option(plan):
+    return "--measure=with-output" if plan["keeps_output"] else "--measure=without-output"
+
+
 def end_process(process):
     """Lets a command undo what it has begun."""
     process.terminate()
@@ -124,8 +128,8 @@ class Machines:
         digests[combination["image"] + " after the set-up" * bool(combination["setup"])] = base.parent.name
         for _ in range(plan["warmup"]):
             self.run_scripts(name, combination, "prepare")
-            self.call("exec", *combination["environment"], *combination["timeout"], name, "--", *combination["command"],
-                      what="a warmup run", check=not plan["ignore_failure"])
+            self.call("exec", measure_option(plan), *combination["environment"], *combination["timeout"], name, "--",
+                      *combination["command"], what="a warmup run", check=not plan["ignore_failure"])
         # Without sync, each clone would write the boot's dirty pages while it is measured.
         kernel = self.call("exec", name, "--", "sh", "-c", "sync; uname -r").strip()[:100]
         self.call("snapshot", "--freeze=off", name, SNAPSHOT)

@@ -11,7 +11,6 @@ from errors import Failure, UsageError
 TIME = {"name": "time", "better": "lower", "unit": "s", "key": "elapsed_s"}
 CPU_TIMES = [{"name": f"{kind}_time", "better": "lower", "unit": "s", "key": f"{kind}_s"} for kind in ("user", "system")]
 NAME = r"(\w[\w.-]*)(?::(lower|higher))?"
-OUTPUT_LIMIT = 256 << 20
 JQ_SECONDS = 120
 JQ_COMPILE_ERROR = 3
 
@@ -53,18 +52,25 @@ def parse(option, text):
     return {"name": name, "better": better, "unit": "", "filter": source}
 
 
-def read_output(path):
-    if path.stat().st_size > OUTPUT_LIMIT:
-        raise Failure(f"the command's output has more than {OUTPUT_LIMIT >> 20} MiB")
-    return path.read_text(errors="replace")
+class Output:
+    """The output of the run in `folder`. `guest` is that member of the run's report."""
+
+    def __init__(self, folder, guest):
+        self.folder, self.guest = folder, guest
+
+    def read(self, stream):
+        path = self.folder / stream
+        if self.guest[f"{stream}_is_cut"]:
+            raise Failure(f"the command's {stream} has more than the {path.stat().st_size >> 20} MiB that the guest can hold for a filter")
+        return path.read_text(errors="replace")
 
 
-def find_all(metric, folder):
-    """Everything that the filter finds in the output of the run in `folder`."""
-    output = read_output(folder / "stdout")
+def find_all(metric, streams):
+    """Everything that the filter finds in the Output `streams`."""
+    output = streams.read("stdout")
     try:
         if pattern := pattern_of(metric["filter"]):
-            matches = pattern.findall(output) or pattern.findall(read_output(folder / "stderr"))
+            matches = pattern.findall(output) or pattern.findall(streams.read("stderr"))
             return [float(match) if pattern.groups == 1 else list(map(float, match)) for match in matches]
         result = jq(metric["filter"], output)
         # Programs such as fio print notes before their JSON.
@@ -77,8 +83,8 @@ def find_all(metric, folder):
         raise Failure(f"reading {metric['name']} from the command's output: {why}") from None
 
 
-def read_value(metric, folder):
-    found = find_all(metric, folder)
+def read_value(metric, streams):
+    found = find_all(metric, streams)
     if len(found) != 1 or not is_number(found[0]):
         raise Failure(f"--metric {metric['name']} must find one number in the command's output, but finds "
                       + (json.dumps(found)[1:-1][:60] or "nothing"))
@@ -89,8 +95,8 @@ def is_point(value):
     return isinstance(value, list) and len(value) == 2 and all(map(is_number, value))
 
 
-def read_series(series, folder):
-    found = find_all(series, folder)
+def read_series(series, streams):
+    found = find_all(series, streams)
     if len(found) == 1 and isinstance(found[0], list) and not is_point(found[0]):
         found = found[0]
     if not found or not all(map(is_point, found)):

@@ -1,7 +1,6 @@
 """One measurement: a new clone, the command, and the actions of --at."""
 
 import datetime
-import json
 import os
 import threading
 import time
@@ -9,9 +8,10 @@ from pathlib import PurePath
 
 import metrics
 from errors import Failure
-from machines import end_process, last_words
+from machines import end_process, last_words, measure_option
+from results import describe_kernel_event, read_report
 
-STATUSES = {123: "the guest has crashed", 124: "the command has timed out", 125: "ferry has failed"}
+OUTCOMES = {"crash": "the guest has crashed", "timeout": "the command has timed out", "interrupted": "the command was interrupted"}
 POINTS_LIMIT = 600
 
 
@@ -33,13 +33,13 @@ class Action(threading.Timer):
         self.end = time.time()
 
 
-def execute(machines, name, combination, actions, folder):
+def execute(machines, name, combination, plan, actions, folder):
     """Returns the exit status. With --kill, the clone also ends on the target of a migration."""
     if combination["kept"]:
         (folder / "files").mkdir()
     started, theirs = os.pipe()
-    words = ["exec", "--kill", f"--report={folder / 'report.json'}", *combination["environment"], *combination["timeout"],
-             *(f"--out={folder / 'files' / PurePath(path).name}:{path}" for path in combination["kept"]),
+    words = ["exec", "--kill", measure_option(plan), f"--report={folder / 'report.json'}", *combination["environment"],
+             *combination["timeout"], *(f"--out={folder / 'files' / PurePath(path).name}:{path}" for path in combination["kept"]),
              f"--started-fd={theirs}", name, "--", *combination["command"]]
     with open(folder / "stdout", "wb") as stdout, open(folder / "stderr", "wb") as stderr:
         process = machines.start(words, stdout, stderr, [theirs])
@@ -66,23 +66,37 @@ def thin_out(points):
     return sorted({tuple(pick(group, key=lambda point: point[1])) for group in groups for pick in (min, max)})
 
 
+def find_failure(plan, status, report):
+    """Why the run doesn't count, or None. `status` is that of `ferry exec`."""
+    outcome, guest = report.get("outcome"), report.get("guest", {})
+    if outcome == "signal":
+        return f"the signal {guest['signal']} has ended the command"
+    if outcome != "exit" or status != guest["exit_status"]:
+        return OUTCOMES.get(outcome, "ferry has failed")
+    if status and not plan["ignore_failure"]:
+        return f"the command has exited with {status}"
+    if plan["fail_on_kernel_event"] and report.get("kernel_events"):
+        return describe_kernel_event(report["kernel_events"][0])
+    return None
+
+
 def evaluate(plan, status, actions, folder):
-    if status and not (plan["ignore_failure"] and 0 < status < min(STATUSES)):
-        raise Failure(": ".join(filter(None, [STATUSES.get(status, f"the command has exited with {status}"),
-                                              last_words(metrics.read_output(folder / "stderr"))])))
-    report = json.loads((folder / "report.json").read_text())
+    report = read_report(folder)
+    if failure := find_failure(plan, status, report):
+        raise Failure(": ".join(filter(None, [failure, last_words((folder / "stderr").read_text(errors="replace"))])))
     started = datetime.datetime.fromisoformat(report["started"].replace("Z", "+00:00")).timestamp()
     for action in actions:
         if action.error and action.begin and action.end > started + report["elapsed_s"]:
             raise Failure(f"the command has ended before --at '{action.label}' was done: let the command run longer")
         if action.error:
             raise Failure(action.error)
-    return {"values": {metric["name"]: metrics.read_value(metric, folder) if "filter" in metric else report["guest"][metric["key"]]
+    output = metrics.Output(folder, report["guest"])
+    return {"values": {metric["name"]: metrics.read_value(metric, output) if "filter" in metric else report["guest"][metric["key"]]
                        for metric in plan["metrics"] + metrics.CPU_TIMES},
-            "series": {series["name"]: thin_out(metrics.read_series(series, folder)) for series in plan["series"]},
+            "series": {series["name"]: thin_out(metrics.read_series(series, output)) for series in plan["series"]},
             "events": [{"label": action.label, "begin_s": max(0, action.begin - started), "end_s": action.end - started,
                         "output": action.output} for action in actions],
-            "started": report["started"], "totals": report["totals"]}
+            "left_running": report["guest"]["left_running"], "started": report["started"], "totals": report["totals"]}
 
 
 def measure(machines, template, combination, plan, folder):
@@ -92,9 +106,10 @@ def measure(machines, template, combination, plan, folder):
     status = None
     try:
         machines.run_scripts(name, combination, "prepare")
-        status = execute(machines, name, combination, actions, folder)
-        return {"exit_status": status, **evaluate(plan, status, actions, folder)}
+        status = execute(machines, name, combination, plan, actions, folder)
+        record = evaluate(plan, status, actions, folder)
     except Failure as why:
-        return {"exit_status": status, "error": str(why)}
+        record = {"error": str(why)}
     finally:
         machines.remove(name)
+    return {"exit_status": status, "kernel_events": read_report(folder).get("kernel_events", []), **record}

@@ -168,6 +168,8 @@ def conditions(results):
     facts = {"started": results["started"][:19].replace("T", " ") + " UTC", "ferry": results["version"],
              **{f"host: {key.replace('_', ' ')}": "; ".join(value) if key == "noise" else value for key, value in results["host"].items()},
              "guest kernel": ", ".join(dict.fromkeys(each["guest_kernel"] for each in results["combinations"]))}
+    for each in results["combinations"]:
+        facts.update({f"{label_of(each)}: {disk['id']}": f"cache={disk['cache']}, on {disk['storage']}" for disk in each.get("disks", [])})
     for each in [*results["combinations"], results]:
         facts.update({name: f"sha256:{digest}" for name, digest in each["digests"].items()})
     return tag("pre", results["command_line"]) + table([], *(fact for fact in facts.items() if fact[1]), kind="facts")
@@ -195,6 +197,9 @@ def of_results(results, directory):
     measured = list(filter(good_runs, combinations))
     failures = [[label_of(each), run["folder"], run["error"]] for each in combinations for run in each["runs"] if "error" in run]
     sections = [tag("h2", "Failed runs"), table([], *failures, kind="facts")] * bool(failures)
+    events = [tag("h3", f"{label_of(each)}, run {run['round']}") + tag("pre", "\n".join(event["lines"]))
+              for each in combinations for run in each["runs"] for event in run.get("kernel_events", [])]
+    sections += [tag("h2", "Reports of the guest's kernel"), *events] * bool(events)
     if measured:
         sections += [tag("h2", "Over time"),
                      *(details(label_of(each), timelines(results, each, directory), each is measured[0] or bool(each["actions"]))

@@ -149,7 +149,7 @@ def combine(request, values):
         options.insert(0, ("in", program))  # as `ferry run` does
     # A kernel without the pvpanic driver would hang after a panic. A reset fails the run.
     if dict(options).get("kernel"):
-        options.append(("append", f"panic=-1 {dict(options).get('append', '')}".strip()))
+        options.insert(0, ("append", "panic=-1"))
     # Memory that the template has never touched would cause page faults, too.
     if not {"prealloc", "balloon"} & dict(options).keys():
         options.append(("prealloc", "on"))
@@ -191,4 +191,6 @@ def make(request, parameters, directory):
     check_unique("the series", [each["name"] for each in series])
     files = sorted({file for combination in combinations for file in combination["files"]})
     return {"combinations": combinations, "metrics": measured, "series": series, "warmup": request["warmup"],
-            "ignore_failure": request["ignore-failure"], "digests": {file: digest(Path(file), directory.resolve()) for file in files}}
+            "keeps_output": "metric" in request or "series" in request or request["show-output"],
+            "ignore_failure": request["ignore-failure"], "fail_on_kernel_event": request["fail-on-kernel-event"],
+            "digests": {file: digest(Path(file), directory.resolve()) for file in files}}

@@ -4,12 +4,14 @@ import math
 
 from errors import Failure, UsageError
 from measuring import stats
-from tables import percent
+from tables import number, percent
 
 PASSED, WORSE, UNDECIDED = "not worse", "worse", "can't tell"
 STATUSES = {PASSED: 0, WORSE: 1, UNDECIDED: Failure.status}
 RUNS_LIMIT = 1000  # of --runs
 DIGITS = 12  # without rounding, 103 would be more than 3% above 100
+WARNING_LIMIT = 0.03  # without --fail-if-worse, bad runs get a warning if they add this much to the mean
+NAMED_RUNS_LIMIT = 5
 RUNS_MARGIN = 2  # with only just enough runs, every second benchmark would still be undecided
 
 
@@ -25,6 +27,21 @@ def loss_interval(row, alpha):
         low = high = math.inf if row["difference"]["is_higher"] else -math.inf
     low, high = round(low, DIGITS), round(high, DIGITS)
     return (low, high) if row["better"] == "lower" else (-high, -low)
+
+
+def find_bad_runs(row, limit):
+    """The stats.Tail of a row whose much worse runs add more than `limit` to its mean, beyond chance. Otherwise None."""
+    if not row["values"] or not row["baseline_values"]:
+        return None
+    tail = stats.tail(row["baseline_values"], row["values"], row["better"] == "lower")
+    return tail if round(tail.least_loss, DIGITS) > limit else None
+
+
+def describe_bad_runs(row, tail):
+    runs = [f"run {row['rounds'][index]} ({number(row['values'][index])})" for index in tail.indexes]
+    more = f" and {len(runs) - NAMED_RUNS_LIMIT} more" if len(runs) > NAMED_RUNS_LIMIT else ""
+    return (f"{row['metric']} of {row['label']} is much worse than the baseline's median ({number(row['baseline']['median'])}) in "
+            f"{', '.join(runs[:NAMED_RUNS_LIMIT])}{more}")
 
 
 def runs_to_tell(row, limit, alpha, worse_alpha):
@@ -64,14 +81,19 @@ def decide(comparison, limit):
     worse, undecided = [], []
     for row in rows:
         proven, possible = loss_interval(row, worse_alpha), loss_interval(row, alpha)
+        tail = find_bad_runs(row, limit)  # the intervals assume that all runs shift alike
         if proven and proven[0] > limit:
             worse.append(f"{row['metric']} of {row['label']} is worse by more than {limit * 100:g}%")
+        elif tail and tail.p <= worse_alpha / 2:
+            worse.append(describe_bad_runs(row, tail))
+        elif tail:
+            undecided.append(f"{describe_bad_runs(row, tail)}: more runs would tell whether that is chance")
         elif not possible or possible[1] > limit:
             undecided.append(explain_undecided(row, limit, alpha, worse_alpha))
     if worse:
         return {"answer": WORSE, "reasons": worse}
     if not comparison["is_complete"]:
-        undecided.append("runs have failed, their exit statuses differ, or only one of the benchmarks has them")
+        undecided.append("runs have failed, their exit statuses differ, they now leave processes behind, or only one of the benchmarks has them")
     if undecided:
         return {"answer": UNDECIDED, "reasons": [f"can't tell whether the limit of {limit * 100:g}% holds: {each}" for each in undecided]}
     return {"answer": PASSED, "reasons": [f"nothing is worse by more than {limit * 100:g}%"]}

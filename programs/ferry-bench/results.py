@@ -6,6 +6,7 @@ import re
 import shlex
 import statistics
 
+import regression
 from errors import Failure, UsageError
 from measuring import stats
 from metrics import CPU_TIMES, NAME, TIME, is_number
@@ -13,6 +14,8 @@ from tables import label_of, percent
 
 FORMAT = 1
 STEAL_LIMIT = 0.05  # of the vCPUs' CPU time
+# A run that reads less than this from its disks mostly loads its programs.
+MANY_READS, MANY_READ_BYTES = 1000, 16 << 20
 
 
 def read_document(path, kind):
@@ -59,6 +62,7 @@ def make_row(metric, combination, baseline):
     """`baseline` is the combination to compare with, or None."""
     row = {"metric": metric["name"], "better": metric["better"], "label": label_of(combination),
            "parameters": combination["parameters"], "values": values_of(combination, metric),
+           "rounds": [number for number, run in enumerate(combination["runs"], 1) if "error" not in run],
            "baseline_label": label_of(baseline) if baseline else None,
            "baseline_values": values_of(baseline, metric) if baseline else []}
     if metric["name"] == TIME["name"] and row["values"] and all(CPU_TIMES[0]["name"] in run["values"] for run in good_runs(combination)):
@@ -81,6 +85,8 @@ def judge(rows, alpha):
             row["verdict"] = "better" if difference.is_higher == (row["better"] == "higher") else "worse"
         else:
             row["verdict"] = "no difference found" if difference.has_enough_runs else "too few runs"
+        if row["verdict"] in ("better", "no difference found") and (tail := regression.find_bad_runs(row, regression.WARNING_LIMIT)):
+            warnings.append(regression.describe_bad_runs(row, tail))
         if difference.is_within_noise:
             warnings.append(f"{row['metric']} of {row['label']}: the noise ({percent(difference.noise)}) is larger than "
                             f"the difference ({percent(difference.change, '+')})")
@@ -89,6 +95,33 @@ def judge(rows, alpha):
     if any(row["verdict"] == "too few runs" for row in rows):
         warnings.append("no difference found, but so few runs can't prove any: use more --runs")
     return warnings
+
+
+def describe_kernel_event(event):
+    return f"the guest's kernel has reported: {next(iter(event['lines']), event['kind'])}"
+
+
+def leftovers_of(combination):
+    """The names of the processes that were left running, for each run that has left some."""
+    return [run["left_running"] for run in good_runs(combination) if run.get("left_running")]
+
+
+def warnings_about_disks(combination):
+    disks, runs = combination.get("disks", []), good_runs(combination)
+    for disk in disks:
+        if disk.get("named_storage", disk["storage"]) != disk["storage"]:
+            yield (f"the runs have used a copy of '{disk['named']}' on {disk['storage']}, and not {disk['named_storage']}: "
+                   "to measure that storage, set FERRY_DATA_DIR to a directory there")
+    reads, read_bytes, storage_bytes = (sum(run["totals"].get(key, 0) for run in runs)
+                                        for key in ("disk_reads", "disk_read_bytes", "storage_read_bytes"))
+    if not runs or (reads < MANY_READS * len(runs) and read_bytes < MANY_READ_BYTES * len(runs)):
+        return
+    # Another process reads a served disk, so the machine's counter says nothing about it.
+    if storage_bytes < read_bytes / 2 and not any(disk["is_served"] and disk["cache"] == "none" for disk in disks):
+        is_direct = all(disk["cache"] == "none" for disk in disks if not disk["read_only"])
+        advice = ("the blocks were never written, or the file system has a cache of its own" if is_direct else
+                  "to measure the storage, add --disk-cache none, or cache=none to a --disk")
+        yield f"the host's cache has answered {percent(1 - storage_bytes / read_bytes)} of the guest's disk reads: {advice}"
 
 
 def warnings_about(results, prefix=""):
@@ -100,6 +133,13 @@ def warnings_about(results, prefix=""):
         if ignored := [run["exit_status"] for run in runs if run.get("exit_status")]:
             yield (f"{prefix}{label_of(combination)}: {len(ignored)} of {len(combination['runs'])} runs have exited with "
                    f"{' or '.join(map(str, sorted(set(ignored))))}, and count because of --ignore-failure")
+        if leftovers := leftovers_of(combination):
+            yield (f"{prefix}{label_of(combination)}: {len(leftovers)} of {len(combination['runs'])} runs have left processes in the "
+                   f"background ({leftovers[0]}), whose work isn't measured: `wait` for them. In sh, `&>FILE` also starts one")
+        for run in combination["runs"]:
+            yield from (f"{prefix}{label_of(combination)}: in run {run['round']}, {describe_kernel_event(event)}"
+                        for event in run.get("kernel_events", [])[:1])
+        yield from (f"{prefix}{label_of(combination)}: {warning}" for warning in warnings_about_disks(combination))
         steal, used = (sum(run["totals"].get(key, 0) for run in runs) for key in ("steal_ns", "vcpu_ns"))
         stolen.append(steal / (steal + used or 1))
     if max(stolen, default=0) > STEAL_LIMIT:
@@ -154,7 +194,8 @@ def conditions_of(results, combination):
         name, _, value = word.partition("=")
         options.setdefault(name, []).append(value or "on")
     return {"ferry's version": results.get("version"), "the warmup": results.get("warmup"),
-            "--ignore-failure": results.get("ignore_failure"),
+            "--ignore-failure": results.get("ignore_failure"), "keeping the output": results.get("keeps_output"),
+            **{f"the storage of {disk['id']}": disk["storage"] for disk in combination.get("disks", [])},
             **{f"the host's {key.replace('_', ' ')}": value for key, value in results["host"].items()},
             **{f"the {key.replace('_', ' ')}": combination.get(key)
                for key in ("parameters", "image", "command", "setup", "prepare", "inputs", "guest_kernel")},
@@ -191,7 +232,7 @@ def compare(before, after, choices, alpha):
     warnings = [*(f"only one of the benchmarks has {name}" for name in missing), *differences_between(before, after, pairs, metrics),
                 *warnings_about(before, "before: "), *warnings_about(after, "after: "), *judge(rows, alpha)]
     is_complete = not missing and not any("error" in run for pair in pairs for side in pair for run in side["runs"])
-    # A command that gives up early is fast.
-    is_complete &= all(statuses_of(old) == statuses_of(new) for old, new in pairs)
+    # A command is fast if it gives up early, or leaves its work to the background.
+    is_complete &= all(statuses_of(old) == statuses_of(new) and (leftovers_of(old) or not leftovers_of(new)) for old, new in pairs)
     return {"kind": "comparison", "format": FORMAT, "alpha": alpha, "metrics": [metric for _, metric in metrics], "rows": rows,
             "warnings": warnings, "is_complete": is_complete}

@@ -4,6 +4,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <sys/param.h>
+#include <sys/wait.h>
 
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
@@ -49,8 +50,13 @@ static const char *leftover_name(const char *pid, char *line, int size)
 
 void leftovers_list(char names[GUEST_LEFTOVERS_SIZE])
 {
-    auto_free char **entries = directory_names(AT_FDCWD, "/proc");
+    pid_t ended;
     *names = 0;
+    while ((ended = waitpid(-1, NULL, WNOHANG)) > 0)
+        continue;
+    if (ended < 0)
+        return;
+    auto_free char **entries = directory_names(AT_FDCWD, "/proc");
     for (char **entry = entries; entry && *entry; entry++) {
         char line[128];
         const char *name = isdigit(**entry) ? leftover_name(*entry, line, sizeof(line)) : NULL;
@@ -58,4 +64,6 @@ void leftovers_list(char names[GUEST_LEFTOVERS_SIZE])
         if (name)
             snprintf(names + used, GUEST_LEFTOVERS_SIZE - used, "%s%s", used ? ", " : "", name);
     }
+    if (!*names) // the guest has no /proc, or the last child has just ended
+        snprintf(names, GUEST_LEFTOVERS_SIZE, "names unknown");
 }

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -19,8 +20,7 @@
 // Options of `ferry run` that contradict how a benchmark starts and ends its machines.
 #define BENCH_REFUSED_OPTIONS                                                                      \
     "name detach no-wait rm restart report no-cache tty interactive lease debug-exit out format "  \
-    "runtime-dir "                                                                                 \
-    "config share publish setup env-file"
+    "runtime-dir config share publish setup env-file"
 
 enum { BENCH_STATUS_UNABLE = 125 }; // `git bisect run` skips such a commit
 
@@ -28,7 +28,7 @@ struct bench_options {
     struct common_options common;
     json_t *request; // has a list of values for each option that was given
     uint64_t runs, warmup;
-    bool ignore_failure, show_output, overwrite;
+    bool ignore_failure, fail_on_kernel_event, show_output, overwrite;
 };
 
 // Takes ownership of `value`.
@@ -98,9 +98,12 @@ static const struct option_spec bench_options[] = {
                 "so long after the command's start, run a ferry command on the machine, such as "
                 "'migrate host2'; can be repeated"),
     FLAG_OPTION("ignore-failure", struct bench_options, ignore_failure,
-                "also count runs whose command exits with 1 to 122", .letter = 'i'),
+                "also count runs whose command exits with another status than 0", .letter = 'i'),
+    FLAG_OPTION("fail-on-kernel-event", struct bench_options, fail_on_kernel_event,
+                "a run fails if the guest's kernel reports a warning, an oops or a lack of memory"),
     FLAG_OPTION("show-output", struct bench_options, show_output,
-                "print the command's output after each run"),
+                "keep the command's output, and print it after each run (kept only for --metric "
+                "and --series)"),
     BENCH_OPTION(
         "out", "DIR",
         "the directory for the results; an interrupted benchmark continues there (bench-DATE-TIME)",
@@ -246,14 +249,20 @@ static int bench_execute(const struct subcommand *command, const struct bench_op
                               {"runs", json_integer((json_int_t)o->runs)},
                               {"warmup", json_integer((json_int_t)o->warmup)},
                               {"ignore-failure", json_boolean(o->ignore_failure)},
+                              {"fail-on-kernel-event", json_boolean(o->fail_on_kernel_event)},
                               {"show-output", json_boolean(o->show_output)},
                               {"overwrite", json_boolean(o->overwrite)},
                               {0}});
-    auto_free char *text =
-        json_object_update_new(o->request, values) ? NULL : json_dumps(o->request, JSON_COMPACT);
-    if (!text || (o->common.runtime_dir && setenv("FERRY_RUNTIME_DIR", o->common.runtime_dir, 1)))
+    if (json_object_update_new(o->request, values) ||
+        (o->common.runtime_dir && setenv("FERRY_RUNTIME_DIR", o->common.runtime_dir, 1)))
         return error_set(err, ENOMEM, "out of memory");
-    execlp(python, python, "-IB", "-Xutf8", program, text, NULL);
+    // Not as an argument, because all users could read the values of --env there.
+    auto_close int request = memfd_create("request", 0);
+    if (request < 0 || json_dumpfd(o->request, request, JSON_COMPACT) != 0)
+        return error_set_errno(err, errno, "passing the options on");
+    char number[16];
+    snprintf(number, sizeof(number), "%d", request);
+    execlp(python, python, "-IB", "-Xutf8", program, number, NULL);
     return error_set_errno(
         err, errno, "starting %s (Debian: apt-get install python3-scipy gnuplot-nox jq)", python);
 }
@@ -320,7 +329,7 @@ const struct subcommand command_bench = {
                "--append --hugepages --in --env and --timeout.\n"
                "Each run starts from the same memory and disk. The directory gets report.html, "
                "results.json, summary.csv, runs.csv, "
-               "and the output and the report of each run. `ferry bench compare --help` explains "
+               "and the report of each run. `ferry bench compare --help` explains "
                "how to compare two directories.\n\n"
                "Exit status: 1: a run has failed. 2: wrong usage. 125: the benchmark couldn't be "
                "carried out.",

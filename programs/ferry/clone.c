@@ -44,7 +44,8 @@ static const struct option_spec options[] = {
                 "leave the clones stopped, for `ferry set` and `ferry start`",
                 .implies = "disks-only", .excludes = "preload", .scope = OPTION_HERE),
     FLAG_OPTION("preload", struct clone_options, preload,
-                "give each clone its own copy of the memory before it runs, for measurements"),
+                "give each clone its own copy of the memory, and of disks with cache=none, before "
+                "it runs; for measurements"),
     FLAG_OPTION("rm", struct clone_options, temporary, "remove each clone when it has ended",
                 .excludes = "no-start", .scope = OPTION_HERE),
     OPTION_MEMORY_MARGIN(.needs = "preload", .scope = OPTION_HERE),
@@ -115,6 +116,7 @@ static int clone_describe_job(const struct clone_batch *b, struct clone_job *job
         r = clone_describe(c, job->name, b->begun ? NULL : b->notes, err);
         job->ssh_port = login_find_port(&c->config);
     } while (!r && clone_port_is_chosen(b, job->ssh_port));
+    c->is_preloaded = b->options->preload;
     c->config.temporary = b->options->temporary;
     if (c->config.temporary) {
         c->config.restart = RESTART_NO;
@@ -130,7 +132,7 @@ static struct clone_outcome clone_carry_out(const struct clone_options *o, struc
     outcome.owns_name = c->record || (r != -EEXIST && r != -EBUSY);
     if (!r)
         r = o->no_start ? migration_record_write(c->record, SAVED_STOPPED, NULL, &outcome.err)
-                        : clone_start(c, o->preload, &outcome.err);
+                        : clone_start(c, &outcome.err);
     if (!r && c->from->has_memory) {
         r = clone_introduce(c->from, &c->config, c->login, &outcome.err);
         outcome.lacks_identity = r == -ENOTCONN;

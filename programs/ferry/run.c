@@ -142,7 +142,7 @@ static const struct option_spec run_options[] = {
 static const struct option_group run_groups[] = {
     {"Most used", "name detach rm interactive tty memory cpus publish share"},
     {"A command", "env env-file workdir setup in out timeout no-cache report"},
-    {"A machine from an image", "user ssh-key user-data disk-size no-wait"},
+    {"A machine from an image", "user ssh-key user-data disk-size disk-cache no-wait"},
     {"Devices", "disk net screen no-screen balloon vsock agent"},
     {"The boot", "kernel initrd append firmware firmware-vars boot"},
     {"The end", "restart on-reboot on-panic on-triple-fault"},
@@ -516,6 +516,7 @@ static int run_with_command(struct run_options *o)
     o->command.format = o->common.format;
     o->command.no_wait = o->no_wait;
     o->cache.setup = o->command.setup;
+    o->cache.variables = o->command.options.environment;
     int status = o->detach ? background_begin(&o->command.ready, &err) : OPTIONS_GO;
     if (status != OPTIONS_GO) {
         new_machine_end(&o->new_machine, &o->config, !err.code);

@@ -41,6 +41,8 @@ enum {
 // Disks and networks keep their number, from which their ID ("disk0") and their default MAC address
 // are derived. They also keep their PCI slot (machine_slots.h). The number and the slot determine
 // how the guest sees the device.
+extern const char *const config_disk_cache_names[]; // by enum block_cache, ended by NULL
+
 struct disk_config {
     unsigned number; // unique among the disks
     unsigned slot;   // PCI slot; 0: none yet

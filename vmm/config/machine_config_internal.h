@@ -8,8 +8,7 @@
 
 enum { NUMBER_LIMIT = 100, SLOT_LIMIT = 32 };
 
-extern const uint32_t config_sector_sizes[];        // allowed sizes, ended by 0
-extern const char *const config_disk_cache_names[]; // by enum block_cache, ended by NULL
+extern const uint32_t config_sector_sizes[]; // allowed sizes, ended by 0
 
 // Returns the index of a name in a list that ends with NULL, or -1 if the list does not contain it.
 int config_find_name(const char *const *names, const char *text, size_t length);

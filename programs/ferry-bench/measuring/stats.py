@@ -7,6 +7,7 @@ import statistics
 from dataclasses import dataclass
 
 ALPHA = 0.05
+MUCH_WORSE = 0.25  # a loss against the median, as a fraction
 EXACT_PAIRS_LIMIT = 2500  # beyond that, the normal distribution is close enough
 
 
@@ -106,6 +107,37 @@ def change_interval(before, after, alpha):
     """(low, high): the changes that the U test doesn't reject at this level. (None, None) if it can't reject any."""
     changes, rank = pairwise_changes(before, after), critical_u(len(before), len(after), alpha)
     return (changes[rank], changes[-1 - rank]) if changes and rank >= 0 else (None, None)
+
+
+@dataclass
+class Tail:
+    """The runs that are MUCH_WORSE than the median of the runs before. Ranks don't show by how much, so a rank test overlooks them."""
+    indexes: list  # of such runs among those after, the worst first
+    least_loss: float  # what they add to the mean, as a fraction, beyond what such runs before make likely, or beyond the worst of them
+    p: float  # of Fisher's one-sided test that they have become more frequent
+
+
+def tail(before, after, is_lower_better):
+    median = statistics.median(before)
+    are_positive = min(*before, *after) > 0
+    scale = abs(median) or max(map(abs, before)) or max(map(abs, after)) or 1
+
+    def loss(value):
+        if are_positive:  # a tenth of the rate is as bad as ten times the time
+            fraction = value / median - 1 if is_lower_better else median / value - 1
+        else:
+            fraction = (value - median if is_lower_better else median - value) / scale
+        return fraction if fraction > MUCH_WORSE else 0
+
+    old, new = list(map(loss, before)), list(map(loss, after))
+    # Only the runs before show what is usual. The spread of those after would excuse their own worst runs.
+    chance = 2 * statistics.pstdev(old) * math.sqrt(1 / len(old) + 1 / len(new))
+    unseen = statistics.fmean(each - max(old) if each - max(old) > MUCH_WORSE else 0 for each in new)
+    indexes = sorted((index for index, each in enumerate(new) if each), key=lambda index: -new[index])
+    bad = len(indexes) + sum(map(bool, old))
+    ways = sum(math.comb(len(new), count) * math.comb(len(old), bad - count) for count in range(len(indexes), bad + 1))
+    least_loss = max(statistics.fmean(new) - statistics.fmean(old) - chance, unseen)
+    return Tail(indexes, least_loss, ways / math.comb(len(old) + len(new), bad))
 
 
 def least_runs(alpha):

@@ -149,7 +149,8 @@ static const struct option_spec set_options[] = {
     KEYED_OPTION("networks", "NET[,NET]...", tenant_set_rule, "networks", struct common_options,
                  params,
                  "the networks that the tenant's machines may reach from their next start, as in "
-                 "`--net user,allow=...`; default removes the rule (internet,private)"),
+                 "`--net user,allow=...`; default removes the rule (internet,private)",
+                 .separator = ","),
     KEYED_OPTION(
         "accept-from", "CLIENT", tenant_set_rule, "accept_from", struct common_options, params,
         "let another cluster migrate machines to this tenant, using the certificate of this "

@@ -117,6 +117,8 @@ static int request_description(struct create_options *o, json_t *params, struct 
     struct cluster_machine usual;
     if (!o->machine.image)
         return error_set(err, EINVAL, "a tenant's machines must start from an image: say --image");
+    if (o->machine.options.disk_cache)
+        return error_set(err, EINVAL, "only an operator can choose --disk-cache");
     int r = new_machine_publish(&o->machine.options, config, err);
     if (!r)
         r = request_image(&o->machine, params, err);

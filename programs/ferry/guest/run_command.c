@@ -168,11 +168,12 @@ static int run_save_results(struct guest_client *client, struct run_command *com
     return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;
 }
 
-// The scripts get neither variables nor files, so the key of the cache needs only their text.
+// The scripts get no files, so the key of the cache needs only their text and their variables.
 static int run_set_up(struct guest_client *client, const struct run_command *command,
                       struct error *err)
 {
-    const struct command_options options = {.is_aside = true};
+    struct command_options options = {.is_aside = true};
+    memcpy(options.environment, command->options.environment, sizeof(options.environment));
     for (const char *const *script = command->setup; *script; script++) {
         const char *const arguments[] = {"sh", "-c", *script, NULL};
         struct guest_exit end = {0};

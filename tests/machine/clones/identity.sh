@@ -63,6 +63,8 @@ ferry exec touched touch go
 check "a machine that another command has touched runs its command" wait $!
 says "but isn't cached" 0 "*isn't cached: another command has used 'touched'*" cat "$work/errors"
 says "so there is no new template" 0 5 templates length
+says "the script gets the variables" 0 "one" job --rm -e N=one --setup 'echo $N >n' cat n
+says "so other values repeat it" 0 "two" job --rm -e N=two --setup 'echo $N >n' cat n
 
 FERRY_TEMPLATE_CACHE=$(templates '.[0].stored_bytes * 1.5 | floor')
 export FERRY_TEMPLATE_CACHE

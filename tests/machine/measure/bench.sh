@@ -35,7 +35,7 @@ check "the page has plots" grep -q 'src="data:image/svg' one/report.html
 check "nothing is left" is_clean
 says "finished results aren't replaced" 2 "*has the finished benchmark*" first -r 2
 echo >>job
-says "nor continued with a changed file" 2 "*other arguments or input files*" first -r 3
+says "nor continued with a changed file" 2 "*differs in the file 'job'*" first -r 3
 says "compare reads the results" 125 "*too few runs*" ferry bench compare one one --fail-if-worse 3% --metric n --metric user_time
 
 echo 'echo $(($1 * $2)) | tee result' >job
@@ -58,6 +58,44 @@ says "failed runs are recorded" 1 "*all runs failed*" bench --out failed -r 1 --
 check "with their reasons" has failed/results.json '[.combinations[].runs[0].error] |
     .[0] == null and (.[1] | test("exited with 3: <b>")) and (.[2] | test("finds nothing"))'
 check "which can't add HTML to the page" not grep -q '<b>' failed/report.html
+
+says "a command's own 124 and 125 are exits" 0 "*exited with 124*exited with 125*" bench --out own -r 1 -i 'exit 124' 'exit 125'
+says "unlike a timeout and a signal" 1 "*has timed out*the signal 9 has ended*" bench --out own --overwrite -r 1 -i --timeout 2s 'sleep 1000' 'kill -9 $$'
+says "processes in the background are named" 0 "*command=left: 1 of 1 runs have left processes in the background*" \
+    bench --out left -r 1 -n left 'sleep 1000 &>/dev/null' -n waits 'sleep 0.1 & wait; echo kept >&2; echo lost'
+check "only where they are left" has left/results.json '[.combinations[].runs[0].left_running | length > 0] == [true, false]'
+says "output that nothing reads is dropped in the guest" 0 kept cat left/runs/2.1/stdout left/runs/2.1/stderr
+bench --out held -r 1 --metric 'n=/^last (.*)/' 'seq 100000; touch written; until [ -e seen ]; do sleep 0.1; done; echo last 7' >/dev/null 2>&1 &
+await test -e "$guest_home/written"
+check "output for a metric stays in the guest while the clock runs" not test -s held/runs/1.1/stdout
+touch "$guest_home/seen"
+wait $!
+says "and arrives whole afterwards" 0 "100001 7" sh -c 'echo $(wc -l <held/runs/1.1/stdout) $(jq ".rows[0].values[0]" held/results.json)'
+says "the end of a long standard error explains a failure" 1 "*exited with 1: 99998 / 99999 / 100000*" bench --out long -r 1 'seq 100000 >&2; false'
+
+export SECRET=hunter2
+check "a benchmark has a variable" bench --out variable -r 1 --env SECRET -- true
+check "whose value no file has" not grep -rq hunter2 variable
+SECRET=second
+says "another value doesn't continue it" 2 "*differs in the value of --env SECRET*" bench --out variable -r 2 --env SECRET -- true
+SECRET=hunter2
+check "the same value does" bench --out variable -r 2 --env SECRET -- true
+
+# ---- disks ----
+other=$(mktemp -d /dev/shm/ferry-test.XXXXXX)
+at_exit "rm -rf $other"
+says "a parameter can't compare the storage of writable disks" 2 "*can't compare the storage*" \
+    bench -L place "$other,$work" --disk '{place}/data.raw,size=1M' -- true
+says "a disk on other storage gets a warning" 0 "*used a copy of '$other/data.raw' on *and not *tmpfs*" \
+    bench --out disks -r 1 --disk "$other/data.raw,size=1M" -L disk-cache unsafe,none -- true
+check "the runs have the cache mode, and with none no base" has disks/results.json \
+    '[.combinations[] | .disks[0].cache, .disks[1].cache] == ["unsafe", "writeback", "none", "writeback"] and .combinations[1].machine.disks[0].base == null'
+check "which the page names" grep -q 'cache=none, on ' disks/report.html
+echo changed >>"$other/data.raw"
+says "a changed disk doesn't continue a benchmark" 2 "*differs in the disk '$other/data.raw'*" \
+    bench --out disks -r 2 --disk "$other/data.raw,size=1M" -L disk-cache unsafe,none -- true
+check "each --append counts" bench --out append -r 1 --append first -L append second -- true
+says "in its order" 0 "panic=-1 test=program first second" jq -r '.combinations[0].machine.append' append/results.json
 
 # The second and the third start of the command never end.
 script='echo >>count; n=$(wc -l <count); touch started$n; [ $n = 1 ] || [ $n = 4 ] || sleep 1000'

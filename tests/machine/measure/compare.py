@@ -3,6 +3,8 @@
 # test[long]: soak background -- 400
 """`ferry bench compare` with seeded samples: it finds planted differences, and false ones no more often than its level says."""
 
+import collections
+import itertools
 import json
 import random
 import subprocess
@@ -95,6 +97,34 @@ for factor, answer in ((1, regression.PASSED), (1.1, regression.WORSE)):
     count = count_answers(answer, factor, noise=SHAPES["quiet"])
     check(f"with 1 % of noise, a factor of {factor} is '{answer}': {count} of {TRIALS}", count >= 0.9 * TRIALS)
 
+# ---- some runs get much worse. docs/internals/measuring.md has these counts ----
+TAIL_SHAPES = {"normal": SHAPES["quiet"], "skewed": lambda: 99 + chance.lognormvariate(0, 1),
+               "two-peaked": lambda: chance.gauss(150 if chance.random() < 0.2 else 100, 1)}
+
+
+def slowed(document, factor):
+    """Makes each fifth run worse."""
+    for run in document["combinations"][0]["runs"][4::5]:
+        run["values"]["m"] *= factor
+    return document
+
+
+for (name, noise), runs, factor in itertools.product(TAIL_SHAPES.items(), (10, 50), (1, 2, 10)):
+    comparisons = (results.compare(benchmark(noise, runs=runs), slowed(benchmark(noise, runs=runs), factor), [], 0.05) for _ in range(TRIALS))
+    answers = collections.Counter(regression.decide(each, 0.03)["answer"] for each in comparisons)
+    print(f"# {name}, {runs} runs, each fifth one times {factor}: {dict(answers)}")
+    if factor == 1:
+        check_level(f"the regression check fails equal benchmarks of {runs} runs, {name}", answers[regression.WORSE])
+    else:
+        check_level(f"the regression check passes {runs} runs of which a fifth take {factor} times as long, {name}", answers[regression.PASSED])
+    if factor == 1 and runs == 50:
+        check(f"and passes most of them: {answers[regression.PASSED]} of {TRIALS}", answers[regression.PASSED] >= 0.75 * TRIALS)
+check_command("much worse runs are named", benchmark(lambda: 100), slowed(benchmark(lambda: 100), 10), 125, "run 5 (1,000), run 10 (1,000)")
+check_command("also those of a rate", benchmark(lambda: 100, better="higher"), slowed(benchmark(lambda: 100, better="higher"), 0.1), 125, "run 5 (10)")
+check_command("and errors where there were none", benchmark(lambda: 0), benchmark(iter([0] * 9 + [7]).__next__), 125, "run 10 (7)")
+check_command("enough of them fail", benchmark(runs=50), slowed(benchmark(runs=50), 10), 1, "and 5 more")
+check_command("the baseline's own are no regression", slowed(benchmark(lambda: 100), 10), benchmark(lambda: 100), 0, "nothing is worse")
+
 # ---- a matrix, whose new build is slower only with 4 vCPUs ----
 matrix = benchmark(combinations=4)
 for combination, (build, cpus, median) in zip(matrix["combinations"], (("old", 1, 400), ("old", 4, 100), ("new", 1, 400), ("new", 4, 200))):
@@ -128,6 +158,16 @@ gives_up = benchmark(factor=0.1)
 for run in gives_up["combinations"][0]["runs"]:
     run["exit_status"] = 2
 check_command("nor a command that now gives up", same, gives_up, 125, "10 of 10 runs have exited with 2")
+leaves = benchmark(factor=0.1)
+leaves["combinations"][0]["runs"][0]["left_running"] = "work"
+check_command("nor one that now works in the background", same, leaves, 125, "processes in the background (work)")
+cached = benchmark()
+cached["combinations"][0]["disks"] = [{"id": "disk0", "cache": "writeback", "read_only": False, "is_served": False, "storage": "a"}]
+for stored, expected in ((1 << 20, 1), (99 << 20, 0)):
+    for run in cached["combinations"][0]["runs"]:
+        run["totals"] = {"disk_reads": 100, "disk_read_bytes": 100 << 20, "storage_read_bytes": stored}
+    check(f"reads of which the storage has delivered {stored >> 20} % get {expected} warnings",
+          sum("host's cache has answered 99.0%" in warning for warning in results.warnings_about(cached)) == expected == len([*results.warnings_about(cached)]))
 check_command("nor a missing combination", benchmark(factor=2, combinations=2), same, 125, "only one of the benchmarks")
 check_command("damaged results aren't a regression", same, {**same, "combinations": [7]}, 125, "damaged")
 check_command("another format is named", same, {**same, "format": 9}, 125, "format 9")
