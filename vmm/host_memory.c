@@ -204,7 +204,7 @@ static int host_memory_refuse(const struct memory_pool *pool, struct error *err)
     return error_set(
         err, ENOMEM,
         "%s is short of memory: %s of %s are available, and ferry leaves a margin of "
-        "%s. Free some memory, or change the margin (--memory-margin, or " HOST_MEMORY_MARGIN ")",
+        "%s. Free some memory, or change the margin (--ram-margin, or " HOST_MEMORY_MARGIN ")",
         pool->name, units_format_size((uint64_t)pool->available, available, sizeof(available)),
         units_format_size((uint64_t)pool->size, size, sizeof(size)),
         units_format_size((uint64_t)pool->margin, margin, sizeof(margin)));

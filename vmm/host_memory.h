@@ -13,7 +13,7 @@
 #include "vmm/config/host_tuning.h"
 
 // A size, or "off". It reaches a machine's process through the environment.
-#define HOST_MEMORY_MARGIN "FERRY_MEMORY_MARGIN"
+#define HOST_MEMORY_MARGIN "FERRY_RAM_MARGIN"
 #define HOST_MEMORY_MARGIN_HELP                                                                    \
     "memory of this host that incoming, restored and preallocated machines leave available "       \
     "(1/32, from 64M to 1G)"

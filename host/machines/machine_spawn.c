@@ -27,7 +27,7 @@ enum { OWN_ARGUMENTS = 3 }; // the program, MACHINE_REQUEST_OPTION and its value
 #define MACHINE_VARIABLES                                                                          \
     "PATH HOME USER LOGNAME TERM TZ LANG LC_* TMPDIR XDG_* JOURNAL_STREAM SSH_CONNECTION "         \
     "DBUS_SESSION_BUS_ADDRESS FERRY_RUNTIME_DIR FERRY_DATA_DIR FERRY_IMAGE_DIR "                   \
-    "FERRY_LOGOUT_CHECK FERRY_MEMORY_MARGIN "                                                      \
+    "FERRY_LOGOUT_CHECK FERRY_RAM_MARGIN "                                                         \
     "FERRY_RESTARTS FERRY_TEMPLATE_CACHE FERRY_DEBUG_* CEPH_CONF CEPH_ARGS CEPH_KEYRING "          \
     "SANLOCK_RUN_DIR LVM_SYSTEM_DIR GNUTLS_* LD_PRELOAD LD_LIBRARY_PATH GLIBC_TUNABLES "           \
     "ASAN_OPTIONS LSAN_OPTIONS UBSAN_OPTIONS"

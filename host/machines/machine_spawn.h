@@ -17,7 +17,7 @@ extern const char *const sandbox_choice_names[];
     CHOICE_OPTION("sandbox", "on|off", sandbox_choice_names, type, member,                         \
                   "off: no sandbox for the process, for debugging (on)", __VA_ARGS__)
 #define OPTION_MEMORY_MARGIN(...)                                                                  \
-    CALL_OPTION("memory-margin", "SIZE|off", host_memory_set_margin, HOST_MEMORY_MARGIN_HELP,      \
+    CALL_OPTION("ram-margin", "SIZE|off", host_memory_set_margin, HOST_MEMORY_MARGIN_HELP,         \
                 __VA_ARGS__)
 
 // Starts a new machine from a complete description, which the caller has checked.

@@ -88,7 +88,7 @@ static int receive_check_options(const struct subcommand *command, const struct 
     if (receiver->stdio)
         return options_check_form(
             command, o->granted.common.given, "with --stdio",
-            "stdio offline new-disks allow-images memory-margin sandbox runtime-dir");
+            "stdio offline new-disks allow-images ram-margin sandbox runtime-dir");
     if (receiver->allow_images && takes_no_disks)
         return options_usage_error(
             command, "--allow-images has no effect without new disks: add --new-disks DIR");

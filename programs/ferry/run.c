@@ -147,7 +147,7 @@ static const struct option_group run_groups[] = {
     {"The boot", "kernel initrd append firmware firmware-vars boot"},
     {"The end", "restart on-reboot on-panic on-triple-fault"},
     {"CPUs and memory", "cpu cpu-weight cpu-cap cpu-slice cpu-affinity cpu-backend cpu-group "
-                        "io-affinity numa-node prealloc hugepages memory-margin"},
+                        "io-affinity numa-node prealloc hugepages ram-margin"},
     {0},
 };
 

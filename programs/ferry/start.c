@@ -128,7 +128,7 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
         return options_usage_error(command, "give names, or only --at-boot");
     if (o->at_boot &&
         options_check_form(command, o->vm.common.given, "with --at-boot",
-                           "at-boot memory-margin sandbox wait format runtime-dir") != OPTIONS_GO)
+                           "at-boot ram-margin sandbox wait format runtime-dir") != OPTIONS_GO)
         return STATUS_USAGE;
     if (o->at_boot)
         return start_at_boot(&(struct start_at_boot){.runtime_dir = o->vm.common.runtime_dir,

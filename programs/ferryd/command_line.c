@@ -212,7 +212,7 @@ const struct option_spec command_line_options[] = {
                 .heading = "What machines can use on this host", .live = true),
     SIZE_OPTION("host-memory", "SIZE", struct command_line, host.memory, "memory (three quarters)",
                 .live = true),
-    CALL_OPTION("memory-margin", "SIZE|off", command_line_set_margin, HOST_MEMORY_MARGIN_HELP),
+    CALL_OPTION("ram-margin", "SIZE|off", command_line_set_margin, HOST_MEMORY_MARGIN_HELP),
     CALL_OPTION("host-cpu-ratio", "N", set_cpu_ratio, "vCPUs per CPU (4)", .live = true),
     CALL_OPTION("host-memory-ratio", "N", set_memory_ratio, "memory overcommit ratio (1)",
                 .live = true),

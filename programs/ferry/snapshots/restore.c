@@ -119,7 +119,7 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
                      ? options_check_form(command, common->given, "on a machine of a cluster",
                                           "file force " RESTORE_MACHINE_OPTIONS)
                      : options_check_form(command, common->given, "without --file",
-                                          "name disks-only memory-margin " RESTORE_MACHINE_OPTIONS);
+                                          "name disks-only ram-margin " RESTORE_MACHINE_OPTIONS);
     if (status != OPTIONS_GO)
         return status;
     if (common->in_cluster) {

@@ -10,25 +10,25 @@ has_line() { grep -q "$3" "$work/$1/$2/console.log"; }
 logs() { grep -q "$3" "$work/$1/$2/log"; }
 maps_file() { grep -q "$3" "/proc/$(pid_of "$1" "$2")/maps"; }
 score() { cat "/proc/$1/oom_score_adj"; }
-short="*short of memory: * are available*margin of 60 TiB*--memory-margin*"
+short="*short of memory: * are available*margin of 60 TiB*--ram-margin*"
 
 # ---- the margin ----
 require "a machine" at a run web "pattern size=48M rate=50 check=1" --memory 512M --net user
 await has_line a web "pattern ready"
-says "a margin is a size" 2 "*neither a size*" at b ferry receive --listen tcp://127.0.0.1:0 --insecure --memory-margin much
-receive b --memory-margin 60T --net net0=user
+says "a margin is a size" 2 "*neither a size*" at b ferry receive --listen tcp://127.0.0.1:0 --insecure --ram-margin much
+receive b --ram-margin 60T --net net0=user
 says "a migration fails at the target's margin" 1 "$short" at a ferry migrate web "$place"
 invariant "and the machine runs on" is_at a web running
 check "nothing is left at the target" nothing_left b web
 use_fake_ssh
 says "a plan knows what the guest uses" 1 "*the guest uses [45][0-9]* MiB$short" \
-    at a env FERRY_MEMORY_MARGIN=60T ferry migrate web b --dry-run
-says "--prealloc keeps the margin" 1 "$short" at b run big idle --prealloc --memory-margin 60T
-check "a boot doesn't" at b run small idle --memory-margin 60T
+    at a env FERRY_RAM_MARGIN=60T ferry migrate web b --dry-run
+says "--prealloc keeps the margin" 1 "$short" at b run big idle --prealloc --ram-margin 60T
+check "a boot doesn't" at b run small idle --ram-margin 60T
 at b ferry kill small >/dev/null
 
 # ---- the OOM killer's choice ----
-receive b --memory-margin off --net net0=user
+receive b --ram-margin off --net net0=user
 check "a slow migration begins" at a ferry migrate web "$place" --bandwidth 16K --detach
 is_first_choice() { [ "$(score "$receiver")" = 1000 ]; }
 check "the incomplete copy is the OOM killer's first choice" await is_first_choice
@@ -53,8 +53,8 @@ at c ferry kill copy >/dev/null
 require "a snapshot" at c ferry snapshot web --file "$work/web.snap"
 at c ferry kill web >/dev/null
 
-says "--preload keeps the margin" 1 "$short" at d ferry restore -d --file "$work/web.snap" --net net0=user --preload --memory-margin 60T
-require "a restore starts all the same" at e ferry restore -d --file "$work/web.snap" --net net0=user --memory-margin 60T
+says "--preload keeps the margin" 1 "$short" at d ferry restore -d --file "$work/web.snap" --net net0=user --preload --ram-margin 60T
+require "a restore starts all the same" at e ferry restore -d --file "$work/web.snap" --net net0=user --ram-margin 60T
 check "its loading stops at the margin" await logs e web "stays mapped.*short of memory"
 check "and the guest runs on" await has_line e web "pattern passes"
 at e ferry kill web >/dev/null
