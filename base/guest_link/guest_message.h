@@ -25,10 +25,20 @@ enum guest_message_type {
     GUEST_MESSAGE_SIGNAL = 52,
     GUEST_MESSAGE_RESIZE = 53,
     GUEST_MESSAGE_EXIT = 54,
+    GUEST_MESSAGE_STARTED = 55,
+    GUEST_MESSAGE_KERNEL_LOG = 56,
     // A tree of files:
     GUEST_MESSAGE_ENTRY = 64,
     GUEST_MESSAGE_CONTENTS = 65,
     GUEST_MESSAGE_ENTRY_END = 66,
+};
+
+// Who has asked for a command. A user's command gets a login session, and the guest sends
+// GUEST_MESSAGE_KERNEL_LOG while it runs.
+enum guest_purpose {
+    GUEST_FOR_FERRY = 0, // ferry's own script, or any command of a host with 0.3.0
+    GUEST_FOR_EXEC = 1,
+    GUEST_FOR_RUN = 2, // the kernel's log begins with the boot, and GUEST_MESSAGE_STARTED is sent
 };
 
 enum {

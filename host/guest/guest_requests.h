@@ -44,6 +44,7 @@ struct guest_command {
     // left. It holds the last `held_bytes` of standard output and standard error.
     bool is_measured;
     uint32_t held_bytes[2];
+    enum guest_purpose purpose; // the program of 0.3.0 ignores this
 };
 // Starts a command. The caller exchanges the further messages on *session.
 int guest_command_start(struct guest_client *client, const struct guest_command *command,

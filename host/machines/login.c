@@ -176,14 +176,6 @@ static int login_read_file(const char *directory, const char *name, char **text,
     return r ? error_set_errno(err, -r, "reading '%s'", path) : 0;
 }
 
-int login_read_public_key(const char *directory, const char *file, char **line, struct error *err)
-{
-    int r = login_read_file(directory, file, line, err);
-    if (!r)
-        (*line)[strcspn(*line, "\n")] = 0;
-    return r;
-}
-
 static int login_write_file(const char *directory, const char *name, const char *text,
                             struct error *err)
 {

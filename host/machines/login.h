@@ -81,9 +81,6 @@ int login_create(struct machine_config *config, const char *directory,
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads the login user's name from the ssh_config in the machine's data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
-// Reads "ssh_key.pub" or "ssh_host_key.pub" there. The caller frees the line, which has no line
-// feed. Returns 0 or -errno with a message.
-int login_read_public_key(const char *directory, const char *file, char **line, struct error *err);
 // Call this before the machine starts again. If another program uses the forwarded port now,
 // chooses another one. Does nothing for machines without login files.
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err);

@@ -12,17 +12,26 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "programs/ferry-guest/login_session.h"
 #include "programs/ferry-guest/measured_command.h"
 #include "programs/ferry-guest/requests.h"
+#include "programs/ferry-guest/users.h"
 
-enum { PIPE_LIMIT = 1 << 20 };       // the most that a pipe or a terminal holds
+enum {
+    PIPE_LIMIT = 1 << 20,       // the most that a pipe or a terminal holds
+    KERNEL_RECORD_LIMIT = 8192, // a read of /dev/kmsg needs this much space
+    KERNEL_LAST_CHUNKS = 64,    // a kernel that keeps printing must not delay a command's end
+};
 #define STREAMS_WAIT_NS NSEC_PER_SEC // from a command's exit to the end of its streams
 
 struct command {
     struct guest_channel *channel;
-    char **arguments;
+    char user[USER_TEXT_SIZE], directory[PATH_MAX];
+    char **arguments, **environment;
+    enum guest_purpose purpose;
+    int kernel_log; // -1: none
     bool has_input, has_terminal, is_detached, was_signalled;
-    bool is_executed; // with `is_detached`: the child has become the program
+    bool is_executed; // the child has become the program; only known if the client needs that
     struct winsize size;
     pid_t pid;
     int child_signal;
@@ -60,13 +69,13 @@ static void command_read_size(struct command *c)
 static int command_read_request(struct command *c, struct error *err)
 {
     struct byte_reader *body = &c->channel->body;
-    char directory[PATH_MAX];
-    const bool has_directory = byte_reader_string(body, directory, sizeof(directory));
+    const bool has_user = byte_reader_string(body, c->user, sizeof(c->user));
+    const bool has_directory = byte_reader_string(body, c->directory, sizeof(c->directory));
     c->has_input = byte_reader_u8(body);
     c->has_terminal = byte_reader_u8(body);
     command_read_size(c);
     c->arguments = command_read_list(body);
-    char **environment = command_read_list(body);
+    c->environment = command_read_list(body);
     c->is_detached = byte_reader_left(body) && byte_reader_u8(body);
     c->is_measured = byte_reader_left(body) && byte_reader_u8(body);
     for (int i = STDOUT_FILENO; i <= STDERR_FILENO && c->is_measured; i++) {
@@ -75,13 +84,19 @@ static int command_read_request(struct command *c, struct error *err)
         if (c->held[i].size && !c->held[i].ring)
             return error_set(err, ENOMEM, "there is no memory for the command's output");
     }
-    if (!has_directory || body->failed || !c->arguments || !*c->arguments || !environment)
+    c->purpose = byte_reader_left(body) ? byte_reader_u8(body) : GUEST_FOR_FERRY;
+    if (!has_user || !has_directory || body->failed)
         return guest_message_refuse(err);
+    return c->arguments && *c->arguments && c->environment ? 0 : guest_message_refuse(err);
+}
+
+static int command_set_environment(const struct command *c, struct error *err)
+{
     if (c->has_terminal)
         setenv("TERM", "xterm", 1);
-    while (*environment)
-        putenv(*environment++);
-    return chdir(directory) ? error_set_errno(err, errno, "changing to '%s'", directory) : 0;
+    for (char **variable = c->environment; *variable; variable++)
+        putenv(*variable);
+    return chdir(c->directory) ? error_set_errno(err, errno, "changing to '%s'", c->directory) : 0;
 }
 
 static bool command_open_streams(struct command *c)
@@ -119,6 +134,7 @@ static void command_execute(const struct command *c, int failure)
 {
     sigset_t none;
     setsid();
+    request_protect_from_oom_killer(false);
     for (int number = 1; number < NSIG; number++)
         signal(number, SIG_DFL);
     sigemptyset(&none);
@@ -152,7 +168,8 @@ static int command_start(struct command *c, struct error *err)
     if (c->pid == 0)
         command_execute(c, failure[1]);
     close(failure[1]);
-    c->is_executed = c->is_detached && read(failure[0], &(char){0}, 1) == 0;
+    const bool start_counts = c->is_detached || c->purpose == GUEST_FOR_RUN;
+    c->is_executed = start_counts && read(failure[0], &(char){0}, 1) == 0;
     // A terminal stays open here: closing its last descriptor would hang it up too early.
     for (int i = 0; i < 3 && !c->has_terminal; i++)
         close(c->theirs[i]);
@@ -160,6 +177,8 @@ static int command_start(struct command *c, struct error *err)
         command_close_stream(c, STDERR_FILENO);
     if (!c->has_input)
         command_close_stream(c, STDIN_FILENO);
+    if (c->is_executed && c->purpose == GUEST_FOR_RUN)
+        return guest_message_send(c->channel, GUEST_MESSAGE_STARTED, NULL, 0, err);
     return 0;
 }
 
@@ -232,6 +251,25 @@ static int command_pass_output(struct command *c, int stream, ssize_t enough, st
     return r;
 }
 
+// Sends the kernel's new records, in at most `chunks` messages. A broken session is noticed
+// elsewhere.
+static void command_pass_kernel_log(struct command *c, unsigned chunks)
+{
+    uint8_t chunk[GUEST_CHUNK_SIZE];
+    for (bool has_more = c->kernel_log >= 0; has_more && chunks; chunks--) {
+        size_t used = 0;
+        while (has_more && used + KERNEL_RECORD_LIMIT <= sizeof(chunk)) {
+            const ssize_t n = read(c->kernel_log, chunk + used, sizeof(chunk) - used);
+            used += n > 0 ? (size_t)n : 0;
+            has_more = n > 0 || (n < 0 && errno == EPIPE); // EPIPE: records were overwritten
+            if (!has_more && (n == 0 || errno != EAGAIN))
+                c->kernel_log = -1;
+        }
+        if (used)
+            guest_message_send(c->channel, GUEST_MESSAGE_KERNEL_LOG, chunk, used, NULL);
+    }
+}
+
 // Returns whether the command has ended. Also collects the orphans of a measured command.
 static bool command_collect_children(const struct command *c, int *status, struct rusage *usage)
 {
@@ -252,7 +290,8 @@ static int command_await_exit(struct command *c, int *status, struct rusage *usa
                                {.fd = c->ours[1], .events = POLLIN},
                                {.fd = c->ours[2], .events = POLLIN},
                                {.fd = c->channel->fd, .events = POLLIN},
-                               {.fd = c->child_signal, .events = POLLIN}};
+                               {.fd = c->child_signal, .events = POLLIN},
+                               {.fd = c->kernel_log, .events = POLLIN}};
         poll(fds, sizeof(fds) / sizeof(fds[0]), -1);
         if (fds[4].revents && read(c->child_signal, &info, sizeof(info)) > 0 &&
             command_collect_children(c, status, usage))
@@ -260,6 +299,8 @@ static int command_await_exit(struct command *c, int *status, struct rusage *usa
         for (int i = 0; i < 3 && !r; i++)
             if (fds[i].revents)
                 r = i ? command_pass_output(c, i, 1, err) : command_pass_input(c, err);
+        if (fds[5].revents)
+            command_pass_kernel_log(c, 1);
         if (!r && fds[3].revents)
             r = command_take_message(c, err);
     }
@@ -332,17 +373,17 @@ static void command_discard_output(struct command *c)
     _exit(0);
 }
 
-int request_run(struct guest_channel *channel, struct error *err)
+static int command_run(struct command *c, struct error *err)
 {
-    struct command c = {.channel = channel};
     struct byte_writer body = {0};
     struct rusage usage = {0};
-    int status = 0, r = request_become_user(channel, err) ?: command_read_request(&c, err);
+    int status = 0, r = command_set_environment(c, err);
     const uint64_t begin = clock_monotonic_ns();
     if (!r)
-        r = command_start(&c, err);
-    if (!r && !c.is_executed)
-        r = command_await_exit(&c, &status, &usage, err);
+        r = command_start(c, err);
+    const bool runs_on = c->is_detached && c->is_executed;
+    if (!r && !runs_on)
+        r = command_await_exit(c, &status, &usage, err);
     if (r)
         return r;
     byte_writer_u8(&body, WIFSIGNALED(status) ? 128 + WTERMSIG(status) : WEXITSTATUS(status));
@@ -351,20 +392,46 @@ int request_run(struct guest_channel *channel, struct error *err)
     byte_writer_u64(&body, command_ns_of(usage.ru_stime));
     byte_writer_u64(&body, (uint64_t)usage.ru_maxrss * 1024);
     char leftovers[GUEST_LEFTOVERS_SIZE] = "";
-    if (c.is_measured)
+    if (c->is_measured)
         leftovers_list(leftovers);
-    if (c.was_signalled)
-        kill(-c.pid, SIGKILL);
-    if (c.is_executed)
-        command_release_terminal(&c);
+    if (c->was_signalled)
+        kill(-c->pid, SIGKILL);
+    if (runs_on)
+        command_release_terminal(c);
     else
-        r = command_finish_output(&c, err);
+        r = command_finish_output(c, err);
     for (int i = STDOUT_FILENO; i <= STDERR_FILENO && !r; i++)
-        r = held_output_send(&c.held[i], channel, command_output_type(i), err);
-    command_discard_output(&c);
+        r = held_output_send(&c->held[i], c->channel, command_output_type(i), err);
+    command_pass_kernel_log(c, KERNEL_LAST_CHUNKS);
+    command_discard_output(c);
     byte_writer_u8(&body, WIFSIGNALED(status) ? WTERMSIG(status) : 0);
     for (int i = STDOUT_FILENO; i <= STDERR_FILENO; i++)
-        byte_writer_u8(&body, c.held[i].total > c.held[i].size);
+        byte_writer_u8(&body, c->held[i].total > c->held[i].size);
     byte_writer_string(&body, leftovers);
-    return r ? r : guest_message_send_writer(channel, GUEST_MESSAGE_EXIT, &body, err);
+    return r ? r : guest_message_send_writer(c->channel, GUEST_MESSAGE_EXIT, &body, err);
+}
+
+int request_run(struct guest_channel *channel, struct error *err)
+{
+    struct command c = {.channel = channel, .kernel_log = -1};
+    struct user user;
+    int r = command_read_request(&c, err);
+    if (!r)
+        r = user_find(c.user, &user, err);
+    if (r)
+        return r;
+    if (c.purpose != GUEST_FOR_FERRY) {
+        c.kernel_log = open("/dev/kmsg", O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+        lseek(c.kernel_log, 0, c.purpose == GUEST_FOR_RUN ? SEEK_SET : SEEK_END);
+        login_session_take_over(channel, &user, c.kernel_log);
+    }
+    r = user_become(&user, err);
+    return r ? r : command_run(&c, err);
+}
+
+int request_run_in_session(struct guest_channel *channel, int kernel_log, struct error *err)
+{
+    struct command c = {.channel = channel, .kernel_log = kernel_log};
+    int r = command_read_request(&c, err);
+    return r ? r : command_run(&c, err);
 }

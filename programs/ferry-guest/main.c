@@ -13,6 +13,7 @@
 #include "base/files/directory_names.h"
 #include "base/guest_link/guest_stream.h"
 #include "base/retry.h"
+#include "programs/ferry-guest/login_session.h"
 #include "programs/ferry-guest/requests.h"
 
 enum { SESSIONS_LIMIT = 128, PORT_MS = 60000, PORT_PAUSE_MS = 100 };
@@ -209,6 +210,9 @@ static int port_await(void)
 int main(int argc, char **argv)
 {
     static struct server server;
+    signal(SIGPIPE, SIG_IGN);
+    if (argc == 3 && strcmp(argv[1], LOGIN_SESSION_OPTION) == 0)
+        return login_session_serve(argv[2]);
     server.owns_kernel = argc == 2;
     if (argc < 2 || *argv[1] == '-' || (argc > 2 && strcmp(argv[2], "--container") != 0)) {
         fprintf(stderr, "usage: ferry-guest LOGIN_USER [--container]\n"
@@ -226,7 +230,7 @@ int main(int argc, char **argv)
     setenv("FERRY_LOGIN_USER", argv[1], 1);
     umask(022);
     signal(SIGCHLD, SIG_IGN);
-    signal(SIGPIPE, SIG_IGN);
+    request_protect_from_oom_killer(true);
     server_send(&server, GUEST_FRAME_READY, 0);
     while (server_read_port(&server) && !server.output.bytes.failed) {
         server_serve_sessions(&server);

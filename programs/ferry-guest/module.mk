@@ -17,6 +17,9 @@ $(GUEST_PROGRAM): $(GUEST_PROGRAM_OBJS)
 $(B)/obj/host/images/seed_program.o: $(GUEST_PROGRAM) programs/ferry-guest/start.sh
 $(B)/obj/host/images/seed_program.o: ALL_CFLAGS += -Wa,-I$(BUILD_ROOT)
 $(B)/obj/host/guest/guest_identity.o: programs/ferry-guest/identity.sh
-$(B)/obj/host/guest/guest_login.o: programs/ferry-guest/check_login.sh
+$(B)/obj/programs/ferry/guest/guest_boot.o: programs/ferry-guest/boot_result.sh
+# ccache's depend mode doesn't notice the files that the assembler includes.
+$(addprefix $(B)/obj/,host/images/seed_program.o host/guest/guest_identity.o programs/ferry/guest/guest_boot.o): \
+	private export CCACHE_DISABLE = 1
 
 -include $(GUEST_PROGRAM_OBJS:.o=.d)

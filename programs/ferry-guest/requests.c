@@ -1,108 +1,29 @@
 #include "programs/ferry-guest/requests.h"
 
-#include <ctype.h>
 #include <fcntl.h>
-#include <grp.h>
 #include <limits.h>
 #include <linux/random.h>
 #include <poll.h>
-#include <pwd.h>
 #include <sys/ioctl.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/guest_link/file_tree.h"
+#include "programs/ferry-guest/users.h"
 
-enum { GROUPS_LIMIT = 256, BOOT_POLL_MS = 100 };
-
-// ---- users ----
-// A static program can't use the guest's name service, so it reads the files.
-
-static int user_set_groups(const struct passwd *user)
-{
-    gid_t groups[GROUPS_LIMIT] = {user->pw_gid};
-    size_t count = 1;
-    auto_fclose FILE *file = fopen("/etc/group", "re");
-    for (const struct group *group; file && (group = fgetgrent(file));)
-        for (char **member = group->gr_mem; *member && count < GROUPS_LIMIT; member++)
-            if (strcmp(*member, user->pw_name) == 0)
-                groups[count++] = group->gr_gid;
-    return setgroups(count, groups) || setgid(user->pw_gid);
-}
-
-static const struct passwd *user_find(const char *name)
-{
-    auto_fclose FILE *file = fopen("/etc/passwd", "re");
-    for (const struct passwd *user; file && (user = fgetpwent(file));) {
-        char number[16];
-        snprintf(number, sizeof(number), "%u", user->pw_uid);
-        if (strcmp(name, user->pw_name) == 0 || strcmp(name, number) == 0)
-            return user;
-    }
-    return NULL;
-}
-
-// Returns false if `text` isn't a user or group ID.
-static bool user_parse_id(const char *text, unsigned *id)
-{
-    char *end;
-    const unsigned long number = strtoul(text, &end, 10);
-    *id = (unsigned)number;
-    return isdigit((unsigned char)*text) && !*end && number < UINT_MAX;
-}
-
-static bool user_find_group(const char *name, gid_t *id)
-{
-    auto_fclose FILE *file = fopen("/etc/group", "re");
-    for (const struct group *group; file && (group = fgetgrent(file));)
-        if (strcmp(name, group->gr_name) == 0) {
-            *id = group->gr_gid;
-            return true;
-        }
-    return user_parse_id(name, id);
-}
-
-// As in docker, a user with a chosen group gets no other groups. Returns 0, or -1 with errno.
-static int user_take_rights(const struct passwd *user, bool has_group, gid_t group)
-{
-    if (user->pw_uid == getuid() && (!has_group || group == getgid()))
-        return 0;
-    if (has_group ? setgroups(1, &group) || setgid(group) : user_set_groups(user))
-        return -1;
-    return setuid(user->pw_uid);
-}
-
-int request_become_user(struct guest_channel *channel, struct error *err)
-{
-    char given[2 * LOGIN_NAME_MAX], *group_name = given;
-    gid_t group = 0;
-    if (!byte_reader_string(&channel->body, given, sizeof(given)))
-        return guest_message_refuse(err);
-    strsep(&group_name, ":");
-    const char *name = *given ? given : getenv("FERRY_LOGIN_USER");
-    // As in docker, a number needs no account.
-    struct passwd unlisted = {.pw_name = given, .pw_dir = (char *)"/"};
-    const struct passwd *user = user_find(name);
-    if (!user && !user_parse_id(name, &unlisted.pw_uid))
-        return error_set(err, ENOENT, "/etc/passwd has no user '%s'", name);
-    if (!user)
-        user = &unlisted;
-    if (group_name && !user_find_group(group_name, &group))
-        return error_set(err, ENOENT, "/etc/group has no group '%s'", group_name);
-    if (user_take_rights(user, group_name != NULL, group) != 0)
-        return error_set_errno(err, errno, "changing to the user '%s'", name);
-    setenv("HOME", user->pw_dir, 1);
-    setenv("USER", user->pw_name, 1);
-    setenv("LOGNAME", user->pw_name, 1);
-    return chdir(user->pw_dir) == 0 || chdir("/") == 0 ? 0 : error_set_errno(err, errno, "'/'");
-}
+enum { BOOT_POLL_MS = 100 };
 
 // ---- files ----
 
 static int request_files(struct guest_channel *channel, struct error *err)
 {
-    char path[PATH_MAX], source[PATH_MAX];
-    int r = request_become_user(channel, err);
+    char name[USER_TEXT_SIZE], path[PATH_MAX], source[PATH_MAX];
+    struct user user;
+    if (!byte_reader_string(&channel->body, name, sizeof(name)))
+        return guest_message_refuse(err);
+    int r = user_find(name, &user, err);
+    if (!r)
+        r = user_become(&user, err);
     if (r)
         return r;
     if (!byte_reader_string(&channel->body, path, sizeof(path)) ||
@@ -118,9 +39,24 @@ static int request_files(struct guest_channel *channel, struct error *err)
 
 // ---- the system ----
 
+void request_protect_from_oom_killer(bool protect)
+{
+    const char *score = protect ? "-1000" : "0";
+    auto_close int fd = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
+    (void)!write(fd, score, strlen(score)); // a container may lack the right
+}
+
+// The directory alone proves nothing: it also exists if cloud-init is switched off.
+static bool request_cloud_init_is_busy(void)
+{
+    const bool is_enabled = access("/run/cloud-init/enabled", F_OK) == 0 ||
+                            access("/run/cloud-init/status.json", F_OK) == 0;
+    return is_enabled && access("/run/cloud-init/result.json", F_OK) != 0;
+}
+
 static int request_await_boot(const struct guest_channel *channel, struct error *err)
 {
-    while (access("/run/cloud-init", F_OK) == 0 && access("/run/cloud-init/result.json", F_OK) != 0)
+    while (request_cloud_init_is_busy())
         if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLIN}, 1, BOOT_POLL_MS) > 0)
             return error_set(err, ECANCELED, "the client has stopped waiting");
     return 0;
@@ -164,14 +100,22 @@ static int request_dispatch(struct guest_channel *channel, bool owns_kernel, str
     }
 }
 
+void request_answer(struct guest_channel *channel, int result, const struct error *err)
+{
+    if (result)
+        guest_message_send(channel, GUEST_MESSAGE_ERROR, err->message, strlen(err->message), NULL);
+    else
+        guest_message_send(channel, GUEST_MESSAGE_DONE, NULL, 0, NULL);
+}
+
 void request_serve(int fd, bool owns_kernel)
 {
     struct guest_channel channel;
     struct error err = {0};
     guest_channel_open(&channel, fd);
-    if (guest_message_receive(&channel, &err) || request_dispatch(&channel, owns_kernel, &err))
-        guest_message_send(&channel, GUEST_MESSAGE_ERROR, err.message, strlen(err.message), NULL);
-    else
-        guest_message_send(&channel, GUEST_MESSAGE_DONE, NULL, 0, NULL);
+    int r = guest_message_receive(&channel, &err);
+    if (!r)
+        r = request_dispatch(&channel, owns_kernel, &err);
+    request_answer(&channel, r, &err);
     guest_channel_close(&channel);
 }

@@ -1,23 +1,24 @@
 #!/bin/sh
 # cloud-init runs this early in each boot, from the seed. The seed adds the call of start().
+program=/usr/local/sbin/ferry-guest unit=/etc/systemd/system/ferry-guest.service
+
 # The program is copied because a clone gets another seed, and /run may forbid programs.
-start() { # LOGIN_USER
-    program=/usr/local/sbin/ferry-guest seed=/run/ferry-guest
-    mkdir $seed 2>/dev/null || return 0 # cloud-init can run a hook twice
-    mount -t iso9660 -o ro LABEL=CIDATA $seed || return
-    if ! cmp -s $seed/vendor-program $program; then
-        mkdir -p ${program%/*} && rm -f $program && cp $seed/vendor-program $program
+install_program() { # MOUNT_POINT
+    mount -t iso9660 -o ro LABEL=CIDATA "$1" || return
+    if ! cmp -s "$1/vendor-program" $program; then
+        mkdir -p ${program%/*} && rm -f $program && cp "$1/vendor-program" $program
     fi
-    umount $seed
+    umount "$1"
     chmod 755 $program
-    if [ ! -d /run/systemd/system ]; then
-        setsid $program "$1" </dev/null >/dev/null 2>&1 &
-        return
-    fi
-    cat >/run/systemd/system/ferry-guest.service <<END
-[Unit]
+}
+
+# The unit stays on the disk, so the program also starts if cloud-init is switched off later. Otherwise systemd must wait for
+# this script, which may bring another program or user.
+install_unit() { # LOGIN_USER
+    text="[Unit]
 Description=Commands and files from the ferry host
 DefaultDependencies=no
+After=local-fs.target cloud-init.service cloud-init-network.service
 IgnoreOnIsolate=yes
 [Service]
 ExecStart=$program $1
@@ -25,7 +26,23 @@ Restart=on-failure
 RestartSec=1
 KillMode=process
 OOMPolicy=continue
-TasksMax=infinity
-END
-    systemctl start --no-block ferry-guest.service
+TasksMax=infinity"
+    if [ ! -e $unit ]; then
+        echo "$text" >$unit
+    elif [ "$(cat $unit)" != "$text" ]; then
+        echo "$text" >$unit && systemctl daemon-reload
+    fi
+    mkdir -p ${unit%/*}/multi-user.target.wants
+    ln -sf $unit ${unit%/*}/multi-user.target.wants
+}
+
+start() { # LOGIN_USER
+    mkdir /run/ferry-guest 2>/dev/null || return 0 # cloud-init can run a hook twice
+    install_program /run/ferry-guest || return
+    if [ -d /run/systemd/system ]; then
+        install_unit "$1"
+        systemctl start --no-block --job-mode=ignore-dependencies ferry-guest.service
+    else
+        setsid $program "$1" </dev/null >/dev/null 2>&1 &
+    fi
 }

@@ -328,6 +328,8 @@ static int exec(const struct subcommand *command, void *values, struct error *er
         (o->files.outputs.count || o->command.report || o->kill || o->command.timeout_ns))
         return options_usage_error(command, "--out, --report, --timeout and --kill wait for the "
                                             "command's end, so leave out --detach");
+    if (command_options_check(&o->command, err) != 0)
+        return options_usage_error(command, "%s", err->message);
     if (machine_access_find(command, &o->common, arguments[0], err) != 0)
         return exec_fail(command, &o->common, err, arguments[0]);
     // `ferry exec NAME -- COMMAND`: the dashes are only for readability.

@@ -291,6 +291,9 @@ static int run_check_command(struct run_options *o, struct error *err)
         return error_set(err, EINVAL,
                          "a command needs the port of ferry-guest, which --agent off or the "
                          "imported machine leaves out");
+    const int r = command_options_check(&o->command.options, err);
+    if (r)
+        return r;
     return check_restart(o, err) ?: run_command_reboot_at_panic(&o->config, err);
 }
 
@@ -486,7 +489,8 @@ static int run_log_in(const struct run_options *o)
                               ssh_server_is_reachable(&o->config) ? ssh_server_find : NULL,
                               &o->config, &err);
         if (!r)
-            r = login_check_in_guest(&dir, &o->config, o->new_machine.directory, &err);
+            r = login_check_in_guest(&dir, &o->config, o->new_machine.directory,
+                                     o->new_machine.options.login.user_data != NULL, &err);
         signal(SIGINT, SIG_DFL);
         if (!r && o->config.firmware && !*o->new_machine.image.machine)
             boot_reader_start(&o->new_machine.image, clock_monotonic_ns() - begin);

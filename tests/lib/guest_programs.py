@@ -27,6 +27,7 @@ fi
 cp -f "$0" ferry-guest
 mount --rbind -o ro /usr usr
 mount --rbind /dev dev
+[ ! -e dev/kmsg ] || mount --bind /dev/null dev/kmsg
 mount --rbind /proc proc
 mount --bind ../home root
 exec chroot . sh -c '/ferry-guest root --container; :'

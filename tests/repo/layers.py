@@ -64,6 +64,7 @@ STARTS_PROGRAMS = {
     "cluster/api/streams/stream_process.c": "STREAM_PROGRAM",
     "programs/ferry/access/ssh_target.c": "ssh",
     "programs/ferry/bench.c": "python3",
+    "programs/ferry/guest/login_check.c": "ssh",
     "programs/ferry/host/cpu_model.c": "ssh",
     "programs/ferry/host/disk_server.c": "nbdkit",
     "programs/ferry/screen.c": "xtigervncviewer",

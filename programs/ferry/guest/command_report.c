@@ -94,7 +94,10 @@ int command_report_run(struct command_report *report, struct guest_client *clien
                                   "the thread of --report", err);
     if (r)
         return r;
-    r = command_session_run(client, options, arguments, end, err);
+    struct command_options reporting = *options;
+    reporting.kernel_events = json_array();
+    r = command_session_run(client, &reporting, arguments, end, err);
+    run_report_set(&report->file, "kernel_events", reporting.kernel_events);
     sleeping_thread_stop(&report->sampler);
     report->is_complete = command_report_sample(report);
     run_report_set(&report->file, "outcome",

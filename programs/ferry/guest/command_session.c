@@ -6,11 +6,13 @@
 #include <sys/ioctl.h>
 #include <sys/param.h>
 #include <sys/signalfd.h>
+#include <sys/stat.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
 #include "base/process/terminal.h"
+#include "programs/ferry/guest/kernel_events.h"
 #include "programs/ferry/guest/stop_signals.h"
 #include "programs/ferry/text/guest_text.h"
 
@@ -24,7 +26,8 @@ enum { HELD_OUTPUT_BYTES = 64 << 20, HELD_ERRORS_BYTES = 64 << 10 };
 
 struct command_session {
     struct guest_channel *channel;
-    const struct command_record *record;
+    const struct command_options *options;
+    struct kernel_events kernel;
     bool has_input, awaits_taken, is_stopping;
     struct session_output {
         int fd; // -1: none
@@ -109,6 +112,19 @@ int command_option_add_variables(void *options, const char *path, struct error *
     return r;
 }
 
+// A terminal would cut long lines, and act on control characters. /dev/null has neither.
+int command_options_check(const struct command_options *options, struct error *err)
+{
+    struct stat input;
+    if (!options->terminal || !options->interactive || options->is_in_background)
+        return 0;
+    if (fstat(STDIN_FILENO, &input) != 0 || S_ISCHR(input.st_mode))
+        return 0;
+    return error_set(err, EINVAL,
+                     "the input is not a terminal, and the guest's terminal would damage it: leave "
+                     "out -t");
+}
+
 void command_options_free(struct command_options *options)
 {
     while (options->variable_copy_count)
@@ -173,13 +189,21 @@ static int session_print(struct command_session *s, struct session_output *outpu
     char text[GUEST_CHUNK_SIZE + GUEST_TEXT_SPARE];
     if (body->length > GUEST_CHUNK_SIZE)
         return guest_message_refuse(err);
-    command_record_add_output(s->record, body->data, body->length);
+    command_record_add_output(s->options->record, body->data, body->length);
     if (output->fd < 0)
         return 0;
     if (!output->is_filtered)
         return session_write(s, output->fd, body->data, body->length, err);
     const size_t length = guest_text_filter(&output->text, body->data, body->length, text);
     return session_write(s, output->fd, text, length, err);
+}
+
+static void session_note_start(struct command_session *s)
+{
+    if (s->options->is_in_background)
+        s->outputs[0].fd = s->outputs[1].fd = -1;
+    if (s->options->started)
+        s->options->started(s->options->opaque);
 }
 
 // Returns 1 when the command has ended.
@@ -195,6 +219,12 @@ static int session_take_message(struct command_session *s, struct guest_exit *en
         return session_print(s, &s->outputs[s->channel->type == GUEST_MESSAGE_ERROR_OUTPUT], err);
     case GUEST_MESSAGE_INPUT_TAKEN:
         s->awaits_taken = false;
+        return 0;
+    case GUEST_MESSAGE_STARTED:
+        session_note_start(s);
+        return 0;
+    case GUEST_MESSAGE_KERNEL_LOG:
+        kernel_events_read(&s->kernel, s->channel->body.data, s->channel->body.length);
         return 0;
     case GUEST_MESSAGE_EXIT:
         return guest_exit_read(s->channel, end, err) ?: 1;
@@ -270,10 +300,10 @@ static int session_exchange(struct command_session *s, int resized, struct guest
 
 static struct session_output session_choose_output(const struct command_options *options, int fd)
 {
-    // A detached command only prints why it can't be executed.
-    if (options->is_in_background && !options->is_detached)
+    // A command in the background only prints why it can't start, if a user waits for that.
+    if (options->is_in_background && !options->is_detached && !options->started)
         return (struct session_output){.fd = -1};
-    if (options->is_aside)
+    if (options->is_aside || options->is_in_background)
         fd = STDERR_FILENO;
     // Only with --tty does the user entrust the terminal to the guest.
     return (struct session_output){
@@ -287,7 +317,7 @@ int command_session_run(struct guest_client *client, const struct command_option
     const struct winsize size = session_terminal_size();
     const bool reads = options->interactive && !options->is_in_background;
     const bool has_keyboard = reads && terminal_is_ours(STDIN_FILENO);
-    struct command_session s = {.record = options->record,
+    struct command_session s = {.options = options,
                                 .has_input = has_keyboard || (reads && !isatty(STDIN_FILENO)),
                                 .outputs = {session_choose_output(options, STDOUT_FILENO),
                                             session_choose_output(options, STDERR_FILENO)}};
@@ -297,6 +327,7 @@ int command_session_run(struct guest_client *client, const struct command_option
     const struct guest_command command = {
         .arguments = (const char *const *)arguments,
         .environment = options->environment,
+        .purpose = options->is_of_run ? GUEST_FOR_RUN : GUEST_FOR_EXEC,
         .user = options->user,
         .directory = options->directory,
         .has_input = s.has_input || keeps_input,
@@ -315,6 +346,9 @@ int command_session_run(struct guest_client *client, const struct command_option
     terminal_restore();
     guest_text_end(&s.outputs[0].text, options->is_aside ? stderr : stdout);
     guest_text_end(&s.outputs[1].text, stderr);
+    kernel_events_print(&s.kernel);
+    json_array_extend(options->kernel_events, s.kernel.list);
+    json_decref(s.kernel.list);
     return guest_client_explain(client, r, err);
 }
 

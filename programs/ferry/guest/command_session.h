@@ -26,7 +26,12 @@ struct command_options {
     bool is_aside;                       // the command's output goes to standard error, too
     const struct command_record *record; // also gets the output; may be NULL
     int measure;                         // enum command_measure
-    uint64_t timeout_ns;                 // 0: none
+    bool is_of_run;        // the kernel's events since the boot count, not only new ones
+    json_t *kernel_events; // a list that also gets these events (kernel_events.h); may be NULL
+    // With `is_of_run`: is called when the program runs, so not if it isn't found. May be NULL.
+    void (*started)(void *opaque);
+    void *opaque;
+    uint64_t timeout_ns; // 0: none
 };
 
 // `type` is the struct with the command's values, and `member` its struct command_options.
@@ -44,6 +49,8 @@ struct command_options {
         FLAG_OPTION("tty", type, member.terminal, "give the command a terminal", .letter = 't')
 int command_option_add_variable(void *options, const char *text, struct error *err);
 int command_option_add_variables(void *options, const char *path, struct error *err);
+// Returns 0, or -EINVAL with a message if the options don't fit this process's standard input.
+int command_options_check(const struct command_options *options, struct error *err);
 void command_options_free(struct command_options *options);
 
 // Returns when the command has ended: 0 with *end, or -errno with a message. A request to stop

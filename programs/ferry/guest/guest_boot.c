@@ -1,15 +1,32 @@
 #include "programs/ferry/guest/guest_boot.h"
 
 #include "base/clock.h"
+#include "base/retry.h"
+#include "base/text/printable.h"
 #include "host/guest/guest_requests.h"
+#include "host/guest/guest_script.h"
+#include "host/images/file_symbol.h"
 #include "programs/ferry/text/start_phases.h"
 
-enum { STEP_MS = 200, AFTER_PROMPT_S = 5, AFTER_CLOUD_INIT_S = 120, RESETS_LIMIT = 5 };
+FILE_SYMBOL("guest_boot_script", "programs/ferry-guest/boot_result.sh");
+extern const char guest_boot_script[];
+enum { SCRIPT_FAILED = 3, SCRIPT_ASK_AGAIN = 4, SCRIPT_KILLED = 128 }; // its exit statuses
+
+enum {
+    STEP_MS = 200,
+    REBOOT_POLL_MS = 500,
+    AFTER_PROMPT_S = 5,
+    AFTER_CLOUD_INIT_S = 120,
+    RESETS_LIMIT = 5
+};
 
 struct guest_boot {
     struct guest_client *client;
     struct guest_channel *session; // once the program runs
     uint64_t begin_ns, prompt_ns;
+    bool has_finished; // cloud-init has, in some boot
+    struct guest_script_result result;
+    struct retry reboot; // a silent console ends this wait, too
 };
 
 // cloud-init starts the program before the console's login. A slow guest gets more time.
@@ -22,7 +39,7 @@ static int guest_boot_check_console(struct guest_boot *boot, const struct start_
         return error_set(err, EOWNERDEAD, "the guest has crashed: its kernel has panicked");
     if (guest_client_state(boot->client).resets >= RESETS_LIMIT)
         return error_set(err, EOWNERDEAD, "the guest reboots again and again");
-    if (!phases->prompted || boot->session)
+    if (!phases->prompted || boot->session || boot->has_finished)
         boot->prompt_ns = now;
     if (now < boot->prompt_ns + (boot->prompt_ns - boot->begin_ns) / 4 +
                   (has_cloud_init ? AFTER_CLOUD_INIT_S : AFTER_PROMPT_S) * NSEC_PER_SEC)
@@ -31,6 +48,20 @@ static int guest_boot_check_console(struct guest_boot *boot, const struct start_
                      has_cloud_init ? "the user data must not disable cloud-init's vendor data, "
                                       "and the kernel needs virtio_console and iso9660"
                                     : "the image has booted without cloud-init. Use a cloud image");
+}
+
+// Returns -EAGAIN if the guest is about to reboot.
+static int guest_boot_read_result(struct guest_boot *boot, struct error *err)
+{
+    static const struct guest_variable no_variables[] = {{0}};
+    boot->has_finished = true;
+    int r = guest_script_query(boot->client, guest_boot_script, no_variables, &boot->result, err);
+    if (r)
+        return r;
+    if (boot->result.status != SCRIPT_ASK_AGAIN && boot->result.status <= SCRIPT_KILLED)
+        return 0;
+    retry_pause(&boot->reboot);
+    return -EAGAIN;
 }
 
 static int guest_boot_step(void *opaque, const struct start_phases *phases, struct error *err)
@@ -45,7 +76,11 @@ static int guest_boot_step(void *opaque, const struct start_phases *phases, stru
         boot->session->silence_ms = STEP_MS;
         r = guest_message_expect(boot->session, GUEST_MESSAGE_DONE, err);
     }
-    if (r == -ECONNRESET || r == -ENOTCONN) // user data may reboot the guest
+    if (!r) {
+        boot->session = NULL;
+        r = guest_boot_read_result(boot, err);
+    }
+    if (r == -ECONNRESET || r == -ENOTCONN || r == -EAGAIN) // user data may reboot the guest
         boot->session = NULL;
     else if (r != -ETIMEDOUT)
         return r ? r : 1;
@@ -56,6 +91,18 @@ static int guest_boot_step(void *opaque, const struct start_phases *phases, stru
 int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir, const char *name,
                      enum start_phase first, struct error *err)
 {
-    struct guest_boot boot = {.client = client, .begin_ns = clock_monotonic_ns()};
-    return start_phases_await(dir, name, first, guest_boot_step, &boot, err);
+    struct guest_boot boot = {.client = client,
+                              .begin_ns = clock_monotonic_ns(),
+                              .reboot = retry_begin(RETRY_FOREVER, REBOOT_POLL_MS)};
+    const int r = start_phases_await(dir, name, first, guest_boot_step, &boot, err);
+    if (r || (boot.result.status && boot.result.status != SCRIPT_FAILED)) // a guest may lack sh
+        return r;
+    printable_make(boot.result.output, strlen(boot.result.output), true);
+    fputs(boot.result.output, stderr);
+    if (boot.result.status == SCRIPT_FAILED)
+        return error_set(err, EREMOTEIO,
+                         "cloud-init has failed in '%s', so the machine is only partly set up. The "
+                         "guest's /var/log/cloud-init.log has the details",
+                         name);
+    return 0;
 }

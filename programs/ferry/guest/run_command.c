@@ -218,14 +218,21 @@ static int run_prepare_files(struct guest_client *client, struct run_command *co
     return r ? r : run_files_copy_inputs(&command->files, client, &command->options, err);
 }
 
+struct run_departure {
+    struct run_command *command;
+    const char *name;
+    int log;
+};
+
 // With --detach, prints the machine's name, and lets the user's process end.
-static void run_leave_user(struct run_command *command, const struct command_record *record,
-                           const char *name)
+static void run_leave_user(void *opaque)
 {
+    const struct run_departure *departure = opaque;
+    struct run_command *command = departure->command;
     if (!command->options.is_in_background || command->ready < 0)
         return;
-    output_running(&command->format, name);
-    background_leave(command->ready, record->log);
+    output_running(&command->format, departure->name);
+    background_leave(command->ready, departure->log);
     command->ready = -1;
 }
 
@@ -238,13 +245,17 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     struct command_report report = {0};
     struct error err = {0};
     auto_close int console = start_phases_open_console(dir, config->name);
+    struct run_departure departure = {command, config->name, record->log};
     options.record = record;
+    options.is_of_run = true;
+    options.started = command->no_wait ? NULL : run_leave_user;
+    options.opaque = &departure;
     guest_client_own_machine(client);
     guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
     int r =
         command_report_open(&report, &options, dir->path, config->name, command->arguments, &err);
     if (!r && command->no_wait)
-        run_leave_user(command, record, config->name);
+        run_leave_user(&departure);
     if (!r)
         r = run_await_guest(client, command, cache, dir, config, &err);
     // Until now, the cache may have needed helpers.
@@ -258,10 +269,8 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     // Without a start, the log shows only errors that the user hasn't seen.
     if (has_run || command->no_wait)
         command_record_start(record);
-    if (has_run) {
-        run_leave_user(command, record, config->name);
+    if (has_run)
         r = command_report_run(&report, client, &options, command->arguments, &end, &err);
-    }
     const bool has_exited = !r && !stop_signals_status();
     int status = has_exited ? end.status : command_session_fail(&command_run, client, &err);
     if (has_run && r && status == STATUS_GUEST_CRASHED && !guest_client_state(client).has_migrated)

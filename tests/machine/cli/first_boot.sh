@@ -1,8 +1,7 @@
 #!/bin/sh
 # test[12]: soak kvm -- bookworm
 # test[13]: soak kvm -- trixie
-# first_boot.sh SUITE: the real cloud-init of this Debian reads ferry's seeds, and the real sshd lets the user in. Where the login
-# can't work, ferry's check says why.
+# first_boot.sh SUITE: the real cloud-init of this Debian reads ferry's seeds, and the real sshd lets the user in.
 . tests/lib/machine.sh
 [ "$(id -u)" = 0 ] || skip_all "first boots" "needs root"
 cloud_init=$(scripts/debian-package cloud-init --from "$1") || exit
@@ -26,13 +25,13 @@ boot() {
     bsdtar -C "$boot_dir/seed" -xf "$boot_dir/machine/seed.iso"
     LD_PRELOAD='' unshare --mount --net --uts --pid --fork --kill-child tests/machine/cli/first_boot_guest "$boot_dir" "$cloud_init" "$sshd"
 }
-works='check_login && login touch file && login id -un'
+works='login touch file && login id -un'
 without_pam='sed -i "s/UsePAM yes/UsePAM no/" /etc/ssh/sshd_config'
 
 says "a user logs in, and the account stays locked" 0 'anna?anna:!*' boot : "$works && grep ^anna: /etc/shadow" --user anna
 says "without PAM, the account has no password" 0 'anna?anna:[*]:*' boot "$without_pam" "$works && grep ^anna: /etc/shadow" --user anna
 says "root, too" 0 root boot "$without_pam; usermod -p '*' root" "$works" --user root
-says "but a locked password stays locked" 1 "the account is locked*" boot "$without_pam; usermod -p '!hash' root" "$works" --user root
+says "but a locked password stays locked" 255 "*Permission denied*" boot "$without_pam; usermod -p '!hash' root" "$works" --user root
 says "a user who is named like a group" 0 admin boot 'groupadd -f admin' "$works" --user admin
 says "an image whose user has no groups" 0 anna boot 'sed -i "/^ *groups:/d" /etc/cloud/cloud.cfg' "$works" --user anna
 printf '#cloud-config\nuser: deploy\n' >"$work/deploy"
@@ -40,13 +39,4 @@ says "the user of the user data" 0 deploy boot : "$works" --user-data "$work/dep
 says "a shared folder below the home directory" 0 "anna?-t virtiofs * /home/anna/src/ferry?anna?anna" boot : \
     "$works"' && timeout 60 sh -c "until [ -s mounts ]; do sleep 0.1; done" && cat mounts && stat -c %U /home/anna/.profile /home/anna/src' \
     --user anna --share "$work/shared:/home/anna/src/ferry"
-
-says "a system account" 1 "this is a system account*" boot : check_login --user games
-printf '#cloud-config\nuser: {name: deploy}\n' | gzip >"$work/hidden"
-says "user data that ferry can't read" 1 "cloud-init hasn't created this account*" boot : check_login --user anna --user-data "$work/hidden"
-says "later damage" 1 "the guest hasn't got ferry's host key*ferry's key is not in*accepts no keys*belongs to root" boot : '
-    rm /etc/ssh/ssh_host_ed25519_key.pub; check_login
-    : >/home/anna/.ssh/authorized_keys; check_login
-    echo PubkeyAuthentication no >>/etc/ssh/sshd_config; check_login
-    chown root /home/anna; check_login' --user anna
 finish

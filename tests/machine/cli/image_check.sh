@@ -26,18 +26,18 @@ says "without a name, all images are tried" 0 "$(names ferry image search)" name
 
 # ---- machines ----
 # Plays the end of a boot: cloud-init has finished, and the console asks for a name.
-finish_boot() { # COMMAND: runs in the guest before that
+finish_boot() {
     can_answer() { ferry exec "$(ferry ps -q)" true; }
     await can_answer
     machine=$(ferry ps -q)
-    ferry exec "$machine" -- sh -c "mkdir /run/cloud-init && touch /run/cloud-init/result.json && $1"
+    ferry exec "$machine" -- sh -c "mkdir /run/cloud-init && touch /run/cloud-init/result.json"
     # Requests pass through the console here. The line feed ends any escape sequence that random bytes have begun.
     ferry exec "$machine" -- true "$(printf '\nguest login: ')"
 }
 attach_guest_programs "$FERRY_RUNTIME_DIR"
 set -- --kernel "$GUEST" --append test=program --memory 32M --disk-size 20M --net none --user root
 
-finish_boot true &
+finish_boot &
 ferry image check good --boot --format json -- "$@" >"$work/result" 2>/dev/null
 says "each step has its result" 0 "1 ok ok ok failed ok ok" echo $? "$(jq -r '.images[0].steps |
     [.addresses, .download, .boot, .login, ."cloud-init", .command] | join(" ")' "$work/result")"
@@ -45,12 +45,6 @@ says "and a failure has its reason" 0 "*has neither a network*" jq -r '.images[0
 says "the machine is removed" 0 "" ferry ps -aq
 says "a boot that fails" 1 "*good *ok *ok *failed*good, boot:*has ended before login was possible*" \
     ferry image check good --boot -- --kernel "$GUEST" --append test=hello --memory 32M --net none
-
-finish_boot 'echo root:x:0:0::/home/none:/bin/sh >/etc/passwd' &
-says "ferry run says why the user can't log in" 1 "*'web' runs, but root can't log in: the home directory /home/none is missing*" \
-    ferry run good --name web --detach "$@"
-check "and leaves the machine for repairs" ferry exec web true
-ferry kill web >/dev/null
 
 # ---- before a download ----
 entry modern "\"url\": \"$url/unlisted.qcow2\", \"checksums\": \"SUMS\", \"cpu\": \"x86-64-v3\","

@@ -50,7 +50,12 @@ says "so none is left" 0 "" ferry ps -aq
 
 says "a caller may ignore SIGCHLD" 4 "" env --ignore-signal=CHLD ferry run $command_image --rm sh -c 'exit 4'
 says "-d reports a failed start" 125 "*--setup 'false' has failed*" ferry run $command_image -d --rm --setup false true
-says "-dit keeps a shell waiting" 0 shell ferry run $command_image -dit --name shell sh
+says "and a command that isn't found" 127 "ferry: the guest can't run 'missing': No such file*y" \
+    ferry run $command_image -d --name lost --restart always missing
+check "whose machine has ended" not is_state lost running
+says "or can't be executed" 126 "*Permission denied*" ferry run $command_image -dt --rm /etc
+says "-dit keeps a shell waiting" 0 shell ferry run $command_image -dit --name shell -e "ONE=hidden$$" "--env=TWO=hidden$$" sh
+check "no process has the values of -e in its arguments" sh -c "! cat /proc/[0-9]*/cmdline 2>/dev/null | grep -aq 'hidde[n]$$'"
 check "which gets no end of input" ferry exec shell sleep 0.3
 ferry kill shell >/dev/null
 says "a killed command has no status of its own" 125 "shell: killed" ferry wait shell

@@ -29,8 +29,9 @@ same 3 "" "docker run --rm tiny /bin/sh -c 'exit 3'"
 same 126 "*" 'docker run --rm tiny /etc'
 same 127 "*" 'docker run --rm tiny foo'
 same 0 hello 'echo hello | docker run --rm -i tiny cat'
-same 0 "*/dev/pts/*" 'echo "tty; exit" | docker run -t -i --rm tiny bash'
-same 0 "*/dev/pts/*" 'echo "tty; exit" | docker run -it --rm tiny'
+same 125 "*the input is not a terminal*leave out -t*" 'echo "tty; exit" | docker run -t -i --rm tiny bash'
+says "-it without a command is a shell" 0 "*/dev/pts/*" sh -c \
+    "echo 'tty; exit' | socat -t 100 - 'EXEC:ferry run -it --rm $command_image,pty,setsid,ctty'"
 same 0 /my/workdir 'docker run --rm -w /my/workdir tiny pwd'
 same 0 "*deep=purple*OWN=own*" 'docker run -e "deep=purple" -e OWN --rm tiny env'
 same 0 "*VAR1=value1?VAR2=a b?OWN=own*" 'docker run --rm --env-file env.list tiny env'

@@ -13,6 +13,7 @@ says "a file that can't be executed" 126 "*Permission denied" ferry exec web /et
 says "a missing directory" 125 "*changing to '/no'*" ferry exec -w /no web true
 says "a missing user" 125 "*no user 'eve'*" ferry exec -u eve web true
 says "input needs -i" 0 "b" sh -c 'echo a | ferry exec web cat; echo b | ferry exec -i web cat'
+says "a terminal would damage a file" 2 "*the input is not a terminal*" sh -c 'ferry exec -it web cat </etc/passwd'
 says "unread input does no harm" 0 "y" sh -c 'yes | ferry exec -i web head -n 1'
 says "nor does unread output" 0 "y" sh -c 'ferry exec web yes | head -n 1'
 says "background processes aren't awaited" 0 "" ferry exec web sh -c 'sleep 1000 &'

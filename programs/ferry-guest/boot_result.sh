@@ -1,0 +1,53 @@
+#!/bin/sh
+# Runs in a guest whose cloud-init has finished (programs/ferry/guest/guest_boot.c). Prints what the user should know.
+FAILED=3
+ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
+result=/run/cloud-init/result.json
+if [ ! -e $result ]; then
+    [ -e /run/cloud-init/status.json ] || exit 0
+    exit $ASK_AGAIN
+fi
+exec 2>/dev/null
+
+log_of_this_boot() {
+    awk "/ running 'init-local' / { n = 0 } /\[(WARNING|ERROR)\]|will execute|[Cc]ondition/ { lines[n++] = \$0 }
+        END { for (i = 0; i < n; i++) print lines[i] }" /var/log/cloud-init.log
+}
+
+is_stopping() { [ "$(systemctl is-system-running)" = stopping ]; }
+
+# For `power_state`, a process of cloud-init stays after the result is written. That process checks the condition, and calls shutdown.
+# A power-off with a delay only limits the machine's life.
+will_stop() {
+    log_of_this_boot | grep -Eq 'will execute: (shutdown -r|shutdown -. now|reboot|poweroff)' || return
+    grep -qx cloud-init /proc/[0-9]*/comm && return
+    if [ -d /run/systemd/system ]; then
+        grep -qx MODE=reboot /run/systemd/shutdown/scheduled
+    else
+        ! log_of_this_boot | grep -Eq 'condition not met|Static Condition: False'
+    fi
+}
+
+# The log has no details about a schema error, which may also be in the image's own configuration.
+print_warnings() {
+    schema='Invalid cloud-config provided|failed schema validation'
+    config=/var/lib/cloud/instance/cloud-config.txt
+    log_of_this_boot | grep -Ev "$schema" | sed -En 's/.*\[(WARNING|ERROR)\]: //p'
+    if [ -s $config ] && log_of_this_boot | grep -Eq "$schema"; then
+        cloud-init schema --config-file $config 2>&1 | sed -n 's/.*schema errors: /invalid user data: /p'
+    fi
+}
+
+errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
+# A script that calls reboot ends cloud-init with SIGTERM, which newer versions record as an error.
+case $errors in sys.exit*) ! is_stopping || exit $ASK_AGAIN ;; esac
+if [ -n "$errors" ]; then
+    printf '%s\n' "$errors" | head -n 10 | cut -c 1-300 | sed 's/^/cloud-init: error: /'
+    grep -Ev '^(ci-info: |<14>|-----|ssh-|ecdsa-)' /var/log/cloud-init-output.log | tail -n 20 | cut -c 1-200 | sed 's/^/  | /'
+    exit $FAILED
+fi
+
+# Without user data, warnings are the image's own, and would only clutter each run.
+grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || exit 0
+if will_stop || is_stopping; then exit $ASK_AGAIN; fi
+print_warnings | cut -c 1-300 | awk '!seen[$0]++ && ++n <= 20 { print "warning: cloud-init: " $0 }'

@@ -1,0 +1,134 @@
+#include "programs/ferry-guest/login_session.h"
+
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <sys/mman.h>
+#include <sys/socket.h>
+#include <sys/wait.h>
+
+#include "base/cleanup.h"
+#include "programs/ferry-guest/requests.h"
+
+// The descriptors of the process in the session. On the link, that process sends DONE when it is
+// ready, gets the request, and sends DONE again at its end.
+enum { CLIENT_FD = 3, LINK_FD, KERNEL_LOG_FD, FD_COUNT };
+enum { OPEN_LIMIT_MS = 60000, STATUS_NO_SU = 127 };
+
+// ---- inside the session ----
+
+int login_session_serve(const char *shell)
+{
+    struct guest_channel client, link;
+    struct error err = {0};
+    for (int fd = CLIENT_FD; fd < FD_COUNT; fd++)
+        fcntl(fd, F_SETFD, FD_CLOEXEC);
+    guest_channel_open(&client, CLIENT_FD);
+    guest_channel_open(&link, LINK_FD);
+    request_answer(&link, 0, NULL);
+    if (guest_message_expect(&link, GUEST_MESSAGE_RUN, &err) != 0)
+        return 1;
+    setenv("SHELL", shell, 1); // su has named this program
+    client.body = link.body;
+    request_answer(&client, request_run_in_session(&client, KERNEL_LOG_FD, &err), &err);
+    request_answer(&link, 0, NULL);
+    return 0;
+}
+
+// ---- outside ----
+
+// A descriptor of -1 becomes /dev/null.
+static void login_session_execute_su(const struct user *user, int fds[FD_COUNT])
+{
+    char program[PATH_MAX] = "";
+    const int null = open("/dev/null", O_RDWR | O_CLOEXEC);
+    for (int i = 0; i < FD_COUNT; i++)
+        fds[i] = fcntl(fds[i] < 0 ? null : fds[i], F_DUPFD_CLOEXEC, FD_COUNT);
+    for (int i = 0; i < FD_COUNT; i++)
+        dup2(fds[i], i);
+    (void)!readlink("/proc/self/exe", program, sizeof(program) - 1);
+    const char *arguments[12] = {"su", "--login", "--shell", program}, **next = arguments + 4;
+    if (user->group_name) {
+        *next++ = "--group";
+        *next++ = user->group_name;
+    }
+    *next++ = "--";
+    *next++ = user->account.pw_name;
+    *next++ = LOGIN_SESSION_OPTION;
+    *next = *user->account.pw_shell ? user->account.pw_shell : "/bin/sh";
+    execvp("su", (char *const *)arguments);
+    _exit(STATUS_NO_SU);
+}
+
+// Returns whether the process in the session has got the request.
+static bool login_session_pass_request(const struct guest_channel *client,
+                                       struct guest_channel *link, pid_t su)
+{
+    struct error err = {0};
+    struct pollfd fds[] = {{.fd = link->fd, .events = POLLIN},
+                           {.fd = client->fd, .events = POLLRDHUP}};
+    if (poll(fds, 2, OPEN_LIMIT_MS) <= 0 || fds[1].revents) {
+        kill(su, SIGKILL);
+        if (fds[1].revents)
+            _exit(0); // nobody wants the command any more
+        return false;
+    }
+    return guest_message_expect(link, GUEST_MESSAGE_DONE, &err) == 0 &&
+           guest_message_send(link, GUEST_MESSAGE_RUN, client->body.data, client->body.length,
+                              &err) == 0;
+}
+
+// A broken PAM must not lock out the command that would repair it.
+static void login_session_warn(struct guest_channel *client, int su_output)
+{
+    char reason[300] = "it hasn't answered", text[400];
+    const ssize_t n = pread(su_output, reason, sizeof(reason) - 1, 0);
+    if (n > 0)
+        reason[n] = 0;
+    const int length =
+        snprintf(text, sizeof(text),
+                 "warning: the command has no login session, because su has failed: %.*s\n",
+                 (int)strcspn(reason, "\n"), reason);
+    guest_message_send(client, GUEST_MESSAGE_ERROR_OUTPUT, text, (size_t)length, NULL);
+}
+
+// Sessions end early in a shutdown. `ferry run` kills its machine when the command has ended, so it
+// must not hear of that before the guest's services have stopped.
+static void login_session_report_loss(struct guest_channel *client)
+{
+    struct error err = {0};
+    // NOLINTNEXTLINE(cert-env33-c): the command is a constant
+    if (system("systemctl is-system-running | grep -qx stopping") == 0)
+        poll(&(struct pollfd){.fd = client->fd, .events = POLLRDHUP}, 1, -1);
+    request_answer(client, error_set(&err, EINTR, "the command's login session was ended"), &err);
+}
+
+void login_session_take_over(struct guest_channel *channel, const struct user *user, int kernel_log)
+{
+    struct guest_channel link;
+    int ends[2], status = 0;
+    const bool has_pam = access("/etc/pam.d", F_OK) == 0 || access("/usr/lib/pam.d", F_OK) == 0;
+    if (!has_pam || access("/run/systemd/system", F_OK) != 0 || user->is_unlisted)
+        return;
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
+        return;
+    auto_close int output = memfd_create("su", MFD_CLOEXEC);
+    const pid_t su = fork();
+    if (su == 0)
+        login_session_execute_su(user,
+                                 (int[]){-1, output, output, channel->fd, ends[1], kernel_log});
+    close(ends[1]);
+    guest_channel_open(&link, ends[0]);
+    const bool is_served = su > 0 && login_session_pass_request(channel, &link, su);
+    if (su > 0)
+        waitpid(su, &status, 0);
+    if (is_served) {
+        link.silence_ms = 1; // a process that drops late output may still have the link
+        if (guest_message_expect(&link, GUEST_MESSAGE_DONE, &(struct error){0}) != 0)
+            login_session_report_loss(channel);
+        _exit(0);
+    }
+    guest_channel_close(&link);
+    if (su > 0 && WEXITSTATUS(status) != STATUS_NO_SU)
+        login_session_warn(channel, output);
+}
