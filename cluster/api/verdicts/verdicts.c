@@ -106,8 +106,13 @@ int verdicts_visit(struct api_call *call, const json_t *store,
     // The records of backups aren't in the view, and a large cluster has thousands of them.
     json_auto_t *schedules =
         slow_result_get(call->api->schedule_verdicts, verdicts_judge_schedules, call);
-    if (!schedules || api_read(call))
+    const struct error failure = call->err;
+    call->err = (struct error){0};
+    if (api_read(call))
         return -call->err.code;
+    if (!schedules) // the rest matters all the more
+        verdicts_report(&visitor, JUDGED_SCHEDULE, SCHEDULE_ALL, "(all)",
+                        verdict_make(VERDICT_UNKNOWN, "reading its records: %s", failure.message));
     call->view.time_ms = record_client_time_ms(&call->records);
     verdicts_visit_hosts(&visitor, &call->view, store);
     verdicts_visit_schedules(&visitor, schedules);

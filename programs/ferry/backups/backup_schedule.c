@@ -269,7 +269,10 @@ static void schedule_add_row(struct table *table, const json_t *schedule)
     table_add(table, "%" PRIu64, output_number_of(schedule, "due"));
     table_add(table, "%s", output_text_of(schedule, "location"));
     table_add(table, "%s", output_text_of(schedule, "zone"));
-    table_add(table, "%s", output_text_of(schedule, "failure"));
+    if (strcmp(output_text_of(schedule, "verdict"), "stuck") == 0)
+        table_add(table, "stuck: %s", output_text_of(schedule, "verdict_reason"));
+    else
+        table_add(table, "%s", output_text_of(schedule, "failure"));
 }
 
 static int schedule_ls(const struct subcommand *command, void *values, struct error *err)

@@ -67,7 +67,9 @@ static bool write_verdict(const char *machine, const json_t *event, char *out)
     const char *host = output_text_of(event, "host"), *schedule = output_text_of(event, "schedule");
     const char *verdict = output_text_of(event, "verdict"),
                *reason = output_text_of(event, "reason");
-    const char *kind = host[0] ? "host " : schedule[0] ? "backup schedule " : "";
+    const char *kind = host[0] ? "host " : "";
+    if (schedule[0])
+        kind = "backup schedule ";
     snprintf(out, EVENT_TEXT_SIZE, "%s%s%s%s is %s%s%s", kind, host, schedule, machine,
              strcmp(verdict, "in-progress") == 0 ? "in progress" : verdict, reason[0] ? ": " : "",
              reason);
