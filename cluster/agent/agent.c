@@ -7,13 +7,15 @@
 #include "cluster/agent/agent_step.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/agent/failed_starts.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
 
 enum { BACKOFF_DOUBLINGS = 7 };
-#define BACKOFF_FIRST (NSEC_PER_SEC / 2)
-#define STABLE_AFTER  (600 * NSEC_PER_SEC) // earlier failures don't count after a run of this length
+#define BACKOFF_FIRST     (NSEC_PER_SEC / 2)
+#define STABLE_AFTER      (600 * NSEC_PER_SEC) // earlier failures don't count after a run of this length
+#define KILL_SILENT_AFTER (5 * NSEC_PER_SEC)
 
 // A new process can't get its deadline extended until it listens on its control socket. So it is
 // only started while at least half of the deadline period is left. That is true after the next
@@ -35,6 +37,11 @@ bool agent_should_run(const struct machine_entry *entry)
     if (entry->owner.offline)
         return migration_is_under_way(&entry->owner);
     return entry->machine.mod && !entry->tombstone.mod && entry->machine.desired == DESIRED_RUNNING;
+}
+
+bool agent_guest_may_go_on(const struct machine_entry *entry)
+{
+    return agent_should_run(entry) && !entry->machine.end.is_requested;
 }
 
 bool agent_host_is_stopping(const struct step *s)
@@ -150,52 +157,38 @@ enum agent_action agent_commit(struct step *s)
     return AGENT_COMMIT;
 }
 
-// The machine's process has ended, so the changes pending for its next start take effect. `stop`
-// also changes its desired state.
+// The machine's process has ended, so the changes pending for its next start take effect, and a
+// requested restore may begin. `stop` also changes the desired state.
 static void change_machine(struct step *s, struct owner_record *owner, bool stop)
 {
     const struct machine_record *old = &s->entry->machine;
-    owner->new_disks = machine_record_new_disks(old, s->owner->new_disks);
-    if (!old->mod || (!old->next && !stop && !old->restore[0]))
+    owner->new_disks = s->owner->new_disks;
+    if (!old->mod || (!old->next && !stop && !old->restore[0] && !old->end.is_requested))
         return;
     change_compare(s->change, RECORD_MACHINE, s->entry->uuid, old->mod);
     struct machine_record *machine =
         &change_put(s->change, RECORD_MACHINE, s->entry->uuid)->machine;
     *machine = *old;
-    if (stop || !machine_record_keeps_description(old, s->owner->ran))
+    if (stop)
+        machine_record_set_desired(machine, DESIRED_STOPPED);
+    // Only now is it known in which epoch the guest may have written to its disks last.
+    if (machine->end.snapshot[0])
+        machine_record_begin_restore(machine, old->end.snapshot, owner->epoch);
+    if (machine->end.is_requested)
+        machine->end = (struct end_request){0};
+    owner->new_disks = machine_record_new_disks(machine, s->owner->new_disks);
+    if (!machine_record_keeps_description(machine, s->owner->ran))
         machine_record_advance(machine);
-    if (!stop)
-        return;
-    machine->restore[0] = 0; // the restore has failed
-    machine->desired = DESIRED_STOPPED;
-    machine->desired_version++;
 }
 
-// Commits a new epoch for one start. `continues` is the epoch of the paused process that continues,
-// or 0 for a new process.
-static enum agent_action commit_start(struct step *s, uint64_t continues)
+static enum guest_end agent_describe_end(const struct step *s)
 {
-    if (s->local->unprepared)
-        return s->now >= s->machine->not_before ? AGENT_PREPARE : AGENT_WAIT;
-    if (!is_time_to_start(s))
-        return AGENT_WAIT;
-    struct owner_record *owner = agent_change_owner(s);
-    owner->stage = OWNER_STARTED;
-    owner->epoch++;
-    owner->kept_epoch = continues ? continues : owner->epoch;
-    // A resuming process may still have its deadline lifted until it gets the new epoch, so the
-    // record stays `unbounded`.
-    owner->unbounded =
-        (s->entry->machine.no_ha && !owner->offline) || (continues && owner->unbounded);
-    snprintf(owner->pid_ns, sizeof(owner->pid_ns), "%s", s->self->pid_ns);
-    owner->unseen = false;
-    if (!owner->offline)
-        agent_forget_migration(s, owner);
-    if (!continues)
-        change_machine(s, owner, false);
-    s->machine->committing_epoch = owner->epoch;
-    s->machine->committing_continue = continues;
-    return agent_commit(s);
+    const bool is_clean = s->local->end == END_CLEAN && s->local->epoch == s->owner->epoch;
+    if (s->owner->stage != OWNER_STARTED || s->owner->offline)
+        return s->owner->last_end;
+    if (!is_clean)
+        return GUEST_POWER_CUT;
+    return agent_guest_may_go_on(s->entry) ? GUEST_ENDED_UNASKED : GUEST_SHUT_DOWN;
 }
 
 static enum agent_action commit_release(struct step *s, bool stop_desired)
@@ -216,6 +209,7 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
                                    .disks = s->owner->disks,
                                    .copied = s->owner->copied,
                                    .restored = s->owner->restored,
+                                   .last_end = agent_describe_end(s),
                                    .pending_cleanup = owner->pending_cleanup};
     owner->disks.is_forced &= agent_should_run(s->entry) && !stop_desired;
     snprintf(owner->home, sizeof(owner->home), "%s", s->owner->host);
@@ -228,6 +222,67 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
             migration_abort(&owner->migration, s->local->failure);
     }
     change_machine(s, owner, stop_desired);
+    return agent_commit(s);
+}
+
+// The guest has ended for a restart or a restore. The machine goes straight to the host on which
+// its start was tried, so that no other machine takes its room.
+static enum agent_action commit_requested_end(struct step *s)
+{
+    const struct host_entry *next = record_view_host(s->view, s->entry->machine.end.host);
+    const enum agent_action action = commit_release(s, false);
+    struct owner_record *owner = &s->change->puts[0].value.owner;
+    s->machine->started_at = s->machine->not_before = 0; // this end is no failure
+    s->machine->failures = 0;
+    if (!next || !next->status.mod || next->host.draining || !host_health_of(next).takes_machines)
+        return action;
+    if (strcmp(next->name, s->self->host) != 0)
+        change_compare(s->change, RECORD_HOST_STATUS, next->name, next->status.mod);
+    change_compare(s->change, RECORD_HOST, next->name, next->host.mod);
+    owner->stage = OWNER_ASSIGNED;
+    memcpy(owner->host, next->name, sizeof(owner->host));
+    owner->incarnation = next->status.incarnation;
+    owner->epoch++;
+    return action;
+}
+
+// The snapshot has replaced the disks, which completes the request. So the stop gets no version of
+// its own.
+static enum agent_action commit_restored_disks(struct step *s)
+{
+    const enum agent_action action = commit_release(s, true);
+    s->change->puts[1].value.machine.desired_version = s->entry->machine.desired_version;
+    return action;
+}
+
+// Commits a new epoch for one start. `continues` is the epoch of the paused process that continues,
+// or 0 for a new process.
+static enum agent_action commit_start(struct step *s, uint64_t continues)
+{
+    if (!continues && s->entry->machine.end.is_requested)
+        return commit_requested_end(s);
+    if (s->local->unprepared)
+        return s->now >= s->machine->not_before ? AGENT_PREPARE : AGENT_WAIT;
+    if (!continues && s->entry->machine.restore_mode == RESTORE_AND_STOP)
+        return commit_restored_disks(s);
+    if (!is_time_to_start(s))
+        return AGENT_WAIT;
+    struct owner_record *owner = agent_change_owner(s);
+    owner->stage = OWNER_STARTED;
+    owner->epoch++;
+    owner->kept_epoch = continues ? continues : owner->epoch;
+    // A resuming process may still have its deadline lifted until it gets the new epoch, so the
+    // record stays `unbounded`.
+    owner->unbounded =
+        (s->entry->machine.no_ha && !owner->offline) || (continues && owner->unbounded);
+    snprintf(owner->pid_ns, sizeof(owner->pid_ns), "%s", s->self->pid_ns);
+    owner->unseen = false;
+    if (!owner->offline)
+        agent_forget_migration(s, owner);
+    if (!continues)
+        change_machine(s, owner, false);
+    s->machine->committing_epoch = owner->epoch;
+    s->machine->committing_continue = continues;
     return agent_commit(s);
 }
 
@@ -341,11 +396,36 @@ static enum agent_action commit_ran(struct step *s)
         *machine = *old;
         machine->restore[0] = 0;
         machine->restore_force = false;
+        machine->restore_mode = RESTORE_AND_START;
     }
     return agent_commit(s);
 }
 
 // ---- machines that this host owns ----
+
+bool agent_must_kill(const struct machine_entry *entry)
+{
+    const struct end_request *end = &entry->machine.end;
+    return entry->tombstone.mod ||
+           (machine_record_ends_guest(&entry->machine) && end->has_grace && !end->grace_ns);
+}
+
+// The machine is to be killed, and its process doesn't answer. Such a process reports no epoch, so
+// the view might be older than the process. A change that only compares the records rules that out.
+static enum agent_action step_silent_process(struct step *s)
+{
+    struct agent_machine *machine = s->machine;
+    if (!machine->silent_at)
+        machine->silent_at = s->now;
+    if (s->now < machine->silent_at + KILL_SILENT_AFTER)
+        return AGENT_WAIT;
+    if (machine->is_view_confirmed)
+        return AGENT_DESTROY;
+    agent_change_owner(s);
+    change_compare(s->change, RECORD_MACHINE, s->entry->uuid, s->entry->machine.mod);
+    machine->committing_confirmation = true;
+    return agent_commit(s);
+}
 
 static bool memory_is_current(const struct step *s)
 {
@@ -383,6 +463,8 @@ static enum agent_action step_assigned(struct step *s)
         return commit_implied_holder(s);
     if (!agent_should_run(s->entry) || fails_on_drained_host(s))
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
+    if (s->entry->machine.end.is_requested)
+        return s->local->process == LOCAL_NONE ? commit_requested_end(s) : AGENT_DESTROY;
     if (agent_starts_keep_failing(s))
         return commit_failed_starts(s);
     if (memory_is_current(s))
@@ -434,7 +516,8 @@ static void agent_count_failure(struct step *s)
 // The record says "started", but there is no process: not yet, or no longer.
 static enum agent_action step_without_process(struct step *s)
 {
-    if (s->machine->to_start == s->owner->epoch && !s->machine->to_continue)
+    const bool is_restart = s->entry->machine.end.is_requested;
+    if (s->machine->to_start == s->owner->epoch && !s->machine->to_continue && !is_restart)
         return is_time_to_start(s) ? AGENT_SPAWN : AGENT_WAIT;
     if (s->owner->migration.stage == MIGRATION_DONE && s->local->end == END_NOT_STARTED &&
         s->local->epoch == s->owner->epoch &&
@@ -449,6 +532,8 @@ static enum agent_action step_without_process(struct step *s)
         return commit_ran(s); // record that the forced start took place
     if (!agent_should_run(s->entry) || agent_host_is_stopping(s) || s->owner->offline)
         return commit_release(s, false);
+    if (is_restart)
+        return commit_requested_end(s);
     if (s->machine->not_started && s->owner->epoch >= s->machine->not_started)
         return commit_start(s, 0); // no process was started
     // The stop was withdrawn while the guest shut down, or `ferry cluster shutdown` couldn't reach
@@ -518,15 +603,17 @@ static enum agent_action step_started(struct step *s)
         if (s->local->ran && (s->entry->machine.restore[0] || disks_have_another_size(s) ||
                               s->owner->unseen || strcmp(s->owner->pid_ns, s->self->pid_ns) != 0))
             return commit_ran(s);
-        return agent_should_run(s->entry) && !agent_host_is_stopping(s) ? step_deadline(s)
-                                                                        : AGENT_SHUT_DOWN;
+        if (agent_guest_may_go_on(s->entry) && !agent_host_is_stopping(s))
+            return step_deadline(s);
+        return AGENT_SHUT_DOWN;
     case LOCAL_LOST:
         break;
     }
     if (s->machine->to_start == s->owner->epoch && s->machine->to_continue == s->local->epoch)
         return AGENT_CONTINUE;
     // A process that keeps a deleted disk needs its lease for a backup. Its guest stays paused.
-    const bool is_needed = agent_should_run(s->entry) || s->local->keeps_deleted_disk;
+    const bool is_needed = agent_guest_may_go_on(s->entry) ||
+                           (s->local->keeps_deleted_disk && !agent_must_kill(s->entry));
     if (!is_needed || !memory_is_current(s) || s->owner->offline)
         return AGENT_DESTROY;
     return commit_start(s, s->local->epoch);
@@ -625,6 +712,10 @@ static enum agent_action agent_step_machine(struct step *s)
     bool mine = is_mine(s->self, s->owner);
     if (mine && may_run_out_of_sight(s))
         return s->owner->unbounded && !s->owner->unseen ? commit_unseen(s) : AGENT_WAIT;
+    if (mine && s->local->process == LOCAL_STARTING && agent_must_kill(entry))
+        return step_silent_process(s);
+    s->machine->silent_at = 0;
+    s->machine->is_view_confirmed = false;
     if (entry->tombstone.mod)
         return step_tombstone(s, mine);
     if (view_is_behind_process(s, mine) && !owner_is_arriving(s->owner))
@@ -699,6 +790,8 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
 void agent_machine_outcome(struct agent_machine *machine, enum change_outcome outcome)
 {
     machine->never_switched = machine->committing_check && outcome == CHANGE_COMMITTED;
+    machine->is_view_confirmed = machine->committing_confirmation && outcome == CHANGE_COMMITTED;
+    machine->committing_confirmation = false;
     if (machine->committing_release && outcome != CHANGE_REFUSED)
         machine->failed_starts = 0;
     machine->committing = machine->committing_check = machine->committing_release = false;

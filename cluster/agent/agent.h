@@ -97,8 +97,10 @@ struct agent_machine {
     uint64_t turn_since;    // the revision at which the machine was assigned to this host
     bool has_run;           // the guest was seen running since the last start
     bool never_switched; // the store has confirmed that the LOCAL_LOST receiver never got the guest
+    uint64_t silent_at;  // since when a process that is to be killed hasn't answered, or 0
+    bool is_view_confirmed; // the store has confirmed that this process is to be killed
     // The change that is being committed.
-    bool committing, committing_check, committing_release;
+    bool committing, committing_check, committing_release, committing_confirmation;
     uint64_t committing_epoch, committing_continue;
 };
 
@@ -114,7 +116,7 @@ enum agent_action {
     AGENT_CANCEL_MIGRATION, // cancel the migration, if still possible
     AGENT_LIFT,             // lift the process's deadline, with the owner record's revision
     AGENT_LIMIT,            // restore the process's deadline, with the same revision
-    AGENT_SHUT_DOWN,        // press the power button, and kill the process after a timeout
+    AGENT_SHUT_DOWN,        // press the power button, and kill the process after its grace period
     AGENT_DESTROY,          // kill the process
     AGENT_ORPHAN,           // the process has no record: warn the operator
 };
@@ -134,6 +136,8 @@ void agent_machine_started(struct agent_machine *machine, uint64_t now);
 // minute.
 void agent_machine_failed(struct agent_machine *machine, uint64_t now);
 
+// Whether the machine's guest gets no time to shut down, and its deleted disks are given up.
+bool agent_must_kill(const struct machine_entry *entry);
 // Whether a new process of the machine, or a receiver, starts without a deadline.
 bool agent_machine_starts_unbounded(const struct machine_entry *entry);
 // Whether the process here gets this host's deadlines.

@@ -27,7 +27,6 @@ enum { STEPS_IN_A_ROW = 4 };                   // most steps for one machine in 
 #define POLL_INTERVAL_NS (200 * NSEC_PER_MSEC) // while something is under way
 #define IDLE_INTERVAL_NS (10 * NSEC_PER_SEC)   // when idle, in case an event is lost
 #define IDLE_CLIENT_NS   (30 * NSEC_PER_SEC)   // the same for client hosts, which may be many
-#define PRESS_AGAIN_NS   (5 * NSEC_PER_SEC)
 
 static struct agent_slot *slot_of(struct agent_driver *driver, const char *uuid)
 {
@@ -67,36 +66,6 @@ static void agent_sort_slots(struct agent_driver *driver)
 }
 
 // ---- actions ----
-
-// A machine that was deleted gives its disks up, and a process of an earlier epoch must end.
-static bool agent_may_keep_disks(const struct agent_slot *slot, const struct machine_entry *entry)
-{
-    return entry && entry->machine.mod && !entry->tombstone.mod &&
-           entry->owner.epoch == slot->report.view.epoch;
-}
-
-static void agent_shut_down(struct agent_driver *driver, struct agent_slot *slot,
-                            const struct machine_entry *entry)
-{
-    struct error err = {0};
-    uint64_t now = clock_boottime_ns();
-    if (now - slot->pressed > 4 * PRESS_AGAIN_NS) // an earlier stop was withdrawn
-        slot->asked_to_end = 0;
-    // Press the power button repeatedly, because a guest that still boots ignores it.
-    if (now - slot->pressed > PRESS_AGAIN_NS || !slot->asked_to_end) {
-        slot->pressed = now;
-        if (!slot->asked_to_end)
-            slot->asked_to_end = now;
-        if (local_press_power(&driver->local, slot->uuid, &err))
-            log_debug("machine %s: power button: %s", slot->uuid, err.message);
-    }
-    if (now - slot->asked_to_end <= driver->options->stop_timeout_ns)
-        return;
-    const int r = agent_may_keep_disks(slot, entry) ? local_finish(&driver->local, slot->uuid, &err)
-                                                    : local_kill(&driver->local, slot->uuid, &err);
-    if (r)
-        log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
-}
 
 static void agent_prepare(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry)
@@ -328,7 +297,7 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
                               action == AGENT_LIFT ? LEASE_UNBOUNDED : self->deadline);
         break;
     case AGENT_SHUT_DOWN:
-        agent_shut_down(driver, slot, entry);
+        agent_slot_shut_down(driver, slot, entry);
         break;
     case AGENT_SPAWN_INCOMING:
         agent_receive(driver, slot, entry, self);
@@ -365,6 +334,9 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
     driver->busy = true;
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
     const bool was_aborted = entry && entry->owner.migration.stage == MIGRATION_ABORTED;
+    const bool releases = slot->machine.committing_release;
+    if (releases) // the next start may need other disks
+        slot->workers[WORKER_PREPARES].done = false;
     agent_slot_add_end(change, slot, entry);
     enum change_outcome outcome = record_client_commit(&driver->records, change, &revision, &err);
     agent_machine_outcome(&slot->machine, outcome);
@@ -379,7 +351,8 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
         driver->pools.is_stale = true;
     if (removes)
         local_forget(&driver->local, slot->uuid);
-    return true;
+    // A machine that restarts here needs a new report, which says what must be prepared.
+    return !releases || change->puts[0].value.owner.stage == OWNER_NONE;
 }
 
 static bool agent_phase_is_open(const char *phase)

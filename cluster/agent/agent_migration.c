@@ -42,6 +42,8 @@ static const char *reason_to_cancel(const struct step *s)
         return "it was cancelled";
     if (!agent_should_run(s->entry))
         return "the machine is being stopped";
+    if (!agent_guest_may_go_on(s->entry))
+        return "the machine is being restarted";
     // Copying disks can take hours, and the guest has to shut down before its host does.
     if (migration->copies && agent_host_is_stopping(s))
         return "the source's host is shutting down";

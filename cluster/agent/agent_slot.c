@@ -2,10 +2,13 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/agent/end_reason.h"
+
+#define PRESS_AGAIN_NS (5 * NSEC_PER_SEC)
 
 bool agent_slot_is_working(const struct agent_slot *slot)
 {
@@ -13,6 +16,52 @@ bool agent_slot_is_working(const struct agent_slot *slot)
         if (slot->workers[i].process.pid)
             return true;
     return false;
+}
+
+// Returns how long the guest may take to shut down.
+static uint64_t agent_slot_grace_ns(const struct agent_driver *driver,
+                                    const struct machine_record *machine)
+{
+    const struct end_request *end = &machine->end;
+    const uint64_t default_ns = driver->options->stop_timeout_ns;
+    if (!end->has_grace || !machine_record_ends_guest(machine))
+        return default_ns;
+    return end->has_default_grace ? MIN(end->grace_ns, default_ns) : end->grace_ns;
+}
+
+void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
+                          const struct machine_entry *entry)
+{
+    struct error err = {0};
+    const struct local_view *local = &slot->report.view;
+    const uint64_t now = clock_boottime_ns();
+    const uint64_t grace_ns = agent_slot_grace_ns(driver, &entry->machine);
+    const bool is_new_request = !slot->asked_to_end || now - slot->pressed > 4 * PRESS_AGAIN_NS ||
+                                slot->desired_version != entry->machine.desired_version;
+    if (is_new_request) {
+        slot->asked_to_end = now;
+        slot->desired_version = entry->machine.desired_version;
+        slot->kill_at = UINT64_MAX;
+    }
+    // A shorter grace period from a second request counts from now.
+    slot->kill_at = MIN(slot->kill_at, now + MIN(grace_ns, UINT64_MAX - now));
+    // Press the power button repeatedly, because a guest that still boots ignores it.
+    if (is_new_request || now - slot->pressed > PRESS_AGAIN_NS) {
+        slot->pressed = now;
+        runtime_dir_note_stop_request(&driver->local.dir, slot->uuid);
+        const bool resumes =
+            strcmp(slot->report.state, "paused") == 0 && !local->keeps_deleted_disk;
+        if (grace_ns && local_press_power(&driver->local, slot->uuid, resumes, &err))
+            log_debug("machine %s: power button: %s", slot->uuid, err.message);
+    }
+    if (now < slot->kill_at)
+        return;
+    // A process of an earlier epoch must end, even if it has the only copy of a deleted disk.
+    const bool may_keep_disks = !agent_must_kill(entry) && entry->owner.epoch == local->epoch;
+    const int r = may_keep_disks ? local_finish(&driver->local, slot->uuid, &err)
+                                 : local_kill(&driver->local, slot->uuid, &err);
+    if (r)
+        log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
 }
 
 static const char *state_text(const struct agent_slot *slot, const struct owner_record *owner)
@@ -41,7 +90,8 @@ static void fill_state(struct state_record *state, const struct agent_slot *slot
 {
     *state = (struct state_record){.since_ms = clock_realtime_ns() / NSEC_PER_MSEC,
                                    .restarts = slot->machine.failures,
-                                   .is_blocked = slot->report.is_blocked};
+                                   .is_blocked = slot->report.is_blocked,
+                                   .keeps_deleted_disk = slot->report.view.keeps_deleted_disk};
     snprintf(state->state, sizeof(state->state), "%s", text);
     snprintf(state->host, sizeof(state->host), "%s", host);
     snprintf(state->reason, sizeof(state->reason), "%s", slot->report.reason);
@@ -94,7 +144,8 @@ static uint64_t agent_slot_find_giving_up(const struct change *change,
         return 0;
     for (unsigned i = 0; i < change->put_count; i++) {
         const struct change_put *put = &change->puts[i];
-        if (put->key.kind == RECORD_MACHINE && put->value.machine.desired == DESIRED_STOPPED)
+        if (put->key.kind == RECORD_MACHINE &&
+            put->value.machine.desired_version != entry->machine.desired_version)
             return put->value.machine.desired_version;
     }
     return 0;
@@ -103,16 +154,20 @@ static uint64_t agent_slot_find_giving_up(const struct change *change,
 void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
                         const struct machine_entry *entry)
 {
-    const bool offline = entry && entry->owner.offline;
     const struct change_put *first = &change->puts[0];
-    if (change->put_count == CHANGE_PUTS || first->key.kind != RECORD_OWNER || first->remove ||
-        first->value.owner.stage != OWNER_NONE)
+    if (change->put_count == CHANGE_PUTS || !slot->machine.committing_release)
         return;
+    const bool offline = entry->owner.offline;
     bool failed = slot->report.view.end == END_FAILED && !slot->asked_to_end;
     const char *text = failed && !offline ? "failed" : "stopped";
     struct state_record *state = &change_put(change, RECORD_STATE, first->key.name)->state;
     fill_state(state, slot, text, "");
-    state->given_up_version = entry ? agent_slot_find_giving_up(change, slot, entry) : 0;
+    state->given_up_version = agent_slot_find_giving_up(change, slot, entry);
+    if (first->value.owner.stage == OWNER_ASSIGNED) { // it restarts
+        fill_state(state, slot, "starting", first->value.owner.host);
+        state->reason[0] = 0;
+        return;
+    }
     if (offline && first->value.owner.migration.stage != MIGRATION_ABORTED)
         state->reason[0] = 0;
     else if (offline && !failed)

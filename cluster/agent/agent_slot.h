@@ -29,8 +29,10 @@ struct agent_slot {
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
     struct arbiter_listener listener;
     struct outbound_slot outbound;
-    uint64_t asked_to_end; // when the power button was first pressed, or 0
-    uint64_t pressed;      // when it was last pressed
+    uint64_t asked_to_end;    // when the power button was first pressed, or 0
+    uint64_t pressed;         // when it was last pressed
+    uint64_t kill_at;         // with `asked_to_end`: when the grace period ends
+    uint64_t desired_version; // with `asked_to_end`: that of the request
     uint64_t spawned_at;   // when a process was started that is to boot the guest, and hasn't; or 0
     uint64_t silent_since; // since when the process hasn't answered, or 0
     bool hangs;            // the process hasn't answered for too long
@@ -41,6 +43,9 @@ struct agent_slot {
 
 // Whether one of its workers runs.
 bool agent_slot_is_working(const struct agent_slot *slot);
+// Carries out AGENT_SHUT_DOWN. Call it in each poll, until the process has ended.
+void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
+                          const struct machine_entry *entry);
 // Writes the machine's state to the store, if it has changed.
 void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
                              const struct agent_slot *slot);

@@ -706,9 +706,11 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
     json_decref(status);
 }
 
-int local_press_power(struct local_machines *machines, const char *uuid, struct error *err)
+int local_press_power(struct local_machines *machines, const char *uuid, bool resumes,
+                      struct error *err)
 {
-    runtime_dir_note_stop_request(&machines->dir, uuid);
+    if (resumes)
+        local_call(machines, uuid, "resume", NULL, CALL_TIMEOUT_MS, NULL, err);
     return local_call(machines, uuid, "power-button", NULL, CALL_TIMEOUT_MS, NULL, err);
 }
 
@@ -728,7 +730,15 @@ int local_kill(struct local_machines *machines, const char *uuid, struct error *
         if (pid > 0 && kill(pid, SIGKILL) == 0)
             return 0;
     }
-    return local_call(machines, uuid, "kill", NULL, KILL_TIMEOUT_MS, NULL, err);
+    const int r = local_call(machines, uuid, "kill", NULL, KILL_TIMEOUT_MS, NULL, err);
+    if (!r)
+        return 0;
+    // The process hangs, or has no control socket yet.
+    const pid_t pid = process_search_find(&machines->search, uuid);
+    if (pid <= 0 || !process_search_confirm(&machines->search, pid, uuid))
+        return r;
+    return kill(pid, SIGKILL) == 0 ? 0
+                                   : error_set_errno(err, errno, "killing process %d", (int)pid);
 }
 
 void local_forget(struct local_machines *machines, const char *uuid)

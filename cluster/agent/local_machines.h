@@ -122,7 +122,9 @@ int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t 
 // Lifts a machine's deadline with LEASE_UNBOUNDED, or restores it (deadline.h).
 int local_change_deadline(struct local_machines *machines, const char *uuid, uint64_t epoch,
                           uint64_t revision, uint64_t deadline_ns, struct error *err);
-int local_press_power(struct local_machines *machines, const char *uuid, struct error *err);
+// With `resumes`, a paused guest continues first, so that it can shut down.
+int local_press_power(struct local_machines *machines, const char *uuid, bool resumes,
+                      struct error *err);
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err);
 // Like local_kill(), but a machine that has the only copy of a deleted disk is paused instead.
 int local_finish(struct local_machines *machines, const char *uuid, struct error *err);

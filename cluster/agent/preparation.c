@@ -36,8 +36,9 @@ static void preparation_plan(struct preparation_task *task, const struct local_m
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
-    cluster_description_parse(&task->description,
-                              machine->next ? machine->next : machine->description, &task->fault);
+    const bool takes_next = machine->next && machine->restore_mode != RESTORE_AND_CONTINUE;
+    cluster_description_parse(&task->description, takes_next ? machine->next : machine->description,
+                              &task->fault);
     uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
     task->volumes = facts_list_volumes(machines->facts, &task->description.config,
                                        own_disks_may_be_created(owner) ? disks : 0);

@@ -48,6 +48,7 @@ struct api_jobs {
     pthread_mutex_t lock; // guards `running`
     pthread_cond_t ended; // signalled when a job ends
     unsigned running;     // started jobs whose method hasn't returned
+    _Atomic bool is_stopping;
 };
 
 static void api_jobs_count(struct api_jobs *jobs, int change)
@@ -578,9 +579,11 @@ void api_stop(struct api *api)
     struct job *job;
     control_server_destroy(api->server);
     api->server = NULL;
-    if (api->jobs)
-        change_waiters_stop(&api->jobs->waiters);
-    while (api->jobs && (job = TAILQ_FIRST(&api->jobs->waiting))) {
+    if (!api->jobs)
+        return;
+    api->jobs->is_stopping = true;
+    change_waiters_stop(&api->jobs->waiters);
+    while ((job = TAILQ_FIRST(&api->jobs->waiting))) {
         TAILQ_REMOVE(&api->jobs->waiting, job, link);
         control_request_fail(job->request, "busy",
                              "this ferryd is shutting down: ask another host");
@@ -588,11 +591,17 @@ void api_stop(struct api *api)
     }
 }
 
+bool api_is_stopping(const struct api *api)
+{
+    return api->jobs->is_stopping;
+}
+
 void api_await_end(const struct api *api)
 {
     struct api_jobs *jobs = api->jobs;
     if (!jobs)
         return;
+    jobs->is_stopping = true;
     pthread_mutex_lock(&jobs->lock);
     while (jobs->running)
         pthread_cond_wait(&jobs->ended, &jobs->lock);

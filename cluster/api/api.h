@@ -95,6 +95,8 @@ void api_service(struct api_caller *caller, struct control_service *service);
 int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *err);
 // Accepts no further requests.
 void api_stop(struct api *api);
+// Whether ferryd is ending. Methods that wait for long must return then.
+bool api_is_stopping(const struct api *api);
 // Waits until no method runs any more for the socket. Don't call this on the loop's thread.
 void api_await_end(const struct api *api);
 // Frees the API, after the loop has ended.
@@ -120,6 +122,8 @@ struct api_call {
     int (*read)(struct api_call *call);
     const char *removed;            // the host that api_remove_host() removes
     bool leaves;                    // this host is removing itself
+    struct restart_plan *restart;   // what vm.restart or vm.restore has tried
+    bool keeps_room;                // the call starts a machine that it has stopped itself
     struct machine_record *changed; // owns the strings of vm.set's change
     struct usage_report disk_usage; // for a stopped machine whose disks the call changes
     char disks[DISK_SIZES_SIZE];

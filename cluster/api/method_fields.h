@@ -43,6 +43,12 @@ enum { OPTIONAL = true };
 #define USE_ROOM                                                                                   \
     {"use_room", API_BOOLEAN,                                                                      \
      "go on even if that uses up the room for a failure; not for tenants", OPTIONAL}
+#define STOP_TIMEOUT                                                                               \
+    {"timeout_ns", API_INTEGER,                                                                    \
+     "how long the guest may take to shut down; 0 kills it (the host's `stop-timeout`). Fails "    \
+     "with `not-supported` while a host runs version 0.3.0",                                       \
+     OPTIONAL, .max = INT64_C(86400000000000)}
+#define UNTRIED {"untried", API_STRING, "what the trial start couldn't try, or \"\"", OPTIONAL}
 #define REFILL                                                                                     \
     {                                                                                              \
         "refill",                                                                                  \
@@ -105,6 +111,8 @@ enum { OPTIONAL = true };
          OPTIONAL},                                                                                \
         {"ha", API_BOOLEAN, "the machine starts elsewhere when its host is lost", OPTIONAL},       \
         {"restarts", API_INTEGER, "number of restarts after failures", OPTIONAL},                  \
+        {"keeps_deleted_disk", API_BOOLEAN,                                                        \
+         "its guest has ended, but its process has the only copy of a disk", OPTIONAL},            \
         {"queue_position", API_INTEGER, "position in the migration queue, from 1; 0: not queued",  \
          OPTIONAL},                                                                                \
     {                                                                                              \
@@ -444,6 +452,7 @@ static const struct api_field event_fields[] = {
          .values = OPERATION_STATES},                                                              \
         {"message", API_STRING, "what the operation is doing, or what has gone wrong"},            \
         {"percent", API_INTEGER, "progress, if known", OPTIONAL},                                  \
+        {"power_cut", API_BOOLEAN, "the guest was killed, and didn't shut down", OPTIONAL},        \
         {"begun_ms", API_INTEGER, "since 1970"}, {"ended_ms", API_INTEGER, "since 1970, or 0"},    \
     {                                                                                              \
         "result", API_OBJECT, "the method's result", OPTIONAL                                      \

@@ -184,11 +184,17 @@ int api_snapshots_check_state(const struct machine_entry *entry, struct error *e
 // with an error.
 json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry);
 
+// Adds a copy of the machine's record to the change, and returns it for editing. The change fails
+// if the stored record is modified meanwhile.
+struct machine_record *api_vm_edit(const struct machine_entry *entry, struct change *change);
+
 // For api_change(): these read the view for the new machine call->changed, and add its records
 // under the UUID call->operation.uuid.
 api_method api_create_read_view;
 api_fill api_create_fill;
 
+// Fails if a stopped clone still needs a template that would be deleted with this machine.
+int api_disks_check_clones(struct api_call *call, const struct machine_entry *entry);
 // Fails if another machine needs a disk that would be deleted with this machine.
 int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
                              bool all_disks);
@@ -210,7 +216,8 @@ int api_inbound_connect(const struct api *api, struct record_client *records, co
 api_fill api_cluster_set, api_cluster_revoke_lease, api_cluster_drain, api_cluster_undrain;
 api_fill api_cluster_stop, api_cluster_start;
 api_fill api_cluster_tenant_set, api_cluster_tenant_remove;
-api_fill api_vm_start, api_vm_restore, api_vm_stop, api_vm_delete;
+api_fill api_vm_start, api_vm_stop, api_vm_delete;
+api_method api_vm_stop_read, api_vm_restart, api_vm_restore;
 api_fill api_vm_migrate, api_vm_cancel_migration;
 api_fill api_inbound_withdraw;
 api_method api_inbound_offer, api_inbound_show, api_inbound_commit;

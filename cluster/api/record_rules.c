@@ -200,6 +200,9 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
                            !record_rules_same_text(before->next, after->next) ||
                            !record_rules_same_text(before->placement, after->placement);
     const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
+    // The trial of a restart that is under way doesn't hold for the new record.
+    if (is_edited || strcmp(before->host, after->host) != 0)
+        put->value.machine.end.host[0] = 0;
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
     if (!r && (is_edited || starts))
         r = record_rules_check_bases(call, starts ? NULL : record_rules_next(before), after);

@@ -390,6 +390,7 @@ static struct owner_record *manager_change_owner(struct record_view *view,
     new->disks = old->disks;
     new->copied = old->copied;
     new->restored = old->restored;
+    new->last_end = old->stage == OWNER_STARTED ? GUEST_POWER_CUT : old->last_end;
     memcpy(new->failed_hosts, old->failed_hosts, sizeof(new->failed_hosts));
     new->fails_everywhere = old->fails_everywhere;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);
@@ -750,7 +751,7 @@ static void drain_hosts(struct manager *manager, struct record_view *view, uint6
     for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
         struct machine_entry *entry = manager_entry(manager, view, i);
         if (entry->owner.mod && entry->machine.mod && !entry->tombstone.mod &&
-            entry->machine.desired == DESIRED_RUNNING && entry->owner.stage == OWNER_STARTED &&
+            !machine_record_ends_guest(&entry->machine) && entry->owner.stage == OWNER_STARTED &&
             !entry->owner.offline &&
             !(migration_is_waiting(view, entry) && can_receive(view, entry->machine.migrate_to)))
             drain_machine(manager, view, entry, now, new_id, id_opaque, changes);

@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/text/text_list.h"
 #include "cluster/records/machine_counts.h"
+#include "cluster/records/verdict.h"
 
 enum {
     PAGE = 200,
@@ -50,12 +51,18 @@ static struct operation_status say_state(const struct machine_entry *entry)
                           state->reason[0] ? ": " : "", state->reason);
 }
 
+// For a start, a restart and a restore. The guest that runs must be the one that was requested.
 static struct operation_status operations_check_start(const struct record_view *view,
                                                       const struct machine_entry *entry)
 {
+    const struct machine_record *machine = &entry->machine;
     if (entry->tombstone.mod)
         return operations_say(OPERATION_CANCELLED, "the machine was deleted");
-    return runs(view, entry) ? done() : say_state(entry);
+    if (!runs(view, entry))
+        return say_state(entry);
+    if (machine->end.is_requested)
+        return operations_say(OPERATION_RUNNING, "stopping");
+    return machine->restore[0] ? operations_say(OPERATION_RUNNING, "restoring") : done();
 }
 
 // For a lost machine, reports its state instead of `text`, because an operator may have to act.
@@ -69,6 +76,42 @@ static struct operation_status operations_say_ending(const struct machine_entry 
 static struct operation_status check_stop(const struct machine_entry *entry)
 {
     return owner_is_for_guest(&entry->owner) ? operations_say_ending(entry, "stopping") : done();
+}
+
+// The desired state has changed since the request. If the agent has stopped the machine, in the
+// transaction that has released it, then the start has had its outcome.
+static struct operation_status operations_check_superseded(const struct machine_entry *entry,
+                                                           const struct operation_record *operation)
+{
+    const struct machine_record *machine = &entry->machine;
+    const bool has_stopped = machine->desired == DESIRED_STOPPED &&
+                             machine->mod == entry->owner.mod &&
+                             machine->desired_version == operation->desired_version + 1;
+    if (has_stopped && machine_is_given_up(entry))
+        return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
+    if (has_stopped && entry->owner.last_end == GUEST_ENDED_UNASKED)
+        return done();
+    return operations_say(OPERATION_CANCELLED,
+                          "after another request, the machine's desired state is now %s",
+                          desired_state_name(machine->desired));
+}
+
+static struct operation_status operations_check_power(const struct record_view *view,
+                                                      const struct machine_entry *entry,
+                                                      const struct operation_record *operation)
+{
+    const struct machine_record *machine = &entry->machine;
+    const bool is_killed = machine->end.has_grace && !machine->end.grace_ns;
+    if (machine->desired_version != operation->desired_version)
+        return operations_check_superseded(entry, operation);
+    if (runs(view, entry) && entry->state.keeps_deleted_disk && !is_killed)
+        return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
+    struct operation_status status = machine->desired == DESIRED_RUNNING
+                                         ? operations_check_start(view, entry)
+                                         : check_stop(entry);
+    status.has_cut_power = status.state == OPERATION_DONE && operation->had_guest &&
+                           entry->owner.last_end == GUEST_POWER_CUT;
+    return status;
 }
 
 // Whether the machine's process has started with new memory since the operation began. After a
@@ -184,8 +227,11 @@ struct operation_status operation_check(const struct record_view *view,
 {
     const char *method = operation->method;
     const struct machine_entry *entry = record_view_machine(view, operation->uuid);
-    if (operation->state != OPERATION_RUNNING)
-        return operations_say(operation->state, "%s", operation->reason);
+    if (operation->state != OPERATION_RUNNING) {
+        struct operation_status status = operations_say(operation->state, "%s", operation->reason);
+        status.has_cut_power = operation->has_cut_power;
+        return status;
+    }
     if (strcmp(method, "cluster.drain") == 0)
         return check_drain(view, operation);
     if (!operation->uuid[0] || !method[0])
@@ -199,11 +245,7 @@ struct operation_status operation_check(const struct record_view *view,
         return operations_say_ending(entry, "deleting");
     if (strcmp(method, "vm.migrate") == 0)
         return operations_check_migration(view, entry, operation);
-    if (entry->machine.desired_version != operation->desired_version)
-        return operations_say(OPERATION_CANCELLED, "the machine's desired state is now %s",
-                              desired_state_name(entry->machine.desired));
-    return entry->machine.desired == DESIRED_RUNNING ? operations_check_start(view, entry)
-                                                     : check_stop(entry);
+    return operations_check_power(view, entry, operation);
 }
 
 enum change_outcome operation_end(struct record_client *records, const struct record *record,
@@ -217,6 +259,7 @@ enum change_outcome operation_end(struct record_client *records, const struct re
         &change_put(&change, RECORD_OPERATION, record->key.name)->operation;
     *ended = record->value.operation;
     ended->state = status->state;
+    ended->has_cut_power = status->has_cut_power;
     ended->ended_ms = clock_realtime_ns() / NSEC_PER_MSEC;
     snprintf(ended->reason, sizeof(ended->reason), "%s", status->text);
     return record_client_commit(records, &change, &revision, err);

@@ -16,6 +16,7 @@ enum { OPERATIONS_KEPT_HOURS = 24, OPERATIONS_KEPT = 10000 };
 struct operation_status {
     enum operation_state state;
     int percent;                 // -1: not known
+    bool has_cut_power;          // as in struct operation_record
     char text[RECORD_TEXT_SIZE]; // what it is doing, or why it has failed or was cancelled
 };
 

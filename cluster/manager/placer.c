@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/json_fields.h"
 #include "cluster/manager/restart.h"
@@ -298,6 +299,18 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
     };
 }
 
+// While its guest shuts down, a machine keeps room for its next start, on the host that was tried.
+static void placer_reserve_restart(struct placement_machine *machine,
+                                   const struct machine_record *record)
+{
+    if (!record->end.host[0] || record->restore_mode == RESTORE_AND_CONTINUE)
+        return;
+    machine->cpus = MAX(machine->cpus, record->next_cpus);
+    machine->memory = MAX(machine->memory, record->next_memory);
+    if (strcmp(record->end.host, machine->host) != 0)
+        machine->migrating_to = record->end.host;
+}
+
 // Returns -EINVAL for a machine that placement rejects.
 static int placer_add_machine(struct placement *placement, const struct record_view *view,
                               const struct machine_entry *entry, uint64_t version)
@@ -358,6 +371,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .rule_count = constraints.rule_count,
         .version = version,
     };
+    if (placed && !migrating && wanted.end.is_requested)
+        placer_reserve_restart(&machine, &wanted);
     // Of the two sides of a migration between clusters, only one is a host of this cluster.
     if (host_is_cluster(owner->host))
         machine.host = migrating ? owner->migration.target : NULL;

@@ -44,7 +44,7 @@ bool machine_may_migrate_live(const struct record_view *view, const struct machi
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     return entry->machine.mod && entry->owner.mod && !entry->tombstone.mod &&
-           machine->desired == DESIRED_RUNNING && owner->stage == OWNER_STARTED &&
+           !machine_record_ends_guest(machine) && owner->stage == OWNER_STARTED &&
            !owner->offline && !host_is_cluster(owner->host) &&
            (owner->migration.stage == MIGRATION_NONE ||
             owner->migration.stage == MIGRATION_ABORTED) &&

@@ -105,7 +105,7 @@ bool own_disks_must_leave(const struct record_view *view, const struct machine_e
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     if (owner->stage != OWNER_NONE || owner->restored || entry->tombstone.mod ||
-        machine->restore[0])
+        machine->restore[0] || machine->end.snapshot[0])
         return false;
     const struct host_entry *host = record_view_host(view, own_disks_holder(owner));
     if (!host || !host->status.mod || host->status.fenced ||

@@ -183,7 +183,7 @@ static json_t *list_names(const struct machine_record *record)
         cluster_description_parse(&description, texts[i], NULL);
         visit_names(&description, collect_name, &all);
     }
-    if (record && record->restore[0])
+    if (record && strpbrk(record->restore, "/:")) // the name of a snapshot is no path
         path_policy_collect(&all, USE_READ, record->restore);
     return all.names;
 }

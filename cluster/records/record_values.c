@@ -10,6 +10,8 @@ static const char *const owner_stages[] = {"none", "assigned", "started", NULL};
 static const char *const migration_stages[] = {"none", "reserved", "incoming", "switching",
                                                "done", "aborted",  NULL};
 static const char *const desired_states[] = {"stopped", "running", NULL};
+static const char *const restore_modes[] = {"start", "continue", "stop", NULL};
+static const char *const guest_ends[] = {"unknown", "shutdown", "power-cut", "unasked", NULL};
 static const char *const policies[] = {"always", "on-failure", "never", NULL};
 static const char *const operation_states[] = {"running", "done", "failed", "cancelled", NULL};
 static const char *const image_copy_states[] = {"preparing", "receiving", "complete", NULL};
@@ -258,10 +260,22 @@ static const struct field machine_fields[] = {
     FIELD("cancel", machine_record, cancel_migration, FIELD_TEXT, true),
     FIELD("restore", machine_record, restore, FIELD_TEXT, true),
     FIELD("restore_force", machine_record, restore_force, FIELD_BOOL, true),
+    {"restore_mode", FIELD_NAME, offsetof(struct machine_record, restore_mode),
+     sizeof(enum restore_mode), .optional = true, .names = restore_modes},
     FIELD("next_cpus", machine_record, next_cpus, FIELD_SMALL, true),
     FIELD("next_memory", machine_record, next_memory, FIELD_NUMBER, true),
     FIELD("ticket", machine_record, ticket, FIELD_TEXT, true),
     FIELD("removed_snapshots", machine_record, removed_snapshots, FIELD_TEXT, true),
+    {0},
+};
+
+static const struct field end_fields[] = {
+    FIELD("requested", end_request, is_requested, FIELD_BOOL, false),
+    FIELD("snapshot", end_request, snapshot, FIELD_TEXT, false),
+    FIELD("host", end_request, host, FIELD_TEXT, false),
+    FIELD("has_grace", end_request, has_grace, FIELD_BOOL, false),
+    FIELD("has_default_grace", end_request, has_default_grace, FIELD_BOOL, false),
+    FIELD("grace_ns", end_request, grace_ns, FIELD_NUMBER, false),
     {0},
 };
 
@@ -295,6 +309,8 @@ static const struct field owner_fields[] = {
     FIELD("new_disks", owner_record, new_disks, FIELD_SMALL, true),
     FIELD("home", owner_record, home, FIELD_TEXT, true),
     FIELD("stopped_with_cluster", owner_record, stopped_with_cluster, FIELD_BOOL, true),
+    {"last_end", FIELD_NAME, offsetof(struct owner_record, last_end), sizeof(enum guest_end),
+     .optional = true, .names = guest_ends},
     FIELD("offline", owner_record, offline, FIELD_BOOL, true),
     FIELD("holder", owner_record, holder.host, FIELD_TEXT, true),
     FIELD("holder_identity", owner_record, holder.identity, FIELD_TEXT, true),
@@ -344,6 +360,7 @@ static const struct field state_fields[] = {
     FIELD("restarts", state_record, restarts, FIELD_SMALL, true),
     FIELD("blocked", state_record, is_blocked, FIELD_BOOL, true),
     FIELD("given_up", state_record, given_up_version, FIELD_NUMBER, true),
+    FIELD("keeps_deleted_disk", state_record, keeps_deleted_disk, FIELD_BOOL, true),
     {0},
 };
 
@@ -368,6 +385,8 @@ static const struct field operation_fields[] = {
     FIELD("before", operation_record, before, FIELD_TEXT, true),
     FIELD("desired_version", operation_record, desired_version, FIELD_NUMBER, true),
     FIELD("machines", operation_record, machines, FIELD_SMALL, true),
+    FIELD("had_guest", operation_record, had_guest, FIELD_BOOL, true),
+    FIELD("power_cut", operation_record, has_cut_power, FIELD_BOOL, true),
     {"state", FIELD_NAME, offsetof(struct operation_record, state), sizeof(enum operation_state),
      .optional = true, .names = operation_states},
     FIELD("begun_ms", operation_record, begun_ms, FIELD_NUMBER, true),
@@ -761,6 +780,8 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
     if (kind == RECORD_OWNER && value->owner.migration.stage != MIGRATION_NONE)
         r = json_object_set_new(object, "migration",
                                 encode_fields(migration_fields, &value->owner.migration));
+    if (kind == RECORD_MACHINE && (value->machine.end.is_requested || value->machine.end.has_grace))
+        r = json_object_set_new(object, "end", encode_fields(end_fields, &value->machine.end));
     const struct disk_record *disks = disks_of(kind, (union record_value *)(uintptr_t)value);
     if (!r && disks && !disk_record_is_empty(disks))
         r = json_object_set_new(object, "disks", disk_record_to_json(disks));
@@ -784,6 +805,9 @@ static int decode_rest(enum record_kind kind, const json_t *object, union record
     const json_t *part = json_object_get(object, "migration");
     if (!r && kind == RECORD_OWNER && part)
         r = decode_fields(migration_fields, part, &value->owner.migration, err);
+    part = json_object_get(object, "end");
+    if (!r && kind == RECORD_MACHINE && part)
+        r = decode_fields(end_fields, part, &value->machine.end, err);
     if (disks_of(kind, value))
         disk_record_from_json(disks_of(kind, value), json_object_get(object, "disks"));
     part = json_object_get(object, "usage");
@@ -831,7 +855,7 @@ int record_copy(enum record_kind kind, const union record_value *from, union rec
 static int newest_format(enum record_kind kind)
 {
     return kind == RECORD_SETTINGS    ? FORMAT_FAILSAFE
-           : kind == RECORD_MACHINE   ? FORMAT_NETWORKS
+           : kind == RECORD_MACHINE   ? FORMAT_RESTARTS
            : kind == RECORD_TOMBSTONE ? FORMAT_TENANT
            : kind == RECORD_OWNER     ? FORMAT_UNBOUNDED
                                       : FORMAT_VERSION;
@@ -839,6 +863,8 @@ static int newest_format(enum record_kind kind)
 
 static int format_of(enum record_kind kind, const union record_value *value)
 {
+    if (kind == RECORD_MACHINE && (value->machine.end.is_requested || value->machine.restore_mode))
+        return FORMAT_RESTARTS;
     if (kind == RECORD_MACHINE && value->machine.addresses)
         return FORMAT_NETWORKS;
     if ((kind == RECORD_MACHINE && value->machine.tenant[0]) ||

@@ -1,6 +1,7 @@
 #include "cluster/records/records.h"
 #include "vmm/config/cluster_description.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -93,9 +94,31 @@ void machine_record_advance(struct machine_record *machine)
     machine->next_memory = 0;
 }
 
+void machine_record_set_desired(struct machine_record *machine, enum desired_state desired)
+{
+    machine->desired = desired;
+    machine->desired_version++;
+    machine->end = (struct end_request){0};
+    machine->restore[0] = 0;
+    machine->restore_mode = RESTORE_AND_START;
+}
+
+void machine_record_begin_restore(struct machine_record *machine, const char *snapshot,
+                                  uint64_t epoch)
+{
+    snprintf(machine->restore, sizeof(machine->restore), "%s@%" PRIu64, snapshot, epoch);
+}
+
+bool machine_record_needs_snapshot(const struct machine_record *machine, const char *snapshot)
+{
+    const size_t length = strlen(snapshot);
+    return strcmp(machine->end.snapshot, snapshot) == 0 ||
+           (strncmp(machine->restore, snapshot, length) == 0 && machine->restore[length] == '@');
+}
+
 bool machine_record_keeps_description(const struct machine_record *machine, bool has_run)
 {
-    return machine->restore[0] && !has_run;
+    return machine->restore_mode == RESTORE_AND_CONTINUE || (machine->restore[0] && !has_run);
 }
 
 // Whether the machine has already run with the disk `next`. A read-only disk has no epoch file, so
@@ -112,7 +135,7 @@ static bool has_run_with(const struct machine_config *now, uint32_t new_disks,
 
 uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t new_disks)
 {
-    if (!machine->next)
+    if (!machine->next || machine->restore_mode == RESTORE_AND_CONTINUE)
         return new_disks;
     auto_description struct cluster_description now = {0}, next = {0};
     uint32_t found = 0;

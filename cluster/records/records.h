@@ -272,6 +272,25 @@ struct migration_options {
     bool no_snapshots;
 };
 
+// How the machine's present guest is to end. A stop only sets the grace period. A restart or a
+// restore also sets `is_requested`, while the desired state stays "running". Only the agent that
+// has seen the guest's process end clears such a request, so it survives migrations and failovers.
+struct end_request {
+    bool is_requested;
+    char snapshot[NAME_LIMIT + 1]; // becomes the record's `restore` when the guest has ended; or ""
+    char host[NAME_LIMIT + 1];     // where the next start was tried; "": the manager chooses a host
+    bool has_grace;                // false: the guest gets the stop timeout of its host
+    bool has_default_grace;        // another request has asked for that stop timeout
+    uint64_t grace_ns;             // from the power button to the power cut; 0 kills at once
+};
+
+// What happens after a snapshot has replaced a machine's disks.
+enum restore_mode {
+    RESTORE_AND_START,    // the machine starts, with its pending changes
+    RESTORE_AND_CONTINUE, // the saved memory needs the present description, so the changes wait
+    RESTORE_AND_STOP,
+};
+
 struct machine_record {
     uint64_t mod;
     char name[NAME_LIMIT + 1];   // unique within the tenant
@@ -302,6 +321,8 @@ struct machine_record {
     // (cluster/worker/cluster_snapshots.h).
     char restore[RECORD_FILES_SIZE];
     bool restore_force; // restore even if a disk has changed since the snapshot
+    enum restore_mode restore_mode;
+    struct end_request end;
     uint32_t next_cpus;
     uint64_t next_memory;
     // The secret shared with the cluster that the machine came from (cross_cluster.h), or "".
@@ -378,6 +399,9 @@ struct disk_holder {
     char identity[UUID_TEXT_SIZE]; // the host's identity when the machine last ran there
 };
 
+// How a machine's last guest has ended. Version 0.3.0 doesn't record that.
+enum guest_end { GUEST_END_UNKNOWN, GUEST_SHUT_DOWN, GUEST_POWER_CUT, GUEST_ENDED_UNASKED };
+
 struct owner_record {
     uint64_t mod;
     enum owner_stage stage;
@@ -397,6 +421,7 @@ struct owner_record {
     uint32_t new_disks;
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
     bool stopped_with_cluster; // `ferry cluster stop` has taken it from that host
+    enum guest_end last_end;
     // The machine is stopped. It has this owner only for an offline migration: its processes are
     // paused from their start, and end with the migration.
     bool offline;
@@ -433,6 +458,7 @@ struct state_record {
     bool is_blocked; // the process waits for what `reason` names, such as a lock or disk space
     // The desired_version with which the agent has stopped the machine after a failure, or 0.
     uint64_t given_up_version;
+    bool keeps_deleted_disk; // the guest has ended, but its process has the only copy of a disk
 };
 
 struct tenant_record {
@@ -619,6 +645,8 @@ struct operation_record {
     char before[UUID_TEXT_SIZE]; // ID of the last migration before the request, or ""
     uint64_t desired_version;    // the machine's desired_version after the change
     uint32_t machines;           // machines on the host when its drain began
+    bool had_guest;              // a guest ran when the operation began
+    bool has_cut_power;          // once it has ended: that guest was killed, and didn't shut down
     enum operation_state state;
     uint64_t begun_ms, ended_ms;   // CLOCK_REALTIME
     char reason[RECORD_TEXT_SIZE]; // why it has failed or was cancelled
@@ -707,11 +735,12 @@ enum {
     FORMAT_TENANT = 3,
     FORMAT_FAILSAFE = 4,
     FORMAT_COPIES = 5,
-    FORMAT_IMAGES = 6,   // capability only: the host runs image jobs
-    FORMAT_LIFTS = 7,    // capability only: the host can restore a lifted deadline
-    FORMAT_NETWORKS = 8, // machines with addresses, which an older host would forget
-    FORMAT_BACKUPS = 9,  // capability only: the host makes and restores backups and clones
-    FORMAT_PENDING = 10, // capability only: a clone's pending changes wait for its second start
+    FORMAT_IMAGES = 6,    // capability only: the host runs image jobs
+    FORMAT_LIFTS = 7,     // capability only: the host can restore a lifted deadline
+    FORMAT_NETWORKS = 8,  // machines with addresses, which an older host would forget
+    FORMAT_BACKUPS = 9,   // capability only: the host makes and restores backups and clones
+    FORMAT_PENDING = 10,  // capability only: a clone's pending changes wait for its second start
+    FORMAT_RESTARTS = 10, // machines with an end request, which an older host would forget
     FORMAT_NEWEST = FORMAT_PENDING
 };
 
@@ -749,8 +778,20 @@ int record_copy(enum record_kind kind, const union record_value *from, union rec
 // Applies the changes that are pending for the next start. Only for copies that borrow their
 // strings, such as those in a change.
 void machine_record_advance(struct machine_record *machine);
-// Whether the next process of a new clone continues from memory, which needs the description as it
-// is. Pending changes then wait for the start after that. `has_run` is that of its owner record.
+// Sets the desired state, and withdraws what was requested for the earlier one.
+void machine_record_set_desired(struct machine_record *machine, enum desired_state desired);
+// Lets the next start restore the snapshot. `epoch` is the last one in which a guest may have run.
+void machine_record_begin_restore(struct machine_record *machine, const char *snapshot,
+                                  uint64_t epoch);
+// Whether a restore that hasn't finished needs the snapshot.
+bool machine_record_needs_snapshot(const struct machine_record *machine, const char *snapshot);
+// Whether the machine's guest has to end, for a stop, a restart or a restore.
+static inline bool machine_record_ends_guest(const struct machine_record *machine)
+{
+    return machine->desired == DESIRED_STOPPED || machine->end.is_requested;
+}
+// Whether the next process continues from saved memory that needs the description as it is. Pending
+// changes then wait for the start after that. `has_run` is that of the owner record.
 bool machine_record_keeps_description(const struct machine_record *machine, bool has_run);
 // Returns owner_record.new_disks for the next start: one bit for each disk that the machine hasn't
 // run with. `new_disks` is that of the present description.

@@ -179,8 +179,13 @@ static struct verdict verdict_of_process(const struct record_view *view,
                             entry->state.reason);
     if (entry->machine.desired == DESIRED_STOPPED && owner->stage == OWNER_NONE)
         return (struct verdict){0};
+    if (!is_over && entry->state.keeps_deleted_disk)
+        return verdict_make(VERDICT_STUCK, "%s", entry->state.reason);
     if (entry->machine.desired == DESIRED_STOPPED)
         return verdict_make(VERDICT_IN_PROGRESS, "it is stopping");
+    if (!is_over && owner->stage != OWNER_NONE && entry->machine.end.is_requested)
+        return verdict_make(VERDICT_IN_PROGRESS, "it is being %s",
+                            entry->machine.end.snapshot[0] ? "restored" : "restarted");
     return owner->stage == OWNER_NONE || is_over ? verdict_of_unplaced(view, entry)
                                                  : verdict_of_placed(entry, state);
 }

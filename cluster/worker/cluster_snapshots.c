@@ -399,12 +399,90 @@ static int restore_check_disks(const struct snapshot_op *op, const struct snapsh
     return r;
 }
 
-// After a restore, the machine starts with its description for the next start.
+bool snapshot_op_memory_fits(const struct machine_config *then, const struct machine_config *now)
+{
+    bool fits = then->cpus == now->cpus && then->memory == now->memory &&
+                then->disk_count == now->disk_count && then->net_count == now->net_count &&
+                then->screen == now->screen;
+    for (unsigned i = 0; fits && i < now->disk_count; i++)
+        fits = then->disks[i].number == now->disks[i].number &&
+               then->disks[i].read_only == now->disks[i].read_only &&
+               strcmp(basename(then->disks[i].path), basename(now->disks[i].path)) == 0;
+    for (unsigned i = 0; fits && i < now->net_count; i++)
+        fits = then->nets[i].number == now->nets[i].number;
+    return fits;
+}
+
+// Whether the disks are as the saved memory knows them. A restore leaves read-only disks alone, and
+// they may have changed. A migration's copy only has another time, so its contents decide. The
+// start reports files that can't be opened.
+static bool restore_disks_fit(struct snapshot_file *state, const json_t *record,
+                              const struct machine_config *config)
+{
+    bool fits = snapshot_config(state)->disk_count == config->disk_count;
+    for (unsigned i = 0; fits && i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        auto_close int fd = path_open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+        fits = fd < 0 || snapshot_check_disk(state, i, fd, &(struct error){0}) == 0 ||
+               (disk->read_only && snapshot_seal_fits_read_only_disk(record, disk->number, fd));
+    }
+    return fits;
+}
+
+// `then` is the description in the snapshot's record. It gets the cards of the saved memory,
+// because the record of a snapshot that has come with an offline migration has none. Without
+// `record`, the disks aren't compared, because they aren't restored yet.
+static bool restore_memory_fits(const char *state_path, const json_t *record,
+                                struct machine_config *then, const struct machine_config *config)
+{
+    struct snapshot_file *state;
+    struct error ignored = {0};
+    if (snapshot_open(&state, state_path, &ignored) != 0)
+        return snapshot_op_memory_fits(then, config);
+    if (!then->net_count)
+        machine_config_take(then, snapshot_config(state), CONFIG_NETS, &ignored);
+    const bool fits = snapshot_op_memory_fits(then, config) &&
+                      (!record || restore_disks_fit(state, record, config));
+    snapshot_close(state);
+    return fits;
+}
+
+// Finds the snapshot's saved memory, if a machine with the description `config` can continue from
+// it.
+static bool snapshot_op_find_memory(const struct snapshot_op *op,
+                                    const struct machine_config *config, char state[PATH_MAX])
+{
+    auto_config struct machine_config then = {0};
+    struct error ignored = {0};
+    if (machine_config_init(&then) != 0)
+        return false;
+    json_auto_t *record = snapshot_read(&op->location.home, op->name, &then, &ignored);
+    return json_is_true(json_object_get(record, "memory")) &&
+           snapshot_file_path(&op->location.home, op->name, "state", state, &ignored) == 0 &&
+           restore_memory_fits(state, NULL, &then, config);
+}
+
+// The copies of the snapshot's disks don't exist yet, and the saved state has all devices. So a
+// second trial loads the memory beside the machine's present disks, which it only reads.
+static int snapshot_op_try_restore(const struct snapshot_op *op, const struct machine_config *next,
+                                   unsigned restored, struct error *err)
+{
+    json_auto_t *tried = NULL, *loaded = NULL;
+    char state[PATH_MAX];
+    const int r = cluster_trial_run(op->request, restored, NULL, &tried, err);
+    if (r || !snapshot_op_find_memory(op, next, state))
+        return r;
+    for (unsigned i = 0; i < next->disk_count; i++)
+        if (access(next->disks[i].path, F_OK) == 0)
+            restored &= ~(1u << i);
+    return cluster_trial_run(op->request, restored, state, &loaded, err);
+}
+
+// The request's "next" is the description with which the machine starts after the restore.
 static int snapshot_op_check_restore(const struct snapshot_op *op, struct error *err)
 {
     auto_config struct machine_config next = {0};
     struct snapshot_home home = op->location.home;
-    json_auto_t *tried = NULL;
     unsigned restored = 0;
     home.config = &next;
     int r = snapshot_op_check_disks(op, err);
@@ -412,7 +490,7 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
         r = snapshot_op_read_description(json_object_get(op->request, "next"), &next, err);
     if (!r)
         r = restore_check_disks(op, &home, &restored, err);
-    if (!r && cluster_trial_run(op->request, restored, &tried, err) != 0)
+    if (!r && snapshot_op_try_restore(op, &next, restored, err) != 0)
         r = error_prefix(err, "the machine couldn't start");
     // Volumes that aren't files may only be made at the start.
     for (unsigned i = next.disk_count; !r && i-- > 0;)
@@ -420,6 +498,21 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
             !machine_config_find_path(&op->config, next.disks[i].path))
             machine_config_remove_disk(&next, i);
     return r ? r : snapshot_restore_check(&home, op->name, err);
+}
+
+// Pending changes wait if the guest can continue from the snapshot without them. Returns whether
+// they do, and then takes them out of the request.
+static bool snapshot_op_defer_changes(const struct snapshot_op *op, json_t *request)
+{
+    char state[PATH_MAX];
+    if (!json_is_true(json_object_get(request, "keep_description")) ||
+        json_equal(json_object_get(request, "next"), json_object_get(request, "description")) ||
+        !snapshot_op_find_memory(op, &op->config, state))
+        return false;
+    json_object_set(request, "next", json_object_get(request, "description"));
+    json_object_set(request, "next_new_disks", json_object_get(request, "new_disks"));
+    json_object_del(request, "volumes");
+    return true;
 }
 
 static int snapshot_op_verify(struct snapshot_op *op, struct error *err)
@@ -516,7 +609,8 @@ static int snapshot_op_run_removal(struct snapshot_op *op, json_t **result, stru
     return r;
 }
 
-static int snapshot_op_carry_out(struct snapshot_op *op, json_t **result, struct error *err)
+static int snapshot_op_carry_out(struct snapshot_op *op, json_t *request, json_t **result,
+                                 struct error *err)
 {
     const char *action = json_field_text(op->request, "action");
     const char *machine = json_field_text(op->request, "machine");
@@ -531,7 +625,11 @@ static int snapshot_op_carry_out(struct snapshot_op *op, json_t **result, struct
         return snapshot_op_run(op, "making", snapshot_op_create, result, err);
     if (strcmp(action, "remove") == 0)
         return snapshot_op_run_removal(op, result, err);
+    const bool keeps_description =
+        snapshot_name_is_valid(op->name) && snapshot_op_defer_changes(op, request);
     r = snapshot_op_run(op, "verifying", snapshot_op_verify, result, err);
+    if (!r && keeps_description)
+        json_object_set_new(*result, "keeps_description", json_true());
     if (!r)
         json_object_set_new(*result, "checksums", json_boolean(snapshot_op_has_checksums(op)));
     return r;
@@ -542,7 +640,7 @@ int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
     struct snapshot_op op;
     int r = snapshot_op_open(&op, request, err);
     if (!r)
-        r = snapshot_op_carry_out(&op, result, err);
+        r = snapshot_op_carry_out(&op, request, result, err);
     snapshot_op_close(&op);
     return r;
 }
@@ -606,11 +704,6 @@ void cluster_snapshots_receive(int socket, const struct machine_config *config, 
 
 // ---- restoring ----
 
-void cluster_restore_format(const char *snapshot, uint64_t epoch, char *out, size_t size)
-{
-    snprintf(out, size, "%s@%" PRIu64, snapshot, epoch);
-}
-
 static bool restore_parse(const char *request, char name[NAME_LIMIT + 1], uint64_t *epoch)
 {
     size_t length = strcspn(request, "@");
@@ -673,53 +766,6 @@ int cluster_restore_disks(const struct machine_config *config, const char *reque
     printf("copies the disks of the snapshot '%s'\n", name);
     fflush(stdout);
     return job_end(job, restore_replace(&location, job, name, epoch, runtime_dir, err), err);
-}
-
-bool snapshot_op_memory_fits(const struct machine_config *then, const struct machine_config *now)
-{
-    bool fits = then->cpus == now->cpus && then->memory == now->memory &&
-                then->disk_count == now->disk_count && then->net_count == now->net_count &&
-                then->screen == now->screen;
-    for (unsigned i = 0; fits && i < now->disk_count; i++)
-        fits = then->disks[i].number == now->disks[i].number &&
-               then->disks[i].read_only == now->disks[i].read_only &&
-               strcmp(basename(then->disks[i].path), basename(now->disks[i].path)) == 0;
-    for (unsigned i = 0; fits && i < now->net_count; i++)
-        fits = then->nets[i].number == now->nets[i].number;
-    return fits;
-}
-
-// Whether the disks are as the saved memory knows them. A restore leaves read-only disks alone, and
-// they may have changed. A migration's copy only has another time, so its contents decide. The
-// start reports files that can't be opened.
-static bool restore_disks_fit(struct snapshot_file *state, const json_t *record,
-                              const struct machine_config *config)
-{
-    bool fits = snapshot_config(state)->disk_count == config->disk_count;
-    for (unsigned i = 0; fits && i < config->disk_count; i++) {
-        const struct disk_config *disk = &config->disks[i];
-        auto_close int fd = path_open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
-        fits = fd < 0 || snapshot_check_disk(state, i, fd, &(struct error){0}) == 0 ||
-               (disk->read_only && snapshot_seal_fits_read_only_disk(record, disk->number, fd));
-    }
-    return fits;
-}
-
-// `then` is the description in the snapshot's record. It gets the cards of the saved memory,
-// because the record of a snapshot that has come with an offline migration has none.
-static bool restore_memory_fits(const char *state_path, const json_t *record,
-                                struct machine_config *then, const struct machine_config *config)
-{
-    struct snapshot_file *state;
-    struct error ignored = {0};
-    if (snapshot_open(&state, state_path, &ignored) != 0)
-        return snapshot_op_memory_fits(then, config);
-    if (!then->net_count)
-        machine_config_take(then, snapshot_config(state), CONFIG_NETS, &ignored);
-    const bool fits =
-        snapshot_op_memory_fits(then, config) && restore_disks_fit(state, record, config);
-    snapshot_close(state);
-    return fits;
 }
 
 int cluster_restore_before_start(const struct machine_config *config, const char *request,

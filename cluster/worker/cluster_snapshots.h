@@ -60,7 +60,6 @@ void cluster_snapshots_receive(int socket, const struct machine_config *config, 
 // request. So a host that comes late, or repeats the restore, can't overwrite what the guest has
 // written.
 
-void cluster_restore_format(const char *snapshot, uint64_t epoch, char *out, size_t size);
 // Whether `request` has the form NAME@EPOCH, rather than being the path of a file.
 bool cluster_restore_is_named(const char *request);
 // Replaces the disks of a stopped machine. Returns 0 or -errno with a message.

@@ -46,8 +46,8 @@ static void cluster_trial_mark_prepared(const json_t *request, struct machine_tr
     }
 }
 
-int cluster_trial_run(const json_t *request, unsigned restored_disks, json_t **result,
-                      struct error *err)
+int cluster_trial_run(const json_t *request, unsigned restored_disks, const char *memory_file,
+                      json_t **result, struct error *err)
 {
     auto_config struct machine_config next = {0}, predecessor = {0};
     struct machine_trial trial = {
@@ -55,6 +55,7 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, json_t **r
         .config = &next,
         .predecessor_is_elsewhere = !cluster_trial_flag(request, "runs_here"),
         .is_managed = true,
+        .memory_file = memory_file,
         .new_disks = (unsigned)json_field_number(request, "next_new_disks")};
     int r = machine_config_read(&next, json_object_get(request, "next"), ORIGIN_HOST, err);
     if (!r && cluster_trial_flag(request, "runs")) {

@@ -21,5 +21,6 @@
 // `restored_disks` has one bit for each disk of `next` that a snapshot may replace before the
 // start. Sets *result to a new object, whose "untried" is as in struct machine_trial. Returns 0 or
 // -errno with a message.
-int cluster_trial_run(const json_t *request, unsigned restored_disks, json_t **result,
-                      struct error *err);
+// `memory_file` is the snapshot from which the guest continues, or NULL if it boots.
+int cluster_trial_run(const json_t *request, unsigned restored_disks, const char *memory_file,
+                      json_t **result, struct error *err);

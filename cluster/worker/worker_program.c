@@ -156,7 +156,7 @@ static int worker_print_space(json_t *facts, struct error *err)
 static int worker_try_start(json_t *request, json_t **result, struct error *err)
 {
     const bool is_restore = json_is_true(json_object_get(request, "restore"));
-    return cluster_trial_run(request, is_restore ? UINT32_MAX : 0, result, err);
+    return cluster_trial_run(request, is_restore ? UINT32_MAX : 0, NULL, result, err);
 }
 
 // Prints the result, or why there is none.

@@ -42,7 +42,7 @@ static const struct option_spec options[] = {
                 "don't use the memory: the clones boot from their disks", .excludes = "preload"),
     FLAG_OPTION("no-start", struct clone_options, no_start,
                 "leave the clones stopped, for `ferry set` and `ferry start`",
-                .implies = "disks-only", .excludes = "preload", .scope = OPTION_HERE),
+                .implies = "disks-only", .excludes = "preload"),
     FLAG_OPTION("preload", struct clone_options, preload,
                 "give each clone its own copy of the memory, and of disks with cache=none, before "
                 "it runs; for measurements"),
@@ -309,10 +309,11 @@ static int clone_in_cluster(const struct clone_options *o, const char *machine,
                             const char *snapshot, struct error *err)
 {
     return vm_clone(&o->common,
-                    json_pack("{s:s, s:s*, s:s*, s:o*, s:b, s:b, s:b}", "name", machine, "snapshot",
-                              snapshot, "new_name", o->name, "count",
+                    json_pack("{s:s, s:s*, s:s*, s:o*, s:b, s:b, s:b, s:o*}", "name", machine,
+                              "snapshot", snapshot, "new_name", o->name, "count",
                               o->count ? json_integer((json_int_t)o->count) : NULL, "disks_only",
-                              o->disks_only, "preload", o->preload, "use_room", o->use_room),
+                              o->disks_only, "preload", o->preload, "use_room", o->use_room,
+                              "start", o->no_start ? json_false() : NULL),
                     err);
 }
 

@@ -8,7 +8,7 @@
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/kill.h"
-#include "programs/ferry/text/forwarding_text.h"
+#include "programs/ferry/stop.h"
 #include "programs/ferry/text/output.h"
 
 int kill_and_report_loss(const struct runtime_dir *dir, const char *name, struct error *err)
@@ -32,40 +32,44 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
     // The machine has ended, but would be started again.
     if (saved_machine_stop_restarts(common->runtime_dir, name) && r == -ESRCH)
         r = 0;
-    if (r)
-        return r;
-    forwarding_text_dismiss(dir->path, name);
-    output_ended(name, "killed", common->format);
-    return 0;
+    return stop_report(dir, common, name, r, "killed");
 }
 
-// The cluster would start the machine again, so set the desired state to stopped first.
-int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err)
+// Version 0.3.0 has no timeouts in its records, so the client kills the process of the stopped
+// machine. If that fails, the machine's host still kills it after its stop timeout.
+static int kill_among_old_hosts(const struct vm_options *o, const char *name, struct error *err)
 {
-    const struct vm_options o = {.common = *common};
+    const struct vm_request stop = {.method = "vm.stop"};
     struct error ignored = {0};
     struct machine_link link;
-    int r = vm_change(&o, name, "vm.stop", "stopped", err);
-    // If this fails, the machine's host still shuts it down, and kills it after a timeout.
-    if (!r && machine_link_open(&link, common, name, &ignored) == 0) {
+    int r = vm_operate(&(struct vm_options){.common = o->common, .no_wait = true}, name, &stop,
+                       NULL, err);
+    if (!r && machine_link_open(&link, &o->common, name, &ignored) == 0) {
         machine_link_call(&link, "kill", NULL, NULL, &ignored);
         machine_link_close(&link);
     }
-    return r ? r : vm_await_state(&o, name, "stopped", false, err);
+    return r ? r : vm_operate(o, name, &stop, NULL, err);
 }
 
 static int kill_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    const struct common_options *common = opaque;
-    json_auto_t *deleted = vm_list_deleted_disks(common, name);
-    int r = kill_cluster_machine(common, name, err);
+    const struct vm_options *o = opaque;
+    const char *how;
+    json_auto_t *deleted = vm_list_deleted_disks(&o->common, name);
+    int r = stop_by_cluster(o, name, "vm.stop", &how, err);
+    if (r && vm_is_too_old(err)) {
+        r = kill_among_old_hosts(o, name, err);
+        how = "killed";
+    }
     for (size_t i = 0; i < json_array_size(deleted) && !r; i++)
         fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,
                 json_string_value(json_array_get(deleted, i)) ?: "");
     if (!r)
-        output_ended(name, "killed", common->format);
+        output_ended(name, how, o->common.format);
     return r;
 }
+
+static const struct option_spec options[] = {VM_OPTIONS_NO_WAIT, OPTIONS_COMMON, {0}};
 
 // Hints for options that users know from other tools.
 static const struct option_hint hints[] = {
@@ -81,7 +85,8 @@ const struct subcommand command_kill = {
     .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.\n"
                "The data of a disk whose file was deleted is lost: `ferry stop` saves it.",
     .examples = "ferry kill web\n",
-    .options = options_common,
+    .options = options,
+    OPTION_VALUES(struct vm_options, .timeout = 0),
     .hints = hints,
     .machines = &(const struct machine_command){.here = kill_one, .in_cluster = kill_in_cluster},
 };

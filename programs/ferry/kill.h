@@ -5,7 +5,5 @@
 #include "host/machines/machine_kill.h"
 #include "programs/ferry/access/machine_access.h"
 
-// Kills a machine of the cluster, which stays stopped.
-int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err);
 // Calls kill_machine(), and warns if the machine had the only copy of a deleted disk.
 int kill_and_report_loss(const struct runtime_dir *dir, const char *name, struct error *err);

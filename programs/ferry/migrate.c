@@ -70,7 +70,7 @@ static const struct option_spec options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
                    "time limit for the migration (no limit). In a cluster, only limits how long "
                    "the command waits (60s, or while a running machine is copied)",
-                   .implies = "wait"),
+                   .excludes = "no-wait"),
     CHOICE_OPTION("on-timeout", "cancel|force", on_timeout_names, struct migrate_options,
                   on_timeout,
                   "after --timeout: cancel, or switch over with a pause of any length (cancel)",
@@ -120,7 +120,7 @@ static const struct option_spec options[] = {
     FLAG_OPTION("no-snapshots", struct migrate_options, no_snapshots,
                 "leave the machine's snapshots on its present host"),
     FLAG_OPTION("detach", struct migrate_options, detach,
-                "return at once; --status shows the progress", .excludes = "wait",
+                "return at once; --status shows the progress", .excludes = "timeout",
                 .scope = OPTION_HERE),
     FLAG_OPTION("cancel", struct vm_options, cancel,
                 "cancel the running migration, unless the machine has switched already"),
@@ -132,7 +132,7 @@ static const struct option_spec options[] = {
                 "print the progress, or the result of the last migration"),
     TEXT_OPTION("to", "HOST", struct vm_options, host,
                 "another way to write HOST, or CLUSTER:", .scope = OPTION_IN_CLUSTER),
-    VM_OPTION_WAIT,
+    VM_OPTIONS_NO_WAIT,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
@@ -632,7 +632,8 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
 #define ANY_FORM "format runtime-dir cluster certificates "
 #define ANY_TARGET                                                                                 \
     ANY_FORM                                                                                       \
-    "downtime bandwidth streams timeout on-timeout disks throttle no-snapshots detach wait "
+    "downtime bandwidth streams timeout on-timeout disks throttle no-snapshots detach wait "       \
+    "no-wait "
 
 static int migrate_check_options(const struct subcommand *command, const struct migrate_options *o)
 {
@@ -679,10 +680,8 @@ static int migrate_with_options(const struct subcommand *command, struct migrate
 
 static int migrate(const struct subcommand *command, int argc, char **argv)
 {
-    struct migrate_options o = {.vm.wait = !command->cluster_only,
-                                .downtime_ns = MIGRATION_DEFAULT,
-                                .throttle = MIGRATION_DEFAULT,
-                                .streams = 1};
+    struct migrate_options o = {
+        .downtime_ns = MIGRATION_DEFAULT, .throttle = MIGRATION_DEFAULT, .streams = 1};
     char **arguments;
     if (grants_init(&o.changes) != 0)
         return STATUS_FAILED;

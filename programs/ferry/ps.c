@@ -94,6 +94,8 @@ static json_t *describe_dead(const struct runtime_dir *dir, const char *name)
     json_t *target = json_object_get(json_object_get(status, "migration"), "target");
     if (target && strcmp(output_text(reason), "migrated") == 0)
         json_object_set(summary, "target", target);
+    if (json_field_text(status, "cluster_name")[0])
+        json_object_set(summary, "cluster_name", json_object_get(status, "cluster_name"));
     json_t *code = json_object_get(status, "exit_status");
     if (code)
         json_object_set(summary, "exit_status", code);

@@ -85,6 +85,15 @@ static int restart_fail_after_stop(const struct runtime_dir *dir, const char *ru
     return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
 }
 
+static void restart_warn_of_kill(const char *name, const char *how)
+{
+    if (strcmp(how, "killed") == 0)
+        fprintf(stderr,
+                "warning: '%s' was killed, because its guest didn't shut down in time (see "
+                "--timeout)\n",
+                name);
+}
+
 static int restart_here(const struct runtime_dir *dir, const char *name, void *opaque,
                         struct error *err)
 {
@@ -104,11 +113,7 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     }
     if (r)
         return restart_fail_after_stop(dir, runtime_dir, name, err);
-    if (strcmp(how, "killed") == 0)
-        fprintf(stderr,
-                "warning: '%s' was killed, because its guest didn't shut down in time (see "
-                "--timeout)\n",
-                name);
+    restart_warn_of_kill(name, how);
     // Former hosts can't go on forwarding to a card whose ports or rules have changed.
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
     r = start_machine(&o->common, name, o->no_command, err);
@@ -116,58 +121,29 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     return r && is_alive ? restart_fail_after_stop(dir, runtime_dir, name, err) : r;
 }
 
-static int restart_start_in_cluster(struct vm_options start, const char *name, struct error *err)
-{
-    int r = vm_change(&start, name, "vm.start", "running", err);
-    // Only a cluster that keeps room gets the restart, because older hosts would refuse that.
-    start.is_restart = r && error_is(err, "no-room");
-    return start.is_restart ? vm_change(&start, name, "vm.start", "running", err) : r;
-}
-
-// Otherwise the stop would take effect later, and nothing would start the machine.
-static void restart_withdraw_stop(const struct vm_options *o, const char *name)
-{
-    const struct vm_options start = {.common = o->common};
-    struct error why = {0};
-    if (restart_start_in_cluster(start, name, &why))
-        fprintf(stderr, "warning: '%s' may stay stopped until you run `ferry start %s`: %s\n", name,
-                name, why.message);
-    else
-        fprintf(stderr,
-                "warning: the stop is withdrawn: '%s' runs on, or starts again if it ends\n", name);
-}
-
 static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct vm_options *o = opaque;
-    struct vm_options stop = *o;
-    stop.wait = true;
+    const char *how;
     int r = vm_refuse_deleted_disks(&o->common, name, err);
     if (!r)
-        r = vm_check_restart(&o->common, name, false, err);
+        r = stop_by_cluster(o, name, "vm.restart", &how, err);
+    if (r && error_is(err, "unknown-method"))
+        return error_set(err, ENOTSUP,
+                         "the ferryd that has answered is older than this command: run the command "
+                         "on an upgraded host, or use `ferry stop %s` and `ferry start %s`",
+                         name, name);
     if (r)
         return r;
-    r = vm_change(&stop, name, "vm.stop", "stopped", err);
-    if (r == -ETIMEDOUT)
-        restart_withdraw_stop(o, name);
-    if (!r)
-        r = restart_start_in_cluster(*o, name, err);
-    if (!r)
-        output_name(name, "running", o->common.format);
-    return r;
+    restart_warn_of_kill(name, how);
+    output_name(name, o->no_wait ? "restarting" : "running", o->common.format);
+    return 0;
 }
 
-static int restart_run(const struct subcommand *command, void *values, struct error *err)
-{
-    struct vm_options *o = values;
-    o->wait |= !command->cluster_only;
-    return machine_access_each(command, &o->common, o->common.arguments, restart_here,
-                               restart_in_cluster, o);
-}
-
-static const struct option_spec options[] = {VM_OPTION_WAIT,
+static const struct option_spec options[] = {VM_OPTIONS_NO_WAIT,
                                              OPTION_STOP_TIMEOUT,
                                              OPTION_NO_COMMAND(struct vm_options, no_command),
+                                             OPTION_USE_ROOM(struct vm_options, use_room),
                                              OPTIONS_COMMON,
                                              {0}};
 const struct subcommand command_restart = {
@@ -175,10 +151,11 @@ const struct subcommand command_restart = {
     .arguments = "NAME...",
     .summary = "restarts machines, which applies the changes from `ferry set`",
     .details = "A trial start comes first. If it fails, the machine runs on.\n"
-               "If you interrupt the command after the shutdown, the machine stays stopped: use "
-               "`ferry start`.",
+               "A cluster finishes the restart even if you interrupt the command. A single host's "
+               "machine may stay stopped then.",
     .examples = "ferry restart web\n",
     .options = options,
     OPTION_VALUES(struct vm_options, .timeout = VM_TIMEOUT_UNSET),
-    .act = restart_run,
+    .machines =
+        &(const struct machine_command){.here = restart_here, .in_cluster = restart_in_cluster},
 };

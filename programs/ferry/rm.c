@@ -46,7 +46,7 @@ static const struct option_spec options[] = {
         "all-disks", struct vm_options, all_disks,
         "also delete the machine's detached disks and diverged copies, if ferry has made them",
         .scope = OPTION_IN_CLUSTER, .excludes = "keep-disks"),
-    VM_OPTION_WAIT,
+    VM_OPTIONS_NO_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,
     {0},
@@ -246,16 +246,21 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
 static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
                                    const json_t *machine, const struct machine_config *config)
 {
+    json_auto_t *lost =
+        output_text_of(machine, "host")[0] ? vm_list_deleted_disks(&o->vm.common, name) : NULL;
     const char *own_name = basename(json_field_text(machine, "name")); // without a tenant
     for (unsigned i = 0; i < config->disk_count; i++) {
         const char *path = config->disks[i].path;
         json_auto_t *shown = json_pack("{s:s}", "path", path);
         const bool is_deleted =
             !o->vm.keep_disks && pool_volume_key(path) && tombstone_is_named_for(path, own_name);
-        if (is_deleted || !config->disks[i].read_only)
+        if (is_deleted || (!config->disks[i].read_only && !lost))
             fprintf(stderr, "%s: %s the disk %s\n", name, is_deleted ? "deleting" : "keeping",
                     output_text_of(shown, "path"));
     }
+    for (size_t i = 0; i < json_array_size(lost); i++)
+        fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,
+                output_text(json_array_get(lost, i)));
     if (o->vm.all_disks)
         fprintf(stderr, "%s: deleting all detached disks and diverged copies that ferry has made\n",
                 name);
@@ -292,7 +297,17 @@ static int rm_in_cluster(const char *name, void *opaque, struct error *err)
         r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
     if (!r)
         r = rm_confirm_in_cluster(o, name, machine, err);
-    return r ? r : vm_change_and_print(&o->vm, name, "vm.delete", "deleted", err);
+    if (r)
+        return r;
+    const struct vm_request request = {
+        .method = "vm.delete",
+        .params = json_pack("{s:o*, s:o*}", "keep_disks", o->vm.keep_disks ? json_true() : NULL,
+                            "all_disks", o->vm.all_disks ? json_true() : NULL),
+        .wait_ns = o->vm.timeout};
+    r = vm_operate(&o->vm, name, &request, NULL, err);
+    if (!r)
+        output_name(name, o->vm.no_wait ? "deleting" : "deleted", o->vm.common.format);
+    return r;
 }
 
 struct removal {
@@ -354,8 +369,7 @@ static int rm_run(const struct subcommand *command, void *values, struct error *
 {
     struct rm_options *o = values;
     struct common_options *common = &o->vm.common;
-    o->stops = command->cluster_only || o->force;
-    o->vm.wait |= !command->cluster_only;
+    o->stops |= o->force;
     if (o->all == (*common->arguments != NULL))
         return options_usage_error(command, "give names, or --all");
     // `ferry rm --all --cluster DIR` must not remove the machines of this host.
@@ -384,13 +398,13 @@ const struct subcommand command_rm = {
 const struct subcommand vm_delete = {
     .name = "vm delete",
     .arguments = "NAME...",
-    .summary = "stops and deletes machines, and their own disks",
+    .summary = "stops and deletes machines, and their own disks, like `ferry rm --force`",
     .details = "A machine's own disks are those from --image and --disk POOL:SIZE. Its snapshots "
                "are deleted, too. The command lists both.\n"
                "Disks that you have named, detached disks and diverged copies stay (ferry disk ls "
                "--cluster).",
     .options = options,
-    OPTION_VALUES(struct rm_options),
+    OPTION_VALUES(struct rm_options, .stops = true),
     .machines = &rm_machines,
     .act = rm_run,
 };

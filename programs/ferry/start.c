@@ -1,7 +1,9 @@
 // ferry start: starts machines that have ended
 #include <stdio.h>
+#include <string.h>
 #include <unistd.h>
 
+#include "host/machines/machine_client.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
@@ -35,7 +37,7 @@ static const struct option_spec options[] = {
     OPTION_USE_ROOM(struct start_options, vm.use_room),
     OPTION_MEMORY_MARGIN(.scope = OPTION_HERE),
     OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
-    VM_OPTION_WAIT,
+    VM_OPTIONS_NO_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,
     {0},
@@ -77,10 +79,39 @@ static int start_saved(const struct start_options *o, const char *name, struct e
                : machine_spawn_saved(name, &request, err);
 }
 
+static bool start_finds_guest(const char *runtime_dir, const char *name)
+{
+    struct runtime_dir dir;
+    json_auto_t *summary = NULL;
+    if (runtime_dir_open(&dir, runtime_dir, NULL) != 0)
+        return false;
+    machine_client_call(&dir, name, "query", &summary, &(struct error){0});
+    runtime_dir_close(&dir);
+    const char *state = output_text_of(summary, "state");
+    return (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0) &&
+           !json_object_get(summary, "guest_has_ended");
+}
+
+static int start_in_cluster(const struct start_options *o, const char *name, struct error *err)
+{
+    const struct vm_request request = {.method = "vm.start",
+                                       .params =
+                                           o->force ? json_pack("{s:b}", "force", true) : NULL,
+                                       .wait_ns = o->vm.timeout};
+    const int r = vm_operate(&o->vm, name, &request, NULL, err);
+    if (!r)
+        output_name(name, o->vm.no_wait ? "starting" : "running", o->vm.common.format);
+    return r;
+}
+
 static int start_one(const struct start_options *o, const char *name,
                      const struct subcommand *command)
 {
     struct error err = {0};
+    if (!o->attach && !o->force && start_finds_guest(o->vm.common.runtime_dir, name)) {
+        output_name(name, "running", o->vm.common.format);
+        return STATUS_OK;
+    }
     const int status = start_saved(o, name, &err);
     if (err.code)
         command_fail(command, &err);
@@ -122,8 +153,6 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
     struct start_options *o = values;
     char **names = o->vm.common.arguments;
     int status = STATUS_OK;
-    o->vm.wait |= !command->cluster_only;
-    o->vm.any_disks = o->force;
     if (o->at_boot ? *names || o->attach || o->force : !*names)
         return options_usage_error(command, "give names, or only --at-boot");
     if (o->at_boot &&
@@ -141,9 +170,8 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
         *err = (struct error){0};
         int r = machine_access_find(command, &o->vm.common, *names, err);
         if (!r)
-            r = o->vm.common.in_cluster
-                    ? vm_change_and_print(&o->vm, *names, "vm.start", "running", err)
-                    : start_one(o, *names, command);
+            r = o->vm.common.in_cluster ? start_in_cluster(o, *names, err)
+                                        : start_one(o, *names, command);
         r = r < 0 ? command_fail(command, err) : r;
         status = r ? r : status;
     }

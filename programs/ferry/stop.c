@@ -31,7 +31,7 @@ static const struct option_spec options[] = {
                 "shut all machines down, except those of a cluster, and let them start again at "
                 "boot: for a service that runs at host shutdown",
                 .scope = OPTION_HERE),
-    VM_OPTION_WAIT,
+    VM_OPTIONS_NO_WAIT,
     OPTION_STOP_TIMEOUT,
     OPTIONS_COMMON,
     {0},
@@ -138,6 +138,10 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
     if (deleted)
         return stop_with_deleted_disks(dir, runtime_dir, name, timeout_ns, how, err);
     int r = machine_client_call(dir, name, "power-button", NULL, err);
+    // A paused guest has unwritten data, too. A machine that a migration holds refuses to resume.
+    if (r == -EREMOTEIO && !stop_waits_for_space(dir, name) &&
+        machine_client_call(dir, name, "resume", NULL, &(struct error){0}) == 0)
+        r = machine_client_call(dir, name, "power-button", NULL, err);
     *how = "stopped";
     // The machine has ended, but would be started again.
     if (r == -ESRCH && saved_machine_stop_restarts(runtime_dir, name))
@@ -158,25 +162,60 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
     return stop_save_and_kill(dir, runtime_dir, name, err);
 }
 
+int stop_report(const struct runtime_dir *dir, const struct common_options *common,
+                const char *name, int r, const char *how)
+{
+    const bool had_ended =
+        (r == -ESRCH || r == -ENOENT) && !runtime_dir_may_run(dir, name) &&
+        (runtime_dir_is_alive(dir, name) == 0 || saved_machine_exists(common->runtime_dir, name)) &&
+        !machine_client_has_migrated(dir, name, NULL) &&
+        saved_migration_check(common->runtime_dir, name, NULL) == 0;
+    if (r && !had_ended)
+        return r;
+    if (!had_ended)
+        forwarding_text_dismiss(dir->path, name);
+    output_ended(name, had_ended ? "stopped" : how, common->format);
+    return 0;
+}
+
 static int stop_one(const struct runtime_dir *dir, const char *name, void *opaque,
                     struct error *err)
 {
     const struct stop_options *o = opaque;
-    const char *how;
+    const char *how = "stopped";
     restart_lock_await(o->vm.common.runtime_dir, name); // its start would undo this stop
     int r = stop_machine(dir, o->vm.common.runtime_dir, name, stop_timeout(&o->vm), &how, err);
-    if (r)
-        return r;
-    forwarding_text_dismiss(dir->path, name);
-    output_ended(name, how, o->vm.common.format);
-    return 0;
+    return stop_report(dir, &o->vm.common, name, r, how);
+}
+
+int stop_by_cluster(const struct vm_options *o, const char *name, const char *method,
+                    const char **how, struct error *err)
+{
+    // While a host runs version 0.3.0, ferryd answers a restart only when the guest has ended.
+    enum { RESTART_MS = 15 * 60 * 1000, MARGIN_SECONDS = 90 };
+    struct vm_request request = {.method = method,
+                                 .call_ms = strcmp(method, "vm.restart") == 0 ? RESTART_MS : 0,
+                                 .wait_ns = stop_timeout(o) + MARGIN_SECONDS * NSEC_PER_SEC};
+    bool has_cut_power = false;
+    if (o->timeout != VM_TIMEOUT_UNSET)
+        request.params = json_pack("{s:I}", "timeout_ns", (json_int_t)o->timeout);
+    const int r = vm_operate(o, name, &request, &has_cut_power, err);
+    *how = has_cut_power ? "killed" : "stopped";
+    if (o->no_wait)
+        *how = "stopping";
+    return r;
 }
 
 static int stop_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct stop_options *o = opaque;
-    const int r = vm_refuse_deleted_disks(&o->vm.common, name, err);
-    return r ? r : vm_change_and_print(&o->vm, name, "vm.stop", "stopped", err);
+    const char *how;
+    int r = vm_refuse_deleted_disks(&o->vm.common, name, err);
+    if (!r)
+        r = stop_by_cluster(&o->vm, name, "vm.stop", &how, err);
+    if (!r)
+        output_ended(name, how, o->vm.common.format);
+    return r;
 }
 
 // ---- at shutdown ----
@@ -247,7 +286,6 @@ static int stop_at_shutdown(const struct stop_options *o, struct error *err)
 static int stop_run(const struct subcommand *command, void *values, struct error *err)
 {
     struct stop_options *o = values;
-    o->vm.wait |= !command->cluster_only || o->vm.timeout != VM_TIMEOUT_UNSET;
     if (o->at_shutdown == (*o->vm.common.arguments != NULL))
         return options_usage_error(command, "give names, or only --at-shutdown");
     if (o->at_shutdown &&

@@ -8,12 +8,18 @@
 // For a struct vm_options, whose timeout begins as VM_TIMEOUT_UNSET.
 #define OPTION_STOP_TIMEOUT                                                                        \
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,                                  \
-                   "how long the guest may take to shut down before it is killed (30s). In a "     \
-                   "cluster, how long to wait (60s)",                                              \
+                   "how long the guest may take to shut down before it is killed (30s)",           \
                    .letter = 't')
 
 // Returns how long the guest may take.
 uint64_t stop_timeout(const struct vm_options *o);
+// Sends vm.stop or vm.restart with the timeout, and waits. *how is as below.
+int stop_by_cluster(const struct vm_options *o, const char *name, const char *method,
+                    const char **how, struct error *err);
+// Ends `ferry stop` or `ferry kill` for a machine of this host, after an attempt with the result
+// `r`. A machine that had ended already is no error. Returns 0 or `r`.
+int stop_report(const struct runtime_dir *dir, const struct common_options *common,
+                const char *name, int r, const char *how);
 // Presses the power button, and kills the machine after the timeout. `runtime_dir` is the command's
 // option; may be NULL. *how becomes "stopped" or "killed". Returns 0 or -errno with a message.
 int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,

@@ -40,7 +40,8 @@ static const struct option_spec options[] = {
 // A machine (vcpu -1) or one of its vCPUs. The fields hold counters first, and after top_compare()
 // rates over the interval.
 struct row {
-    char name[NAME_LIMIT + 1], state[16], backend[16];
+    char id[NAME_LIMIT + 1]; // the name on this host, which is unique
+    char name[2 * NAME_LIMIT + 2], state[16], backend[16];
     int vcpu;
     uint64_t cpu_ns, steal_ns, exits;
     unsigned share; // fair share, in thousandths of a CPU
@@ -70,14 +71,16 @@ static void top_copy_text(char *to, size_t size, const json_t *value)
     snprintf(to, size, "%s", output_text(value));
 }
 
-static int top_add_machine(struct sample *sample, const char *name, const json_t *stats)
+static int top_add_machine(struct sample *sample, const char *name, const char *title,
+                           const json_t *stats)
 {
     struct row sum = {.vcpu = -1};
     size_t at = sample->count, i;
     const json_t *vcpu;
     if (!top_add_row(sample))
         return -ENOMEM;
-    snprintf(sum.name, sizeof(sum.name), "%s", name);
+    snprintf(sum.id, sizeof(sum.id), "%s", name);
+    snprintf(sum.name, sizeof(sum.name), "%s", title);
     top_copy_text(sum.state, sizeof(sum.state), json_object_get(stats, "state"));
     top_copy_text(sum.backend, sizeof(sum.backend),
                   json_object_get(json_object_get(stats, "cpu"), "backend"));
@@ -121,7 +124,12 @@ static int top_visit_machine(const char *name, bool alive, void *opaque)
     if (!alive || machine_client_call(visit->dir, name, "stats", &stats, &err) != 0 ||
         !machine_counters_are_valid(stats))
         return 0;
-    return top_add_machine(visit->sample, name, stats);
+    // A machine of a cluster has its UUID as its name here. People know its name in the cluster.
+    json_auto_t *summary = NULL;
+    if (uuid_parse(name, &(struct uuid){0}) == 0)
+        machine_client_call(visit->dir, name, "query", &summary, &err);
+    const char *title = output_text_of(json_object_get(summary, "lease"), "name");
+    return top_add_machine(visit->sample, name, title[0] ? title : name, stats);
 }
 
 static int take_sample(const struct runtime_dir *dir, struct sample *sample, struct error *err)
@@ -140,7 +148,7 @@ static void top_compare(struct sample *now, const struct sample *before)
         struct row *row = &now->rows[i];
         for (size_t j = 0; j < before->count; j++) {
             const struct row *old = &before->rows[j];
-            if (old->vcpu != row->vcpu || strcmp(old->name, row->name) != 0 ||
+            if (old->vcpu != row->vcpu || strcmp(old->id, row->id) != 0 ||
                 row->cpu_ns < old->cpu_ns || row->steal_ns < old->steal_ns ||
                 row->exits < old->exits)
                 continue;
@@ -182,7 +190,7 @@ struct page {
 
 static void top_print_row(const struct row *row, const struct page *page)
 {
-    char name[NAME_LIMIT + 8], share[16] = "-", wait[24] = "-", line[160];
+    char name[sizeof(row->name)], share[16] = "-", wait[24] = "-", line[200];
     if (row->vcpu >= 0)
         snprintf(name, sizeof(name), "  vcpu%d", row->vcpu);
     else

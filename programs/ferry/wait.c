@@ -146,7 +146,9 @@ static int wait_check_end(void *opaque, const json_t *machine, struct error *err
     if (!machine && error_is(err, "not-found"))
         *end = json_pack("{s:s}", "state", "deleted");
     else if (strcmp(state, "stopped") == 0 || strcmp(state, "failed") == 0)
-        *end = json_pack("{s:s, s:s}", "state", state, "reason", output_text_of(machine, "reason"));
+        *end = json_pack("{s:s, s:s, s:O*}", "state", state, "reason",
+                         output_text_of(machine, "reason"), "power_cut",
+                         json_object_get(machine, "power_cut"));
     return *end == NULL;
 }
 
@@ -168,7 +170,8 @@ static int wait_in_cluster(const char *name, void *opaque, struct error *err)
     if (r)
         return r == -ETIMEDOUT ? wait_give_up(o, name, err) : r;
     const char *state = output_text_of(end, "state"), *reason = output_text_of(end, "reason");
-    if (o->status == STATUS_OK && strcmp(state, "failed") == 0)
+    if (o->status == STATUS_OK &&
+        (strcmp(state, "failed") == 0 || json_object_get(end, "power_cut")))
         o->status = STATUS_FAILED;
     if (o->common.format == OUTPUT_JSON)
         output_json_line(end);
@@ -197,7 +200,7 @@ const struct subcommand command_wait = {
     .summary = "waits until machines end, and prints how they ended",
     .details = "Exit status: that of the machine or of its command, or 1 when it isn't known, as "
                "after a migration. Of several machines, the first that has failed counts.\n"
-               "For a machine of a cluster: 1 if its start has failed.",
+               "For a machine of a cluster: 1 if it has failed, or was killed.",
     .examples = "ferry wait job\n"
                 "ferry wait --ready --timeout 5m web\n",
     .options = wait_options,

@@ -62,7 +62,7 @@ stall_job() { # as soon as it reads the disk
 tests/lib/restic_repository.py "$work/slow" "$(cat "$work/password")" && add "$work/slow"
 quiet on 1 api vm.backup.create name=large "location=$work/slow"
 check "the backup of the stopped machine is slow" await stall_job
-quiet on 1 vm start large
+quiet on 1 vm start --no-wait large
 await eval 'machine_field large reason | grep "in use"'
 sleep 1 # the job asks ferryd once a second
 kill -CONT "$stalled"

@@ -132,7 +132,7 @@ create goes && create stays && create forced
 stopped_processes() { ps -eo pid=,stat=,args= | awk -v run="$work/run1" '$2 ~ /^T/ && index($0, run) {print $1}'; }
 all_are_stopped() { [ "$(stopped_processes | wc -l)" = 3 ]; }
 for name in goes stays forced; do
-    on 1 vm migrate "$name" --to paris: >/dev/null
+    on 1 vm migrate --no-wait "$name" --to paris: >/dev/null
 done
 check "three machines are copied" await all_are_stopped
 cut 1 2
@@ -144,16 +144,16 @@ check "without the link, each cluster leaves a machine to the other" await owner
 check "and the second one" await owners_are stays "paris: berlin:"
 check "and the third" await owners_are forced "paris: berlin:"
 check "berlin doesn't take it back by itself" refuses "may already be running in 'paris:'" on 1 vm migrate goes --cancel
-on 2 vm delete berlin/forced >/dev/null
+on 2 vm delete --no-wait berlin/forced >/dev/null
 check "but an operator can" quiet on 1 vm migrate forced --cancel --force
-on 2 vm stop berlin/stays >/dev/null
+on 2 vm stop --no-wait berlin/stays >/dev/null
 ferryd_kill 1
 ferryd_start 1
 open_one_port
 check "with the link, and after a restart of ferryd, paris takes one machine" await works berlin/goes 2
 check "and refuses the one that was stopped there, which continues in berlin" await works stays 1
 check "as does the one that the operator has taken back" await works forced 1
-on 1 vm delete forced >/dev/null
+on 1 vm delete --no-wait forced >/dev/null
 has_only() { [ "$(on "$1" vm ls --all --format json | jq -r '.[].name')" = "$2" ] && [ "$(ls "$work/pool$1" | grep -vc "^$2-")" = 0 ]; }
 check "berlin has only that one" await has_only 1 stays
 check "and paris only the other" await has_only 2 goes

@@ -19,7 +19,7 @@ require "three hosts form a cluster" await hosts_alive 3
 create() { on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle pulse=500"; }
 migrate_until() { # FAILURE-POINT of the source
     echo "$1:stop" >"$work/point2"
-    quiet on 1 vm migrate web --to h3 && await grep -q '^State:.T' "/proc/$(ferryd_pid 2)/status"
+    quiet on 1 vm migrate --no-wait web --to h3 && await grep -q '^State:.T' "/proc/$(ferryd_pid 2)/status"
 }
 uuid=$(create web --memory 32M --host h2 --disk near:web.img,size=1M)
 on 1 vm set web --any-host >/dev/null
@@ -48,7 +48,7 @@ on 1 cluster undrain h3 >/dev/null
 
 echo agent-receives:kill >"$work/point3"
 create other --memory 16M --host h3 >/dev/null # so that the heartbeat keeps the lease
-on 1 vm migrate web --to h3 >/dev/null
+on 1 vm migrate --no-wait web --to h3 >/dev/null
 migration_is() { [ "$(machine_field web migration.stage)" = "$1" ]; }
 require "the target's ferryd crashes before it starts a receiver" await test ! -e "$work/point3"
 check "the migration doesn't wait for it" await migration_is aborted

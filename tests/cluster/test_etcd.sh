@@ -80,7 +80,7 @@ check "a machine runs" await machine_is web running
 etcd_kill 1
 check "the status shows that one is lost" await status_says "1379 is down"
 stops() {
-    on 2 vm stop web >/dev/null 2>&1 && machine_is web stopped 2
+    on 2 vm stop --no-wait web >/dev/null 2>&1 && machine_is web stopped 2
 }
 check "a machine stops all the same" await stops
 etcd_start 1

@@ -34,7 +34,7 @@ uuid=$(create web --host h2 --disk all:1M)
 quiet create mail --host h2
 quiet on 1 vm stop web --wait
 quiet on 1 vm set web --any-host
-quiet on 1 vm start web
+quiet on 1 vm start --no-wait web
 check "a machine that doesn't start on the emptiest host runs on another" await machine_runs_off web h3 1
 check "so that host is degraded" await health_is 3 degraded
 check "and the status says why" status_warns "h3.*degraded.*'web' started on another host.*unmounted"

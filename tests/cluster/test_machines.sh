@@ -23,9 +23,9 @@ check "a request done twice makes one machine" test "$(create d --stopped --requ
 check "a name is taken once" sh -c \
     "! '$ferry' vm create d --kernel '$guest' --runtime-dir '$work/run1' >/dev/null 2>&1"
 check "one that isn't to start doesn't" await machine_is d stopped
-on 3 vm start d >/dev/null
+on 3 vm start --no-wait d >/dev/null
 check "it starts when asked on another host" await machine_is d running
-on 2 vm stop d >/dev/null
+on 2 vm stop --no-wait d >/dev/null
 check "and stops" await machine_is d stopped
 on 2 vm delete d --wait >/dev/null
 check "and goes" await sh -c "! '$ferry' vm show d --runtime-dir '$work/run1' 2>/dev/null"
@@ -63,18 +63,18 @@ check "nor against a machine there" says_set "1 is excluded by a rule" --away ma
 await machine_runs_with bound ".deadline == false"
 began=$(date +%s%N)
 power_off "$lost"
-unwanted_stops() { on "$other" vm stop unwanted >/dev/null 2>&1; }
+unwanted_stops() { on "$other" vm stop --no-wait unwanted >/dev/null 2>&1; }
 await unwanted_stops
 check "a lost host's machine runs elsewhere" await machine_runs_off "$name" "h$lost" "$other"
 echo "# after $((($(date +%s%N) - began) / 1000000)) ms, with a lease of 3 s"
 check "a lost host that may run machines without a deadline isn't removed" refuses "has no deadline" on "$other" cluster remove "h$lost"
 on "$other" cluster declare-dead "h$lost" --yes >/dev/null 2>&1
 check "one that isn't wanted any more is shown as stopped" await machine_is unwanted stopped "$other"
-on "$other" vm delete unwanted >/dev/null
+on "$other" vm delete --no-wait unwanted >/dev/null
 check "one that is bound to the host waits" await machine_is bound pending "$other"
 on "$other" vm set bound --any-host >/dev/null
 check "once it is free, it runs elsewhere" await machine_runs_off bound "h$lost" "$other"
-on "$other" vm delete bound >/dev/null
+on "$other" vm delete --no-wait bound >/dev/null
 host_boot "$lost"
 host_is_alive() {
     [ "$(on "$other" cluster hosts --format json | jq -r ".[] | select(.name == \"h$lost\") | .state")" = alive ]

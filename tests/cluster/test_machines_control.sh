@@ -92,7 +92,7 @@ check "a method of the API is called by its name" answers "^target_bytes *335544
 check "with the rights of the caller" refuses "may not do this" far bob api vm.balloon name=other size=1
 check "who may see the size all the same" answers "^other: .*wanted: 32 MiB" far bob balloon other
 check "but not change it" refuses "read-only certificate" far bob balloon other 64M
-on 1 vm delete other >/dev/null
+on 1 vm delete --no-wait other >/dev/null
 
 target=$((there % 3 + 1))
 check "it still migrates" quiet on 1 vm migrate web --to "h$target" --wait
@@ -134,12 +134,12 @@ first_beat() { # since the restore; `vm logs` also has what came before
 continues() { [ "$(first_beat)" -gt 2 ]; }
 check "where it was" await continues
 quiet on 1 vm stop memory --wait
-quiet on 1 vm restore memory "$guest"
+quiet on 1 vm restore --no-wait memory "$guest"
 failed_to() { machine_is memory failed && on 1 vm show memory | grep -q "snapshot"; }
 check "what is no snapshot is reported" await failed_to
 check "and the machine isn't started without it" test "$(machine_field memory desired)" = stopped
 check "until a user starts it without one" quiet on 1 vm start memory --wait
-on 1 vm delete memory >/dev/null
+on 1 vm delete --no-wait memory >/dev/null
 
 # ---- the audit ----
 audited() { # WHO METHOD: whether the last entry of this method names them
@@ -161,12 +161,12 @@ check "and its disk" answers "^disk0 .*extra.img" on "$there" vm device list web
 check "which a machine of the cluster has now" test -s "$work/extra.img.epoch"
 on "$there" vm stop web --wait >/dev/null
 rm "$work/extra.img.epoch"
-on "$there" vm start web >/dev/null
+on "$there" vm start --no-wait web >/dev/null
 refuses_disk() {
     on "$there" vm explain web | grep -q "epoch"
 }
 check "only its first start makes what belongs to a disk" await refuses_disk
-on "$there" vm stop web >/dev/null
+on "$there" vm stop --no-wait web >/dev/null
 is_nowhere() {
     [ -z "$(machine_field web host)" ]
 }

@@ -23,7 +23,7 @@ has_no_copy() { [ ! -e "$work/near$1/web.img" ] && [ ! -e "$work/near$1/web.img.
 # Stops the ferryd of the source there. Both copies are complete by then.
 migrate_until() { # POINT FROM TO [OPTION]
     echo "$1:stop" >"$work/point$2"
-    on 1 vm migrate web --to "h$3" $4 >/dev/null && await test ! -e "$work/point$2"
+    on 1 vm migrate --no-wait web --to "h$3" $4 >/dev/null && await test ! -e "$work/point$2"
 }
 # The operator names a host, which must not start the machine. Then the machine is stopped.
 is_refused_on() { # HOST
@@ -31,7 +31,7 @@ is_refused_on() { # HOST
     refused=$?
     on 1 vm stop web --wait >/dev/null 2>&1
     on 1 vm set web --any-host >/dev/null
-    on 1 vm start web >/dev/null
+    on 1 vm start --no-wait web >/dev/null
     return "$refused"
 }
 
@@ -71,7 +71,7 @@ check "the machine doesn't start with an empty disk" await why "web.img' can't b
 cp "$work/backup"/* "$work/near2"
 on 1 vm stop web --wait >/dev/null 2>&1
 on 1 vm set web --host h2 >/dev/null
-on 1 vm start web >/dev/null
+on 1 vm start --no-wait web >/dev/null
 check "an operator starts it from a backup, on another host" await runs_on h2
 is_quiet() { ! status_warns "only disks"; }
 check "which ends the warning" await is_quiet

@@ -18,7 +18,7 @@ stop() { quiet on 1 kill "$1" || quiet on 1 vm stop "$1" --wait; }
 start() { quiet on 1 vm start "$@" --wait; }
 migrate() { on 1 vm migrate "$1" --to "$2" --wait; }
 why() { machine_field "$1" reason | grep -q "$2"; }
-start_fails() { quiet on 1 vm start "$1" && await why "$@" && quiet on 1 vm stop "$1" --wait; } # NAME REASON
+start_fails() { quiet on 1 start "$1" --no-wait && await why "$@" && quiet on 1 vm stop "$1" --wait; } # NAME REASON
 copy_disk() { cp "$work/$1" "$work/$2" && cp "$work/$1.epoch" "$work/$2.epoch"; }
 write() { printf %s "$2" 1<>"$work/$1"; }
 has() { grep -q "$2" "$work/$1"; }
@@ -141,12 +141,12 @@ check "the old copies of its snapshots are listed" await has_state app/snapshots
 write own2/hard.img "news" && write own2/soft.img "news"
 head -c 1M /dev/urandom 1<>"$work/own2/$last"
 is_arriving() { quiet ls "$work"/target.incoming-*; }
-quiet on 1 vm migrate app --to h1 --bandwidth 64K
+quiet on 1 vm migrate --no-wait app --to h1 --bandwidth 64K
 check "a return begins" await is_arriving
 quiet on 1 vm migrate app --cancel
 check "and is cancelled" await not is_arriving
 await is_unused h1 && await why app cancelled
-quiet on 1 vm migrate app --to h1 --bandwidth 64K
+quiet on 1 vm migrate --no-wait app --to h1 --bandwidth 64K
 await not why app cancelled
 has_arrived_in_part() { [ -s "$work/target.incoming-00000000" ]; }
 require "another return begins" await has_arrived_in_part

@@ -53,7 +53,7 @@ check "no secret is in it" sh -c "! grep -q token '$work/stream'"
 cp "$guest" "$work/kernel"
 on 1 vm create broken --kernel "$work/kernel" --memory 64M --restart never --stopped >/dev/null
 rm "$work/kernel"
-on 1 vm start broken >/dev/null 2>&1
+on 1 vm start --no-wait broken >/dev/null 2>&1
 check "a start without its kernel fails" await machine_is broken failed
 check "there is nothing left to stop" on 1 vm stop broken --wait --timeout 30s
 

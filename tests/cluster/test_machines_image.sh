@@ -61,9 +61,9 @@ check "while the image is downloaded, it says so" await why data "downloads the 
 check "it is starting" machine_is data starting
 check "another machine starts meanwhile" \
     on 1 vm create other --kernel "$guest" --append test=idle --memory 64M --wait
-on 1 vm stop data
+on 1 vm stop --no-wait data
 check "the download doesn't delay a stop" await machine_is data stopped
-on 1 vm start data
+on 1 vm start --no-wait data
 check "it is continued" await continued 1
 home=$(machine_field data host)
 home=${home#h}
@@ -201,7 +201,7 @@ is_empty() { [ ! -e "$own/disk" ] && [ ! -e "$own/seed.iso" ]; }
 check "with a machine, its own disk is deleted" await is_empty
 check "and nothing else" test "$(ls "$own")" = notes
 own=$(directory data)
-on "$ask" vm delete data >/dev/null
+on "$ask" vm delete --no-wait data >/dev/null
 is_gone() { [ ! -e "$own" ]; }
 check "also of a machine that is stopped" await is_gone
 # The drain may have migrated this machine from the lost host. Then its tombstone stays until that host confirms it.

@@ -123,7 +123,7 @@ on 1 cluster undrain "$drained"
 
 # The target's ferryd dies as the migration begins: it is aborted, or done; the machine runs once.
 target=$(next_host idle)
-on "$((target % 3 + 1))" vm migrate idle --to "h$target" >/dev/null
+on "$((target % 3 + 1))" vm migrate --no-wait idle --to "h$target" >/dev/null
 ferryd_kill "$target"
 ferryd_start "$target"
 settled() {
@@ -138,7 +138,7 @@ for side in target source; do
     from=$(machine_field idle host | tr -d h)
     [ "$side" = target ] && victim=$to || victim=$from
     ask=$((victim % 3 + 1))
-    on "$ask" vm migrate idle --to "h$to" >/dev/null
+    on "$ask" vm migrate --no-wait idle --to "h$to" >/dev/null
     sleep 0.5
     power_off "$victim"
     check "it runs although the $side lost its power" await settled "$ask"

@@ -153,7 +153,7 @@ check "a person declares that host dead" quietly on "$ask" cluster declare-dead 
 check "and it runs elsewhere" await is_elsewhere "$home"
 check "a machine that should stop is stopped now" await machine_is pinned stopped "$ask"
 check "and isn't said to run any more" test -z "$(machine_field pinned reason "$ask")"
-on "$ask" vm delete pinned >/dev/null
+on "$ask" vm delete --no-wait pinned >/dev/null
 check "that event is kept too" sh -c \
     "'$ferry' vm events --once --since $since --format json --runtime-dir '$work/run$ask' | grep -q declared-dead"
 host_boot "$home"

@@ -89,7 +89,7 @@ on 1 vm stop roams --wait >"$work/output" 2>&1
 check "nor is that host removed, although the machine is stopped" refuses "has the only disks of 'roams'" on 1 cluster remove h2
 check "nor does its drain succeed" refuses "roams: its only disks can't leave 'h2'" on 1 cluster drain h2 --wait
 on 1 cluster undrain h2 >/dev/null
-on 1 vm start roams >"$work/output" 2>&1
+on 1 vm start --no-wait roams >"$work/output" 2>&1
 host_boot 2
 check "it continues with its own disk" await machine_is roams running
 invariant "where it was" works_on h2
@@ -107,7 +107,7 @@ ends() { machine_is "$1" stopped && [ "$(machine_field "$1" last_host)" = "$2" ]
 disk_of() { echo "$work/near${1#h}/still.img"; }
 has_contents() { cmp -n 1M "$work/raw" "$(disk_of "$1")" && cmp -i 1M "$work/near2/base" "$(disk_of "$1")"; }
 finds_data_on() { # HOST
-    on 1 vm start still >"$work/output" 2>&1 && await ends still "$1" &&
+    on 1 vm start --no-wait still >"$work/output" 2>&1 && await ends still "$1" &&
         grep -q "result=pass" "$work/run${1#h}/$(machine_field still uuid)/console.log"
 }
 # The process of the last migration ends a moment after its outcome is known.
@@ -160,9 +160,9 @@ if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$grou
     check "runs on the host that has the group" test "$(machine_field db host)" = h1
     check "the volume is there" has_volumes "/dev/$group" db 1
     check "with its epoch on that host" test -s "$(ls "$work"/ferry1/epochs/dev."$group".db-*.epoch)"
-    on 1 vm stop db
+    on 1 vm stop --no-wait db
     check "it stops" await machine_is db stopped
-    on 1 vm start db
+    on 1 vm start --no-wait db
     check "and starts again" await machine_is db running
     check "a second disk of the machine" on 1 vm device add db --disk fast:4M
     check "is a volume, too" has_volumes "/dev/$group" db 2

@@ -106,7 +106,7 @@ a=$(process_of a) b=$(process_of b) # who is stopped isn't listed
 signal STOP "$a"
 signal STOP "$b"
 ask() { # NAME
-    on 1 vm migrate "$1" --to h2 >/dev/null || check "a migration is requested" false
+    on 1 vm migrate --no-wait "$1" --to h2 >/dev/null || check "a migration is requested" false
 }
 # Whoever waits asks a host that has nothing to do with it; that one's ferryd comes and goes meanwhile.
 on 3 vm migrate a --to h2 --wait >"$work/waited" 2>&1 &
@@ -117,13 +117,13 @@ check "a second one as well" await has_begun b
 check "a client that gives up waiting gets the reason" refuses "'c' is still migrating to 'h2': the machine is running on 'h1', and waits" \
     on 1 vm migrate c --to h2 --wait --timeout 1s
 check "the third waits for its turn" await waits c "2 migrations from or to host 'h.' are under way"
-on 1 vm migrate d --to h3 >/dev/null
+on 1 vm migrate --no-wait d --to h3 >/dev/null
 check "the fourth is behind it" await waits d "to migrate to 'h3' (2 of 2 in the queue): 2 migrations"
-on 1 vm migrate c --to h2 >/dev/null # once more: it keeps its place
+on 1 vm migrate --no-wait c --to h2 >/dev/null # once more: it keeps its place
 check "who was first stays it" waits c "to migrate to 'h2' (1 of 2 in the queue)"
 check "a page has the places too" sh -c "'$ferry' vm ls --runtime-dir '$work/run1' | grep -q '^d .*2 of 2 in the queue'"
 check "the status counts them" test "$(on 1 cluster status --format json | jq -r '"\(.migrations) \(.migrations_waiting)"')" = "2 2"
-on 1 vm migrate d --to h1 >/dev/null # where it is
+on 1 vm migrate --no-wait d --to h1 >/dev/null # where it is
 check "one that is to stay waits no more" waits d '^$'
 on 1 vm ls >"$work/output"
 check "the list says so" grep -q "^c .*to migrate to 'h2': 2 migrations" "$work/output"

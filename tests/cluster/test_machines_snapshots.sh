@@ -158,7 +158,7 @@ quiet on 1 vm delete acme/over --wait
 head -c 1M /dev/zero | tee "$work/pool/cd.iso" >"$work/pool/cd.copy"
 quiet on 1 vm create varies --wait --kernel "$guest" --append test=idle --memory 32M --host h2 --disk data:1M --disk data:2M \
     --disk data:cd.iso,ro
-quiet on 1 snapshot varies old
+quiet on 1 snapshot varies old --disks-only # with memory, pending changes would wait
 epoch=$(machine_field varies epoch)
 own=$(find "$work/pool" -maxdepth 1 -name "varies-????????" -size 1024k)
 mv "$own" "$work/away" && cp "$work/away" "$own"

@@ -107,7 +107,7 @@ quiet on 1 vm stop acme/sql1 --wait
 check "until that is free" quiet on 1 vm create sql2 --kernel /nowhere --tenant acme --label license:sql
 check "and the first one waits now" refuses "for license:sql is 1" on 1 vm start acme/sql1
 check "a limit can be removed" quiet on 1 cluster tenant set acme --label license:sql=none
-check "and then it starts" quiet on 1 vm start acme/sql1
+check "and then it starts" quiet on 1 vm start --no-wait acme/sql1
 
 # ---- networks ----
 check "a tenant's rule must name networks" refuses "'lan' is not a network" on 1 cluster tenant set acme --networks lan
@@ -229,7 +229,7 @@ check "it creates machines from images" quiet far vm create mine --image own --d
 check "which belong to the tenant" test "$(on 1 vm show acme/mine --format json | jq -r '"\(.tenant) \(.memory)"')" = "acme 67108864"
 check "and from nothing else" refuses "say --image" far vm create other --kernel /etc/shadow
 check "without files of the hosts" refuses "a tenant can't choose \"kernel\"" far vm create other --image own --kernel /etc/shadow
-check "it deletes them" quiet far vm delete mine
+check "it deletes them" quiet far vm delete --no-wait mine
 check "and not more" refuses "may not do this" far cluster drain h1
 check "a tenant with a certificate stays" refuses "still has" on 1 cluster tenant remove acme
 

@@ -34,7 +34,7 @@ check "a tenant has a budget for the rate of its changes" attack rate
 check "a machine's record gives no image's name other contents" attack image_names
 
 on 1 cluster tenant set zeta --cpus 1 --label license:sql=0 >/dev/null
-require "a machine without a licence is started" quiet on 1 vm start zeta/other
+require "a machine without a licence is started" quiet on 1 vm start --no-wait zeta/other
 check "it doesn't get one by its rules" refuses "for license:sql is 0" \
     on 1 api vm.rules name=zeta/other 'placement={"labels": ["license:sql"]}'
 finish

@@ -49,8 +49,11 @@ check "a machine with two disks starts on an old host" create slots --host h1 --
 slot_of_disk() { with_new vm device list slots --format json | jq -e '.[] | select(.id == "disk1").slot'; }
 slot=$(slot_of_disk)
 check "the new version removes the first one" quiet with_new vm set slots --remove disk0
+says "a stop with a timeout is refused while hosts are old" 1 "*older version*" with_new stop slots --timeout 5m
 check "the old host starts the machine again" quiet with_new restart slots
 check "with the other disk in its slot" test "$(slot_of_disk)" = "${slot:-none}"
+check "it is restored" eval 'quiet with_new snapshot slots first && quiet with_new restore slots first --yes'
+says "and killed" 0 "slots: killed" with_new kill slots
 quiet with_new vm delete slots --wait
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
@@ -68,7 +71,7 @@ work_on() {
         on "$one" vm migrate mover --wait --timeout 20 && echo migrated
         on "$one" vm create "short$round" --kernel "$guest" --append "test=idle" --memory 32M --wait --timeout 20 &&
             echo created
-        on "$one" vm stop "short$round" --wait --timeout 20
+        on "$one" vm stop "short$round" --wait
         on "$one" vm delete "short$round"
     done
 }

@@ -63,7 +63,7 @@ before=$(files_of "$written" && files_of "$doomed")
 check "a running machine says what it needs" await shows runner "run ferryd 0.3.0 on this host"
 check "it isn't restarted" refuses "$advice" on 1 restart runner
 on 1 vm set writer --append test=idle >/dev/null
-on 1 vm start writer >/dev/null
+on 1 vm start --no-wait writer >/dev/null
 check "a stopped one doesn't start" await shows writer "$advice"
 on 1 vm stop writer --wait >/dev/null
 check "it gets no snapshot" refuses "$advice" on 1 snapshot writer first
@@ -89,7 +89,7 @@ replace_ferryd 2 "$old/ferryd"
 cp "$work/large" "$work/expected"
 truncate -s "$(stat -c %s "$written.part")" "$work/expected"
 run_guest "$work/expected" "$writes" >/dev/null
-on 1 vm start writer >/dev/null
+on 1 vm start --no-wait writer >/dev/null
 check "the previous release completes the disk, with the guest's data" await cmp -s "$work/expected" "$written"
 check "and that of the running machine" await test -f "$(disk runner)"
 replace_ferryd 2 "$new_ferryd"

@@ -83,7 +83,7 @@ show_logs() {
     done
 }
 is_migrating_to() { # HOST: requested, under way, or there
-    ferry vm migrate linux --to "$1" 2>&1 || [ "$(field migration.target)$(field migrate_to)" != nullnull ] || [ "$(field host)" = "$1" ]
+    ferry vm migrate --no-wait linux --to "$1" 2>&1 || [ "$(field migration.target)$(field migrate_to)" != nullnull ] || [ "$(field host)" = "$1" ]
 }
 has_migrated_to() { [ "$(field host) $(field state) $(field migration.stage)" = "$1 running null" ]; }
 migrate() { # FROM TO; keeps what it has printed. Without --wait, because ferryd may be too slow here to answer in time

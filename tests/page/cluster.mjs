@@ -144,6 +144,28 @@ await check('it becomes larger, with a restart', async () => {
     await fact('Memory').getByText('96 MiB').waitFor();
     await state('running');
 });
+// Closes another tab as soon as the cluster has accepted the request of its dialog. The machine must get a new process.
+async function leaveHalfway(url, open, verb) {
+    const show = () => page.evaluate(async (name) => (await fetch(`/v1/machines/${name}`)).json(), NAME);
+    const { epoch } = await show();
+    const other = await page.context().newPage();
+    await other.goto(page.url());
+    await open(other);
+    await Promise.all([other.waitForResponse(url), other.getByRole('dialog').getByRole('button', { name: verb, exact: true }).click()]);
+    await other.close();
+    for (const end = Date.now() + LIMIT_MS; Date.now() < end; await page.waitForTimeout(200)) {
+        const machine = await show();
+        if (machine.state === 'running' && machine.epoch > epoch) return;
+    }
+    expect(false, 'the machine doesn’t run again');
+}
+await check('a restart is finished although its tab is closed', () => leaveHalfway(/\/restart$/, (tab) => tab.getByRole('button', { name: 'Restart', exact: true }).click(), 'Restart'));
+await check('and so is a restore', async () => {
+    await page.getByRole('link', { name: 'Snapshots' }).click();
+    await button('New snapshot').click();
+    await confirm('Make snapshot');
+    await leaveHalfway(/\/restore$/, (tab) => tab.getByRole('button', { name: 'Restore snapshot-1' }).click(), 'Restore');
+});
 await check('it gets a disk while it runs, which then grows', async () => {
     await page.getByRole('link', { name: 'Disks and networks' }).click();
     await button('Add disk').click();

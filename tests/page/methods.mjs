@@ -15,6 +15,8 @@ const ELSEWHERE = {
     'backup.secrets': 'only hosts may call it',
     'backup.job': 'only hosts may call it',
     'vm.template': 'only hosts may call it',
+    'vm.check_restart': 'vm.restart and vm.restore check the same',
+    'vm.kill': 'only while a host runs version 0.3.0: vm.stop has a timeout',
     'vm.clone': 'for scripts, as `ferry clone`',
     'vm.prune_templates': 'the last step of `ferry clone`',
     'backup.list': 'the page shows the newest backup, without reading the repository',
@@ -168,14 +170,14 @@ await check('sizes need no keyboard', async () => {
     await dialog.getByText('ferry vm set web --cpus 3 --memory 4G').waitFor();
     await button('Cancel').click();
 });
-await check('it becomes larger, and starts again only after it has stopped', async () => {
+await check('it becomes larger, and restarts by one request', async () => {
     const before = calls.length;
     const command = await use('Resize', 'Resize', { vCPUs: '4', Memory: '1.5 GiB', 'Restart it now': true });
     same(command, 'ferry vm set web --cpus 4 --memory 1536M\nferry vm restart web');
     await page.locator('.facts').getByText('1.5 GiB').waitFor();
     await state('running');
-    const steps = calls.slice(before).map(({ method }) => method).filter((method) => /^(vm.(set|stop|start)|operation.show)$/.test(method));
-    same([...new Set(steps)].join(), 'vm.set,vm.stop,operation.show,vm.start');
+    const steps = calls.slice(before).map(({ method }) => method).filter((method) => /^(vm.(set|stop|start|restart)|operation.show)$/.test(method));
+    same([...new Set(steps)].join(), 'vm.set,vm.restart,operation.show');
 });
 await check('it is paused, resumed and reset, and gets other rules and limits', async () => {
     await button('Pause').click();
@@ -228,17 +230,14 @@ await check('a snapshot is made, restored and removed', async () => {
     same(await use('New snapshot', 'Make snapshot'), 'ferry vm snapshot web snapshot-2');
     same(await use('Restore snapshot-2', 'Restore'), 'ferry vm restore web snapshot-2 --yes');
     same(sent('vm.restore'), '{"snapshot":"snapshot-2"}');
-    same(sent('vm.snapshot.verify'), '{"snapshot":"snapshot-2","restore":true}');
-    const last = (method) => calls.findLastIndex((call) => call.method === method);
-    expect(last('vm.check_restart') > last('vm.snapshot.verify'), 'the page hasn’t asked whether the machine could start again');
     same(await use('Verify snapshot-2', 'Verify'), 'ferry vm snapshot verify web snapshot-2');
     await use('Remove snapshot-2', 'Remove');
     await page.getByRole('rowheader', { name: 'snapshot-2' }).waitFor({ state: 'detached' });
 });
 await check('it is switched off', async () => {
-    await button('Start').click();
     await state('running');
     same(await use('Stop', 'Stop', { 'Switch off': true }), 'ferry vm kill web');
+    same(sent('vm.stop'), '{"timeout_ns":0}');
 });
 await check('a migration begins, and is cancelled', async () => {
     await openMachine('mail');

@@ -251,13 +251,14 @@ class Refusal extends Error {
 
 function machineAction(machine, verb, body) {
     const now = (state, event) => change(machine, { state, ...event }, { ...stateOf({ ...machine, state }) });
-    if (verb === 'start') {
+    if (verb === 'start' || verb === 'restart') {
         change(machine, { desired: 'running', state: 'starting', host: hosts[1].name, ...(machine.next && { cpus: machine.next.cpus, memory: machine.next.memory, description: machine.next }), next: undefined }, { event: 'desired', desired: 'running', migrate_to: '' });
         setTimeout(() => now('running'), 1200);
     } else if (verb === 'stop') {
         change(machine, { desired: 'stopped' }, { event: 'desired', desired: 'stopped', migrate_to: '' });
         setTimeout(() => now('stopped', { host: '' }), 800);
     } else if (verb === 'pause' || verb === 'resume') now(verb === 'pause' ? 'paused' : 'running');
+    else if (verb === 'restore') now('running', { desired: 'running', host: hosts[1].name });
     else if (verb === 'migrate') return migrate(machine, body.to);
     else if (verb === 'cancel-migration') machine.cancelled = true;
     else if (verb === 'declare-dead') now('running', { host: hosts[0].name, waits: '', stuck: false });
@@ -285,7 +286,6 @@ function ofMachine(method, name, what, body, search) {
     if (!machine) throw new Refusal(404, 'not-found', `there is no machine '${name}' (\`ferry vm ls\` lists them)`);
     if (method === 'GET' && !what) return machine;
     if (method === 'GET' && what === 'explain') return explain(machine);
-    if (method === 'GET' && what === 'check-restart') return { obstacle: '' };
     if (method === 'GET' && what === 'migration') return machine.status || {};
     if (method === 'GET' && what === 'log') return { text: OUTPUT };
     if (method === 'GET' && what === 'events') return { events: log.filter((event) => event.uuid === machine.uuid), revision };

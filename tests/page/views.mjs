@@ -96,7 +96,7 @@ await check('an error in a dialog is shown there', async () => {
     await admin.keyboard.press('Escape');
 });
 await check('a machine that couldn’t start again isn’t stopped', async () => {
-    await admin.route('**/check-restart', (route) => route.fulfill({ json: { obstacle: 'its disk is missing' } }), { times: 1 });
+    await admin.route('**/restart', (route) => route.fulfill({ status: 409, json: { detail: 'it couldn’t start again: its disk is missing' } }), { times: 1 });
     await button('Restart').click();
     await admin.getByRole('dialog').getByRole('button', { name: 'Restart' }).click();
     await admin.getByRole('dialog').getByText('its disk is missing').waitFor();
@@ -105,11 +105,11 @@ await check('a machine that couldn’t start again isn’t stopped', async () =>
 await check('a restart says what it waits for', async () => {
     let hold;
     const held = new Promise((done) => (hold = done));
-    await admin.route('**/stop', hold);
+    await admin.route('**/restart', hold);
     await button('Restart').click();
     await admin.getByRole('dialog').getByRole('button', { name: 'Restart' }).click();
     await admin.getByText('Waiting for the shutdown').waitFor();
-    await (await held).abort(); // or the request goes on when the page closes, and later checks find the machine stopped
+    await (await held).abort(); // or the request goes on when the page closes, and later checks find the machine restarting
     await admin.getByRole('dialog').getByRole('alert').waitFor();
     await admin.keyboard.press('Escape');
 });

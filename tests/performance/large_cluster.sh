@@ -78,8 +78,8 @@ time_of() { # TIMES COMMAND...
     echo "$*: $(((ended - began) / times / 1000)) us, $((($(used_us) - used) / times)) us of ferryd's CPU, $(wc -l <"$work/out") lines"
 }
 time_of 20 on 1 vm show m77
-time_of 20 on 1 vm start m77
-time_of 20 on 1 vm stop m77
+time_of 20 on 1 vm start --no-wait m77
+time_of 20 on 1 vm stop --no-wait m77
 time_of 10 on 1 vm set m77 --restart always
 # It counts as running on the host. No incarnation has this number, so the agent leaves it alone.
 pretend_started() {
@@ -104,13 +104,13 @@ time_of 20 on 1 cluster status
 time_of 3 on 1 usage --month 2026-11
 for n in 0 1 2 3 4 5 6 7 8 9; do
     pretend_started "m8$n"
-    on 1 vm start "m8$n" >/dev/null
+    on 1 vm start --no-wait "m8$n" >/dev/null
 done
 # A target without a ferryd. The manager fences it only after its lease.
 host_store put ferry/hosts/h2 "$(host_store get ferry/hosts/h1 | jq -c '.cpus = 64 | .memory = 1e11')" >/dev/null
 host_store put ferry/lives/h2 "$(host_store get ferry/lives/h1)" >/dev/null
 migrate_next() {
-    on 1 vm migrate "m8$i"
+    on 1 vm migrate --no-wait "m8$i"
 }
 time_of 10 migrate_next
 echo "a machine that waits for its migration:"

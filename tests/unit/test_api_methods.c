@@ -185,6 +185,7 @@ START_TEST(test_methods_for_tenants)
         "vm.create",
         "image.list",
         "vm.start",
+        "vm.restart",
         "vm.clone",
         "vm.prune_templates",
         "vm.backup.create",

@@ -49,6 +49,8 @@ json_t *control_exit_status(struct machine *machine)
         uint64_t stopped = machine_lease_stopped_at(machine);
         json_object_set_new(status, "epoch",
                             json_integer((json_int_t)machine_lease_epoch(machine)));
+        json_object_set_new(status, "cluster_name",
+                            json_string(machine_lease_machine_name(machine)));
         json_object_set_new(status, "stopped_ns",
                             json_integer((json_int_t)(stopped ? stopped : clock_boottime_ns())));
     }

@@ -12,6 +12,7 @@
          "the clone's name; with `count`, numbers are added (the machine's name, with numbers)",
          OPTIONAL, .min = 1, .max = NAME_LIMIT},
         {"disks_only", API_BOOLEAN, "the clones boot, instead of continuing", OPTIONAL},
+        {"start", API_BOOLEAN, "start the clones (true). Otherwise they need the machine until their first start", OPTIONAL},
         {"preload", API_BOOLEAN, "read all memory before a clone continues", OPTIONAL},
         USE_ROOM,
         TEMPLATE("from an earlier answer that had no `clones`")),

@@ -559,9 +559,8 @@ static int restore_fill_replacement(struct restoring *restoring, struct change *
     machine_record_advance(machine);
     machine->description = restoring->machine.description;
     machine->path_policy = restoring->machine.path_policy;
-    machine->desired = DESIRED_RUNNING;
-    machine->desired_version++;
-    machine->restore[0] = machine->migrate_to[0] = 0;
+    machine_record_set_desired(machine, DESIRED_RUNNING);
+    machine->migrate_to[0] = 0;
     if (machine->host[0] && strcmp(machine->host, entry->owner.holder.host) == 0) {
         machine->host[0] = 0;
         json_array_append_new(restoring->notes,

@@ -17,7 +17,6 @@
 enum {
     NAMES_PER_HOST = 20, // of the machines that would stay down, so that an answer fits into a line
     NAMES_IN_ALL = 500,
-    RESTART_MS = 10 * 60 * 1000, // a start within this time after a stop may be a restart
 };
 
 // What is kept of the view.
@@ -110,15 +109,9 @@ void survey_add_warning(const json_t *survey, json_t *warnings)
 
 // ---- new starts ----
 
-// Tenants can't use the room at will, but their restarts may, like all others.
-static bool survey_may_use_room(struct api_call *call, const struct machine_entry *before)
+static bool survey_may_use_room(const struct api_call *call)
 {
-    const bool has_just_stopped = before->owner.ran && (before->owner.stage != OWNER_NONE ||
-                                                        record_client_time_ms(&call->records) <
-                                                            before->state.since_ms + RESTART_MS);
-    const bool restarts = json_is_true(json_object_get(call->params, "is_restart")) ||
-                          strcmp(call->method->name, "vm.restore") == 0;
-    return (restarts && has_just_stopped) ||
+    return call->keeps_room ||
            (!call->caller->tenant[0] && json_is_true(json_object_get(call->params, "use_room")));
 }
 
@@ -158,7 +151,7 @@ int survey_admit(struct api_call *call, const struct machine_entry *before, cons
     struct record admission;
     struct record_view own;
     char reason[ROOM_REASON_SIZE];
-    if (survey_may_use_room(call, before))
+    if (survey_may_use_room(call))
         return 0;
     snprintf(after.uuid, sizeof(after.uuid), "%.36s", uuid);
     for (unsigned i = 0; i < change->put_count; i++) {

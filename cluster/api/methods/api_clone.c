@@ -223,7 +223,10 @@ static int api_clone_create(struct cloning *cloning, const char *name)
     struct api_call *call = cloning->call;
     const struct machine_record *original = &cloning->original;
     auto_copy_plan struct copy_plan plan = {0};
-    struct machine_record machine = {.desired = DESIRED_RUNNING,
+    const bool starts = !json_is_false(json_object_get(call->params, "start"));
+    if (!starts && !json_is_true(json_object_get(call->params, "disks_only")))
+        return error_set(&call->err, EINVAL, "clones that don't start need \"disks_only\"");
+    struct machine_record machine = {.desired = starts ? DESIRED_RUNNING : DESIRED_STOPPED,
                                      .restart = original->restart,
                                      .no_ha = original->no_ha,
                                      .placement = original->placement};

@@ -9,6 +9,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
+#include "cluster/worker/cluster_snapshots.h"
 #include "vmm/config/cluster_description.h"
 
 struct disk_request {
@@ -138,6 +139,33 @@ int api_disk_outdate(struct api_call *call)
 }
 
 // ---- for vm.delete ----
+
+// A clone's disks are copied at its first start, from a template among the original's snapshots.
+static bool api_disks_is_unstarted_clone(const struct machine_entry *clone, const char *original)
+{
+    return !clone->owner.ran && clone->machine.desired == DESIRED_STOPPED &&
+           clone->machine.description && strstr(clone->machine.description, original);
+}
+
+int api_disks_check_clones(struct api_call *call, const struct machine_entry *entry)
+{
+    struct record_view own;
+    char directory[sizeof(CLUSTER_SNAPSHOTS_INFIX) + UUID_TEXT_SIZE];
+    if (!entry->owner.ran)
+        return 0;
+    snprintf(directory, sizeof(directory), CLUSTER_SNAPSHOTS_INFIX "%s", entry->uuid);
+    int r = api_all_begin(call, &own);
+    for (size_t i = 0; i < call->view.machine_count && !r; i++) {
+        const struct machine_entry *other = &call->view.machines[i];
+        if (!other->tombstone.mod && api_disks_is_unstarted_clone(other, directory))
+            r = error_set(&call->err, EBUSY,
+                          "the clone '%s' gets its disks from '%s' at its first start: start the "
+                          "clone once, or delete it",
+                          other->machine.name, entry->machine.name);
+    }
+    api_all_end(call, &own);
+    return r;
+}
 
 int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
                              bool all_disks)

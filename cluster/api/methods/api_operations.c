@@ -177,6 +177,8 @@ static json_t *operation_json(const struct api_call *call, const struct record *
     });
     if (object && status->percent >= 0)
         json_object_set_new(object, "percent", json_integer(status->percent));
+    if (object && status->has_cut_power)
+        json_object_set_new(object, "power_cut", json_true());
     if (object && operation->result)
         json_object_set_new(object, "result", json_loads(operation->result, 0, NULL));
     return object;

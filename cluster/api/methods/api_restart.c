@@ -1,5 +1,5 @@
-// vm.check_restart: finds what would keep a running machine from starting again, so that clients
-// don't stop it for nothing. Any host checks the placement, and the chosen host runs a trial start.
+// Finds what would keep a running machine from starting again, so that it isn't stopped for
+// nothing. Any host checks the placement, and the chosen host runs a trial start.
 #include "cluster/api/methods/api_restart.h"
 
 #include <stdio.h>
@@ -18,8 +18,15 @@
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
+static bool restart_host_fits(struct placement *placement, const char *uuid, const char *host)
+{
+    struct placement_verdict verdict;
+    return placement_explain_host(placement, uuid, host, &verdict) == 0 &&
+           verdict.reason == PLACEMENT_FITS;
+}
+
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
-                                       const struct machine_record *record)
+                                       const struct machine_record *record, const char *preferred)
 {
     struct machine_entry ended = *entry;
     ended.machine = *record;
@@ -28,7 +35,13 @@ struct restart_place api_restart_place(struct api_call *call, const struct machi
     struct restart_place place = {.fits = true};
     struct placement_decision decision = {0};
     struct placement *placement = api_placement(call, &ended);
-    if (!placement || placement_decide(placement, entry->uuid, &decision))
+    if (!placement)
+        return place;
+    if (restart_host_fits(placement, entry->uuid, preferred)) {
+        snprintf(place.host, sizeof(place.host), "%s", preferred);
+        return place;
+    }
+    if (placement_decide(placement, entry->uuid, &decision))
         return place;
     place.fits = decision.host != NULL;
     if (place.fits)
@@ -46,13 +59,24 @@ static int restart_check_placement(struct api_call *call, const struct machine_e
     struct record_view own;
     const int r = api_all_begin(call, &own);
     if (!r && quota_check_restart(&call->view, entry, obstacle) == 0) {
-        const struct restart_place place = api_restart_place(call, entry, &entry->machine);
+        const struct restart_place place =
+            api_restart_place(call, entry, &entry->machine, entry->owner.host);
         if (!place.fits)
             error_set(obstacle, EBUSY, "%s", place.reason);
         snprintf(chosen, NAME_LIMIT + 1, "%s", place.host);
     }
     api_all_end(call, &own);
     return r;
+}
+
+bool api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
+                            const char *host)
+{
+    struct record_view own;
+    const bool fits = api_all_begin(call, &own) == 0 &&
+                      strcmp(api_restart_place(call, entry, &entry->machine, host).host, host) == 0;
+    api_all_end(call, &own);
+    return fits;
 }
 
 // Lists the volumes that a start with this description would make on this host.
@@ -92,80 +116,101 @@ json_t *api_restart_describe_trial(struct api_call *call, const struct machine_e
 }
 
 static void restart_try_here(struct api_call *call, const struct machine_entry *entry,
-                             struct error *obstacle, char untried[TRIAL_UNTRIED_SIZE])
+                             struct restart_trial *trial)
 {
     json_t *request = api_restart_describe_trial(call, entry);
-    json_object_set(request, "restore", json_object_get(call->params, "restore"));
+    json_object_set_new(request, "restore", json_boolean(trial->is_restore));
     json_auto_t *result =
         request ? api_ask_worker(call, "trial", request, "trying the machine's start") : NULL;
     if (!result)
-        error_set(obstacle, EBUSY, "on host '%s': %s", call->api->host, call->err.message);
-    snprintf(untried, TRIAL_UNTRIED_SIZE, "%s", json_field_text(result, "untried"));
+        error_set(&trial->obstacle, EBUSY, "on host '%s': %s", call->api->host, call->err.message);
+    snprintf(trial->untried, sizeof(trial->untried), "%s", json_field_text(result, "untried"));
 }
 
-// A host that doesn't answer is no obstacle: the machine may start on another one.
 static void restart_ask_host(struct api_call *call, const struct machine_entry *entry,
-                             const char *host, struct error *obstacle,
-                             char untried[TRIAL_UNTRIED_SIZE])
+                             struct restart_trial *trial)
 {
-    if (reach_host(call, host, call->method->name,
-                   json_pack("{s:s, s:b, s:O*}", "name", entry->uuid, "here", true, "restore",
-                             json_object_get(call->params, "restore"))) != 0) {
-        snprintf(untried, TRIAL_UNTRIED_SIZE,
-                 "the whole start, because host '%s' can't be asked: %.250s", host,
+    const int r = reach_host(call, trial->host, "vm.check_restart",
+                             json_pack("{s:s, s:b, s:b}", "name", entry->uuid, "here", true,
+                                       "restore", trial->is_restore));
+    json_auto_t *answer = call->result;
+    call->result = NULL;
+    snprintf(trial->untried, sizeof(trial->untried), "%s", json_field_text(answer, "untried"));
+    if (json_field_text(answer, "obstacle")[0])
+        error_set(&trial->obstacle, EBUSY, "%s", json_field_text(answer, "obstacle"));
+    else if (r && trial->needs_answer)
+        error_set(
+            &trial->obstacle, EBUSY,
+            "its start can't be tried on host '%s' (%.200s). Run the command on that host, or "
+            "stop the machine and start it",
+            trial->host, call->err.message);
+    else if (r)
+        snprintf(trial->untried, sizeof(trial->untried),
+                 "the whole start, because host '%s' can't be asked: %.250s", trial->host,
                  call->err.message);
-        return;
-    }
-    snprintf(untried, TRIAL_UNTRIED_SIZE, "%s", json_field_text(call->result, "untried"));
-    const char *text = json_field_text(call->result, "obstacle");
-    if (text[0])
-        error_set(obstacle, EBUSY, "%s", text);
-    json_decref(call->result);
 }
 
-// Returns an error only if the records can't be read.
-static int restart_find_obstacle(struct api_call *call, const struct machine_entry *entry,
-                                 struct error *obstacle, char untried[TRIAL_UNTRIED_SIZE])
+// Whether the machine has a guest that a failed restart would cost. Its host may be silent.
+static bool restart_has_guest(const struct record_view *view, const struct machine_entry *entry)
 {
-    const char *state = machine_state_of(&call->view, entry);
+    const char *state = entry->state.state;
+    return entry->owner.stage == OWNER_STARTED && !record_view_owner_is_over(view, &entry->owner) &&
+           (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0);
+}
+
+static int restart_find_obstacle(struct api_call *call, const struct machine_entry *entry,
+                                 struct restart_trial *trial)
+{
     const struct host_entry *host = record_view_host(&call->view, entry->owner.host);
-    const bool checks_placement = !json_is_true(json_object_get(call->params, "here"));
     // A machine that still runs on a drained host usually fits nowhere else.
-    if (checks_placement && host && host->host.draining) {
+    if (!trial->host[0] && host && host->host.draining) {
         error_set(
-            obstacle, EBUSY,
+            &trial->obstacle, EBUSY,
             "its host is drained: migrate the machine first, or run `ferry cluster undrain %s`",
             entry->owner.host);
         return 0;
     }
-    if (!host || (strcmp(state, "running") != 0 && strcmp(state, "paused") != 0))
+    if (!restart_has_guest(&call->view, entry))
         return 0;
-    char chosen[NAME_LIMIT + 1];
-    snprintf(chosen, sizeof(chosen), "%s", call->api->host);
-    const int r = checks_placement ? restart_check_placement(call, entry, chosen, obstacle) : 0;
-    if (r || obstacle->code || !chosen[0])
+    const int r =
+        trial->host[0] ? 0 : restart_check_placement(call, entry, trial->host, &trial->obstacle);
+    if (r || trial->obstacle.code || !trial->host[0])
         return r;
-    if (strcmp(chosen, call->api->host) == 0)
-        restart_try_here(call, entry, obstacle, untried);
+    if (trial->is_tried_on_own_host && strcmp(trial->host, entry->owner.host) == 0)
+        return 0;
+    if (strcmp(trial->host, call->api->host) == 0)
+        restart_try_here(call, entry, trial);
     else
-        restart_ask_host(call, entry, chosen, obstacle, untried);
+        restart_ask_host(call, entry, trial);
+    return 0;
+}
+
+int api_restart_try(struct api_call *call, const struct machine_entry *entry,
+                    struct restart_trial *trial)
+{
+    const int r = restart_find_obstacle(call, entry, trial);
+    if (r)
+        return r;
+    // Other details than a tenant's own limits would reveal resources and paths.
+    if (trial->obstacle.code && trial->obstacle.code != EDQUOT && call->caller->tenant[0])
+        error_set(&trial->obstacle, EBUSY, "no host fits: ask an operator");
+    if (trial->untried[0] && call->caller->tenant[0])
+        snprintf(trial->untried, sizeof(trial->untried), "a part of the start, or all of it");
+    call->err = (struct error){0};
     return 0;
 }
 
 int api_vm_check_restart(struct api_call *call)
 {
-    struct error obstacle = {0};
-    char untried[TRIAL_UNTRIED_SIZE] = "";
+    struct restart_trial trial = {.is_restore =
+                                      json_is_true(json_object_get(call->params, "restore"))};
+    if (json_is_true(json_object_get(call->params, "here")))
+        snprintf(trial.host, sizeof(trial.host), "%s", call->api->host);
     const struct machine_entry *entry =
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
-    if (!entry || restart_find_obstacle(call, entry, &obstacle, untried))
+    if (!entry || api_restart_try(call, entry, &trial))
         return -call->err.code;
-    // Other details than a tenant's own limits would reveal resources and paths.
-    if (obstacle.code && obstacle.code != EDQUOT && call->caller->tenant[0])
-        error_set(&obstacle, EBUSY, "no host fits: ask an operator");
-    if (untried[0] && call->caller->tenant[0])
-        snprintf(untried, sizeof(untried), "a part of the start, or all of it");
-    call->err = (struct error){0};
-    call->result = json_pack("{s:s, s:s}", "obstacle", obstacle.message, "untried", untried);
+    call->result =
+        json_pack("{s:s, s:s}", "obstacle", trial.obstacle.message, "untried", trial.untried);
     return 0;
 }

@@ -1,7 +1,8 @@
-// What other methods need from vm.check_restart.
+// Tries the next start of a running machine.
 #pragma once
 
 #include "cluster/api/methods.h"
+#include "host/machines/machine_trial.h"
 
 struct restart_place {
     bool fits;                     // also true if the placement can't be computed
@@ -9,10 +10,29 @@ struct restart_place {
     char reason[RECORD_TEXT_SIZE]; // why no host fits
 };
 
-// Finds out where the machine would start as `record` describes it, if it ended now. The machine's
-// current resources count as free. call->view must have all records. Replaces the result of an
-// earlier api_placement().
+// Finds out where the machine would start as `record` describes it, if it ended now: on the host
+// `preferred` if it fits there. The machine's current resources count as free. call->view must have
+// all records. Replaces the result of an earlier api_placement().
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
-                                       const struct machine_record *record);
+                                       const struct machine_record *record, const char *preferred);
+// Whether the machine could still start on `host`. Reads all records itself.
+bool api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
+                            const char *host);
+
+struct restart_trial {
+    bool is_restore;           // a snapshot replaces the disks, so they may be missing
+    bool is_tried_on_own_host; // the caller has run the trial on the machine's present host
+    bool needs_answer;         // a host that can't be asked is an obstacle
+    // Where the machine starts next. If it is "", the trial chooses a host. It stays "" if the
+    // machine has no guest to lose.
+    char host[NAME_LIMIT + 1];
+    struct error obstacle;            // a result: what would prevent the start
+    char untried[TRIAL_UNTRIED_SIZE]; // a result: as in struct machine_trial
+};
+
+// Runs a trial start for a machine that has a guest. call->view must have the hosts. Returns an
+// error only if the records can't be read.
+int api_restart_try(struct api_call *call, const struct machine_entry *entry,
+                    struct restart_trial *trial);
 // Returns a new request for cluster_trial_run() on this host, or NULL with a message in call->err.
 json_t *api_restart_describe_trial(struct api_call *call, const struct machine_entry *entry);

@@ -119,10 +119,10 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
         return 0;
     int r = api_all_begin(call, &own);
     if (!r) {
-        const struct restart_place place = api_restart_place(call, entry, after);
+        const struct restart_place place = api_restart_place(call, entry, after, entry->owner.host);
         // The reason would reveal details of the hosts to a tenant.
         const char *reason = call->caller->tenant[0] ? "no host fits" : place.reason;
-        if (!place.fits && api_restart_place(call, entry, &entry->machine).fits)
+        if (!place.fits && api_restart_place(call, entry, &entry->machine, entry->owner.host).fits)
             r = error_set(&call->err, EBUSY,
                           "'%s' runs, and couldn't start again with this change: %s", after->name,
                           reason);

@@ -132,7 +132,8 @@ int api_snapshots_check_state(const struct machine_entry *entry, struct error *e
         return error_set(err, EBUSY, "'%s' hasn't run yet, so there is nothing to save", name);
     if (migration_is_under_way(owner) || owner->offline)
         return error_set(err, EBUSY, "'%s' is migrating: try again afterwards", name);
-    if (entry->machine.restore[0] || owner->stage == OWNER_ASSIGNED)
+    if (entry->machine.restore[0] || entry->machine.end.is_requested ||
+        owner->stage == OWNER_ASSIGNED)
         return error_set(err, EBUSY, "'%s' is starting: try again afterwards", name);
     return 0;
 }
@@ -158,6 +159,12 @@ static int api_snapshots_call(struct api_call *call, const char *action)
         return -call->err.code;
     if (strcmp(action, "create") == 0 && api_snapshots_refuse_state(call, entry))
         return -call->err.code;
+    const char *snapshot = api_text(call, "snapshot");
+    if (strcmp(action, "remove") == 0 && machine_record_needs_snapshot(&entry->machine, snapshot))
+        return error_set(&call->err, EBUSY,
+                         "a restore of '%s' still needs the snapshot '%s': wait for the restore, "
+                         "or cancel it with `ferry stop %s`",
+                         entry->machine.name, snapshot, entry->machine.name);
     if (strcmp(host, call->api->host) == 0)
         return api_snapshots_ask_worker(call, entry, action);
     if (json_is_true(json_object_get(call->params, "here")))

@@ -1,4 +1,4 @@
-// vm.list, show, start, stop, delete, migrate, explain
+// vm.list, show, delete, migrate, explain
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,9 +19,6 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_copy.h"
-#include "cluster/worker/cluster_snapshots.h"
-#include "host/pools/pools.h"
-#include "host/snapshots/snapshots.h"
 #include "vmm/config/cluster_description.h"
 
 enum { LIST_LIMIT = 1000 }; // rows per answer, which must fit into one line
@@ -118,6 +115,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"reason", json_string(machine_reason(entry, now))},
         {"since_ms", json_integer(state->since_ms)},
         {"restarts", json_integer(state->restarts)},
+        {"keeps_deleted_disk", json_boolean(host[0] && state->keeps_deleted_disk)},
         {"waits", json_string(waits->text)},
         {"verdict", json_string(verdict_name(verdict.kind))},
         {"verdict_reason", json_string(verdict.reason)},
@@ -363,6 +361,8 @@ int api_vm_show(struct api_call *call)
                             json_loads(entry->machine.path_policy, 0, NULL));
     if (entry->machine.next)
         json_object_set_new(call->result, "next", readable_description(entry->machine.next));
+    if (!owner_is_for_guest(&entry->owner) && entry->owner.last_end == GUEST_POWER_CUT)
+        json_object_set_new(call->result, "power_cut", json_true());
     json_object_set_new(call->result, "has_run", json_boolean(entry->owner.ran));
     json_object_set_new(call->result, "cards", networks_cards(entry, true));
     json_object_set_new(call->result, "revision", json_integer((json_int_t)entry->machine.mod));
@@ -392,71 +392,12 @@ int api_vm_show(struct api_call *call)
 
 // ---- changing ----
 
-// Adds a copy of the machine's record to the change, and returns it for editing. The change fails
-// if the stored record is modified meanwhile.
-static struct machine_record *api_vm_edit(const struct machine_entry *entry, struct change *change)
+struct machine_record *api_vm_edit(const struct machine_entry *entry, struct change *change)
 {
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     struct machine_record *copy = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
     *copy = entry->machine;
     return copy;
-}
-
-static int change_desired_state(struct api_call *call, struct change *change,
-                                enum desired_state desired)
-{
-    const struct machine_entry *entry = api_find_machine(call);
-    if (!entry)
-        return -call->err.code;
-    if (entry->tombstone.mod)
-        return error_set(&call->err, EBUSY, "the machine is being deleted");
-    // A stop accepts the failure of a machine that its agent has given up.
-    if (entry->machine.desired == desired && !machine_is_given_up(entry))
-        return 1;
-    struct machine_record *machine = api_vm_edit(entry, change);
-    machine->desired = desired;
-    machine->desired_version++;
-    if (desired == DESIRED_RUNNING)
-        return 0;
-    // Otherwise the next start would carry out an outdated request.
-    machine->migrate_to[0] = machine->restore[0] = 0;
-    return 0;
-}
-
-// Sets or clears the owner record's flag for a forced start. Clearing it keeps an abandoned forced
-// start from affecting this one.
-static int api_vm_force_start(struct api_call *call, struct change *change)
-{
-    const struct machine_entry *entry = api_find_machine(call);
-    const bool force = json_is_true(json_object_get(call->params, "force"));
-    if (!entry)
-        return -call->err.code;
-    const bool is_stopped =
-        entry->owner.stage == OWNER_NONE && entry->machine.desired == DESIRED_STOPPED;
-    if (force && call->caller->tenant[0])
-        return error_set(&call->err, EPERM, "only an operator of the cluster can force a start");
-    if (force && !is_stopped)
-        return error_set(&call->err, EBUSY,
-                         "'%s' isn't stopped: run `ferry vm stop %s --wait` first",
-                         entry->machine.name, entry->machine.name);
-    if (entry->machine.desired == DESIRED_RUNNING || entry->owner.disks.is_forced == force)
-        return 0;
-    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
-    *owner = entry->owner;
-    owner->disks.is_forced = force;
-    return 0;
-}
-
-int api_vm_start(struct api_call *call, struct change *change)
-{
-    int r = api_vm_force_start(call, change);
-    return r ? r : change_desired_state(call, change, DESIRED_RUNNING);
-}
-
-int api_vm_stop(struct api_call *call, struct change *change)
-{
-    return change_desired_state(call, change, DESIRED_STOPPED);
 }
 
 int api_vm_delete(struct api_call *call, struct change *change)
@@ -480,52 +421,9 @@ int api_vm_delete(struct api_call *call, struct change *change)
                          keeps_disks ? DELETE_NO_DISKS
                          : all_disks ? DELETE_ALL_DISKS
                                      : DELETE_NEXT_DISKS);
-    if (backup_restore_note_deletion(call, entry, change))
+    if (backup_restore_note_deletion(call, entry, change) || api_disks_check_clones(call, entry))
         return -call->err.code;
     return keeps_disks ? 0 : api_disks_check_deletion(call, entry, all_disks);
-}
-
-static int api_vm_check_restore(struct api_call *call, const char *snapshot, const char *file)
-{
-    if (!snapshot == !file)
-        return error_set(&call->err, EINVAL, "give either \"snapshot\" or \"file\"");
-    if (snapshot && !snapshot_name_is_valid(snapshot))
-        return error_set(&call->err, EINVAL, "'%s' is not a name for a snapshot", snapshot);
-    if (file && (strlen(file) >= RECORD_FILES_SIZE || (file[0] != '/' && !pool_name_length(file))))
-        return error_set(&call->err, EINVAL,
-                         "'%.60s': give the snapshot as an absolute path, or as POOL:FILE", file);
-    return 0;
-}
-
-int api_vm_restore(struct api_call *call, struct change *change)
-{
-    const struct machine_entry *entry = api_find_machine(call);
-    const char *snapshot = api_text(call, "snapshot"), *file = api_text(call, "file");
-    if (!entry || api_vm_check_restore(call, snapshot, file))
-        return -call->err.code;
-    if (entry->owner.offline)
-        return error_set(&call->err, EBUSY, "'%s' is migrating offline: restore it afterwards",
-                         entry->machine.name);
-    if (entry->tombstone.mod || entry->owner.stage != OWNER_NONE)
-        return error_set(&call->err, EBUSY,
-                         "'%s' isn't stopped: run `ferry vm stop %s --wait` first",
-                         entry->machine.name, entry->machine.name);
-    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    struct machine_record *machine = api_vm_edit(entry, change);
-    if (snapshot)
-        cluster_restore_format(snapshot, entry->owner.epoch, machine->restore,
-                               sizeof(machine->restore));
-    else
-        snprintf(machine->restore, sizeof(machine->restore), "%s", file);
-    machine->restore_force = file && json_is_true(json_object_get(call->params, "force"));
-    free(call->text);
-    machine->path_policy = call->text =
-        path_policy_update(&entry->machine, machine, api_trust_level(call));
-    if (!call->text)
-        return error_set(&call->err, ENOMEM, "out of memory");
-    machine->desired = DESIRED_RUNNING;
-    machine->desired_version++;
-    return 0;
 }
 
 static int refuse_migration(struct api_call *call, const struct machine_entry *entry,
@@ -567,6 +465,8 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
         return error_set(&call->err, EBUSY, "the machine is being deleted");
     if (owner->offline)
         return error_set(&call->err, EBUSY, "'%s' is migrating offline", name);
+    if (entry->machine.end.is_requested)
+        return error_set(&call->err, EBUSY, "'%s' is restarting: migrate it afterwards", name);
     if (!offline && (!wanted || owner->stage != OWNER_STARTED))
         return error_set(&call->err, EBUSY, "'%s' doesn't run%s", name,
                          has_disks && !wanted ? " (--offline migrates its disks)" : "");
@@ -575,8 +475,7 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     if (wanted || owner->stage != OWNER_NONE)
         return error_set(
             &call->err, EBUSY,
-            "'%s' isn't stopped: migrate it without --offline, or stop it first (`ferry "
-            "vm stop %s --wait`)",
+            "'%s' isn't stopped: migrate it without --offline, or stop it first (`ferry stop %s`)",
             name, name);
     if (!has_disks)
         return error_set(&call->err, EBUSY, "'%s' has no local disks, so it needs no migration",

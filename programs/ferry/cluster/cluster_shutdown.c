@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
+#include "base/text/text_list.h"
 #include "host/machines/machine_client.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster.h"
@@ -63,6 +64,29 @@ static void cluster_shutdown_resume_guests(const struct common_options *common)
 
 // ---- with the store ----
 
+static bool cluster_shutdown_never_ends(const json_t *machine)
+{
+    return json_is_true(json_object_get(machine, "keeps_deleted_disk"));
+}
+
+// Returns -ESTALE if a machine in the answer of vm.list has the only copy of a deleted disk.
+static int cluster_shutdown_refuse_kept_disks(const json_t *list, struct error *err)
+{
+    char names[200] = "", name[DAEMON_NAME_SIZE];
+    const json_t *machine;
+    size_t i;
+    json_array_foreach (json_object_get(list, "machines"), i, machine)
+        if (cluster_shutdown_never_ends(machine))
+            text_list_add(names, sizeof(names), ", ", "%s", daemon_name_of(list, machine, name));
+    if (!names[0])
+        return 0;
+    return error_set(
+        err, ESTALE,
+        "these machines have the only copy of a deleted disk, which is lost when their "
+        "host is switched off: %s. Use `ferry backup`, then `ferry kill`",
+        names);
+}
+
 // The machines that are still on the host, or on their way to it.
 struct rest {
     bool migrate;      // ignore machines that can't migrate
@@ -78,13 +102,19 @@ static int cluster_shutdown_check_rest(void *opaque, const json_t *list, struct 
     rest->failures = list ? 0 : rest->failures + 1;
     if (!list)
         return rest->failures < 2 ? 1 : -EAGAIN;
+    char names[200] = "";
     json_array_foreach (json_object_get(list, "machines"), i, machine) {
         bool stuck = json_is_true(json_object_get(machine, "stuck"));
-        left += output_text_of(machine, "host")[0] && !(rest->migrate && stuck);
+        if (!output_text_of(machine, "host")[0] || (rest->migrate && stuck) ||
+            cluster_shutdown_never_ends(machine))
+            continue;
+        left++;
+        text_list_add(names, sizeof(names), ", ", "%s", output_text_of(machine, "name"));
     }
-    if (left)
-        error_set(err, EAGAIN, "%u machine%s left", left, left == 1 ? " is" : "s are");
-    return left != 0;
+    if (!left)
+        return rest->migrate ? 0 : cluster_shutdown_refuse_kept_disks(list, err);
+    error_set(err, EAGAIN, "%u machine%s left: %s", left, left == 1 ? " is" : "s are", names);
+    return 1;
 }
 
 // Drains the host until its next boot, and waits until that is done. With `stop`, its agent shuts
@@ -116,7 +146,7 @@ static int cluster_shutdown_with_store(const struct common_options *common, bool
                 err->message);
     cluster_shutdown_resume_guests(common);
     r = cluster_shutdown_leave(common, host, true, STOP_LIMIT_NS, err);
-    if (!r)
+    if (!r || r == -ESTALE)
         cluster_await_handover(common, host);
     return r;
 }
@@ -206,9 +236,12 @@ static int cluster_shutdown_shut_down(const struct subcommand *command, void *va
     const struct common_options *common = values;
     struct error cause = {0};
     struct runtime_dir dir;
-    if (cluster_shutdown_with_store(common, true, &cause) == 0)
-        return 0;
-    int r = runtime_dir_open(&dir, common->runtime_dir, err);
+    int r = cluster_shutdown_with_store(common, true, &cause);
+    if (!r || r == -ESTALE) { // the cluster has ended all guests
+        *err = cause;
+        return r;
+    }
+    r = runtime_dir_open(&dir, common->runtime_dir, err);
     if (r)
         return r;
     r = cluster_shutdown_without_store(common, &dir, &cause, err);
@@ -254,6 +287,7 @@ struct cluster_stop_options {
 static int cluster_shutdown_check_hosts(void *opaque, const json_t *list, struct error *err)
 {
     const json_t *host, *unmanaged = NULL;
+    struct error kept = {0};
     size_t i;
     if (!list)
         return 1;
@@ -261,17 +295,28 @@ static int cluster_shutdown_check_hosts(void *opaque, const json_t *list, struct
         if (!output_number_of(host, "machines"))
             continue;
         if (strcmp(output_text_of(host, "state"), "drained") == 0) {
-            error_set(err, EAGAIN, "host '%s' still has machines", output_text_of(host, "name"));
-            return 1;
+            json_auto_t *machines = NULL;
+            daemon_call(
+                opaque, "vm.list",
+                json_pack("{s:O, s:i}", "host", json_object_get(host, "name"), "limit", 1000),
+                &machines, err);
+            const int r = cluster_shutdown_check_rest(&(struct rest){0}, machines, err);
+            if (r)
+                error_prefix(err, "host '%s'", output_text_of(host, "name"));
+            if (r > 0)
+                return r;
+            kept = r ? *err : kept;
+            continue;
         }
         unmanaged = host;
     }
+    *err = kept;
     return unmanaged
                ? error_set(err, EBUSY,
                            "host '%s' is %s, and may still run machines: run `ferry cluster "
                            "shutdown` there. The other hosts' machines have stopped",
                            output_text_of(unmanaged, "name"), output_text_of(unmanaged, "state"))
-               : 0;
+               : -kept.code;
 }
 
 static int cluster_shutdown_stop_all(const struct subcommand *command, void *values,
@@ -281,7 +326,7 @@ static int cluster_shutdown_stop_all(const struct subcommand *command, void *val
     int r = cluster_shutdown_change_all(&o->common, "cluster.stop", err);
     if (!r)
         r = daemon_await(&o->common, o->timeout, "cluster.hosts", json_object(),
-                         cluster_shutdown_check_hosts, NULL, err);
+                         cluster_shutdown_check_hosts, values, err);
     if (!r)
         printf("All machines are shut down. They start again when the hosts have booted, or with "
                "`ferry cluster start`.\n");

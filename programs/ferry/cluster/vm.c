@@ -1,4 +1,4 @@
-// ferry vm ls, show and explain, and how other commands change machines of a cluster.
+// ferry vm ls, show and explain, and the migration of a cluster's machine.
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
@@ -10,7 +10,6 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cluster/records/records.h"
-#include "host/diagnose/measure.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_net.h"
 #include "programs/ferry/cluster/vm.h"
@@ -18,131 +17,6 @@
 #include "programs/ferry/commands.h"
 #include "programs/ferry/text/migration_progress.h"
 #include "programs/ferry/text/output.h"
-#include "programs/ferry/text/status_line.h"
-
-// ---- waiting ----
-
-// After this many failed starts, assume that the next start will fail, too.
-enum { FAILED_STARTS = 3 };
-
-struct awaited {
-    const char *state; // NULL: wait for the deletion
-    bool shows;
-    bool begun, or_paused;
-    uint64_t restarts;  // the count when the wait began
-    struct error shown; // the last status
-    struct status_line line;
-};
-
-// Shows what the machine waits for: on a terminal in one line that changes, elsewhere in a line for
-// each step, without the percentages.
-static void vm_show_status(struct awaited *awaited, const struct error *status)
-{
-    const char *text = status->message;
-    size_t step = strcspn(text, ",");
-    if (!awaited->shows || strcmp(awaited->shown.message, text) == 0)
-        return;
-    if (!status_line_show(&awaited->line, "%s", text) &&
-        strncmp(awaited->shown.message, text, step) != 0)
-        fprintf(stderr, "%.*s\n", (int)step, text);
-    awaited->shown = *status;
-}
-
-// A wait that may only end when a person acts is always shown, with its whole text.
-static void vm_show_obstacle(struct awaited *awaited, const struct error *status)
-{
-    if (strcmp(awaited->shown.message, status->message) == 0)
-        return;
-    status_line_keep(&awaited->line);
-    fprintf(stderr, "%s\n", status->message);
-    awaited->shown = *status;
-}
-
-// Whether the machine keeps failing, or ferry has stopped retrying.
-static bool is_hopeless(struct awaited *awaited, const json_t *machine)
-{
-    uint64_t restarts = output_number_of(machine, "restarts");
-    if (!awaited->begun)
-        awaited->restarts = restarts;
-    awaited->begun = true;
-    return strcmp(output_text_of(machine, "state"), "failed") == 0 &&
-           restarts >= awaited->restarts + FAILED_STARTS;
-}
-
-static int vm_check_state(void *opaque, const json_t *machine, struct error *err)
-{
-    struct awaited *awaited = opaque;
-    const char *wanted = awaited->state ? awaited->state : "deleted";
-    if (!machine && error_is(err, "not-found"))
-        return awaited->state ? -ENOENT : 0;
-    if (!machine)
-        return 1;
-    const char *state = output_text_of(machine, "state");
-    const char *why = output_text_of(machine, "waits");
-    why = why[0] ? why : output_text_of(machine, "reason");
-    error_set(err, EAGAIN, "%.30s%s%.190s", state, why[0] ? ": " : "", why);
-    if (why[0] && (strcmp(state, "lost") == 0 || json_is_true(json_object_get(machine, "stuck"))))
-        vm_show_obstacle(awaited, err);
-    else
-        vm_show_status(awaited, err);
-    bool is_given_up =
-        strcmp(state, "failed") == 0 && strcmp(output_text_of(machine, "desired"), "stopped") == 0;
-    // A machine whose start has failed is on no host once it is to be stopped.
-    if (strcmp(wanted, "stopped") == 0 && is_given_up)
-        return output_text_of(machine, "host")[0] != 0;
-    if (strcmp(wanted, "running") == 0 && (is_given_up || is_hopeless(awaited, machine)))
-        return -EIO;
-    return strcmp(state, wanted) != 0 && !(awaited->or_paused && strcmp(state, "paused") == 0);
-}
-
-int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,
-                   struct error *err)
-{
-    struct awaited awaited = {
-        .state = gone ? NULL : state, .shows = o->shows, .or_paused = o->or_paused};
-    int r = daemon_await(&o->common, o->timeout == VM_TIMEOUT_UNSET ? 0 : o->timeout, "vm.show",
-                         json_pack("{s:s}", "name", name), vm_check_state, &awaited, err);
-    status_line_keep(&awaited.line);
-    if (r == -EIO)
-        return error_prefix(err, "'%s' doesn't start", name);
-    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still not %s after the timeout", name,
-                                          gone ? "gone" : state)
-                           : r;
-}
-
-static int vm_check_placed(void *opaque, const json_t *machine, struct error *err)
-{
-    if (!machine)
-        return error_is(err, "not-found") ? -ENOENT : 1;
-    error_set(err, EAGAIN, "%s", output_text_of(machine, "reason"));
-    return !output_text_of(machine, "host")[0] &&
-           strcmp(output_text_of(machine, "desired"), "running") == 0;
-}
-
-// A guest may end, or be stopped, before the next answer.
-static int vm_check_first_start(void *opaque, const json_t *machine, struct error *err)
-{
-    if (machine && strcmp(output_text_of(machine, "state"), "stopped") == 0 &&
-        strcmp(output_text_of(machine, "desired"), "stopped") == 0)
-        return json_is_true(json_object_get(machine, "has_run"))
-                   ? 0
-                   : error_set(err, EIO, "it has stopped: %s", output_text_of(machine, "reason"));
-    int r = vm_check_state(opaque, machine, err);
-    return r ? r : !json_is_true(json_object_get(machine, "has_run"));
-}
-
-int vm_await_first_start(const struct common_options *common, const char *name, bool shows,
-                         struct error *err)
-{
-    struct awaited awaited = {.state = "running", .shows = shows, .or_paused = true};
-    if (daemon_await(common, 0, "vm.show", json_pack("{s:s}", "name", name), vm_check_placed, NULL,
-                     err))
-        return error_prefix(err, "'%s' gets no host", name);
-    int r = daemon_await(common, 24 * 3600 * NSEC_PER_SEC, "vm.show",
-                         json_pack("{s:s}", "name", name), vm_check_first_start, &awaited, err);
-    status_line_keep(&awaited.line);
-    return r ? error_prefix(err, "'%s' doesn't start", name) : 0;
-}
 
 // ---- ls, show ----
 
@@ -254,82 +128,6 @@ static const struct subcommand vm_show = {
     .summary = "shows everything about a machine",
     .calls = &(const struct method_command){.method = "vm.show"},
 };
-
-// ---- start, stop, delete ----
-
-int vm_change(const struct vm_options *o, const char *name, const char *method, const char *state,
-              struct error *err)
-{
-    json_t *params = json_pack("{s:s}", "name", name);
-    if (o->any_disks)
-        json_object_set_new(params, "force", json_true());
-    if (o->use_room)
-        json_object_set_new(params, "use_room", json_true());
-    if (o->is_restart)
-        json_object_set_new(params, "is_restart", json_true());
-    if (o->all_disks)
-        json_object_set_new(params, "all_disks", json_true());
-    if (o->keep_disks)
-        json_object_set_new(params, "keep_disks", json_true());
-    int r = daemon_call(&o->common, method, params, NULL, err);
-    return r || !o->wait ? r : vm_await_state(o, name, state, strcmp(state, "deleted") == 0, err);
-}
-
-int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
-                        const char *state, struct error *err)
-{
-    int r = vm_change(o, name, method, state, err);
-    if (!r)
-        output_name(name, state, o->common.format);
-    return r;
-}
-
-int vm_check_restart(const struct common_options *common, const char *name, bool for_restore,
-                     struct error *err)
-{
-    enum { CHECK_MS = 90000 }; // a host needs a minute to notice that its storage hangs
-    json_auto_t *result = NULL;
-    const int r = daemon_call_for(common, CHECK_MS, "vm.check_restart",
-                                  json_pack("{s:s, s:b}", "name", name, "restore", for_restore),
-                                  &result, err);
-    if (r)
-        return r;
-    const char *obstacle = output_text_of(result, "obstacle");
-    const char *untried = output_text_of(result, "untried");
-    if (untried[0] && !obstacle[0])
-        fprintf(stderr, "note: not tried for the next start of '%s': %s\n", name, untried);
-    if (!obstacle[0])
-        return 0;
-    return error_set(err, EBUSY, "'%s' runs, and couldn't start again: %s", name, obstacle);
-}
-
-json_t *vm_list_deleted_disks(const struct common_options *common, const char *name)
-{
-    enum { ASK_MS = 3000 };
-    json_auto_t *answer = NULL, *texts = json_array();
-    const json_t *finding;
-    size_t i;
-    // A machine must stay stoppable while its host or its process doesn't answer.
-    daemon_call_for(common, ASK_MS, "vm.why",
-                    json_pack("{s:s, s:I}", "name", name, "interval_ns", (json_int_t)WHY_GLANCE_NS),
-                    &answer, &(struct error){0});
-    json_array_foreach (json_object_get(answer, "findings"), i, finding)
-        if (strcmp(output_text_of(finding, "kind"), "deleted-disk") == 0)
-            json_array_append(texts, json_object_get(finding, "text"));
-    return json_array_size(texts) ? json_incref(texts) : NULL;
-}
-
-int vm_refuse_deleted_disks(const struct common_options *common, const char *name,
-                            struct error *err)
-{
-    json_auto_t *texts = vm_list_deleted_disks(common, name);
-    if (!texts)
-        return 0;
-    return error_set(err, ESTALE,
-                     "'%s' runs on. %s Save the data with `ferry backup %s`, and then end the "
-                     "machine with `ferry kill %s`",
-                     name, json_string_value(json_array_get(texts, 0)) ?: "", name, name);
-}
 
 // ---- migrate ----
 
@@ -456,7 +254,7 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
     if (o->offline)
         json_object_set_new(params, "offline", json_true());
     const struct sigaction action = {.sa_handler = vm_on_interrupt, .sa_flags = SA_RESETHAND};
-    if (o->wait)
+    if (!o->no_wait)
         sigaction(SIGINT, &action, NULL);
     if (!r)
         r = daemon_call(&o->common, "vm.migrate", params, &result, err);
@@ -464,11 +262,11 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
         json_decref(params);
     if (!r && !o->offline)
         cluster_net_warn_of_nat(&o->common, machine);
-    if (!r && o->wait)
+    if (!r && !o->no_wait)
         r = vm_await_migration(o, name, result, err);
     if (!r)
         output_name(name,
-                    !o->wait     ? "migrating"
+                    o->no_wait   ? "migrating"
                     : o->offline ? "stopped"
                                  : "running",
                     o->common.format);
@@ -512,13 +310,42 @@ static const struct subcommand vm_explain = {
 // Most commands are shared with local machines. Under `ferry vm`, they only find machines of the
 // cluster.
 static const struct subcommand *const subcommands[] = {
-    &vm_create,          &vm_ls,          &vm_show,         &command_start,      &command_stop,
-    &command_restart,    &command_kill,   &vm_delete,       &vm_migrate_command, &vm_explain,
-    &command_events,     &command_wait,   &command_logs,    &command_console,    &command_screen,
-    &command_screenshot, &command_type,   &command_exec,    &command_ssh,        &vm_restore,
-    &command_cp,         &command_pause,  &command_resume,  &command_reset,      &command_set,
-    &command_cpu,        &command_device, &command_balloon, &command_stats,      &command_why,
-    &command_snapshot,   &command_clone,  &command_backup,  &vm_declare_dead,    NULL,
+    &vm_create,
+    &vm_ls,
+    &vm_show,
+    &command_start,
+    &command_stop,
+    &command_restart,
+    &command_kill,
+    &command_rm,
+    &vm_delete,
+    &vm_migrate_command,
+    &vm_explain,
+    &command_events,
+    &command_wait,
+    &command_logs,
+    &command_console,
+    &command_screen,
+    &command_screenshot,
+    &command_type,
+    &command_exec,
+    &command_ssh,
+    &command_restore,
+    &command_cp,
+    &command_pause,
+    &command_resume,
+    &command_reset,
+    &command_set,
+    &command_cpu,
+    &command_device,
+    &command_balloon,
+    &command_stats,
+    &command_why,
+    &command_snapshot,
+    &command_clone,
+    &command_backup,
+    &vm_declare_dead,
+    NULL,
 };
 
 const struct subcommand command_vm = {

@@ -10,53 +10,54 @@
 struct vm_options {
     struct common_options common;
     const char *host;
-    bool wait, cancel, all, keep_disks, all_disks, force, offline, yes;
-    bool any_disks;   // a start uses the disks that it finds
+    bool wait, no_wait, cancel, all, keep_disks, all_disks, force, offline;
     bool use_room;    // a start may use the room that the cluster keeps for a failure
-    bool is_restart;  // and so may one that follows a stop
-    bool shows;       // vm_await_state() shows what the machine waits for
-    bool or_paused;   // a paused machine counts as running
-    uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: a minute
+    uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: the default
     bool no_command;  // for a machine of this host: boot without its saved command
 };
 #define VM_TIMEOUT_UNSET UINT64_MAX
 
-// For commands that always wait, unless they are called as `ferry vm ...`.
-#define VM_OPTION_WAIT                                                                             \
-    FLAG_OPTION("wait", struct vm_options, wait,                                                   \
-                "wait until the change is complete. Only `ferry vm` needs this option: without "   \
-                "`vm`, ferry always waits",                                                        \
-                .letter = 'w')
-// --wait and --timeout, for commands with vm_options.
-#define VM_OPTIONS_WAIT(until)                                                                     \
-    FLAG_OPTION("wait", struct vm_options, wait, until, .letter = 'w'), VM_OPTION_TIMEOUT
+// Commands wait by default. They accept --wait, which `ferry vm` needed in earlier versions.
+#define OPTIONS_NO_WAIT(type, waits, doesnt_wait)                                                  \
+    FLAG_OPTION("no-wait", type, doesnt_wait,                                                      \
+                "return as soon as the cluster has accepted the request",                          \
+                .scope = OPTION_IN_CLUSTER),                                                       \
+        FLAG_OPTION("wait", type, waits, NULL, .letter = 'w', .excludes = "no-wait")
+#define VM_OPTIONS_NO_WAIT OPTIONS_NO_WAIT(struct vm_options, wait, no_wait)
 #define OPTION_USE_ROOM(type, member)                                                              \
     FLAG_OPTION("use-room", type, member,                                                          \
                 "go on even if that uses up the room that the cluster keeps for a failure",        \
                 .scope = OPTION_IN_CLUSTER)
 #define VM_OPTION_TIMEOUT                                                                          \
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)",        \
-                   .implies = "wait", .scope = OPTION_IN_CLUSTER)
+                   .excludes = "no-wait", .scope = OPTION_IN_CLUSTER)
 
-// Waits until the machine has that state, or, with `gone`, until it is deleted.
-int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,
-                   struct error *err);
+// Waits until the machine runs. A `timeout_ns` of 0 is a minute. With `shows`, it prints what the
+// machine waits for.
+int vm_await_running(const struct common_options *common, const char *name, uint64_t timeout_ns,
+                     bool shows, struct error *err);
 // Waits until a clone or a restored machine runs: for a day while its disks are copied, but only
-// briefly if no host can take it. `shows` is as in struct vm_options.
+// briefly if no host can take it. `shows` is as above.
 int vm_await_first_start(const struct common_options *common, const char *name, bool shows,
                          struct error *err);
 
-// Calls a method that changes the desired state, such as "vm.stop". With o->wait, waits until the
-// machine has `state`, or is "deleted".
-int vm_change(const struct vm_options *o, const char *name, const char *method, const char *state,
-              struct error *err);
-// The same, and prints the machine's name.
-int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
-                        const char *state, struct error *err);
-// Returns -EBUSY if the machine runs, and couldn't start again after a stop. With `for_restore`,
-// its writable disks may be missing. Prints a note about what couldn't be tried.
-int vm_check_restart(const struct common_options *common, const char *name, bool for_restore,
-                     struct error *err);
+struct vm_request {
+    const char *method; // "vm.stop", or another one that begins an operation
+    json_t *params;     // besides the name, or NULL; vm_operate() takes ownership
+    int call_ms;        // how long ferryd may take to accept the request; 0: the default
+    uint64_t wait_ns;   // how long the operation may take; 0: a minute
+    bool shows;         // as above
+};
+
+// Sends one request, and waits for its outcome unless o->no_wait is set. *has_cut_power says
+// whether the guest was killed; it may be NULL. Returns 0 or -errno with a message.
+int vm_operate(const struct vm_options *o, const char *name, const struct vm_request *request,
+               bool *has_cut_power, struct error *err);
+// Whether a request may have been refused because a host runs version 0.3.0.
+bool vm_is_too_old(const struct error *err);
+// Returns -EBUSY if the machine runs, and couldn't start again after a stop. Prints a note about
+// what couldn't be tried.
+int vm_check_restart(const struct common_options *common, const char *name, struct error *err);
 // Returns a new array with a sentence about each deleted disk (host/machines/running_disks.h) of
 // the machine. Returns NULL if there is none, or if the machine's host can't be asked.
 json_t *vm_list_deleted_disks(const struct common_options *common, const char *name);
@@ -68,6 +69,9 @@ int vm_refuse_deleted_disks(const struct common_options *common, const char *nam
 // `params`, which has further parameters of vm.migrate.
 int vm_migrate(const struct vm_options *o, const char *name, json_t *params, struct error *err);
 
+// Returns the cluster's word for a restart policy of `ferry run`.
+const char *vm_restart_policy(const char *policy);
+
 struct set_options;
 // Changes a machine of the cluster, and prints when that takes effect.
 int vm_set(struct set_options *o, const char *name, struct error *err);
@@ -77,5 +81,5 @@ int vm_set(struct set_options *o, const char *name, struct error *err);
 int vm_set_cpu_time(const struct common_options *common, const char *name, json_t *changes,
                     bool *running, struct error *err);
 
-extern const struct subcommand vm_create, vm_declare_dead, vm_delete, vm_restore;
+extern const struct subcommand vm_create, vm_declare_dead, vm_delete;
 extern const struct subcommand vm_migrate_command;

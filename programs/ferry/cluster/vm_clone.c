@@ -73,7 +73,8 @@ int vm_clone(const struct common_options *common, json_t *params, struct error *
     signal(SIGTERM, vm_clone_on_interrupt);
     const json_t *clones = json_object_get(result, "clones"),
                  *notes = json_object_get(result, "notes");
-    for (size_t i = 0; i < json_array_size(clones) && !r; i++)
+    const bool starts = !json_is_false(json_object_get(owned, "start"));
+    for (size_t i = 0; i < json_array_size(clones) && !r && starts; i++)
         r = vm_await_first_start(common, vm_clone_name(common, json_array_get(clones, i), name),
                                  false, err);
     if (r)
@@ -86,8 +87,8 @@ int vm_clone(const struct common_options *common, json_t *params, struct error *
                 "warning: the template stays until the machine is cloned again or deleted: %s\n",
                 why.message);
     for (size_t i = 0; i < json_array_size(clones) && !r; i++)
-        output_name(vm_clone_name(common, json_array_get(clones, i), name), "running",
-                    common->format);
+        output_name(vm_clone_name(common, json_array_get(clones, i), name),
+                    starts ? "running" : "stopped", common->format);
     for (size_t i = 0; i < json_array_size(notes) && !r; i++)
         fprintf(stderr, "note: %s\n", output_text(json_array_get(notes, i)));
     return r;

@@ -165,7 +165,9 @@ static const struct option_spec create_options[] = {
     FLAG_OPTION("dry-run", struct create_options, dry_run,
                 "only print the request to the cluster, as JSON", .excludes = "wait"),
     OPTIONS_MACHINE_SPECIAL(struct create_options, machine.config),
-    VM_OPTIONS_WAIT("wait until the machine runs"),
+    FLAG_OPTION("wait", struct vm_options, wait, "wait until the machine runs", .letter = 'w'),
+    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)",
+                   .implies = "wait", .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0},
 };
@@ -246,9 +248,8 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         json_object_set_new(params, "use_room", json_true());
     if (o->no_ha)
         json_object_set_new(params, "ha", json_false());
-    if (o->restart) // `ferry run` spells it "no"
-        json_object_set_new(params, "restart",
-                            json_string(strcmp(o->restart, "no") == 0 ? "never" : o->restart));
+    if (o->restart)
+        json_object_set_new(params, "restart", json_string(vm_restart_policy(o->restart)));
     if (o->request)
         json_object_set_new(params, "request", json_string(o->request));
     if (o->tenant)
@@ -261,11 +262,10 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
     r = daemon_call(&o->vm.common, "vm.create", params, &result, err);
     char full[DAEMON_NAME_SIZE];
     snprintf(full, sizeof(full), "%s%s%s", o->tenant ? o->tenant : "", o->tenant ? "/" : "", name);
-    o->vm.shows = o->machine.image;
     if (o->machine.image && !o->vm.timeout)
         o->vm.timeout = IMAGE_TIMEOUT;
     if (!r && o->vm.wait && !o->stopped)
-        r = vm_await_state(&o->vm, full, "running", false, err);
+        r = vm_await_running(&o->vm.common, full, o->vm.timeout, o->machine.image, err);
     if (!r && o->vm.common.format == OUTPUT_JSON)
         output_json_line(result);
     else if (!r)

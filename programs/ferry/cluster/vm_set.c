@@ -3,11 +3,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "cluster/worker/cluster_machine.h"
 #include "host/pools/volumes.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/access/machine_link.h"
+#include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/options/set_options.h"
 #include "programs/ferry/text/output.h"
@@ -91,6 +93,13 @@ static int set_machine(const struct set_options *o, const char *name, bool *runn
 
 // ---- the host ----
 
+const char *vm_restart_policy(const char *policy)
+{
+    if (strcmp(policy, "unless-stopped") == 0) // a cluster never starts a machine that was stopped
+        return "always";
+    return strcmp(policy, "no") == 0 ? "never" : policy;
+}
+
 // Changes where the machine may run, and when it starts again.
 static int vm_set_rules(const struct set_options *o, const char *name, struct error *err)
 {
@@ -106,8 +115,7 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
         json_object_set_new(params, "host",
                             json_string(o->placement.host ? o->placement.host : ""));
     if (o->restart)
-        json_object_set_new(params, "restart",
-                            json_string(strcmp(o->restart, "no") == 0 ? "never" : o->restart));
+        json_object_set_new(params, "restart", json_string(vm_restart_policy(o->restart)));
     return daemon_call(&o->common, "vm.rules", params, &result, err);
 }
 
@@ -133,6 +141,27 @@ static void report_changes(const struct set_options *o, const char *name, bool r
         output_json(list);
 }
 
+// Refuses a missing file, as a single host does, if this is the machine's host and stays so.
+static int vm_set_check_disks(const struct set_options *o, const char *name, struct error *err)
+{
+    json_auto_t *machine = NULL;
+    if (!o->added.disk_count || o->placement.host || cluster_access_is_elsewhere(&o->common))
+        return 0;
+    const int r =
+        daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    if (r || !json_is_true(json_object_get(machine, "here")))
+        return r;
+    for (unsigned i = 0; i < o->added.disk_count; i++) {
+        const struct disk_config *disk = &o->added.disks[i];
+        if (disk->path[0] == '/' && !disk->size && !disk->base && access(disk->path, F_OK) != 0 &&
+            errno == ENOENT)
+            return error_set(err, ENOENT,
+                             "the disk '%s' doesn't exist: add ,size=SIZE to create it",
+                             disk->path);
+    }
+    return 0;
+}
+
 int vm_set(struct set_options *o, const char *name, struct error *err)
 {
     bool running = false;
@@ -141,6 +170,8 @@ int vm_set(struct set_options *o, const char *name, struct error *err)
         r = error_set(err, EINVAL, "--vsock: the hosts of a cluster need an absolute path");
     if (!r)
         r = cluster_machine_check_files(&o->added, err);
+    if (!r)
+        r = vm_set_check_disks(o, name, err);
     if (!r && (o->restart || set_options_rule(o)))
         r = vm_set_rules(o, name, err);
     if (!r && !set_options_are_empty(o))
@@ -151,7 +182,7 @@ int vm_set(struct set_options *o, const char *name, struct error *err)
     // This is only a warning, because the files may still arrive before the next start.
     struct error why = {0};
     const bool has_files = o->added.disk_count || o->added.kernel || o->added.initrd;
-    if (running && has_files && vm_check_restart(&o->common, name, false, &why) == -EBUSY)
+    if (running && has_files && vm_check_restart(&o->common, name, &why) == -EBUSY)
         fprintf(stderr, "warning: %s\n", why.message);
     return 0;
 }

@@ -64,7 +64,7 @@ int vm_snapshots_change(const struct common_options *common, const char *method,
 }
 
 int vm_snapshots_check(const struct common_options *common, const char *machine, const char *name,
-                       struct error *err)
+                       bool *has_memory, struct error *err)
 {
     json_auto_t *list = vm_snapshots_list(common, machine, err);
     const json_t *snapshot;
@@ -72,6 +72,7 @@ int vm_snapshots_check(const struct common_options *common, const char *machine,
     if (!list)
         return -err->code;
     json_array_foreach (list, i, snapshot) {
+        *has_memory = json_is_true(json_object_get(snapshot, "memory"));
         if (strcmp(output_text_of(snapshot, "name"), name) == 0)
             return 0;
     }
@@ -80,12 +81,10 @@ int vm_snapshots_check(const struct common_options *common, const char *machine,
 }
 
 int vm_snapshots_verify(const struct common_options *common, const char *machine, const char *name,
-                        enum verify_purpose purpose, struct error *err)
+                        struct error *err)
 {
-    const bool for_restore = purpose != VERIFY_ONLY;
     json_auto_t *result = NULL;
-    json_t *params = json_pack("{s:s, s:s, s:b, s:b}", "name", machine, "snapshot", name, "restore",
-                               for_restore, "partial", purpose == VERIFY_FOR_PARTIAL_RESTORE);
+    json_t *params = json_pack("{s:s, s:s}", "name", machine, "snapshot", name);
     int r = daemon_call(common, "vm.snapshot.verify", params, &result, err);
     if (!r)
         r = vm_snapshots_await(common, machine, result, err);

@@ -12,18 +12,13 @@ int vm_snapshots_change(const struct common_options *common, const char *method,
                         const char *machine, const char *name, json_t *more, struct error *err);
 // Fails if the machine has no such snapshot.
 int vm_snapshots_check(const struct common_options *common, const char *machine, const char *name,
-                       struct error *err);
+                       bool *has_memory, struct error *err);
 // Returns the names of the machine's snapshots as snapshot_list_names() does.
 json_t *vm_snapshots_list_names(const struct common_options *common, const char *machine,
                                 struct error *err);
-enum verify_purpose {
-    VERIFY_ONLY,
-    VERIFY_FOR_RESTORE,
-    VERIFY_FOR_PARTIAL_RESTORE, // the machine may lack some disks of the snapshot
-};
 // Calls vm.snapshot.verify, and waits. Returns as snapshot_verify() does.
 int vm_snapshots_verify(const struct common_options *common, const char *machine, const char *name,
-                        enum verify_purpose purpose, struct error *err);
+                        struct error *err);
 // As disk_export(). The disk comes from the machine's host, and `file` is on this computer.
 int vm_snapshots_export_disk(const struct common_options *common, const char *machine,
                              const char *snapshot, const char *id, const char *file,

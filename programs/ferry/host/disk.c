@@ -10,6 +10,8 @@
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_convert.h"
 #include "host/snapshots/disk_move.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/cluster_disks.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
@@ -108,6 +110,29 @@ static int disk_list_cluster(const struct subcommand *command, const struct disk
     return cluster_disks_report(command, &all);
 }
 
+// Whether `reference` is NAME/DISK for a machine of this host's cluster.
+static bool disk_is_in_cluster(const struct common_options *common, const char *reference)
+{
+    auto_free char *machine = strndup(reference, strcspn(reference, "/"));
+    return machine && name_is_valid(machine) && !cluster_access_is_none(common) &&
+           daemon_has_machine(common, machine, true, &(struct error){0}) == 1;
+}
+
+// Adds the disks that the cluster's machines have on this host, as `ferry ps` lists such machines.
+static void disk_add_cluster_disks(const struct subcommand *command,
+                                   const struct common_options *common, json_t *list)
+{
+    if (cluster_access_is_none(common) || cluster_access_is_elsewhere(common))
+        return;
+    json_auto_t *status = daemon_call_briefly(common, "cluster.status");
+    const char *host = output_text_of(status, "host");
+    auto_cluster_disks struct cluster_disks all = {0};
+    if (!host[0] || cluster_disks_read(common, host, &all, &(struct error){0}) != 0)
+        return;
+    json_array_extend(list, all.disks);
+    cluster_disks_report(command, &all);
+}
+
 static int disk_ls_run(const struct subcommand *command, void *values, struct error *err)
 {
     struct disk_options *o = values;
@@ -118,9 +143,11 @@ static int disk_ls_run(const struct subcommand *command, void *values, struct er
     json_auto_t *list = r ? NULL : inventory_list(&inventory);
     json_auto_t *templates = r ? NULL : inventory_templates_list_disks(&inventory);
     json_array_extend(list, templates);
-    if (!r)
-        output_list(list, values, disk_columns, disk_add_row);
-    return r;
+    if (r)
+        return r;
+    disk_add_cluster_disks(command, &o->common, list);
+    output_list(list, values, disk_columns, disk_add_row);
+    return 0;
 }
 
 static const struct option_spec ls_options[] = {OPTIONS_WIDE, DISK_OPTIONS, {0}};
@@ -160,6 +187,8 @@ static int disk_inspect_run(const struct subcommand *command, void *values, stru
     }
     if (!r)
         r = inventory_find(&inventory, common->arguments[0], &machine, &disk, err);
+    if (r == -ENOENT && disk_is_in_cluster(common, common->arguments[0]))
+        return cluster_disks_inspect(command, values, NULL, err);
     if (!r)
         output_answer(inventory_describe(&inventory, machine, disk), OUTPUT_JSON, NULL);
     return r;
@@ -219,6 +248,11 @@ static int disk_move_run(const struct subcommand *command, void *values, struct 
     const struct common_options *common = values;
     char path[PATH_MAX];
     int r = disk_move(common->runtime_dir, common->arguments[0], common->arguments[1], path, err);
+    if (r == -ENOENT && disk_is_in_cluster(common, common->arguments[0]))
+        return error_set(err, ENOTSUP,
+                         "a cluster's machines don't have `ferry disk move`: use `ferry migrate "
+                         "NAME HOST --offline` for another host, or `ferry disk export` and `ferry "
+                         "set --disk` for another path");
     if (!r)
         output_name(path, "moved", common->format);
     return r;

@@ -1,5 +1,6 @@
-// ferry restore and ferry vm restore
+// ferry restore
 #include <stdio.h>
+#include <unistd.h>
 
 #include "base/clock.h"
 #include "base/ids.h"
@@ -7,10 +8,11 @@
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/cluster_access.h"
+#include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/cluster/vm_snapshots.h"
 #include "programs/ferry/commands.h"
-#include "programs/ferry/kill.h"
 #include "programs/ferry/options/grant_options.h"
 #include "programs/ferry/options/lease_option.h"
 #include "programs/ferry/snapshots/snapshots.h"
@@ -19,7 +21,8 @@
 struct restore_options {
     struct grant_options granted; // must be the first member
     struct machine_lease_params lease;
-    bool detach, preload, force, keep_clock, yes, disks_only;
+    bool detach, preload, force, keep_clock, yes, disks_only, wait, no_wait, use_room;
+    uint64_t timeout;
     const char *name, *file;
     int sandbox;
 };
@@ -44,6 +47,10 @@ static const struct option_spec options[] = {
         "force", struct restore_options, force,
         "restore even if a disk has changed since the snapshot, or if the machine or a disk "
         "belongs to a cluster. In a cluster, also if some disks of SNAPSHOT are gone"),
+    OPTIONS_NO_WAIT(struct restore_options, wait, no_wait),
+    TIMEOUT_OPTION("timeout", "TIME", struct restore_options, timeout, "how long to wait (a day)",
+                   .excludes = "no-wait", .scope = OPTION_IN_CLUSTER),
+    OPTION_USE_ROOM(struct restore_options, use_room),
     OPTION_LEASE(struct restore_options, lease),
     OPTIONS_GRANTS,
     OPTION_MEMORY_MARGIN(),
@@ -54,46 +61,55 @@ static const struct option_spec options[] = {
 
 // ---- machines of a cluster ----
 
-// A file has only memory. A snapshot's disks replace those of the machine, which ends first.
-static int restore_request(const struct vm_options *o, const char *machine, const char *from,
-                           bool is_named, struct error *err)
+// A file has only memory. A snapshot's disks replace those of the machine.
+static int restore_send(const struct restore_options *o, const char *machine, const char *snapshot,
+                        bool stays_stopped, struct error *err)
 {
-    int r = is_named ? vm_snapshots_check(&o->common, machine, from, err) : 0;
-    if (!r && is_named)
-        r = snapshots_make_sure(machine, from, o->yes, err);
-    const enum verify_purpose purpose = o->force ? VERIFY_FOR_PARTIAL_RESTORE : VERIFY_FOR_RESTORE;
-    if (!r && is_named && vm_snapshots_verify(&o->common, machine, from, purpose, err) < 0)
-        return -err->code;
-    if (!r && is_named)
-        r = vm_check_restart(&o->common, machine, true, err);
-    if (!r && is_named)
-        r = kill_cluster_machine(&o->common, machine, err);
-    return r ? r
-             : daemon_call(&o->common, "vm.restore",
-                           json_pack("{s:s, s:s, s:b}", "name", machine,
-                                     is_named ? "snapshot" : "file", from, "force",
-                                     o->force && !is_named),
-                           NULL, err);
+    enum { DAY_MS = 24 * 3600 * 1000 }; // verifying and copying disks can take a long time
+    const struct vm_options vm = {
+        .common = o->granted.common, .no_wait = o->no_wait, .use_room = o->use_room};
+    const struct vm_request request = {
+        .method = "vm.restore",
+        .params = json_pack("{s:s, s:b, s:o*}", o->file ? "file" : "snapshot", o->file ?: snapshot,
+                            "force", o->force, "disks_only", stays_stopped ? json_true() : NULL),
+        .call_ms = DAY_MS,
+        .wait_ns = o->timeout ?: DAY_MS * NSEC_PER_MSEC,
+        .shows = isatty(STDERR_FILENO)};
+    return vm_operate(&vm, machine, &request, NULL, err);
 }
 
-static int restore_in_cluster(const struct subcommand *command, const struct vm_options *o,
-                              char **arguments, const char *file)
+static int restore_in_cluster(const struct restore_options *o, const char *machine,
+                              const char *snapshot, struct error *err)
 {
-    struct error err = {0};
-    struct vm_options waiting = *o;
-    waiting.or_paused = true; // as it was at the snapshot
-    int r = restore_request(o, arguments[0], file ? file : arguments[1], !file, &err);
-    if (!r && o->wait)
-        r = vm_await_state(&waiting, arguments[0], "running", false, &err);
+    const struct common_options *common = &o->granted.common;
+    bool has_memory = true;
+    if (o->name)
+        return error_set(err, ENOTSUP,
+                         "a cluster's machines don't have `ferry restore --name`: use `ferry clone "
+                         "%s %s --name %s`",
+                         machine, snapshot ?: "", o->name);
+    if (!o->file && (vm_snapshots_check(common, machine, snapshot, &has_memory, err) ||
+                     snapshots_make_sure(machine, snapshot, o->yes, err)))
+        return -err->code;
+    bool stays_stopped = o->disks_only || !has_memory;
+    int r = restore_send(o, machine, snapshot, stays_stopped, err);
+    if (r && stays_stopped && !o->disks_only && vm_is_too_old(err)) { // version 0.3.0 boots it
+        stays_stopped = false;
+        r = restore_send(o, machine, snapshot, false, err);
+    }
     if (r)
-        return command_fail(command, &err);
-    output_name(arguments[0], o->wait ? "running" : "restoring", o->common.format);
-    return STATUS_OK;
+        return r;
+    if (o->no_wait)
+        output_name(machine, "restoring", common->format);
+    else
+        snapshots_report_restore(common, machine, !stays_stopped);
+    return 0;
 }
 
 // ---- ferry restore ----
 
-#define RESTORE_MACHINE_OPTIONS "yes detach format runtime-dir cluster certificates"
+#define RESTORE_MACHINE_OPTIONS                                                                    \
+    "name disks-only wait yes detach format runtime-dir cluster certificates"
 
 static int restore_machine(const struct subcommand *command, struct restore_options *o,
                            char **arguments)
@@ -115,23 +131,17 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
         return options_usage_error(
             command, "a file makes a new machine: use `ferry restore --file %s [--name NAME]`",
             o->file);
-    int status = common->in_cluster
-                     ? options_check_form(command, common->given, "on a machine of a cluster",
-                                          "file force " RESTORE_MACHINE_OPTIONS)
-                     : options_check_form(command, common->given, "without --file",
-                                          "name disks-only ram-margin " RESTORE_MACHINE_OPTIONS);
+    int status =
+        common->in_cluster
+            ? options_check_form(command, common->given, "on a machine of a cluster",
+                                 "file force no-wait timeout use-room " RESTORE_MACHINE_OPTIONS)
+            : options_check_form(command, common->given, "without --file",
+                                 "ram-margin " RESTORE_MACHINE_OPTIONS);
     if (status != OPTIONS_GO)
         return status;
-    if (common->in_cluster) {
-        const struct vm_options cluster = {.common = *common,
-                                           .wait = true,
-                                           .shows = true,
-                                           .force = o->force,
-                                           .yes = o->yes,
-                                           // Copying disks can take a long time.
-                                           .timeout = 24 * 3600 * NSEC_PER_SEC};
-        return restore_in_cluster(command, &cluster, arguments, o->file);
-    }
+    if (common->in_cluster)
+        return restore_in_cluster(o, arguments[0], arguments[1], &err) ? command_fail(command, &err)
+                                                                       : STATUS_OK;
     return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name,
                                      o->disks_only)
                    : snapshots_restore(command, common, arguments[0], arguments[1], o->yes,
@@ -145,7 +155,8 @@ static int restore_file(const struct subcommand *command, struct restore_options
     if (o->disks_only)
         return options_usage_error(command,
                                    "--disks-only needs a named snapshot: a file has no disks");
-    if (cluster_access_is_chosen(common))
+    if (command->cluster_only || cluster_access_is_chosen(common) || o->no_wait || o->timeout ||
+        o->use_room)
         return options_usage_error(
             command, "name the cluster's machine: `ferry restore MACHINE --file FILE`");
     if (o->name && !(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
@@ -218,49 +229,4 @@ const struct subcommand command_restore = {
                 "ferry restore --file web.snap --disk disk0=web.img -d\n",
     .options = options,
     .run = cli_restore,
-};
-
-// ---- ferry vm restore ----
-
-struct vm_restore_options {
-    struct vm_options vm;
-    const char *file;
-};
-
-static int vm_restore_run(const struct subcommand *command, void *values, struct error *err)
-{
-    struct vm_restore_options *o = values;
-    char **arguments = o->vm.common.arguments;
-    int status = snapshots_read_name_or_file(command, arguments[1], &o->file);
-    return status == OPTIONS_GO ? restore_in_cluster(command, &o->vm, arguments, o->file) : status;
-}
-
-static const struct option_spec vm_restore_options[] = {
-    TEXT_OPTION("file", "FILE", struct vm_restore_options, file,
-                "continue from a file that `ferry snapshot --file` has written"),
-    FLAG_OPTION(
-        "force", struct vm_options, force,
-        "restore even if a disk has changed since FILE, or if the machine no longer has some "
-        "disks of SNAPSHOT"),
-    FLAG_OPTION("yes", struct vm_options, yes,
-                "with SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
-    VM_OPTIONS_WAIT("wait until the machine runs"),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
-    OPTIONS_CLUSTER,
-    {0},
-};
-const struct subcommand vm_restore = {
-    .name = "vm restore",
-    .arguments = "NAME SNAPSHOT | NAME --file=FILE",
-    .summary = "restores a machine from a snapshot",
-    .details = "The machine gets the disks of SNAPSHOT, and continues with its memory, or boots.\n"
-               "FILE has only the memory, and needs a stopped machine. Hosts find FILE by an "
-               "absolute path, which is\n"
-               "the same on all hosts, or as POOL:FILE. If the memory can't be loaded, the machine "
-               "is stopped, and\n"
-               "`ferry vm show` says why.",
-    .options = vm_restore_options,
-    OPTION_VALUES(struct vm_restore_options),
-    .act = vm_restore_run,
 };

@@ -32,17 +32,6 @@ static void snapshots_print_note(const char *text)
     fprintf(stderr, "note: %s\n", text);
 }
 
-// A cluster applies the pending changes whenever the machine's process ends, also for a restore.
-static void snapshots_note_pending_in_cluster(const struct common_options *common, const char *name)
-{
-    json_auto_t *machine = NULL;
-    daemon_call(common, "vm.show", json_pack("{s:s}", "name", name), &machine, &(struct error){0});
-    if (json_object_get(machine, "next"))
-        snapshots_print_note("a restore applies the changes that wait for the next start. If they "
-                             "change the CPUs, the memory or the devices, the guest boots from the "
-                             "snapshot's disks: restart the machine, and take another snapshot");
-}
-
 int snapshots_take(const struct subcommand *command, const struct common_options *common,
                    const char *machine, const char *name, bool disks_only,
                    enum freeze_choice choice)
@@ -70,8 +59,6 @@ int snapshots_take(const struct subcommand *command, const struct common_options
     }
     if (r)
         return command_fail(command, &err);
-    if (common->in_cluster && !disks_only)
-        snapshots_note_pending_in_cluster(common, machine);
     output_name(name, "saved", common->format);
     return STATUS_OK;
 }
@@ -94,10 +81,10 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
     return 0;
 }
 
-static void snapshots_report_stopped(const struct common_options *common, const char *machine)
+void snapshots_report_restore(const struct common_options *common, const char *machine, bool runs)
 {
-    output_name(machine, "stopped", common->format);
-    if (isatty(STDERR_FILENO))
+    output_name(machine, runs ? "running" : "stopped", common->format);
+    if (!runs && isatty(STDERR_FILENO))
         fprintf(stderr, "No memory was restored, so the machine is stopped: ferry start %s\n",
                 machine);
 }
@@ -125,10 +112,8 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
     forwarding_text_note_loss(dir->path, machine, former_hosts);
     for (size_t i = 0; i < json_array_size(notes); i++)
         fprintf(stderr, "note: %s\n", json_string_value(json_array_get(notes, i)));
-    if (r == 0)
-        snapshots_report_stopped(common, machine);
-    else if (r > 0)
-        output_running((void *)&common->format, machine);
+    if (r >= 0)
+        snapshots_report_restore(common, machine, r > 0);
     return r < 0 ? r : 0;
 }
 
@@ -301,7 +286,7 @@ static int snapshots_verify_one(const struct subcommand *command,
     struct error why = {0};
     int r =
         common->in_cluster
-            ? vm_snapshots_verify(common, common->arguments[0], name, VERIFY_ONLY, &why)
+            ? vm_snapshots_verify(common, common->arguments[0], name, &why)
             : snapshot_verify(SNAPSHOTS_OF(common->runtime_dir, common->arguments[0]), name, &why);
     if (r < 0)
         return command_fail(command, &why);
@@ -356,8 +341,8 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
         return -err->code;
     if (common->in_cluster)
         return error_set(err, ENOTSUP,
-                         "snapshots of a cluster's machine can't be exported: copy its disks from "
-                         "its pool while the machine is stopped");
+                         "snapshots of a cluster's machine can't be exported: use `ferry disk "
+                         "export` for each disk, or `ferry backup`");
     char omitted[SNAPSHOT_OMITTED_SIZE];
     int r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], arguments[2], omitted,
                             err);

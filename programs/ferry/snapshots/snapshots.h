@@ -31,3 +31,5 @@ int snapshots_read_name_or_file(const struct subcommand *command, const char *sn
 
 // `ferry run` for an archive.
 extern const struct subcommand snapshot_import;
+// Prints the outcome of a restore.
+void snapshots_report_restore(const struct common_options *common, const char *machine, bool runs);

@@ -1,9 +1,16 @@
 // Requests to ferryd. Errors have the server's own sentence (RFC 9457).
 import { sentence } from './format.js';
 
-// A browser may wait for minutes before it notices that a connection is dead. Slow methods take a minute at most.
+// A browser may wait for minutes before it notices that a connection is dead. Most slow methods take a minute at most.
 const DEADLINE_MS = 20_000;
 const SLOW_MS = 90_000;
+// A restore first reads the whole snapshot. While a host runs version 0.3.0, a restart waits for the shutdown.
+const DAY_MS = 86_400_000;
+
+function deadlineOf(method, url) {
+    if (method === 'GET') return DEADLINE_MS;
+    return /\/(restart|restore)$/.test(url) ? DAY_MS : SLOW_MS;
+}
 
 class RequestError extends Error {
     constructor(message, status, code) {
@@ -48,7 +55,7 @@ export async function request(method, url, body, headers = {}) {
     try {
         response = await fetch(url, {
             method,
-            signal: AbortSignal.timeout(method === 'GET' ? DEADLINE_MS : SLOW_MS),
+            signal: AbortSignal.timeout(deadlineOf(method, url)),
             headers: { Accept: 'application/json', ...(body && { 'Content-Type': 'application/json' }), ...headers },
             body: body && JSON.stringify(body),
             credentials: 'same-origin',

@@ -34,7 +34,7 @@ offers "ferry run --kernel " :files
 offers "ferry run --name " ""
 offers "ferry run -d debian:1" debian:12 debian:13 :files
 offers "ferry cluster voter re" remove replace
-offers "ferry api vm.res" vm.reset vm.restore vm.resume
+offers "ferry api vm.res" vm.reset vm.restart vm.restore vm.resume
 offers "ferry api vm.log " name= tail= vmm=true vmm=false previous=true previous=false
 offers "ferry api vm.history name=web period=w" period=week
 offers "ferry cluster token create --t" --tenant --ttl

@@ -61,7 +61,7 @@ check "a machine runs" create web idle --detach --no-wait --user "$user" --user-
 web=$FERRY_RUNTIME_DIR/.machines/web
 # Its own port is in use, but by itself.
 old=$(grep Port "$web/ssh_config")
-says "a running machine is not started again" 1 "*is running*" ferry start web
+says "starting a running machine changes nothing" 0 "web" ferry start web
 check "and keeps its port" [ "$(grep Port "$web/ssh_config")" = "$old" ]
 # What an interrupted `ferry run` has left of a machine with the first name.
 mkdir "$FERRY_RUNTIME_DIR/.machines/vm"

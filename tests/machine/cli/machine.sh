@@ -83,7 +83,6 @@ check "inspect" sh -c 'ferry inspect web >"$1" && jq -e ".name == \"web\" and (.
 says "pause" 0 "web: paused" ferry pause web
 says "state is shown" 0 "*web *paused *" ferry ps
 says "pause again" 0 "web: paused" ferry pause web
-says "the power button needs a running machine" 1 "ferry: stop: 'web': can't press*paused*" ferry stop web
 says "resume as JSON" 0 '{"state":"running","name":"web"}' ferry resume --format json web
 check "stats" sh -c 'ferry stats web --format json | jq -e ".state == \"running\" and (.vcpus | length) == 2"'
 says "stats are a summary" 0 "state *running*CPUs *memory *" ferry stats web
@@ -133,7 +132,7 @@ check "is another machine" sh -c 'ferry inspect web2 |
 says "stop kills what doesn't follow its button" 0 "web: killed" ferry stop --timeout 500ms web
 check "and the reason is known" jq -e '.reason == "killed" and .exit_status == 1' "$FERRY_RUNTIME_DIR/web/exit.json"
 says "kill" 0 "web2: killed" ferry kill web2
-says "kill of a dead machine" 1 "ferry: kill: 'web2' is not running (killed)" ferry kill web2
+says "kill of a dead machine" 0 "web2: stopped" ferry kill web2
 says "rm as JSON" 0 '{"name":"web2","state":"removed"}' ferry rm --format json web2
 says "a detached run as JSON" 0 '{"name":"web2","state":"running"}' \
     ferry run --name web2 --detach --format json --kernel "$GUEST" --append test=idle --memory 32M
@@ -205,7 +204,7 @@ kill -9 "$pid"
 await is_state dead ended
 says "kill -9: ps shows it" 0 "*dead *ended (died)*" ferry ps -a
 says "kill -9: wait reports it" 1 "ferry: wait: the process of 'dead' died without a message: it was killed*" ferry wait dead
-says "kill -9: stop reports it" 1 "ferry: stop: 'dead' is not running (its process died*" ferry stop dead
+says "kill -9: there is nothing left to stop" 0 "dead: stopped" ferry stop dead
 says "kill -9: the name can be used again" 0 "dead" run dead input
 pid=$(ferry ps --format json | jq .[0].pid)
 kill -STOP "$pid"

@@ -6,7 +6,7 @@
 start() { ferry run --name "$1" --detach --kernel "$GUEST" --append test=idle --memory 32M; }
 
 says "a machine with a name" 0 web start web
-says "a running machine is not started again" 1 "*a machine named 'web' is running*" ferry start web
+says "starting a running machine changes nothing" 0 "web" ferry start web
 check "it is stopped" ferry kill web
 check "its process has ended" await sh -c '! ferry ps --format json | grep -q web'
 says "a stopped machine has a description" 0 '*"memory": 33554432*' ferry inspect web

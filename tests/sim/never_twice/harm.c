@@ -68,7 +68,7 @@ void harm_judge_end(const struct process *process, const struct machine_entry *e
     if (process->phase == PROCESS_WAITING && entry->owner.stage == OWNER_ASSIGNED)
         return;
     // After a stop, a declaration or a restore, the record keeps no epoch.
-    bool is_needed = entry->tombstone.mod || entry->machine.desired != DESIRED_RUNNING ||
+    bool is_needed = entry->tombstone.mod || machine_record_ends_guest(&entry->machine) ||
                      !entry->owner.kept_epoch;
     for (unsigned i = 0; i < machine->given_count; i++)
         is_needed |= machine->given_epochs[i] > process->epoch;

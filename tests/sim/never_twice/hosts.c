@@ -191,6 +191,7 @@ static void act(struct host *host, int machine, enum agent_action action, int in
     struct process *process = index >= 0 ? &world->processes[index] : NULL;
     switch (action) {
     case AGENT_SPAWN:
+        restarts_note_boot(world, machine, entry);
         if (host->sickness)
             world->sick_starts++;
         else

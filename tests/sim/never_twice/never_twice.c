@@ -81,7 +81,7 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
     struct tap tap = {0};
     uint64_t starts = 0, migrations = 0, continued = 0, fences = 0, declared = 0, counted = 0,
              events = 0, failed = 0, over_limit = 0, confirmed = 0, copies = 0, retired = 0,
-             excused = 0, moved = 0, limited = 0, restored = 0;
+             excused = 0, moved = 0, limited = 0, restarted = 0, restored = 0;
     uint64_t copies_deleted = 0, copies_kept = 0;
     uint64_t balanced = 0, sick_starts = 0, left_sick = 0;
     uint64_t without_ferryd = 0, revoked = 0, new_times = 0, held_back = 0;
@@ -109,6 +109,7 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         copies_deleted += world->copies_deleted;
         copies_kept += world->copies_kept;
         limited += world->limited;
+        restarted += world->restarted;
         restored += world->store.settings.generation > 1;
         events += world->events.done;
         if (world->failure[0]) {
@@ -141,6 +142,7 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         return tap_end(&tap);
     }
     // Check that enough has happened in the runs.
+    tap_ok(&tap, restarted > seeds / 4, "%lu restarts and restores were carried out", restarted);
     tap_ok(&tap, step > 1 || (copies_deleted >= seeds / 50 && copies_kept >= seeds / 50),
            "%lu old copies of disks were deleted, and %lu times a file with other data was kept",
            copies_deleted, copies_kept);

@@ -283,7 +283,7 @@ static void change_desired_state(struct world *world, const struct machine_entry
             : DESIRED_RUNNING;
     if (world->tenant_cpus && entry->machine.desired == DESIRED_STOPPED)
         machine->desired = DESIRED_STOPPED; // only the tenant's clients start it
-    machine->desired_version++;
+    machine_record_set_desired(machine, machine->desired);
     if (world->lifts && sim_random_chance(&world->plans, 200000))
         strcpy(machine->cancel_migration, entry->owner.migration.id);
     if (sim_random_chance(&world->faults, world->focus == FOCUS_SWITCH ? 900000 : 600000))
@@ -459,6 +459,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     copies_begin(world, seed);
     deadlines_begin(world);
     restores_begin(world);
+    restarts_begin(world, seed);
     sick_hosts_begin(world, seed);
 }
 
@@ -467,6 +468,7 @@ static bool step(struct world *world)
     if (!sim_events_step(&world->events))
         return false;
     process_judge(world);
+    restarts_judge(world);
     return !world->failure[0];
 }
 
@@ -517,7 +519,7 @@ static bool is_as_wanted(const struct world *world, int machine, const char **wh
     }
     bool wanted = entry->machine.desired == DESIRED_RUNNING;
     *what = wanted ? "doesn't run" : "runs though it should have stopped";
-    return running == wanted;
+    return running == wanted && !entry->machine.end.is_requested;
 }
 
 static bool is_host_back(const struct world *world, const struct host *host)

@@ -170,7 +170,16 @@ struct sim_copy {
     struct disk_expectation expected;
 };
 
+// The last restart or restore that an operator has requested (restarts.c).
+struct sim_restart {
+    uint64_t version;    // the machine's desired_version; 0: the request is carried out
+    uint64_t epoch;      // of the owner record at the request
+    uint64_t last_epoch; // in which a guest has run since
+    bool restores, has_booted, has_restored;
+};
+
 struct machine {
+    struct sim_restart restart;
     char uuid[UUID_TEXT_SIZE];
     bool no_ha;
     bool has_left; // it runs in another cluster
@@ -281,6 +290,9 @@ struct sim_failsafe;        // questions between hosts
 struct sim_losses;          // what hosts have seen of the store
 
 struct world {
+    struct sim_random restarts;
+    bool restarts_are_judged;
+    uint64_t restarted;
     enum focus focus;
     struct waiting *waiting;
     struct pending_declaration *declarations;
@@ -432,6 +444,13 @@ void deadlines_judge(const struct process *process);
 
 // restores.c
 void restores_begin(struct world *world);
+
+// ---- restarts.c ----
+
+void restarts_begin(struct world *world, uint64_t seed);
+// An agent starts a new process of the machine, as its view `entry` says.
+void restarts_note_boot(struct world *world, int index, const struct machine_entry *entry);
+void restarts_judge(struct world *world);
 
 // harm.c
 // Plans the mishap of a calm run, and returns when its consequences are over.

@@ -35,17 +35,18 @@ export async function awaitOperation({ operation }) {
     }
 }
 
-// Fails if a machine that runs couldn't start again, after a stop or a restore.
-export async function checkRestart(machine, { restore = false } = {}) {
-    const { obstacle } = await get(path('machines', machine.uuid, 'check-restart') + (restore ? '?restore=true' : ''));
-    if (obstacle) throw new Error(sentence(`the machine runs on, because it couldn’t start again: ${obstacle}`));
-}
+// The cluster finishes the restart, also if this page is closed.
+const restartOne = async (machine) => awaitOperation(await change(machine, 'restart'));
 
-// The same steps as `ferry vm restart` makes.
-async function restartOne(machine) {
-    await checkRestart(machine);
-    await awaitOperation(await change(machine, 'stop'));
-    await change(machine, 'start', { is_restart: true });
+async function killOne(machine) {
+    try {
+        await change(machine, 'stop', { timeout_ns: 0 });
+    } catch (error) {
+        if (error.code !== 'not-supported') throw error;
+        // A host runs version 0.3.0, which has no timeouts.
+        await change(machine, 'stop');
+        await change(machine, 'kill').catch(() => {}); // it may have ended already, or its host ends it soon
+    }
 }
 
 // ---- dialogs for a list of machines ----
@@ -75,16 +76,12 @@ export const stop = (list) => ({
     danger: true,
     fields: [mayHosts() && { key: 'kill', label: 'Switch off at once. The guest can lose data', initial: false }],
     command: ({ kill }) => ferry('vm', kill ? 'kill' : 'stop', list.map(fullName)),
-    run: ({ kill }) =>
-        each(list, async (machine) => {
-            await change(machine, 'stop');
-            if (kill) await change(machine, 'kill').catch(() => {}); // it may have ended already, or its host ends it soon
-        }),
+    run: ({ kill }) => each(list, (machine) => (kill ? killOne(machine) : change(machine, 'stop'))),
 });
 
 export const restart = (list) => ({
     title: `Restart ${namesOf(list)}?`,
-    text: `${wording(list, 'The', 'Each')} guest shuts down and starts again, with all changes that wait for its next start. If you leave this site before it has shut down, it stays stopped.`,
+    text: `${wording(list, 'The', 'Each')} guest shuts down and starts again, with all changes that wait for its next start.`,
     verb: 'Restart',
     command: () => ferry('vm', 'restart', list.map(fullName)),
     waits: () => SHUTDOWN,

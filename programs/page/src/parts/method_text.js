@@ -4,6 +4,7 @@ const TEXTS = {
     'vm.create': 'Create',
     'vm.start': 'Start',
     'vm.stop': 'Stop',
+    'vm.restart': 'Restart',
     'vm.kill': 'Switch off',
     'vm.delete': 'Delete',
     'vm.migrate': 'Migrate',

@@ -4,7 +4,7 @@ import { path, request } from '../http.js';
 import { bytes, sentence, time } from '../format.js';
 import { mayHosts } from '../session.js';
 import { Ask, ferry } from './ask.js';
-import { awaitOperation, change, checkRestart, hasProcess } from './machine_actions.js';
+import { awaitOperation, change, hasProcess } from './machine_actions.js';
 import { NAME, fullName } from './names.js';
 import { Card, Icon, Loading, Problem, Table } from './ui.js';
 import { useAnswer } from './use.js';
@@ -31,7 +31,7 @@ const create = (machine, list, read) => ({
     run: (values) => change(machine, 'snapshots', values).finally(read),
 });
 
-// Fails if the snapshot is damaged. With `restore`, also if the machine lacks something that it needs.
+// Fails if the snapshot is damaged.
 async function awaitVerification(machine, params) {
     let { done } = await change(machine, 'verify-snapshot', params);
     while (!done) {
@@ -53,18 +53,16 @@ const verify = (machine, { name }, read) => ({
 
 const restore = (machine, { name, memory }) => ({
     title: `Bring ${machine.name} back to ${name}?`,
-    text: `All that it has done since then is lost. It ${memory ? 'continues from that moment' : 'boots from the disks of the snapshot'}.`,
+    text: `All that it has done since then is lost. It ${memory ? 'continues from that moment' : 'gets the disks of the snapshot, and is then stopped'}.`,
     verb: 'Restore',
     danger: true,
-    done: `${machine.name} starts from ${name}.`,
+    done: `${machine.name} is restored from ${name}.`,
     command: () => ferry('vm', 'restore', fullName(machine), name, '--yes'),
     run: async () => {
-        await awaitVerification(machine, { snapshot: name, restore: true });
-        await checkRestart(machine, { restore: true });
-        const stopping = await change(machine, 'stop');
-        await change(machine, 'kill').catch(() => {}); // it may have ended already
-        if (stopping.operation) await awaitOperation(stopping);
-        await change(machine, 'restore', { snapshot: name });
+        const send = (more) => change(machine, 'restore', { snapshot: name, ...more });
+        // While a host runs version 0.3.0, the machine boots instead of staying stopped.
+        const begun = memory ? send() : send({ disks_only: true }).catch((error) => (error.code === 'not-supported' ? send() : Promise.reject(error)));
+        await awaitOperation(await begun);
     },
 });
 

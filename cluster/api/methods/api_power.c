@@ -1,0 +1,417 @@
+// vm.start, vm.stop, vm.restart and vm.restore. Each makes one change of the machine's record,
+// which the agents carry out. A restart and a restore try the next start before they commit.
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/json_fields.h"
+#include "base/retry.h"
+#include "cluster/api/methods/api_restart.h"
+#include "cluster/api/reach.h"
+#include "cluster/records/verdict.h"
+#include "host/pools/pools.h"
+#include "host/snapshots/snapshots.h"
+
+enum { POLL_MS = 200, TRIALS = 3 };
+
+static bool api_power_flag(const struct api_call *call, const char *name)
+{
+    return json_is_true(json_object_get(call->params, name));
+}
+
+// Returns NULL with an error if the machine doesn't exist, or is being deleted.
+static const struct machine_entry *api_power_find(struct api_call *call)
+{
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry || !entry->tombstone.mod)
+        return entry;
+    error_set(&call->err, EBUSY, "the machine is being deleted");
+    return NULL;
+}
+
+static int api_power_check_hosts(struct api_call *call, const char *feature)
+{
+    const int r = api_check_format(call, FORMAT_RESTARTS, feature);
+    if (r)
+        call->err.answer = "not-supported";
+    return r;
+}
+
+// ---- start and stop ----
+
+// Sets or clears the owner record's flag for a forced start. Clearing it keeps an abandoned forced
+// start from affecting this one.
+static int api_power_force_start(struct api_call *call, const struct machine_entry *entry,
+                                 bool force, struct change *change)
+{
+    const bool is_stopped =
+        entry->owner.stage == OWNER_NONE && entry->machine.desired == DESIRED_STOPPED;
+    if (force && call->caller->tenant[0])
+        return error_set(&call->err, EPERM, "only an operator of the cluster can force a start");
+    if (force && !is_stopped)
+        return error_set(&call->err, EBUSY, "'%s' isn't stopped: run `ferry stop %s` first",
+                         entry->machine.name, entry->machine.name);
+    if (entry->machine.desired == DESIRED_RUNNING || entry->owner.disks.is_forced == force)
+        return 0;
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
+    *owner = entry->owner;
+    owner->disks.is_forced = force;
+    return 0;
+}
+
+int api_vm_start(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_power_find(call);
+    if (!entry || api_power_force_start(call, entry, api_power_flag(call, "force"), change))
+        return -call->err.code;
+    if (entry->machine.desired == DESIRED_RUNNING)
+        return 1;
+    machine_record_set_desired(api_vm_edit(entry, change), DESIRED_RUNNING);
+    return 0;
+}
+
+// Sets the grace period in `end` to that of the parameter "timeout_ns". If the guest is ending
+// already, the request can only shorten its grace period.
+static void api_power_set_grace(struct api_call *call, const struct machine_entry *entry,
+                                struct end_request *end)
+{
+    const struct end_request *earlier = &entry->machine.end;
+    const bool has_guest = entry->owner.stage == OWNER_STARTED && !entry->owner.offline;
+    const bool is_ending = has_guest && machine_record_ends_guest(&entry->machine);
+    const bool had_grace = is_ending && earlier->has_grace;
+    const bool has_timeout = json_object_get(call->params, "timeout_ns");
+    end->has_grace = has_timeout || had_grace;
+    end->has_default_grace =
+        !has_timeout || (is_ending && (!had_grace || earlier->has_default_grace));
+    end->grace_ns =
+        MIN(api_number(call, "timeout_ns", UINT64_MAX), had_grace ? earlier->grace_ns : UINT64_MAX);
+    if (!end->has_grace)
+        end->grace_ns = 0;
+    call->operation.had_guest = has_guest && strcmp(entry->state.state, "failed") != 0;
+}
+
+int api_vm_stop_read(struct api_call *call)
+{
+    return json_object_get(call->params, "timeout_ns") ? api_read_machine_and_hosts(call)
+                                                       : api_read_machine(call);
+}
+
+int api_vm_stop(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_power_find(call);
+    if (!entry)
+        return -call->err.code;
+    // A stop of a machine that has been given up accepts its failure.
+    const bool is_stopped =
+        entry->machine.desired == DESIRED_STOPPED && !machine_is_given_up(entry);
+    if (is_stopped && !owner_is_for_guest(&entry->owner))
+        return 1;
+    if (json_object_get(call->params, "timeout_ns") &&
+        api_power_check_hosts(call, "timeouts for single stops"))
+        return -call->err.code;
+    struct machine_record *machine = api_vm_edit(entry, change);
+    if (!is_stopped) {
+        machine_record_set_desired(machine, DESIRED_STOPPED);
+        machine->migrate_to[0] = 0; // otherwise the next start would migrate the machine
+    }
+    api_power_set_grace(call, entry, &machine->end);
+    return 0;
+}
+
+// ---- the trial ----
+
+// What was tried for a restart or a restore.
+struct restart_plan {
+    const char *snapshot, *file; // what a restore brings back; NULL for a restart
+    enum restore_mode mode;
+    bool has_old_hosts;
+    struct restart_trial trial;
+    // The state of the machine that the trial has seen. The commit compares it.
+    char uuid[UUID_TEXT_SIZE], host[NAME_LIMIT + 1];
+    uint64_t mod, desired_version;
+    uint64_t cpus, memory; // the room that the machine may take again; 0 if it was stopped
+    bool is_outdated;      // the commit has found another state
+};
+
+static int api_power_refuse_state(struct api_call *call, const struct machine_entry *entry,
+                                  const struct restart_plan *plan)
+{
+    const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
+    if (owner->offline || migration_is_under_way(owner) || host_is_cluster(owner->host))
+        return error_set(&call->err, EBUSY,
+                         "'%s' is migrating: wait for the migration to finish, or cancel it",
+                         machine->name);
+    if (plan->file && owner->stage != OWNER_NONE)
+        return error_set(&call->err, EBUSY, "'%s' isn't stopped: run `ferry stop %s` first",
+                         machine->name, machine->name);
+    if (!plan->snapshot && !plan->file && (machine->end.snapshot[0] || machine->restore[0]))
+        return error_set(&call->err, EBUSY, "'%s' is being restored: try again afterwards",
+                         machine->name);
+    return 0;
+}
+
+// Lets the host of the disks verify the snapshot, and run a trial start from it.
+static int api_power_verify_snapshot(struct api_call *call, struct restart_plan *plan)
+{
+    const bool may_continue = !plan->has_old_hosts && plan->mode == RESTORE_AND_START;
+    json_auto_t *result = NULL;
+    int r = api_step(call, "vm.snapshot.verify",
+                     json_from_fields((struct json_field[]){
+                         {"name", json_string(plan->uuid)},
+                         {"snapshot", json_string(plan->snapshot)},
+                         {"restore", json_true()},
+                         {"partial", json_boolean(api_power_flag(call, "force"))},
+                         {may_continue ? "keep_description" : NULL, json_true()},
+                         {0}}),
+                     &result);
+    if (r)
+        return r;
+    if (json_is_true(json_object_get(result, "keeps_description")))
+        plan->mode = RESTORE_AND_CONTINUE;
+    struct retry retry = retry_begin(RETRY_FOREVER, POLL_MS);
+    retry.longest_pause_ns = 5 * NSEC_PER_SEC;
+    for (bool is_done = json_is_true(json_object_get(result, "done")); !is_done;) {
+        json_auto_t *job = NULL;
+        retry_pause(&retry);
+        if (api_is_stopping(call->api))
+            return error_refuse(&call->err, "busy", EBUSY,
+                                "this ferryd is shutting down, and has changed nothing: try again");
+        r = api_step(call, "vm.snapshot.list", json_pack("{s:s}", "name", plan->uuid), &job);
+        if (r)
+            return r;
+        if (json_field_text(job, "failure")[0])
+            return error_set(&call->err, EIO, "%s", json_field_text(job, "failure"));
+        is_done = !json_field_text(job, "busy")[0];
+    }
+    return 0;
+}
+
+// Completes the plan. Changes nothing.
+static int api_power_try(struct api_call *call, struct restart_plan *plan)
+{
+    const struct machine_entry *entry =
+        api_read_machine_and_hosts(call) ? NULL : api_power_find(call);
+    if (!entry || api_check_revision(call, entry) || api_power_refuse_state(call, entry, plan))
+        return -call->err.code;
+    if (plan->is_outdated && plan->desired_version != entry->machine.desired_version)
+        return error_refuse(&call->err, "changed", EAGAIN,
+                            "another request has changed the desired state of '%s' meanwhile",
+                            entry->machine.name);
+    memcpy(plan->uuid, entry->uuid, sizeof(plan->uuid));
+    memcpy(plan->host, entry->owner.host, sizeof(plan->host));
+    plan->mod = entry->machine.mod;
+    plan->desired_version = entry->machine.desired_version;
+    if (entry->machine.desired == DESIRED_RUNNING) {
+        plan->cpus = MAX(entry->machine.cpus, entry->machine.next_cpus);
+        plan->memory = MAX(entry->machine.memory, entry->machine.next_memory);
+    }
+    plan->is_outdated = false;
+    plan->mode = api_power_flag(call, "disks_only") ? RESTORE_AND_STOP : RESTORE_AND_START;
+    plan->has_old_hosts =
+        api_power_check_hosts(call, plan->mode ? "restores of only the disks"
+                                               : "timeouts for single restarts") != 0;
+    if (plan->has_old_hosts && (plan->mode || json_object_get(call->params, "timeout_ns")))
+        return -call->err.code;
+    call->err = (struct error){0};
+    if (plan->snapshot && api_power_verify_snapshot(call, plan))
+        return -call->err.code;
+    struct machine_entry restarted = *entry; // borrows the strings
+    restarted.machine.restore_mode = plan->mode;
+    plan->trial = (struct restart_trial){
+        .is_restore = plan->snapshot, .is_tried_on_own_host = plan->snapshot, .needs_answer = true};
+    if (api_restart_try(call, &restarted, &plan->trial))
+        return -call->err.code;
+    if (plan->trial.obstacle.code)
+        return error_set(&call->err, EBUSY, "'%s' runs, and couldn't start again: %s",
+                         entry->machine.name, plan->trial.obstacle.message);
+    return 0;
+}
+
+// ---- the commit ----
+
+// Returns the machine if the trial still holds for it. Otherwise returns NULL with an error.
+static const struct machine_entry *api_power_find_tried(struct api_call *call)
+{
+    struct restart_plan *plan = call->restart;
+    const struct machine_entry *entry = api_power_find(call);
+    if (!entry || api_power_refuse_state(call, entry, plan))
+        return NULL;
+    struct machine_entry restarted = *entry;
+    restarted.machine.restore_mode = plan->mode;
+    plan->is_outdated =
+        entry->machine.mod != plan->mod || strcmp(entry->owner.host, plan->host) != 0;
+    // Other machines may have taken the room during the trial.
+    if (!plan->is_outdated && plan->trial.host[0])
+        plan->is_outdated = !api_restart_still_fits(call, &restarted, plan->trial.host);
+    if (!plan->is_outdated)
+        return entry;
+    error_refuse(&call->err, "changed", EAGAIN, "'%s' was changed by another request: try again",
+                 entry->machine.name);
+    return NULL;
+}
+
+// Makes the next start restore what the plan names. The machine has no process.
+static int api_power_begin_restore(struct api_call *call, const struct machine_entry *entry,
+                                   struct machine_record *machine)
+{
+    const struct restart_plan *plan = call->restart;
+    if (plan->snapshot) {
+        machine_record_begin_restore(machine, plan->snapshot, entry->owner.epoch);
+        return 0;
+    }
+    snprintf(machine->restore, sizeof(machine->restore), "%s", plan->file);
+    machine->restore_force = api_power_flag(call, "force");
+    free(call->text);
+    machine->path_policy = call->text =
+        path_policy_update(&entry->machine, machine, api_trust_level(call));
+    return call->text ? 0 : error_set(&call->err, ENOMEM, "out of memory");
+}
+
+static int api_power_fill_restart(struct api_call *call, struct change *change)
+{
+    const struct restart_plan *plan = call->restart;
+    const struct machine_entry *entry = api_power_find_tried(call);
+    if (!entry)
+        return -call->err.code;
+    const bool restores = plan->snapshot || plan->file;
+    struct machine_record *machine = api_vm_edit(entry, change);
+    // A second restart joins the first one, which must not fail for that.
+    if (restores || !machine->end.is_requested)
+        machine_record_set_desired(machine, DESIRED_RUNNING);
+    machine->restore_mode = plan->mode;
+    // The machine must not begin to migrate meanwhile.
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    if (entry->owner.stage == OWNER_NONE) {
+        api_power_force_start(call, entry, false, change);
+        return restores ? api_power_begin_restore(call, entry, machine) : 0;
+    }
+    struct end_request *end = &machine->end;
+    end->is_requested = true;
+    memcpy(end->host, plan->trial.host, sizeof(end->host));
+    api_power_set_grace(call, entry, end);
+    if (restores) { // what the guest could still write is lost anyway
+        snprintf(end->snapshot, sizeof(end->snapshot), "%s", plan->snapshot);
+        end->has_grace = true;
+        end->grace_ns = 0;
+    }
+    return 0;
+}
+
+// ---- while a host runs version 0.3.0 ----
+
+static int api_power_fill_old_stop(struct api_call *call, struct change *change)
+{
+    const struct machine_entry *entry = api_power_find_tried(call);
+    if (!entry)
+        return -call->err.code;
+    struct machine_record *machine = api_vm_edit(entry, change);
+    machine_record_set_desired(machine, DESIRED_STOPPED);
+    machine->migrate_to[0] = 0;
+    return 0;
+}
+
+static int api_power_fill_old_start(struct api_call *call, struct change *change)
+{
+    const struct restart_plan *plan = call->restart;
+    const struct machine_entry *entry = api_power_find(call);
+    if (!entry)
+        return -call->err.code;
+    if (entry->machine.desired_version != plan->desired_version + 1)
+        return error_refuse(&call->err, "changed", EAGAIN,
+                            "another request has changed the desired state of '%s' meanwhile",
+                            entry->machine.name);
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    struct machine_record *machine = api_vm_edit(entry, change);
+    machine_record_set_desired(machine, DESIRED_RUNNING);
+    call->keeps_room = machine->cpus <= plan->cpus && machine->memory <= plan->memory;
+    const bool restores = plan->snapshot && entry->owner.stage == OWNER_NONE;
+    return restores ? api_power_begin_restore(call, entry, machine) : 0;
+}
+
+// Waits until the machine has no owner. Returns false if this ferryd can't wait any longer.
+static bool api_power_await_release(struct api_call *call)
+{
+    enum { LIMIT_MS = 600000 };
+    struct retry retry = retry_begin(LIMIT_MS, POLL_MS);
+    while (!api_is_stopping(call->api) && retry_pause(&retry)) {
+        if (api_read_machine(call) != 0)
+            continue;
+        const struct machine_entry *entry = record_view_machine(&call->view, call->restart->uuid);
+        if (!entry || entry->owner.stage == OWNER_NONE || entry->machine.desired != DESIRED_STOPPED)
+            return true;
+    }
+    return false;
+}
+
+// Such a host would forget an end request. So this ferryd stops the machine, waits, and starts it.
+static int api_power_restart_in_steps(struct api_call *call)
+{
+    struct control_client *machine = NULL;
+    const char first = call->id[0];
+    call->id[0] = 0; // the operation begins with the start
+    int r = api_change(call, api_power_fill_old_stop);
+    call->id[0] = first;
+    if (r)
+        return r;
+    json_object_clear(call->result);
+    json_auto_t *params = json_copy((json_t *)(uintptr_t)call->params);
+    json_object_del(params, "revision"); // the stop has changed it
+    const json_t *given = call->params;
+    call->params = params;
+    if (call->restart->snapshot && reach_control(call, &machine) == 0)
+        control_client_call(machine, "kill", NULL, NULL, 0, 5000, NULL, &call->err);
+    control_client_close(machine);
+    const bool has_ended = api_power_await_release(call);
+    call->err = (struct error){0};
+    // Without the start, the machine would stay off whenever its guest ends.
+    r = api_change(call, api_power_fill_old_start);
+    call->params = given;
+    if (r || has_ended)
+        return r;
+    return error_set(&call->err, ETIMEDOUT,
+                     "the guest hasn't ended in time: it runs on, or boots again if it ends");
+}
+
+// ---- restart and restore ----
+
+static int api_power_restart(struct api_call *call, struct restart_plan *plan)
+{
+    int r = 0;
+    call->restart = plan;
+    call->read = api_read_tenant;
+    for (int i = 0; i < TRIALS && (i == 0 || plan->is_outdated); i++) {
+        call->err = (struct error){0};
+        r = api_power_try(call, plan);
+        if (r)
+            break;
+        r = plan->has_old_hosts && plan->host[0] ? api_power_restart_in_steps(call)
+                                                 : api_change(call, api_power_fill_restart);
+    }
+    call->restart = NULL;
+    if (!r)
+        json_object_set_new(call->result, "untried", json_string(plan->trial.untried));
+    return r;
+}
+
+int api_vm_restart(struct api_call *call)
+{
+    return api_power_restart(call, &(struct restart_plan){0});
+}
+
+int api_vm_restore(struct api_call *call)
+{
+    const char *snapshot = api_text(call, "snapshot"), *file = api_text(call, "file");
+    if (!snapshot == !file)
+        return error_set(&call->err, EINVAL, "give either \"snapshot\" or \"file\"");
+    if (snapshot && !snapshot_name_is_valid(snapshot))
+        return error_set(&call->err, EINVAL, "'%s' is not a name for a snapshot", snapshot);
+    if (file && (strlen(file) >= RECORD_FILES_SIZE || (file[0] != '/' && !pool_name_length(file))))
+        return error_set(&call->err, EINVAL,
+                         "'%.60s': give the snapshot as an absolute path, or as POOL:FILE", file);
+    if (file && api_power_flag(call, "disks_only"))
+        return error_set(&call->err, EINVAL, "a file has no disks: name a snapshot");
+    return api_power_restart(call, &(struct restart_plan){.snapshot = snapshot, .file = file});
+}

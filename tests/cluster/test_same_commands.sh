@@ -1,0 +1,118 @@
+#!/bin/sh
+# test: check kvm namespaces
+# The same command lines end alike for a machine of one host and for a machine of a cluster.
+security=
+. tests/lib/hosts.sh
+
+export FERRY_DATA_DIR="$work/ferry1"
+require "a host forms a cluster" hosts_start 1
+
+# Each row has the exit status and the output of the last command, the machine's state afterwards, and the commands. M is
+# the machine, and D a directory. The guest ignores its power button, unless the row begins with "willing;".
+rows() {
+    cat <<'END'
+0|M*|paused|pause M
+0|M*|running|pause M; resume M
+0|*|running|reset M
+0|M: killed|off|kill M
+0|M|running|kill M; start M
+0|M|running|start M
+0|M: stopped|off|willing; stop M
+0|M: killed|off|stop M --timeout 100ms
+0|M: stopped|off|kill M; stop M
+0|M: stopped|off|kill M; kill M
+0|M: stopped|off|willing; pause M; stop M
+0|M|running|willing; restart M
+0|warning: 'M' was killed*|running|restart M --timeout 100ms
+0|M|running|kill M; restart M
+1|M: *|off|kill M; wait M
+0|M: *|off|willing; stop M; wait M
+1|*is running: stop it first*|running|rm M
+0|*|gone|rm M --force
+0|*|gone|kill M; rm M
+0|*deleting the snapshot s*|gone|snapshot M s; kill M; rm M
+0|*M *running*|running|ps
+0|*M *|off|kill M; ps --all
+0|*"name": "M"*|running|top --once --interval 10ms --format json
+0|*|running|inspect M
+0|*disks ready*|running|logs M
+0|*disks ready*|off|kill M; logs M
+0|*|running|stats M
+0|*|running|why M
+0|*|running|set M --memory 64M
+0|*|running|set M --cpu-weight 200
+0|*|running|set M --restart always
+0|*|running|set M --restart unless-stopped
+1|*missing.img*|off|kill M; set M --disk D/missing.img
+0|*disk0*|running|device list M
+0|*|running|device add M --disk D/more.img,size=1M
+0|*|running|device resize M disk0 2M
+1|*|off|kill M; device resize M disk0 2M
+0|s|running|snapshot M s
+0|*SNAPSHOT*|running|snapshot M s; snapshot ls M
+0|*|running|snapshot M s; snapshot rm M s
+0|M|running|snapshot M s; restore M s --yes
+0|M|running|snapshot M s; device resize M disk0 2M; restore M s --yes
+0|M|off|kill M; snapshot M s; restore M s --yes
+0|M|off|snapshot M s; restore M s --yes --disks-only
+0|M|running|snapshot M s; restore M s --yes --disks-only; start M
+0|*M-2*|running|clone M --name M-2
+0|M-2|running|clone M --name M-2 --no-start; start M-2
+0|*M/disk0*|running|disk ls
+0|*disk.img*|running|disk inspect M/disk0
+0|*|off|kill M; disk export M/disk0 D/out.raw
+END
+}
+
+has_booted() { on 1 logs "$name" | grep -q " ready"; }
+create() { # TEST COMMAND...
+    create_test=$1
+    shift
+    mkdir "$work/$name" &&
+        quiet on 1 "$@" --kernel "$guest" --append "test=$create_test" --memory 32M --disk "$work/$name/disk.img,size=1M" &&
+        await has_booted
+}
+state() {
+    on 1 ps --format json | jq -er --arg name "$name" '.[] | select((.lease.name // .name) == $name).state' ||
+        { on 1 inspect "$name" >/dev/null 2>&1 && echo off || echo gone; }
+}
+# Returns the status of the last command, and prints its output and the machine's state.
+run_row() { # COMMANDS
+    rest=$(echo "${1#willing; }" | sed "s|\bM\b|$name|g; s|D/|$work/$name/|g")
+    # shellcheck disable=SC2086 # the commands are lists of words
+    while [ "${rest#*; }" != "$rest" ]; do
+        quiet on 1 ${rest%%; *} 2>"$work/before" || { cat "$work/before" && return 99; }
+        rest=${rest#*; }
+    done
+    # shellcheck disable=SC2086
+    output=$(on 1 $rest 2>&1)
+    status=$?
+    printf '%s|%s' "$output" "$(state)" | sed "s|$name|M|g"
+    return $status
+}
+
+number=100
+rows >"$work/rows"
+while IFS='|' read -r expected pattern after commands <&3; do
+    case $commands in willing*) test=power ;; *) test=disks ;; esac
+    for kind in host cluster; do
+        number=$((number + 1))
+        name=m${number}x
+        if [ $kind = host ]; then create $test run -d --name $name; else create $test vm create $name --wait; fi
+        says "$kind: $commands" "$expected" "$pattern|$after" run_row "$commands"
+        on 1 rm --force --yes "$name-2" "$name" >/dev/null 2>&1
+    done
+done 3<"$work/rows"
+
+# ---- what a cluster lacks ----
+name=web
+require "a cluster has a machine" create disks vm create web --wait
+quiet on 1 snapshot web s
+says "snapshot export names what to use" 1 "*cluster*ferry disk export*" on 1 snapshot export web s "$work/out"
+says "so does restore --name" 1 "*cluster*ferry clone web s --name copy*" on 1 restore web s --name copy
+says "and commit" 1 "*cluster*ferry disk export*" on 1 commit web image
+says "and disk move" 1 "*cluster*ferry migrate*" on 1 disk move web/disk0 "$work/moved.img"
+quiet on 1 clone web --name later --no-start 2>/dev/null
+says "a clone that hasn't started keeps its original" 1 "*'later' gets its disks from 'web'*" on 1 rm --force --yes web
+says "ferry vm is another spelling" 0 "web: killed" on 1 vm stop web --timeout 100ms
+finish
