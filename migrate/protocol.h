@@ -93,6 +93,7 @@ enum migrate_feature {
     MIGRATE_FEATURE_PACKED = 1 << 0,       // its host has libzstd
     MIGRATE_FEATURE_SHORT_SWITCH = 1 << 1, // PING, and STATE before the last ROUND_DONE
     MIGRATE_FEATURE_RESULT = 1 << 2,
+    MIGRATE_FEATURE_ONE_PORT = 1 << 3, // all connections go to the port of the control connection
 };
 
 enum migrate_frame {

@@ -197,8 +197,8 @@ static int send_description(struct migration_source *s, struct error *err)
     return rc;
 }
 
-// Reads the port for the data connections from READY. A target that serves other migrations too has
-// a port for each.
+// A target that serves other migrations too names a port for each in READY. Otherwise the port that
+// the user gave counts, because a router or ssh may map it to the target's.
 static int connect_data(struct migration_source *s, const struct byte_writer *ready,
                         struct error *err)
 {
@@ -207,9 +207,16 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
     uint16_t port = byte_reader_u16(&r);
     if (r.failed)
         return error_set(err, EPROTO, "the target's READY is truncated");
-    channel_address_set_port(&s->params.target, port);
+    const bool has_second_port = !(s->target_features & MIGRATE_FEATURE_ONE_PORT) &&
+                                 port != channel_address_port(&s->params.target);
+    if (has_second_port)
+        channel_address_set_port(&s->params.target, port);
     for (unsigned i = 0; i < s->params.streams; i++) {
         int rc = source_open(s, &s->data[i], &s->params.target, MIGRATE_ROLE_DATA, i, err);
+        if (rc < 0 && rc != -ECANCELED && has_second_port)
+            return error_prefix(
+                err, "the target wants the data at port %u, which must be open under that number",
+                port);
         if (rc < 0)
             return rc;
     }

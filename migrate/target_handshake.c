@@ -159,6 +159,7 @@ int migration_target_take(struct migration_target **target, const struct channel
         channel_address_set_port(&t->params.listen, t->params.listen.first_port);
         t->listen_fd = channel_listen(&t->params.listen, err);
         t->owns_listen_fd = t->listen_fd >= 0;
+        t->has_second_port = true;
         t->acceptor = t->owns_listen_fd ? acceptor_create(t->listen_fd, &t->params) : NULL;
         if (t->owns_listen_fd && !t->acceptor)
             error_set_errno(err, ENOMEM, "receiving a machine");

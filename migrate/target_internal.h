@@ -32,6 +32,7 @@ struct migration_target {
     struct migration_target_params params;
     int listen_fd; // for data connections and questions of this attempt
     bool owns_listen_fd;
+    bool has_second_port; // the control connection came to another port
     // Once the machine is built, a thread accepts connections and passes on the authenticated ones.
     struct acceptor *acceptor;
     pthread_t acceptor_thread;

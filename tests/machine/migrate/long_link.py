@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 
-READY, ROUND_DONE, STATE, LOADED, PAUSED = 5, 10, 11, 12, 22
+ROUND_DONE, STATE, LOADED, PAUSED = 10, 11, 12, 22
 NAMES = {ROUND_DONE: "ROUND_DONE", STATE: "STATE", LOADED: "LOADED", PAUSED: "PAUSED"}
 listener = socket.create_server(("127.0.0.1", 0))
 port, delay = listener.getsockname()[1], float(sys.argv[2])
@@ -27,8 +27,6 @@ def read_frames(origin, frames):
         while len(header := stream.read(8)) == 8:
             kind, length = struct.unpack("<II", header)
             data = stream.read(length)
-            if kind == READY:  # the data connections pass here, too
-                data = struct.pack("<H", port) + data[2:]
             if kind in seen:
                 print(NAMES[kind], flush=True)
                 seen[kind].set()
