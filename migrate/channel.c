@@ -476,6 +476,11 @@ uint64_t channel_round_trip_ns(const struct channel *c)
     return (uint64_t)channel_tcp_info(c->fd).tcpi_min_rtt * NSEC_PER_USEC;
 }
 
+uint64_t channel_acknowledged_bytes(const struct channel *c)
+{
+    return channel_tcp_info(c->fd).tcpi_bytes_acked;
+}
+
 bool channel_has_backlog(const struct channel *c)
 {
     return channel_tcp_info(c->fd).tcpi_notsent_bytes > 0;

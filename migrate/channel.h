@@ -88,6 +88,9 @@ int channel_receive(struct channel *channel, void *out, size_t length);
 // The shortest round trip time that the kernel has measured; 0 if unknown.
 uint64_t channel_round_trip_ns(const struct channel *channel);
 
+// How many bytes the peer's kernel has acknowledged so far; 0 if unknown.
+uint64_t channel_acknowledged_bytes(const struct channel *channel);
+
 // Whether the kernel has data that the link hasn't taken yet. False if that is unknown.
 bool channel_has_backlog(const struct channel *channel);
 

@@ -80,7 +80,7 @@ struct convergence_sample {
     uint64_t sent_at_once;
     uint64_t round_ns;  // duration of the round, until the target had applied it
     uint64_t bandwidth; // such bytes a second, from the rounds so far; 0 = unknown
-    // A lower rate that holds if the rest doesn't compress like what was sent; 0: `bandwidth` does.
+    // A lower rate that also holds if the rest is unlike what was sent; 0: `bandwidth` does.
     uint64_t sure_bandwidth;
     uint64_t latency_ns; // the round trips of a switch
     unsigned cpu_share;  // CPU time that each of the writing vCPUs used, thousandths of a CPU; 0 =

@@ -159,27 +159,26 @@ static struct copy *disk_sender_next(struct disk_sender *s, uint64_t *word)
     return found;
 }
 
-int disk_sender_run(struct disk_sender *s, struct packer *packer, uint8_t *buffer,
-                    struct error *err)
+int disk_sender_send_next(struct disk_sender *s, struct packer *packer, uint8_t *buffer,
+                          struct error *err)
 {
-    for (;;) {
-        uint64_t word = 0;
-        struct copy *copy = disk_sender_next(s, &word);
-        if (!copy)
-            return 0;
-        uint64_t dirty = block_changes_take(&copy->changes, word);
-        while (dirty) {
-            unsigned first = (unsigned)__builtin_ctzll(dirty), count = 0;
-            for (; count < RUN && first + count < 64 && dirty >> (first + count) & 1; count++)
-                dirty &= ~(UINT64_C(1) << (first + count));
-            if (atomic_load(&packer->rate->cancelled))
-                return error_set(err, ECANCELED, "cancelled");
-            int rc = send_run(s, copy, word * BLOCK_CHANGES_WORD + first * DIRTY_BLOCK_SIZE,
-                              count * DIRTY_BLOCK_SIZE, packer, buffer, err);
-            if (rc < 0)
-                return rc;
-        }
+    uint64_t word = 0;
+    struct copy *copy = disk_sender_next(s, &word);
+    if (!copy)
+        return 0;
+    uint64_t dirty = block_changes_take(&copy->changes, word);
+    while (dirty) {
+        unsigned first = (unsigned)__builtin_ctzll(dirty), count = 0;
+        for (; count < RUN && first + count < 64 && dirty >> (first + count) & 1; count++)
+            dirty &= ~(UINT64_C(1) << (first + count));
+        if (atomic_load(&packer->rate->cancelled))
+            return error_set(err, ECANCELED, "cancelled");
+        int rc = send_run(s, copy, word * BLOCK_CHANGES_WORD + first * DIRTY_BLOCK_SIZE,
+                          count * DIRTY_BLOCK_SIZE, packer, buffer, err);
+        if (rc < 0)
+            return rc;
     }
+    return 1;
 }
 
 uint64_t disk_sender_left(const struct disk_sender *s)

@@ -25,11 +25,12 @@ void disk_sender_find_data(struct disk_sender *sender);
 struct block_changes *disk_sender_changes(struct disk_sender *sender, unsigned disk);
 // Begins a round. No thread is sending.
 void disk_sender_begin_round(struct disk_sender *sender);
-// Sends what no other thread has sent in this round. `buffer` has DISK_SENDER_BUFFER bytes, aligned
-// to a page. Each connection's thread calls it. Returns 0 or -errno with a message.
+// Sends up to 256 KiB that no other thread has sent in this round. `buffer` has DISK_SENDER_BUFFER
+// bytes, aligned to a page. Each connection's thread calls it. Returns 1, or 0 if nothing was left,
+// or -errno with a message.
 enum { DISK_SENDER_BUFFER = MIGRATE_DISK_DATA_LIMIT };
-int disk_sender_run(struct disk_sender *sender, struct packer *packer, uint8_t *buffer,
-                    struct error *err);
+int disk_sender_send_next(struct disk_sender *sender, struct packer *packer, uint8_t *buffer,
+                          struct error *err);
 // How many bytes the next round would send, at most. Any thread. NULL is allowed.
 uint64_t disk_sender_left(const struct disk_sender *sender);
 // Limits how many bytes all disks together may change by in a second. Main thread.

@@ -55,7 +55,7 @@ static int read_params(const json_t *object, struct migration_params *params, st
 {
     const char *to = json_string_value(json_object_get(object, "to"));
     const char *token = json_string_value(json_object_get(object, "token"));
-    uint64_t streams = 1, throttle = 0, downtime = 0;
+    uint64_t streams = 0, throttle = 0, downtime = 0;
     const uint64_t any = INT64_MAX;
     if (!to)
         return error_set(err, EINVAL, "migrate.start needs \"to\": \"tcp://HOST:PORT\"");
@@ -81,14 +81,15 @@ static int read_params(const json_t *object, struct migration_params *params, st
     if (rc == 0)
         rc = read_number(object, "bandwidth", 0, 0, any, &params->bandwidth, err);
     if (rc == 0)
-        rc = read_number(object, "streams", 1, 1, MIGRATE_STREAMS_LIMIT, &streams, err);
+        rc = read_number(object, "streams", 0, 1, MIGRATE_STREAMS_LIMIT, &streams, err);
     if (rc == 0)
         rc = read_number(object, "throttle_limit", CONVERGENCE_THROTTLE_LIMIT, 0,
                          CONVERGENCE_THROTTLE_LIMIT, &throttle, err);
     if (rc < 0)
         return rc;
     params->downtime_aim_ns = CONVERGENCE_DOWNTIME_AIM;
-    params->streams = (unsigned)streams;
+    params->streams = streams ? (unsigned)streams : MIGRATE_STREAMS_LIMIT;
+    params->adapts_streams = !streams;
     params->throttle_limit = (unsigned)throttle;
     rc = channel_address_parse_numeric(to, &params->target, err);
     const char *host = json_string_value(json_object_get(object, "host"));

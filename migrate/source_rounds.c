@@ -135,6 +135,8 @@ static int start_log(struct migration_source *s, struct error *err)
         .bandwidth = s->params.bandwidth,
         .announce = s->target_minor >= MIGRATE_MINOR_COMING,
         .may_pack = s->target_features & MIGRATE_FEATURE_PACKED,
+        .adapts_streams = s->params.adapts_streams,
+        .round_trip_ns = s->round_trip_ns,
     };
     rc = ram_sender_start(&sender, memory, s->disk_sender, s->data, s->params.streams, &options,
                           err);
@@ -219,10 +221,11 @@ static int source_measure_round(struct migration_source *s, struct convergence_s
     sample->bandwidth = rate_of(sample->sent, transfer_ns);
     if (!tells)
         sample->bandwidth = MAX(sample->bandwidth, s->bandwidth);
-    // The rate on the wire, for data that doesn't compress.
+    // The rate on the wire, for data that doesn't compress. A small rest takes one connection.
     if (sample->sent)
-        sample->sure_bandwidth = (uint64_t)((unsigned __int128)sample->bandwidth *
-                                            (after.bytes - before.bytes) / sample->sent);
+        sample->sure_bandwidth =
+            (uint64_t)((unsigned __int128)sample->bandwidth * (after.bytes - before.bytes) /
+                       sample->sent / ram_sender_active_streams(s->sender));
     return 0;
 }
 
@@ -272,7 +275,7 @@ static int run_round(struct migration_source *s, enum convergence_decision *deci
     sample.cpu_share = machine_writers_share(s->machine);
     sample.disks = disk_sender_left(s->disk_sender);
     sample.remaining = page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE + sample.disks;
-    // Only a rest that resembles the last round can be expected to compress like it.
+    // Only a rest that resembles the last round can be expected to be as fast.
     if (s->round > 1 && sample.remaining / 2 <= sample.sent && sample.sent / 4 <= sample.remaining)
         sample.sure_bandwidth = 0;
     struct convergence next = s->convergence;

@@ -9,7 +9,10 @@
 
 #include "base/clock.h"
 #include "base/filter/thread_filter.h"
+#include "base/log.h"
+#include "base/wait_ready.h"
 #include "migrate/protocol.h"
+#include "migrate/ram/stream_policy.h"
 #include "vmm/used_pages.h"
 
 enum {
@@ -19,6 +22,11 @@ enum {
     SAMPLE_STEP = 64,   // distance between the pages that are sampled for that
     CLEAR_PIECES = 128, // the most pieces whose dirty bits are cleared at once
 };
+
+// The rate of the connections is measured over at least two ticks and this many bytes. A tick has
+// several round trips, in which TCP adapts.
+#define LEAST_TICK (50 * NSEC_PER_MSEC)
+enum { TICK_ROUND_TRIPS = 4, LEAST_MEASURED = 256 << 10 };
 
 struct stream {
     struct ram_sender *sender;
@@ -40,13 +48,17 @@ struct ram_sender {
     struct ram_sender_options options;
     struct send_rate rate;
 
-    pthread_mutex_t lock; // guards what follows, except the atomics
-    pthread_cond_t changed;
-    uint32_t round; // the current or last round; 0 before the first
+    pthread_mutex_t lock;    // guards what follows, except the atomics
+    pthread_cond_t changed;  // wakes the streams
+    pthread_cond_t finished; // `busy` has become 0
+    uint32_t round;          // the current or last round; 0 before the first
     bool ending;
     unsigned busy; // streams that have not finished the round
     const struct page_bitmap *pages;
     bool first_round;
+    struct stream_policy policy; // the first `active` streams take work
+    unsigned parked;             // other streams that wait until the policy wants them
+    bool is_settled;             // the policy adds no more streams in this round
 
     pthread_mutex_t clear_lock; // guards the dirty log and `cleared_pieces` during a round
     uint64_t cleared_pieces;
@@ -285,6 +297,21 @@ static int ram_sender_clear(struct ram_sender *s, const struct piece *p)
 
 // ---- rounds ----
 
+// Whether the stream may take more work. With `waits`, false means that its round has ended.
+static bool ram_sender_is_active(struct stream *t, bool waits)
+{
+    struct ram_sender *s = t->sender;
+    const unsigned index = (unsigned)(t - s->streams);
+    pthread_mutex_lock(&s->lock);
+    s->parked++;
+    while (waits && index >= s->policy.active && !s->is_settled)
+        pthread_cond_wait(&s->changed, &s->lock);
+    s->parked--;
+    const bool is_active = index < s->policy.active;
+    pthread_mutex_unlock(&s->lock);
+    return is_active;
+}
+
 // Claims the next piece of the round that contains pages; false at its end.
 static bool ram_sender_claim(struct ram_sender *s, struct piece *piece)
 {
@@ -307,7 +334,7 @@ static int send_pages(struct stream *t)
     unsigned claimed = 0, sent = 0, ahead = s->options.announce && s->first_round ? AHEAD : 0;
     for (;;) {
         int rc = 0;
-        while (rc == 0 && claimed - sent <= ahead &&
+        while (rc == 0 && claimed - sent <= ahead && ram_sender_is_active(t, claimed == sent) &&
                ram_sender_claim(s, &pieces[claimed % (AHEAD + 1)])) {
             struct piece *piece = &pieces[claimed++ % (AHEAD + 1)];
             rc = ahead ? announce(t, piece) : 0;
@@ -335,7 +362,9 @@ static int ram_sender_send_round(struct stream *t, uint32_t round, struct error 
 {
     struct ram_sender *s = t->sender;
     packer_begin_round(&t->packer);
-    int rc = s->disks ? disk_sender_run(s->disks, &t->packer, t->buffer, err) : 0;
+    int rc = s->disks ? 1 : 0;
+    while (rc > 0 && ram_sender_is_active(t, true))
+        rc = disk_sender_send_next(s->disks, &t->packer, t->buffer, err);
     if (rc < 0)
         return rc;
     rc = send_pages(t);
@@ -368,8 +397,11 @@ static void *ram_sender_stream_main(void *opaque)
         pthread_mutex_unlock(&s->lock);
         ram_sender_send_round(t, done, &t->err);
         pthread_mutex_lock(&s->lock);
-        s->busy--;
-        pthread_cond_broadcast(&s->changed);
+        if (!s->is_settled) // nothing is left for the parked streams
+            pthread_cond_broadcast(&s->changed);
+        s->is_settled = true;
+        if (--s->busy == 0)
+            pthread_cond_signal(&s->finished);
     }
     pthread_mutex_unlock(&s->lock);
     return NULL;
@@ -391,6 +423,56 @@ static int64_t ram_sender_count_round(const struct ram_sender *s)
     return count;
 }
 
+struct measurement {
+    uint64_t ns, bytes;
+};
+
+// Counts what the target has acknowledged. An idle connection's buffer takes megabytes at once.
+static struct measurement ram_sender_measure(const struct ram_sender *s)
+{
+    struct measurement now = {.ns = clock_monotonic_ns()};
+    for (unsigned i = 0; i < s->stream_count; i++)
+        now.bytes += channel_acknowledged_bytes(s->streams[i].packer.channel);
+    return now;
+}
+
+// Whether the round has nearly reached the limit for the bandwidth. `start` has the sent bytes.
+static bool ram_sender_is_at_limit(const struct ram_sender *s, const struct measurement *start)
+{
+    const uint64_t ms = (clock_monotonic_ns() - start->ns) / NSEC_PER_MSEC;
+    const uint64_t rate = (atomic_load(&s->rate.bytes) - start->bytes) * 1000 / MAX(ms, 1);
+    return s->rate.limit && rate >= s->rate.limit / 8 * 7;
+}
+
+// Measures the rate for the policy, until the round's work is given out. The caller holds the lock.
+static void ram_sender_adapt_streams(struct ram_sender *s)
+{
+    const uint64_t tick = MAX(LEAST_TICK, TICK_ROUND_TRIPS * s->options.round_trip_ns);
+    const struct measurement start = {clock_monotonic_ns(), atomic_load(&s->rate.bytes)};
+    struct measurement since = {0}; // none in the first tick after a change
+    while (!s->is_settled) {
+        wait_condition(&s->finished, &s->lock, clock_monotonic_ns() + tick);
+        const unsigned active = s->policy.active;
+        if (s->is_settled || s->stream_count - s->parked != active ||
+            ram_sender_is_at_limit(s, &start)) {
+            since.ns = 0;
+            continue;
+        }
+        const struct measurement now = ram_sender_measure(s);
+        if (!since.ns)
+            since = now;
+        if (now.ns - since.ns < 2 * tick || now.bytes - since.bytes < LEAST_MEASURED)
+            continue;
+        stream_policy_add(&s->policy, now.bytes - since.bytes, now.ns - since.ns);
+        since = now;
+        if (s->policy.active == active)
+            continue;
+        log_debug("migration: %u connections carry data", s->policy.active);
+        since.ns = 0;
+        pthread_cond_broadcast(&s->changed);
+    }
+}
+
 int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint32_t round,
                      bool capped, struct error *err)
 {
@@ -407,9 +489,11 @@ int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint
     atomic_store(&s->next_piece, 0);
     s->cleared_pieces = 0;
     s->round = round;
+    s->is_settled = !capped || !s->options.adapts_streams;
     pthread_cond_broadcast(&s->changed);
+    ram_sender_adapt_streams(s);
     while (s->busy > 0)
-        pthread_cond_wait(&s->changed, &s->lock);
+        pthread_cond_wait(&s->finished, &s->lock);
     int code = 0;
     for (unsigned i = 0; i < s->stream_count && !code; i++) {
         code = s->streams[i].err.code;
@@ -423,9 +507,14 @@ int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint
 void ram_sender_note_drain(struct ram_sender *s, uint64_t ns)
 {
     pthread_mutex_lock(&s->lock);
-    for (unsigned i = 0; i < s->stream_count; i++)
+    for (unsigned i = 0; i < s->policy.active; i++)
         packer_note_drain(&s->streams[i].packer, ns);
     pthread_mutex_unlock(&s->lock);
+}
+
+unsigned ram_sender_active_streams(const struct ram_sender *s)
+{
+    return s->policy.active; // only the caller's thread writes it
 }
 
 // ---- life ----
@@ -461,12 +550,15 @@ int ram_sender_start(struct ram_sender **sender, struct guest_memory *memory,
     s->disks = disks;
     send_rate_init(&s->rate, options->bandwidth);
     s->options = *options;
+    s->policy =
+        (struct stream_policy){.active = options->adapts_streams ? 1 : count, .most = count};
     for (unsigned i = 0; i < memory->count; i++)
         s->piece_count +=
             (memory->regions[i].size / GUEST_PAGE_SIZE + PIECE_PAGES - 1) / PIECE_PAGES;
     pthread_mutex_init(&s->lock, NULL);
     pthread_mutex_init(&s->clear_lock, NULL);
     pthread_cond_init(&s->changed, NULL);
+    pthread_cond_init(&s->finished, NULL);
     for (unsigned i = 0; i < count && rc == 0; i++)
         rc = ram_sender_start_stream(s, &channels[i]);
     if (rc < 0) {
@@ -516,5 +608,6 @@ void ram_sender_stop(struct ram_sender *s)
     pthread_mutex_destroy(&s->clear_lock);
     send_rate_destroy(&s->rate);
     pthread_cond_destroy(&s->changed);
+    pthread_cond_destroy(&s->finished);
     free(s);
 }

@@ -35,6 +35,8 @@ struct ram_sender_options {
     uint64_t bandwidth;    // of all connections together, in bytes per second; 0 = no limit
     bool announce;         // the target understands COMING
     bool may_pack;         // the target understands PACKED
+    bool adapts_streams;   // use only as many connections as raise the rate (stream_policy.h)
+    uint64_t round_trip_ns;
 };
 
 // `channels` must be connected and outlive the sender, as `disks` (NULL for none).
@@ -49,6 +51,8 @@ int ram_sender_round(struct ram_sender *sender, const struct page_bitmap *pages,
 // Reports for how many ns the link was still busy with the last round after ram_sender_round() had
 // returned. Call it between rounds.
 void ram_sender_note_drain(struct ram_sender *sender, uint64_t ns);
+// How many connections carry data. Call it between rounds.
+unsigned ram_sender_active_streams(const struct ram_sender *sender);
 // Any thread. The numbers need not match each other exactly.
 struct ram_sender_totals ram_sender_totals(const struct ram_sender *sender);
 // Any thread. Makes the current round fail soon; the caller must also shut down the channels.

@@ -65,8 +65,9 @@ static const struct option_spec options[] = {
                     .excludes = "offline"),
     SIZE_OPTION("bandwidth", "SIZE", struct migrate_options, bandwidth,
                 "maximum bytes per second (no limit)"),
-    NUMBER_OPTION("streams", "N", struct migrate_options, streams, "data connections, 1 to 16 (1)",
-                  .min = 1, .max = MIGRATE_STREAMS_LIMIT, .scope = OPTION_HERE),
+    NUMBER_OPTION("streams", "N", struct migrate_options, streams,
+                  "data connections, 1 to 16 (as many as raise the rate)", .min = 1,
+                  .max = MIGRATE_STREAMS_LIMIT, .scope = OPTION_HERE),
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
                    "time limit for the migration (no limit). In a cluster, only limits how long "
                    "the command waits (60s, or while a running machine is copied)",
@@ -244,11 +245,15 @@ static int migrate_send_start(struct control_client *client, const char *name,
                               const struct migrate_way *way, const struct migrate_options *o,
                               struct error *err)
 {
-    json_t *params = json_pack(
-        "{s:s, s:s, s:s, s:I, s:I, s:b}", "to", way->to, "token", o->token ? o->token : "", "disks",
-        migrate_disks_names[o->disks], "timeout_ns", (json_int_t)o->vm.timeout, "streams",
-        (json_int_t)o->streams, "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
+    json_t *params =
+        json_pack("{s:s, s:s, s:s, s:I, s:b}", "to", way->to, "token", o->token ? o->token : "",
+                  "disks", migrate_disks_names[o->disks], "timeout_ns", (json_int_t)o->vm.timeout,
+                  "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
     json_object_update_new(params, migrate_limits(o));
+    // All connections through a login share its one TCP connection.
+    const uint64_t streams = o->streams ?: way->through != way->to;
+    if (streams)
+        json_object_set_new(params, "streams", json_integer((json_int_t)streams));
     if (way->host)
         json_object_set_new(params, "host", json_string(way->host));
     const struct migration_start start = {.runtime_dir = o->vm.common.runtime_dir,
@@ -680,8 +685,7 @@ static int migrate_with_options(const struct subcommand *command, struct migrate
 
 static int migrate(const struct subcommand *command, int argc, char **argv)
 {
-    struct migrate_options o = {
-        .downtime_ns = MIGRATION_DEFAULT, .throttle = MIGRATION_DEFAULT, .streams = 1};
+    struct migrate_options o = {.downtime_ns = MIGRATION_DEFAULT, .throttle = MIGRATION_DEFAULT};
     char **arguments;
     if (grants_init(&o.changes) != 0)
         return STATUS_FAILED;

@@ -187,19 +187,18 @@ static int transfer_start(struct libvirt_call *call, const struct domain *domain
     channel_address_format(&address, to, sizeof(to));
     const struct migration_start start = {
         .runtime_dir = call->runtime_dir, .name = domain->machine, .through = to, .tls = &files};
-    const uint64_t streams = json_field_number(given, "parallel.connections")
-                                 ?: call->flags & MOVE_PARALLEL ? 2
-                                                                : 1;
+    const uint64_t streams = json_field_number(given, "parallel.connections");
     const bool throttles = call->flags & MOVE_AUTO_CONVERGE || !(call->flags & MOVE_LIVE);
     json_t *params = json_from_fields((struct json_field[]){
         {"to", json_string(to)},
         {"host", json_string(host)},
-        {"streams", json_integer((json_int_t)streams)},
         {"bandwidth",
          json_integer((json_int_t)MIN(json_field_number(given, "bandwidth"), UINT32_MAX) << 20)},
         {"downtime_limit_ns", json_integer(DOWNTIME_LIMIT_MS * NSEC_PER_MSEC)},
         {"throttle_limit", json_integer(throttles ? THROTTLE_LIMIT : 0)},
         {0}});
+    if (streams)
+        json_object_set_new(params, "streams", json_integer((json_int_t)streams));
     return params ? migration_start_call(domain->client, &start, params, call->err)
                   : error_set(call->err, ENOMEM, "out of memory");
 }

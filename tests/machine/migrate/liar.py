@@ -108,8 +108,6 @@ class Liar:
         self.port = self.listener.getsockname()[1]
 
     def frames_for(self, kind, data):
-        if kind == READY:  # the data connections pass here, too
-            data = struct.pack("<H", self.port) + data[2:]
         frames = [(kind, data)]
         if self.victim in (kind, (kind, *data[:1])) and self.change(kind, data) != frames:
             self.victim = None
