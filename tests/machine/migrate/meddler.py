@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""meddler.py TARGET-PORT CHANGE: stands between a source and its target on the control connection, and changes what passes.
+"""meddler.py TARGET-PORT CHANGE: stands between a source and its target, and changes what passes.
 
     cpu      the source's machine has CPU features that the target lacks (one that AMD has never had, one that Intel hasn't)
     kvm      and KVM features
@@ -109,16 +109,32 @@ def to_target(source, target, change):
         target.shutdown(socket.SHUT_WR)
 
 
+def to_source(source, target):
+    try:
+        while more := target.recv(65536):
+            source.sendall(more)
+        source.shutdown(socket.SHUT_WR)
+    except OSError:
+        pass
+
+
 def main():
     port, change = int(sys.argv[1]), sys.argv[2]
     listener = socket.create_server(("127.0.0.1", 0))
     print(listener.getsockname()[1], flush=True)
-    source, _ = listener.accept()
-    target = socket.create_connection(("127.0.0.1", port))
-    threading.Thread(target=to_target, args=(source, target, change), daemon=True).start()
-    while more := target.recv(65536):
-        source.sendall(more)
-    source.shutdown(socket.SHUT_WR)
+
+    def connect():
+        ends = listener.accept()[0], socket.create_connection(("127.0.0.1", port))
+        threading.Thread(target=to_target, args=(*ends, change), daemon=True).start()
+        return ends
+
+    def serve_data():
+        while True:
+            threading.Thread(target=to_source, args=connect(), daemon=True).start()
+
+    control = connect()
+    threading.Thread(target=serve_data, daemon=True).start()
+    to_source(*control)
 
 
 main()

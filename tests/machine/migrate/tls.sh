@@ -115,7 +115,7 @@ carry() {
     at a run "$run_name" idle >/dev/null || return
     if [ "$1" = tls ]; then receive_tls b; else receive b; fi
     proxy=$(mktemp -u "$work/proxy.XXXXXX")
-    socat -d -d -r "$proxy" "TCP-LISTEN:0,bind=127.0.0.1,reuseaddr" "TCP:${place#*://}" 2>"$proxy.log" &
+    socat -d -d -r "$proxy" "TCP-LISTEN:0,bind=127.0.0.1,reuseaddr,fork,backlog=32" "TCP:${place#*://}" 2>"$proxy.log" &
     echo $! >>"$work/receivers"
     await grep -q 'listening on' "$proxy.log"
     port=$(sed -n 's/.*listening on .*:\([0-9]*\)$/\1/p' "$proxy.log" | head -1)
