@@ -132,22 +132,54 @@ static bool slow_down(struct convergence *c, const struct convergence_sample *sa
 
 // Unlike the guest's CPU time, this is exact: the limit counts what has to be sent again. Returns
 // false if the disks aren't the reason, or can't be slowed any more.
-static bool slow_disks(struct convergence *c, const struct convergence_sample *sample)
+static bool slow_disks(const struct convergence_sample *sample, uint64_t *limit, unsigned *steps)
 {
-    if (sample->disks <= sample->remaining / 2 || c->disk_limit == LEAST_DISK_LIMIT ||
-        c->disk_steps == MOST_DISK_STEPS)
+    if (sample->disks <= sample->remaining / 2 || *limit == LEAST_DISK_LIMIT ||
+        *steps == MOST_DISK_STEPS)
         return false;
-    c->disk_limit = MAX(sample->bandwidth / 1000 * WANTED >> c->disk_steps, LEAST_DISK_LIMIT);
-    c->disk_steps++;
+    *limit = MAX(sample->bandwidth / 1000 * WANTED >> *steps, LEAST_DISK_LIMIT);
+    ++*steps;
     return true;
 }
 
-enum convergence_decision convergence_decide(struct convergence *c,
-                                             const struct convergence_sample *sample)
+// Returns false if no step is left.
+static bool convergence_slow_guest(struct convergence *c, const struct convergence_sample *sample,
+                                   uint64_t share)
 {
+    if (c->is_storage_slower)
+        return slow_disks(sample, &c->storage_limit, &c->storage_steps);
+    return slow_disks(sample, &c->disk_limit, &c->disk_steps) || slow_down(c, sample, share);
+}
+
+// Returns the figures of the link or of the storage, whichever needs more time in the pause. The
+// time of the other one counts as latency.
+static struct convergence_sample convergence_choose_slower(struct convergence *c,
+                                                           const struct convergence_sample *round)
+{
+    const struct convergence_storage *storage = &round->storage;
+    const uint64_t link_ns = time_for(round->remaining, round->sure_bandwidth ?: round->bandwidth);
+    const uint64_t storage_ns =
+        storage->bandwidth ? time_for(storage->remaining, storage->bandwidth) : 0;
+    struct convergence_sample slower = *round;
+    c->is_storage_slower = storage_ns > link_ns;
+    if (c->is_storage_slower)
+        slower = (struct convergence_sample){.elapsed_ns = round->elapsed_ns,
+                                             .remaining = storage->remaining,
+                                             .disks = storage->remaining,
+                                             .sent = storage->written,
+                                             .round_ns = storage->pass_ns,
+                                             .bandwidth = storage->bandwidth};
+    slower.latency_ns = add_saturated(round->latency_ns, MIN(link_ns, storage_ns));
+    return slower;
+}
+
+enum convergence_decision convergence_decide(struct convergence *c,
+                                             const struct convergence_sample *round)
+{
+    const struct convergence_sample slower = convergence_choose_slower(c, round), *sample = &slower;
     const uint64_t share = written_share(sample);
     // Each round takes a round trip, in which the guest writes on. So a long link needs some slack.
-    const uint64_t latency = add_saturated(sample->latency_ns, sample->latency_ns / 4);
+    const uint64_t latency = add_saturated(round->latency_ns, round->latency_ns / 4);
     const uint64_t aim = MIN(add_saturated(c->downtime_aim_ns, latency), c->downtime_limit_ns);
     const bool is_late = c->timeout_ns && sample->elapsed_ns >= c->timeout_ns;
     c->expected_downtime_ns =
@@ -163,14 +195,16 @@ enum convergence_decision convergence_decide(struct convergence *c,
         convergence_grow_downtime(c, sample);
 
     const bool falls_steeply = progressed && share <= STEEP;
-    if (c->expected_downtime_ns <= aim ||
-        (c->expected_downtime_ns <= c->grown_downtime_ns && !falls_steeply) ||
-        (c->expected_downtime_ns <= c->downtime_limit_ns && is_late))
+    const bool fits = c->expected_downtime_ns <= aim ||
+                      (c->expected_downtime_ns <= c->grown_downtime_ns && !falls_steeply) ||
+                      (c->expected_downtime_ns <= c->downtime_limit_ns && is_late);
+    const bool is_storage_known = round->storage.bandwidth || !round->storage.remaining;
+    if (fits && is_storage_known)
         return CONVERGENCE_SWITCH;
     if (is_late)
         return c->force_on_timeout ? CONVERGENCE_FORCE : CONVERGENCE_TIMEOUT;
 
-    if (is_flat(c, sample, share) && (slow_disks(c, sample) || slow_down(c, sample, share))) {
+    if (is_flat(c, sample, share) && convergence_slow_guest(c, sample, share)) {
         c->flat_rounds = 0;
         c->grown_downtime_ns = c->downtime_limit_ns;
         convergence_restart_wait(c, sample);

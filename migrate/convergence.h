@@ -2,7 +2,7 @@
 // fast. A pure policy over the measurements of the last round. Hosts and clusters both use it.
 //
 // expected downtime = remaining bytes / measured bandwidth + the cost of a switch without any page,
-// which includes the link's round trips.
+// which includes the link's round trips, + the time to write back the host's cache of the disks.
 //
 // 1. It aims at a few milliseconds, and a little more than the round trips.
 // 2. If the rounds stop shrinking, it watches them for a moment, and then switches at a low point:
@@ -14,6 +14,9 @@
 //    catch up with the same writes. Writes to copied disks are slowed in the same way.
 // 4. It gives up if nothing more can be done, and the rounds haven't got smaller for the stall
 //    timeout and for five rounds. Unlike the timeout, this suits machines of any size.
+//
+// These steps look at the slower of the two, the link or the storage. If that is the storage, only
+// the writes to disks are slowed.
 //
 // At the timeout it cancels, or switches anyway if the user asked for that.
 #pragma once
@@ -55,14 +58,17 @@ struct convergence {
     // What the caller shall apply and show now.
     unsigned throttle;             // thousandths
     uint64_t disk_limit;           // bytes a second by which copied disks may change; 0: any
+    uint64_t storage_limit;        // the same for disks that are written back
     uint64_t grown_downtime_ns;    // the allowed downtime; 0 while the aim applies
     uint64_t expected_downtime_ns; // of the last call
     bool is_stuck;                 // the rounds don't get smaller
+    bool is_storage_slower;        // the storage needs more of the downtime than the link
     // The policy's internal state.
     unsigned rounds;
     unsigned flat_rounds;        // in a row
     unsigned steps;              // how many times the guest was slowed
     unsigned disk_steps;         // how many times the writes to disks were slowed
+    unsigned storage_steps;      // the same for the storage
     uint64_t last_remaining;     // after the last round
     uint64_t least_remaining;    // after the last round that was progress
     uint64_t lowest_downtime_ns; // the lowest expected downtime so far
@@ -70,7 +76,16 @@ struct convergence {
     unsigned stalled_rounds;     // since then
 };
 
+// The write-back of the host's cache (write_back.h).
+struct convergence_storage {
+    uint64_t remaining; // bytes that the pause would have to write
+    uint64_t written;   // bytes of the last pass
+    uint64_t pass_ns;   // its duration
+    uint64_t bandwidth; // bytes a second; 0 = unknown
+};
+
 struct convergence_sample {
+    struct convergence_storage storage;
     uint64_t elapsed_ns; // since the start
     uint64_t remaining;  // bytes that are dirty now, after the round
     uint64_t disks;      // the part of `remaining` that is on disks

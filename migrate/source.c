@@ -223,13 +223,15 @@ static void *source_main(void *opaque)
         rc = switch_over(s, &s->err);
     s->result = rc;
     uint64_t now = clock_monotonic_ns();
+    machine_throttle(s->machine, 0);
+    // No pass is under way while the guest is frozen, so this waits only beside a running guest.
+    write_back_free(s->write_back);
     // The guest comes first: it is waiting, the cleanup is not.
     if (rc == 0)
         source_networks_pass_frames(s, false);
     loop_call(s->main, settle_on_main, s);
     if (rc == 0)
         source_networks_pass_frames(s, true);
-    machine_throttle(s->machine, 0);
     if (rc < 0 && s->phase != PHASE_IN_DOUBT && s->control.fd >= 0)
         notify_target(s);
     snapshot_carrier_finish(&s->params.snapshots, rc == 0);

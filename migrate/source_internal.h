@@ -16,6 +16,7 @@
 #include "migrate/ram/ram_sender.h"
 #include "migrate/snapshot_carrier.h"
 #include "migrate/source.h"
+#include "migrate/write_back.h"
 #include "vmm/machine.h"
 
 #define SILENCE_LIMIT (30 * NSEC_PER_SEC) // of the target, before the attempt fails
@@ -79,6 +80,8 @@ struct migration_source {
     unsigned new_disks;     // one bit for each disk of which the target wants a copy
     unsigned similar_disks; // those of them that it may have in part
     struct disk_sender *disk_sender; // NULL without such disks
+    struct write_back *write_back;
+    atomic_bool awaits_storage; // the rounds only go on because a pass of the write-back does
     // The generation of each disk's map of changes that is sent next; 0: no map is sent.
     uint32_t next_generations[MACHINE_DISKS_LIMIT];
     bool is_paused, was_running, frozen, disks_released, held;

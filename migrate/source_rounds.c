@@ -15,7 +15,8 @@ enum { TELLING_BYTES = 1 << 20 };
 // kernel's measurement hardly depends on the load, but ends at the nearest proxy.
 #define FAR_BY_KERNEL (2 * NSEC_PER_MSEC)
 #define FAR_BY_PING   (50 * NSEC_PER_MSEC)
-#define IDLE_PAUSE    (10 * NSEC_PER_MSEC) // between rounds that can't lead to a switch
+#define IDLE_PAUSE    (10 * NSEC_PER_MSEC)  // between rounds that can't lead to a switch
+#define STORAGE_PAUSE (500 * NSEC_PER_MSEC) // between rounds that wait for the storage
 enum { LEAST_PINGS = 2, MOST_PINGS = 10 };
 
 static uint64_t rate_of(uint64_t bytes, uint64_t ns)
@@ -229,6 +230,30 @@ static int source_measure_round(struct migration_source *s, struct convergence_s
     return 0;
 }
 
+// Writes the disks back beside a round. If that takes longer, further rounds keep the rest small,
+// and show the target that this side is alive.
+static int source_measure_round_and_storage(struct migration_source *s,
+                                            struct convergence_sample *sample, struct error *err)
+{
+    int rc = write_back_begin(s->write_back, err);
+    while (rc == 0) {
+        rc = write_back_wait(s->write_back, s->round ? STORAGE_PAUSE : 0, err);
+        if (rc < 0)
+            return rc;
+        atomic_store(&s->awaits_storage, rc == 0 && s->round);
+        *sample = (struct convergence_sample){0};
+        rc = source_measure_round(s, sample, err);
+        if (rc < 0)
+            return rc;
+        pthread_mutex_lock(&s->lock);
+        s->bandwidth = sample->bandwidth;
+        pthread_mutex_unlock(&s->lock);
+        rc = write_back_wait(s->write_back, 0, err);
+    }
+    atomic_store(&s->awaits_storage, false);
+    return rc < 0 ? rc : 0;
+}
+
 static void source_limit_disks(void *opaque)
 {
     struct migration_source *s = opaque;
@@ -244,9 +269,8 @@ static void source_apply(struct migration_source *s, const struct convergence *n
     const struct convergence before = s->convergence;
     pthread_mutex_lock(&s->lock);
     s->convergence = *next;
-    s->bandwidth = sample->bandwidth;
     s->dirty_rate = rate_of(sample->remaining + sample->sent_at_once, sample->round_ns);
-    if (!s->slowed_ns && (next->throttle || next->disk_limit))
+    if (!s->slowed_ns && (next->throttle || next->disk_limit || next->storage_limit))
         s->slowed_ns = clock_monotonic_ns();
     pthread_mutex_unlock(&s->lock);
     log_info("migration: round %u: %" PRIu64 " bytes in %" PRIu64 " us, %" PRIu64
@@ -260,6 +284,11 @@ static void source_apply(struct migration_source *s, const struct convergence *n
         machine_throttle(s->machine, next->throttle);
     if (next->disk_limit != before.disk_limit)
         loop_call(s->main, source_limit_disks, s);
+    if (next->storage_limit != before.storage_limit) {
+        log_info("migration: the storage is slow, so the guest may write %" PRIu64 " KiB a second",
+                 next->storage_limit >> 10);
+        write_back_limit(s->write_back, next->storage_limit);
+    }
 }
 
 // Sends one round, then decides how to continue.
@@ -267,11 +296,12 @@ static int run_round(struct migration_source *s, enum convergence_decision *deci
                      struct error *err)
 {
     struct convergence_sample sample = {0};
-    int rc = source_measure_round(s, &sample, err);
+    int rc = source_measure_round_and_storage(s, &sample, err);
     if (rc == 0)
         rc = dirty_log_read(&s->log, &s->pages, err);
     if (rc < 0)
         return rc;
+    sample.storage = write_back_sample(s->write_back);
     sample.cpu_share = machine_writers_share(s->machine);
     sample.disks = disk_sender_left(s->disk_sender);
     sample.remaining = page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE + sample.disks;
@@ -281,7 +311,8 @@ static int run_round(struct migration_source *s, enum convergence_decision *deci
     struct convergence next = s->convergence;
     *decision = convergence_decide(&next, &sample);
     source_apply(s, &next, &sample);
-    if (*decision != CONVERGENCE_SWITCH && sample.remaining == 0 && source_is_paused(s))
+    const bool is_all_sent = sample.remaining == 0 && sample.storage.remaining == 0;
+    if (*decision != CONVERGENCE_SWITCH && is_all_sent && source_is_paused(s))
         *decision = CONVERGENCE_SWITCH;
     if (*decision == CONVERGENCE_ROUND && s->params.downtime_limit_ns <= CONVERGENCE_FIXED_COST)
         clock_sleep_ns(IDLE_PAUSE);
@@ -295,6 +326,16 @@ int source_explain_failure(const struct migration_source *s, bool timed_out, str
 {
     const struct convergence *c = &s->convergence;
     const uint64_t least = source_latency(s) + CONVERGENCE_FIXED_COST;
+    if (c->is_storage_slower && c->is_stuck)
+        return error_set(err, ETIMEDOUT,
+                         "%sthe guest writes faster than its storage: a switch would take %" PRIu64
+                         " ms (allow more with --downtime)",
+                         timed_out ? "the timeout expired, and " : "",
+                         c->expected_downtime_ns / NSEC_PER_MSEC);
+    if (timed_out && atomic_load(&s->awaits_storage))
+        return error_set(err, ETIMEDOUT,
+                         "the timeout expired before the storage had taken what the guest has "
+                         "written (allow more with --timeout)");
     if (timed_out && !c->is_stuck)
         return error_set(err, ETIMEDOUT,
                          "the timeout expired before the machine was copied (allow more with "
@@ -317,7 +358,9 @@ int source_run_rounds(struct migration_source *s, struct error *err)
 {
     enum convergence_decision decision = CONVERGENCE_ROUND;
     source_set_phase(s, PHASE_ROUNDS);
-    int rc = start_disks(s, err);
+    int rc = write_back_create(&s->write_back, s->machine, s->new_disks, err);
+    if (rc == 0)
+        rc = start_disks(s, err);
     if (rc == 0)
         rc = start_log(s, err);
     while (rc == 0 && decision == CONVERGENCE_ROUND) {

@@ -63,7 +63,9 @@ static void source_add_progress(struct migration_source *s, uint64_t now, json_t
                                    ((now - s->rounds_ns) | 1));
     }
     const uint64_t stalled_ns = source_stalled_ns(s, totals.bytes, now);
-    if (stalled_ns) {
+    if (s->phase == PHASE_ROUNDS && atomic_load(&s->awaits_storage)) {
+        json_object_set_new(status, "waits_for_storage", json_true());
+    } else if (stalled_ns) {
         source_status_set(status, "stalled_ms", stalled_ns / NSEC_PER_MSEC);
         bandwidth = 0;
     }
@@ -140,7 +142,8 @@ json_t *migration_source_status(struct migration_source *s)
                       s->convergence.expected_downtime_ns / NSEC_PER_USEC);
     source_status_set(status, "allowed_downtime_us",
                       s->convergence.grown_downtime_ns / NSEC_PER_USEC);
-    source_status_set(status, "disk_bytes_per_second_limit", s->convergence.disk_limit);
+    source_status_set(status, "disk_bytes_per_second_limit",
+                      s->convergence.storage_limit ?: s->convergence.disk_limit);
     json_object_set_new(status, "breaks_connections_of", broken_networks(s));
     if (s->phase >= PHASE_FAILED)
         json_object_set_new(status, "error", json_string(s->err.message));

@@ -61,6 +61,7 @@ endif
 -include $(UNIT_SRCS:%.c=$(B)/obj/%.d) $(FUZZ_SRCS:%.c=$(B)/obj/%.d)
 # What scripts of tests/machine/cli preload or run.
 CLI_TEST_PROGRAMS := $(B)/tests/machine/cli/stop_before_run.so $(B)/tests/machine/cli/fail_call.so $(B)/tests/machine/cli/escape.so
+CLI_TEST_PROGRAMS += $(B)/tests/machine/migrate/hold_flush.so
 CLI_TEST_PROGRAMS += $(B)/tests/machine/disks/kill_at_step.so $(B)/tests/machine/disks/refuse_holes.so
 $(CLI_TEST_PROGRAMS): $(B)/%.so: %.c
 	@mkdir -p $(@D)

@@ -36,6 +36,15 @@ int machine_disks_release(struct machine *machine, struct error *err);
 // disk.
 int machine_disks_acquire(struct machine *machine, struct error *err);
 
+// Makes a disk's completed writes durable, also while the guest runs. Never flush the disk's
+// descriptor instead: the guest would miss the error. Any thread, while the machine is held.
+int machine_disk_sync(struct machine *machine, unsigned index, struct error *err);
+// As virtio_blk_track_cache() and virtio_blk_oldest_request(). Any thread, while the machine is
+// held.
+void machine_disk_track_cache(struct machine *machine, unsigned index,
+                              struct block_changes *changes, uint64_t bytes_per_second);
+uint64_t machine_disk_oldest_request(struct machine *machine, unsigned index);
+
 // Locks the file of a writable qcow2 disk and starts its server, or ends the server and unlocks the
 // file. Does nothing for other disks. Any thread, while the guest doesn't run.
 int machine_disk_open_server(struct machine *machine, unsigned index, bool open, struct error *err);

@@ -96,6 +96,10 @@ struct block_backend_ops {
     // files.
     int (*find)(const struct block_backend *backend, enum block_file_role file_role,
                 uint64_t offset, uint64_t *length);
+    // Flushes for ferry itself, while the guest may go on. Returns 0 or -errno. The guest's next
+    // flush gets an error, too, and each call returns the error until then. Any thread except the
+    // disk's.
+    int (*sync)(struct block_backend *backend);
     // Frees the backend and closes its descriptors.
     void (*destroy)(struct block_backend *backend);
 };

@@ -331,6 +331,46 @@ static int deallocate(struct block_file *f, struct block_request *request)
     }
 }
 
+int block_file_sync(struct block_backend *backend)
+{
+    struct block_file *f = block_file_from_backend(backend);
+    pthread_mutex_lock(&f->sync_lock);
+    atomic_fetch_add(&f->syncs, 1);
+    const int r = fdatasync(f->fd) < 0 ? -errno : 0;
+    if (r && f->cache != BLOCK_CACHE_UNSAFE) // such a disk reports no errors of flushes
+        atomic_store(&f->sync_error, r);
+    atomic_fetch_add(&f->syncs, 1);
+    pthread_mutex_unlock(&f->sync_lock);
+    return r ?: atomic_load(&f->sync_error);
+}
+
+// A sync that is under way may have taken the error, and not have stored it yet. Repeating the
+// flush waits for the same data as that sync does. Later syncs don't concern the request.
+int block_file_end_flush(struct block_file *f, struct block_request *request)
+{
+    if (request->file_role != BLOCK_IN_IMAGE)
+        return 0;
+    const unsigned syncs = atomic_load(&f->syncs);
+    if (syncs % 2 && (request->attempt == 0 || request->attempt == syncs)) {
+        request->attempt = syncs;
+        return -EAGAIN;
+    }
+    return atomic_exchange(&f->sync_error, 0);
+}
+
+static int block_file_flush(struct block_file *f, struct block_request *request)
+{
+    int r = -EAGAIN;
+    while (r == -EAGAIN) {
+        if (!block_file_may_submit(f))
+            return BLOCK_FILE_HELD;
+        if (fdatasync(f->fds[request->file_role]) < 0)
+            return -errno;
+        r = block_file_end_flush(f, request);
+    }
+    return r;
+}
+
 static int run(struct block_file *f, struct block_request *request)
 {
     switch (request->operation) {
@@ -345,9 +385,7 @@ static int run(struct block_file *f, struct block_request *request)
         return block_file_fits(f, request) ? block_file_transfer(f, request)
                                            : transfer_bounced(f, request);
     case BLOCK_FLUSH:
-        if (!block_file_may_submit(f))
-            return BLOCK_FILE_HELD;
-        return fdatasync(f->fds[request->file_role]) < 0 ? -errno : 0;
+        return block_file_flush(f, request);
     case BLOCK_DISCARD:
     case BLOCK_WRITE_ZEROES:
         return deallocate(f, request);
@@ -500,6 +538,7 @@ static const struct block_backend_ops sync_ops = {
     .cancel = sync_cancel,
     .refresh = block_file_refresh,
     .find = block_file_find,
+    .sync = block_file_sync,
     .destroy = block_file_destroy,
 };
 
@@ -546,6 +585,7 @@ int block_file_create(struct block_backend **backend, int fd, const char *name,
     f->fds[BLOCK_IN_BASE] = config->overlay_fds ? config->overlay_fds[BLOCK_IN_BASE] : -1;
     f->fds[BLOCK_IN_MAP] = config->overlay_fds ? config->overlay_fds[BLOCK_IN_MAP] : -1;
     f->cache = config->cache;
+    f->sync_lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     f->direct_alignment = 1;
     f->sector_size = config->sector_size;
     f->backend.ops = &sync_ops;

@@ -2,6 +2,8 @@
 #pragma once
 
 #include <liburing.h>
+#include <pthread.h>
+#include <stdatomic.h>
 
 #include "devices/block/block_backend.h"
 #include "devices/block/block_rings.h"
@@ -22,6 +24,11 @@ struct block_file {
     // Started, but not finished, because the lease was lost or the host has no space.
     struct block_request *held;
     int lacking; // -ENOSPC or -EDQUOT since the last attempt to write what is held; else 0
+
+    // The kernel reports a failed write-back only to the first flush of an open file.
+    pthread_mutex_t sync_lock; // allows one block_file_sync() at a time
+    atomic_uint syncs;         // counts their starts and their ends, so it is odd during one
+    atomic_int sync_error;     // -errno that one of them has taken from the guest; else 0
 };
 
 // Prepares a request and clears the backend's fields. 1: carry it out; 0: nothing to do; -errno:
@@ -56,10 +63,14 @@ bool block_file_wait_for_space(struct block_file *file, struct block_request *re
 void block_file_cancel_held(struct block_file *file);
 // Reports the completion to the user of the backend.
 void block_file_complete(struct block_file *file, struct block_request *request, int result);
-// The implementation of refresh, find and destroy for both engines.
+// Call it when the host has reported a flush of the guest as successful. Returns the result for the
+// guest, or -EAGAIN if the flush must be repeated.
+int block_file_end_flush(struct block_file *file, struct block_request *request);
+// The implementation of refresh, find, sync and destroy for both engines.
 int block_file_refresh(struct block_backend *backend);
 int block_file_find(const struct block_backend *backend, enum block_file_role file_role,
                     uint64_t offset, uint64_t *length);
+int block_file_sync(struct block_backend *backend);
 void block_file_destroy(struct block_backend *backend);
 
 // Sets io_uring as the file's engine; -errno if it is not available.

@@ -405,6 +405,7 @@ static const struct block_backend_ops nbd_ops = {
     .drain = nbd_drain,
     .cancel = nbd_cancel,
     .refresh = nbd_refresh,
+    .sync = nbd_sync,
     .destroy = nbd_destroy,
 };
 

@@ -92,6 +92,11 @@ void nbd_wait_for_answers(struct block_nbd *nbd, uint64_t end);
 // Handles the helper's next message, if there is one. Returns whether that is an answer.
 bool nbd_receive_control(struct block_nbd *nbd, struct block_nbd_answer *answer);
 
+// The implementation of sync.
+int nbd_sync(struct block_backend *backend);
+
+// Starts ferry's own flush, if there are unflushed writes and it can be sent now.
+void nbd_requests_flush(struct block_nbd *nbd);
 // Whether requests can be sent now.
 bool nbd_may_send(const struct block_nbd *nbd);
 // Whether the first request that waits can be sent now.

@@ -641,6 +641,13 @@ static int overlay_find(const struct block_backend *backend, enum block_file_rol
                                          : o->files->ops->find(o->files, file_role, offset, length);
 }
 
+// The map is small, and is saved by the next drain.
+static int overlay_sync(struct block_backend *backend)
+{
+    struct block_overlay *o = overlay_from_backend(backend);
+    return o->files->ops->sync(o->files);
+}
+
 int block_overlay_write_unsaved(const struct block_backend *backend, int fd)
 {
     return block_map_write_unsaved(&((const struct block_overlay *)backend)->map, fd);
@@ -675,6 +682,7 @@ static const struct block_backend_ops overlay_ops = {
     .refresh = overlay_refresh,
     .reload = overlay_reload,
     .find = overlay_find,
+    .sync = overlay_sync,
     .destroy = overlay_destroy,
 };
 

@@ -116,6 +116,8 @@ static void uring_begin(struct block_file *f, struct block_request *request)
 // Handles one completion: the request is done, or continues.
 static void uring_finish(struct block_file *f, struct block_request *request, int result)
 {
+    if (request->operation == BLOCK_FLUSH && result == 0)
+        result = block_file_end_flush(f, request);
     if (result == -EINTR || result == -EAGAIN) {
         uring_begin(f, request);
         return;
@@ -286,6 +288,7 @@ static const struct block_backend_ops block_uring_ops = {
     .cancel = uring_cancel,
     .refresh = block_file_refresh,
     .find = block_file_find,
+    .sync = block_file_sync,
     .destroy = uring_destroy,
 };
 

@@ -1,11 +1,12 @@
 // What ferry itself asks of a disk's server and of its helper (block_nbd.h). Each request runs on
-// the disk's I/O thread, if the disk has one, and blocks that thread until its answer.
+// the disk's I/O thread, if the disk has one. Most block that thread until their answer.
 #include <errno.h>
 #include <poll.h>
 #include <sys/param.h>
 #include <sys/socket.h>
 
 #include "base/clock.h"
+#include "base/retry.h"
 #include "base/wait_ready.h"
 #include "devices/block/block_nbd_internal.h"
 
@@ -148,6 +149,39 @@ int block_nbd_write(struct block_backend *backend, const void *buffer, uint64_t 
 int block_nbd_flush(struct block_backend *backend)
 {
     return own_request_call(backend, &(struct own_request){.operation = OWN_FLUSH});
+}
+
+// ---- flushing the guest's writes, without blocking the I/O thread ----
+
+struct own_sync {
+    struct block_nbd *nbd;
+    uint64_t last; // the number of the last write to flush; 0 at first
+    int result;    // -EAGAIN while such writes are unflushed
+};
+
+// Without a connection there is nothing to wait for, as in a drain.
+static void own_sync_advance(void *opaque)
+{
+    struct own_sync *sync = opaque;
+    struct block_nbd *n = sync->nbd;
+    sync->last = sync->last ?: n->unflushed.answered;
+    sync->result = n->flush_error;
+    if (n->flush_error || !n->unflushed.first || n->unflushed.first->number > sync->last ||
+        !nbd_may_send(n) || n->only_reads)
+        return;
+    nbd_requests_flush(n);
+    nbd_watch_connection(n);
+    sync->result = -EAGAIN;
+}
+
+int nbd_sync(struct block_backend *backend)
+{
+    struct own_sync sync = {.nbd = (struct block_nbd *)backend};
+    struct retry retry = retry_begin(FILE_LIMIT_MS, 1);
+    do
+        io_thread_call(sync.nbd->thread, own_sync_advance, &sync);
+    while (sync.result == -EAGAIN && retry_pause(&retry));
+    return sync.result == -EAGAIN ? -ETIMEDOUT : sync.result;
 }
 
 // ---- pings ----

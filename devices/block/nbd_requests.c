@@ -257,7 +257,7 @@ static struct nbd_request *dequeue(struct block_nbd *n)
     return r;
 }
 
-static void begin_own_flush(struct block_nbd *n)
+void nbd_requests_flush(struct block_nbd *n)
 {
     const nbd_completion_callback callback = {.callback = own_flush_ended, .user_data = n};
     if (n->flushing || !n->unflushed.first || !nbd_may_send(n) || n->only_reads)
@@ -294,7 +294,7 @@ static void send_waiting(struct block_nbd *n)
     }
     bool full = n->waiting && !n->paused;
     if (full || n->unflushed.bytes >= FLUSH_AT || (n->draining && n->in_flight == 0))
-        begin_own_flush(n);
+        nbd_requests_flush(n);
 }
 
 static void nbd_requests_complete(struct nbd_request *r, int result)

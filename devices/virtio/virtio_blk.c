@@ -94,12 +94,14 @@ struct virtio_blk {
     // How long to poll for new requests, and since when there are none.
     uint64_t linger_ns, idle_since;
     struct rate_limiter limiter;
-    struct rate_limiter changes; // how fast the guest may change a disk that is being copied
-    struct change_map *map;      // NULL: none
-    struct rate_limiter backup;  // how fast the guest may add to the map's present generation
-    _Atomic uint64_t errors;     // requests that failed on the host
-    atomic_uint waiting;         // requests that the backend has; only the I/O thread writes it
-    uint64_t errors_reported;    // time of the last log line, ns
+    struct rate_limiter changes;  // how fast the guest may change a disk that is being copied
+    struct change_map *map;       // NULL: none
+    struct rate_limiter backup;   // how fast the guest may add to the map's present generation
+    struct block_changes *cached; // what is to be written back; NULL: nobody wants to know
+    struct rate_limiter cache;    // how fast the guest may add to that
+    _Atomic uint64_t errors;      // requests that failed on the host
+    atomic_uint waiting;          // requests that the backend has; only the I/O thread writes it
+    uint64_t errors_reported;     // time of the last log line, ns
 };
 
 static struct virtio_blk *blk_from_virtio(struct virtio_device *d)
@@ -159,8 +161,12 @@ static void virtio_blk_submit(struct virtio_blk *blk, struct blk_request *r,
                               enum block_operation operation)
 {
     r->block.operation = operation;
-    if (operation == BLOCK_WRITE || operation == BLOCK_WRITE_ZEROES)
+    if (operation == BLOCK_WRITE || operation == BLOCK_WRITE_ZEROES) {
         block_trail_note(&blk->backend->trail, r->block.offset);
+        if (blk->cached)
+            rate_limiter_charge(&blk->cache, 0,
+                                block_changes_mark(blk->cached, r->block.offset, r->block.length));
+    }
     blk_count_waiting(blk, 1);
     blk->backend->ops->submit(blk->backend, &r->block);
 }
@@ -221,6 +227,7 @@ static void blk_completed(void *opaque, struct block_request *block)
     blk->bytes_in_flight -= r->weight;
     latency_record(&blk->latencies[latency_kind(r->type)], clock_monotonic_ns() - r->started,
                    r->weight);
+    r->weight = 0;
     if (block->result < 0 && block->result != -EOPNOTSUPP && block->result != -ECANCELED)
         note_error(blk, block);
     blk_finish(blk, r,
@@ -419,7 +426,7 @@ static bool blk_serve(struct virtio_device *d, unsigned index)
         if (none && n && blk_is_idle(blk))
             linger(blk);
         if (!rate_limiter_allows(&blk->limiter) || !rate_limiter_allows(&blk->changes) ||
-            !rate_limiter_allows(&blk->backup)) {
+            !rate_limiter_allows(&blk->backup) || !rate_limiter_allows(&blk->cache)) {
             again =
                 false; // the limiter serves every queue later; no notification is needed until then
             break;
@@ -460,6 +467,7 @@ static void blk_stop(struct virtio_device *d)
     rate_limiter_stop(&blk->limiter);
     rate_limiter_stop(&blk->changes);
     rate_limiter_stop(&blk->backup);
+    rate_limiter_stop(&blk->cache);
     blk->backend->ops->drain(blk->backend);
     d->holding = blk->backend->holding;
     for (unsigned i = 0; i < d->queue_count; i++)
@@ -511,6 +519,7 @@ static void blk_destroy(struct virtio_device *d)
     rate_limiter_destroy(&blk->limiter);
     rate_limiter_destroy(&blk->changes);
     rate_limiter_destroy(&blk->backup);
+    rate_limiter_destroy(&blk->cache);
     free_requests(blk->requests);
     free(blk);
 }
@@ -603,6 +612,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     rate_limiter_init(&blk->limiter, env->io_thread, ring_all, blk);
     rate_limiter_init(&blk->changes, env->io_thread, ring_all, blk);
     rate_limiter_init(&blk->backup, env->io_thread, ring_all, blk);
+    rate_limiter_init(&blk->cache, env->io_thread, ring_all, blk);
     rc = rate_limiter_set(&blk->limiter, &config->limits);
     if (rc < 0) {
         error_set_errno(err, -rc, "disk '%s': setting up rate limits", env->id);
@@ -630,6 +640,7 @@ free_blk:
     rate_limiter_destroy(&blk->limiter);
     rate_limiter_destroy(&blk->changes);
     rate_limiter_destroy(&blk->backup);
+    rate_limiter_destroy(&blk->cache);
     free_requests(requests);
     free(blk);
     return rc;
@@ -684,6 +695,46 @@ void virtio_blk_track(struct device *device, struct block_changes *changes,
     struct track_call call = {
         .blk = blk, .changes = changes, .limits.bytes_per_second = bytes_per_second};
     virtio_device_call(&blk->virtio, track, &call);
+}
+
+static void blk_track_cache(void *opaque)
+{
+    struct track_call *call = opaque;
+    rate_limiter_set(&call->blk->cache, &call->limits);
+    call->blk->cached = call->changes;
+}
+
+void virtio_blk_track_cache(struct device *device, struct block_changes *changes,
+                            uint64_t bytes_per_second)
+{
+    struct virtio_blk *blk = (struct virtio_blk *)device;
+    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct track_call call = {
+        .blk = blk, .changes = changes, .limits.bytes_per_second = bytes_per_second};
+    virtio_device_call(&blk->virtio, blk_track_cache, &call);
+}
+
+struct oldest_call {
+    const struct virtio_blk *blk;
+    uint64_t started;
+};
+
+static void blk_find_oldest(void *opaque)
+{
+    struct oldest_call *call = opaque;
+    for (unsigned i = 0; i < call->blk->fresh; i++) {
+        const struct blk_request *r = &call->blk->requests[i];
+        if (r->weight && r->started < call->started)
+            call->started = r->started;
+    }
+}
+
+uint64_t virtio_blk_oldest_request(struct device *device)
+{
+    struct oldest_call call = {.blk = (struct virtio_blk *)device, .started = UINT64_MAX};
+    assert(call.blk->virtio.ops == &virtio_blk_ops);
+    io_thread_call(call.blk->virtio.io_thread, blk_find_oldest, &call);
+    return call.started;
 }
 
 static void blk_set_change_map(void *opaque)

@@ -30,7 +30,14 @@ int virtio_blk_reload(struct device *device, struct error *err);
 // add only so many marked bytes per second; 0: no limit. On the main thread.
 void virtio_blk_track(struct device *device, struct block_changes *changes,
                       uint64_t bytes_per_second);
-// The same for the disk's map of changes, independently of that.
+// The same for the write-back of the host's cache, independently of that. A write is marked when it
+// begins. Any thread.
+void virtio_blk_track_cache(struct device *device, struct block_changes *changes,
+                            uint64_t bytes_per_second);
+// When the oldest read or write in flight has begun, in ns of CLOCK_MONOTONIC; UINT64_MAX if there
+// is none. Any thread.
+uint64_t virtio_blk_oldest_request(struct device *device);
+// The same as virtio_blk_track() for the disk's map of changes, independently of the others.
 struct change_map;
 void virtio_blk_set_change_map(struct device *device, struct change_map *map,
                                uint64_t bytes_per_second);

@@ -326,10 +326,9 @@ uint64_t snapshot_disks_left(const struct snapshot_disks *d)
 
 int snapshot_disks_sync(struct snapshot_disks *d, struct error *err)
 {
-    // A backup needs nothing to be durable, but each pause flushes the overlays.
+    // A backup needs nothing to be durable.
     for (struct snapshot_file_copy *file = d->files; file < d->files + d->count; file++)
-        if ((!d->buffer_limit && fdatasync(file->fd) < 0) ||
-            ((!d->buffer_limit || file->is_overlay) && fdatasync(file->from) < 0))
+        if (!d->buffer_limit && fdatasync(file->fd) < 0)
             return snapshot_disks_fail(file, -errno, err);
     return 0;
 }

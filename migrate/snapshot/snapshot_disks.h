@@ -57,7 +57,7 @@ int snapshot_disks_round(struct snapshot_disks *disks, struct snapshot_output *o
 uint64_t snapshot_disks_left(const struct snapshot_disks *disks);
 // Limits how many bytes of all disks may change in a second; 0: no limit.
 void snapshot_disks_limit(struct snapshot_disks *disks, uint64_t bytes_per_second);
-// Writes the disks and their copies to stable storage, so that little is left for the pause.
+// Writes the copies to stable storage, because a flush in the pause could have to wait for them.
 int snapshot_disks_sync(struct snapshot_disks *disks, struct error *err);
 // Begins a generation in the map of each disk, in the pause.
 int snapshot_disks_set_points(struct snapshot_disks *disks, struct error *err);

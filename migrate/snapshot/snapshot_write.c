@@ -15,15 +15,16 @@
 #include "migrate/convergence.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/snapshot/snapshot_format.h"
+#include "migrate/write_back.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
 #include "vmm/used_pages.h"
 
 enum {
-    RUN_LIMIT = 256,       // pages in one write
-    CONSENT_POLL_MS = 100, // how soon the wait for the client notices a cancellation
-    SIGNIFICANT = 1 << 20  // bytes; smaller rounds measure no bandwidth
+    RUN_LIMIT = 256,      // pages in one write
+    CANCEL_POLL_MS = 100, // how soon a wait notices a cancellation
+    SIGNIFICANT = 1 << 20 // bytes; smaller rounds measure no bandwidth
 };
 #define ROUNDS_LIMIT  (30 * NSEC_PER_SEC) // after the first one; then the pause takes what it needs
 #define CONSENT_LIMIT (120 * NSEC_PER_SEC) // a client that hangs must not block migrations for ever
@@ -49,6 +50,7 @@ struct snapshot_writer {
     struct snapshot_output output;
     struct dirty_log log;
     struct page_bitmap pages; // to be written in the next round
+    struct write_back *write_back;
     struct convergence convergence;
     uint64_t bandwidth, paused_since_ns;
     bool first, frozen;
@@ -72,6 +74,13 @@ static int snapshot_writer_write(struct snapshot_writer *s, const void *bytes, s
 {
     int r = snapshot_output_write(&s->output, s->fd, bytes, length, offset);
     return r < 0 ? error_set_errno(err, -r, "writing the snapshot") : 0;
+}
+
+// The saved memory is only usable with matching disks. So the pause flushes a disk, unless the
+// snapshot has its own copy.
+static bool snapshot_writer_flushes(const struct snapshot_writer *s, unsigned disk)
+{
+    return s->fd >= 0 && !snapshot_disks_have(&s->disks, disk);
 }
 
 // ---- on the main thread ----
@@ -106,12 +115,10 @@ static void snapshot_writer_freeze_on_main(void *opaque)
         s->code = snapshot_disks_set_points(&s->disks, &s->err);
     if (s->code == 0 && s->fd >= 0)
         s->code = machine_state_save(s->machine, &s->state, &s->err);
-    // The saved memory is only usable with matching disks, so flush them, unless the snapshot has
-    // its own copies.
     for (uint32_t i = 0; i < s->layout.disk_count && s->code == 0; i++)
-        s->code = machine_disk_fingerprint(
-            s->machine, i, s->fd >= 0 && !snapshot_disks_have(&s->disks, i),
-            &s->layout.disks[i].size, &s->layout.disks[i].changed_ns, &s->err);
+        s->code = machine_disk_fingerprint(s->machine, i, snapshot_writer_flushes(s, i),
+                                           &s->layout.disks[i].size, &s->layout.disks[i].changed_ns,
+                                           &s->err);
 }
 
 static void snapshot_writer_unfreeze_on_main(void *opaque)
@@ -266,6 +273,7 @@ static int decide(struct snapshot_writer *s, struct convergence_sample *sample, 
         s->bandwidth =
             (uint64_t)((unsigned __int128)sample->sent * NSEC_PER_SEC / (sample->round_ns | 1));
     sample->bandwidth = s->bandwidth;
+    sample->storage = write_back_sample(s->write_back);
     sample->cpu_share = machine_writers_share(s->machine);
     int rc = s->fd < 0 ? 0 : dirty_log_take(&s->log, &s->pages, err);
     if (rc < 0)
@@ -278,15 +286,30 @@ static int decide(struct snapshot_writer *s, struct convergence_sample *sample, 
         machine_throttle(s->machine, s->convergence.throttle);
     if (s->convergence.disk_limit != before.disk_limit)
         loop_call(s->main, snapshot_limit_disks, s);
+    if (s->convergence.storage_limit != before.storage_limit)
+        write_back_limit(s->write_back, s->convergence.storage_limit);
     return 0;
+}
+
+static int snapshot_writer_write_back(struct snapshot_writer *s, struct error *err)
+{
+    int rc = write_back_begin(s->write_back, err);
+    while (rc == 0 && !atomic_load(&s->output.cancelled))
+        rc = write_back_wait(s->write_back, CANCEL_POLL_MS * NSEC_PER_MSEC, err);
+    if (rc == 0)
+        return error_set_errno(err, ECANCELED, "writing the snapshot");
+    return rc < 0 ? rc : 0;
 }
 
 static int snapshot_writer_run_rounds(struct snapshot_writer *s, struct error *err)
 {
     uint64_t first_end = 0;
     for (bool enough = false; !enough;) {
+        int rc = snapshot_writer_write_back(s, err);
+        if (rc < 0)
+            return rc;
         uint64_t start = clock_monotonic_ns(), before = s->output.bytes;
-        int rc = write_pages(s, err);
+        rc = write_pages(s, err);
         if (rc == 0)
             rc = snapshot_disks_round(&s->disks, &s->output, s->first, err);
         uint64_t now = clock_monotonic_ns();
@@ -328,8 +351,9 @@ static int snapshot_writer_ask_to_pause(struct snapshot_writer *s, struct error 
     s->convergence = first_convergence;
     machine_throttle(s->machine, 0);
     loop_call(s->main, snapshot_limit_disks, s);
+    write_back_limit(s->write_back, 0);
     bool asked = send(s->pause_socket, &byte, 1, MSG_DONTWAIT | MSG_NOSIGNAL) == 1;
-    while (asked && poll(&answer, 1, CONSENT_POLL_MS) <= 0 && !atomic_load(&s->output.cancelled) &&
+    while (asked && poll(&answer, 1, CANCEL_POLL_MS) <= 0 && !atomic_load(&s->output.cancelled) &&
            clock_monotonic_ns() < limit)
         continue;
     if (recv(s->pause_socket, &byte, 1, MSG_DONTWAIT) != 1)
@@ -341,7 +365,12 @@ static int snapshot_writer_ask_to_pause(struct snapshot_writer *s, struct error 
 // have a base or aren't copied, and would have to wait for the rest.
 static int write_most(struct snapshot_writer *s, struct error *err)
 {
-    int rc = s->fd < 0 ? 0 : begin_memory(s, err);
+    unsigned unflushed = 0;
+    for (unsigned i = 0; i < s->layout.disk_count; i++)
+        unflushed |= snapshot_writer_flushes(s, i) ? 0 : 1u << i;
+    int rc = write_back_create(&s->write_back, s->machine, unflushed, err);
+    if (rc == 0 && s->fd >= 0)
+        rc = begin_memory(s, err);
     if (rc == 0)
         rc = snapshot_writer_run_rounds(s, err);
     if (rc == 0 && s->fd >= 0 && fdatasync(s->fd) < 0)
@@ -398,6 +427,7 @@ static void *snapshot_writer_main(void *opaque)
     else if (s->code < 0 && atomic_load(&s->output.cancelled))
         error_set(&s->err, EBUSY, "the machine has stopped");
     machine_throttle(s->machine, 0);
+    write_back_free(s->write_back);
     dirty_log_stop(&s->log);
     loop_call(s->main, snapshot_writer_release_on_main, s);
     s->result.bytes = s->output.bytes;

@@ -372,6 +372,52 @@ START_TEST(test_a_longer_pause_comes_before_slowing)
 }
 END_TEST
 
+// A guest writes `_i` + 1 times as fast as its storage takes it, and the link is no limit.
+START_TEST(test_slow_storage)
+{
+    const uint64_t storage = 10 * MB, wanted = (uint64_t)(_i + 1) * storage;
+    struct convergence c = {
+        .downtime_aim_ns = 10 * MS, .downtime_limit_ns = 300 * MS, .throttle_limit = 990};
+    struct convergence_sample sample = {
+        .sent = MB, .bandwidth = 1000 * MB, .round_ns = MS, .storage.remaining = 20 * MB};
+    struct convergence_storage *last = &sample.storage;
+    // The first pass has measured no rate.
+    ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
+    enum convergence_decision decision = CONVERGENCE_ROUND;
+    for (unsigned i = 0; i < 30 && decision == CONVERGENCE_ROUND; i++) {
+        last->written = last->remaining;
+        last->bandwidth = storage;
+        last->pass_ns = last->written * NSEC_PER_SEC / storage;
+        last->remaining = last->written * (c.storage_limit ?: wanted) / storage;
+        sample.elapsed_ns += last->pass_ns;
+        decision = convergence_decide(&c, &sample);
+    }
+    ck_assert_int_eq(decision, CONVERGENCE_SWITCH);
+    ck_assert_uint_le(last->remaining, storage * 3 / 10);
+    ck_assert_uint_ge(c.expected_downtime_ns, last->remaining * NSEC_PER_SEC / storage);
+    ck_assert_uint_eq(c.storage_limit, storage * 4 / 10);
+    ck_assert_uint_eq(c.throttle, 0);
+}
+END_TEST
+
+// Each flush takes a second, however little it has to write.
+START_TEST(test_storage_that_is_always_too_slow)
+{
+    struct convergence c = {.downtime_limit_ns = 300 * MS,
+                            .stall_timeout_ns = CONVERGENCE_STALL_TIMEOUT,
+                            .throttle_limit = 990};
+    struct convergence_sample sample = {
+        .storage = {.remaining = MB, .written = MB, .pass_ns = 1000 * MS, .bandwidth = MB}};
+    enum convergence_decision decision = CONVERGENCE_ROUND;
+    for (unsigned i = 0; i < 100 && decision == CONVERGENCE_ROUND; i++) {
+        sample.elapsed_ns += sample.storage.pass_ns;
+        decision = convergence_decide(&c, &sample);
+    }
+    ck_assert_int_eq(decision, CONVERGENCE_STALLED);
+    ck_assert(c.is_storage_slower && c.is_stuck && c.throttle == 0);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("convergence");
@@ -388,6 +434,8 @@ int main(void)
     tcase_add_test(tc, test_it_gives_up_without_progress);
     tcase_add_test(tc, test_it_goes_on_while_a_burst_is_worked_off);
     tcase_add_test(tc, test_a_longer_pause_comes_before_slowing);
+    tcase_add_loop_test(tc, test_slow_storage, 0, 4);
+    tcase_add_test(tc, test_storage_that_is_always_too_slow);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -92,9 +92,9 @@ int machine_disk_checksums(struct machine *m, unsigned index, const struct disk_
 {
     const struct disk_config *disk = &m->config.disks[index];
     void *buffer;
-    int r = 0;
-    if (!disk->read_only && !disk_config_is_served(disk) && fdatasync(m->lock_fds[index]) < 0)
-        return error_set_errno(err, errno, "flushing disk '%s'", disk->path);
+    int r = disk->read_only || disk_config_is_served(disk) ? 0 : machine_disk_sync(m, index, err);
+    if (r)
+        return r;
     if (posix_memalign(&buffer, PAGE, DISK_RANGE_LENGTH))
         return error_set_errno(err, ENOMEM, "comparing disk '%s'", disk->path);
     for (unsigned i = 0; i < count && r == 0; i++) {

@@ -26,6 +26,18 @@ void machine_disk_track(struct machine *m, unsigned index, struct block_changes 
                      bytes_per_second);
 }
 
+void machine_disk_track_cache(struct machine *m, unsigned index, struct block_changes *changes,
+                              uint64_t bytes_per_second)
+{
+    virtio_blk_track_cache(machine_devices_find_disk(m, m->config.disks[index].number), changes,
+                           bytes_per_second);
+}
+
+uint64_t machine_disk_oldest_request(struct machine *m, unsigned index)
+{
+    return virtio_blk_oldest_request(machine_devices_find_disk(m, m->config.disks[index].number));
+}
+
 uint64_t machine_disk_find_data(struct machine *m, unsigned index, uint64_t *offset, uint64_t end)
 {
     struct block_backend *disk = m->disks[index];

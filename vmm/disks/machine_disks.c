@@ -193,16 +193,19 @@ static int machine_disks_check_map(const struct machine *m, unsigned index, stru
                : 0;
 }
 
+int machine_disk_sync(struct machine *m, unsigned index, struct error *err)
+{
+    const int r = m->disks[index]->ops->sync(m->disks[index]);
+    return r ? error_set_errno(err, -r, "flushing disk '%s'", m->config.disks[index].path) : 0;
+}
+
 // Makes everything durable that the guest has written. Its I/O has ended.
 static int machine_disks_flush(struct machine *m, unsigned index, struct error *err)
 {
-    const struct disk_config *disk = &m->config.disks[index];
-    if (!is_to_be_flushed(disk))
+    if (!is_to_be_flushed(&m->config.disks[index]))
         return 0;
     int r = machine_disks_check_map(m, index, err);
-    return r == 0 && fdatasync(m->lock_fds[index]) < 0
-               ? error_set_errno(err, errno, "flushing disk '%s'", disk->path)
-               : r;
+    return r ?: machine_disk_sync(m, index, err);
 }
 
 int machine_disks_release(struct machine *m, struct error *err)
@@ -225,9 +228,10 @@ int machine_disks_release(struct machine *m, struct error *err)
 
 void machine_disks_flush_and_unlock(struct machine *m)
 {
+    struct error err = {0};
     for (unsigned i = 0; i < m->config.disk_count; i++)
-        if (is_to_be_flushed(&m->config.disks[i]) && fdatasync(m->lock_fds[i]) < 0)
-            log_error("flushing disk '%s': %s", m->config.disks[i].path, strerror(errno));
+        if (is_to_be_flushed(&m->config.disks[i]) && machine_disk_sync(m, i, &err) < 0)
+            log_error("%s", err.message);
     machine_disks_unlock(m);
 }
 

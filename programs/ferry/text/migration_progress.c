@@ -42,6 +42,11 @@ static bool progress_is_stuck(const json_t *status)
     return json_is_false(json_object_get(status, "converging"));
 }
 
+static bool progress_waits_for_storage(const json_t *status)
+{
+    return json_is_true(json_object_get(status, "waits_for_storage"));
+}
+
 // How long the rest of the round takes at the measured rate. NULL if the rate is unknown, nothing
 // is left, or the end of the round says nothing about the end of the migration.
 static const char *progress_time(const json_t *status, char text[TEXT_SIZE])
@@ -101,6 +106,10 @@ void migration_progress_format(const json_t *status, unsigned columns, char *out
                  progress_size(status, "uncompared_bytes", text));
     if (!round || strcmp(phase, "rounds") != 0)
         return;
+    if (progress_waits_for_storage(status)) {
+        snprintf(out, size, "waiting for the storage to take what the guest has written");
+        return;
+    }
     if (output_number_of(status, "stalled_ms")) {
         snprintf(out, size, "round %" PRIu64 ", nothing sent for %" PRIu64 " s", round,
                  output_number_of(status, "stalled_ms") / 1000);
@@ -204,7 +213,7 @@ void migration_progress_show(struct migration_progress_display *display, const j
     migration_progress_print_steps(display, status);
     snprintf(step, sizeof(step), "%s %" PRIu64 " %" PRIu64, output_text_of(status, "phase"),
              output_number_of(status, "round"), output_number_of(status, "percent") / 10);
-    if (progress_is_stuck(status))
+    if (progress_is_stuck(status) || progress_waits_for_storage(status))
         snprintf(step, sizeof(step), "%s stuck %" PRIu64, output_text_of(status, "phase"),
                  output_number_of(status, "elapsed_ms") / STUCK_LINE_MS);
     const bool has_ended = json_object_get(status, "error") ||

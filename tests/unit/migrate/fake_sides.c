@@ -258,6 +258,18 @@ void machine_disk_track(struct machine *m, unsigned index, struct block_changes 
     m->changes = changes;
     pthread_mutex_unlock(&m->lock);
 }
+void machine_disk_track_cache(struct machine *m, unsigned index, struct block_changes *changes,
+                              uint64_t bytes_per_second)
+{
+}
+uint64_t machine_disk_oldest_request(struct machine *m, unsigned index)
+{
+    return UINT64_MAX;
+}
+int machine_disk_sync(struct machine *m, unsigned index, struct error *err)
+{
+    return 0;
+}
 enum machine_state machine_state(const struct machine *m)
 {
     return m->state;
