@@ -27,6 +27,7 @@ class Work:
             return {}
         (from_ms, from_pages), (to_ms, to_pages) = lines[0][-1], lines[1][0]
         result = {"guest_share": (to_pages - from_pages) * 4.096 / max(1, to_ms - from_ms) / self.asked}
+        result["lost_work_ms"] = (to_ms - from_ms) * (1 - result["guest_share"])
         if len(lines[0]) > 2:  # what a GiB took it before, on this host as busy as it is
             before_ms, before_pages = lines[0][-3]
             result["slowdown_ms_per_gib"] = (gib_ms(to_ms - from_ms, to_pages - from_pages) -
@@ -54,7 +55,7 @@ def console_text(path):
 def ferry(rate, work, streams, tls=False):
     want_memory(work.memory, 2)
     hosts = Hosts(rate)
-    consoles = [os.path.join(side, "performance/console.log") for side in hosts.sides]
+    consoles = [os.path.join(side, "bench/console.log") for side in hosts.sides]
     try:
         keys = certificates(hosts.folder) if tls else []
         run(*hosts.command(0, FERRY, "run", "--name", "bench", "--detach", "--runtime-dir", hosts.sides[0], "--kernel", GUEST, "--append",
@@ -68,8 +69,9 @@ def ferry(rate, work, streams, tls=False):
         warm_memory(work.memory)
         began = time.monotonic_ns()
         status = json.loads(run(*hosts.command(
-            0, FERRY, "migrate", "bench", place, "--runtime-dir", hosts.sides[0], "--streams", str(streams), "--downtime",
-            f"{work.downtime_ms}ms", "--timeout", "100s", "--format", "json", *keys), limit=10 * LIMIT))
+            0, FERRY, "migrate", "bench", place, "--runtime-dir", hosts.sides[0], "--downtime",
+            f"{work.downtime_ms}ms", "--timeout", "100s", "--format", "json", *keys,
+            *(["--streams", str(streams)] if streams else [])), limit=10 * LIMIT))
         result = figures(status["bytes"], status["elapsed_ms"], status["downtime_us"] / 1000,
                          (time.monotonic_ns() - began) / 1e6, rate)
         if work.asked:
@@ -127,6 +129,8 @@ def beside(rate, work, metrics, name, title):
     for suffix, streams, tls in ((", 1", 1, False), (", 4", 4, False), (", TLS, 1", 1, True), (", TLS, 4", 4, True)):
         for subject, move in (("ferry", ferry), ("qemu", qemu)):
             subjects[subject + suffix] = lambda move=move, streams=streams, tls=tls: move(rate, work, streams, tls=tls)
+    subjects["ferry, default"] = lambda: ferry(rate, work, None)
+    subjects["ferry, TLS, default"] = lambda: ferry(rate, work, None, tls=True)
     return Case(name, title, metrics, subjects, rounds=5)
 
 
@@ -135,8 +139,9 @@ def under_load(percent):
     return Case(f"migrate-writer-{percent}",
                 f"A move over 1 Gbit/s of a guest that writes {percent} % of that to 256 MiB; 300 ms of downtime allowed",
                 [TIMES[0], Metric("downtime_ms", "ms", goal=300), Metric("guest_share", "of what it wanted to write"),
+                 Metric("lost_work_ms", "ms of its work, over the whole migration", goal=(0.6, "qemu")),
                  Metric("slowdown_ms_per_gib", "ms more for each GiB written", goal=(1, "qemu"))], {
-                     "ferry": lambda: ferry(8 * LINK, work, 1),
+                     "ferry": lambda: ferry(8 * LINK, work, None),
                      "qemu": lambda: qemu(8 * LINK, work, 1, converge=True),
                  }, rounds=3)
 

@@ -77,7 +77,7 @@ def ferry(writes, back=False, disk_options=own_disk):
         disk = disk_options(hosts)
         run(*hosts.command(0, *with_images(hosts, 0), "run", "--name", "bench", "--detach", "--runtime-dir", hosts.sides[0], "--kernel", GUEST,
                            "--append", guest_test(writes), "--memory", MEMORY, *disk))
-        wait_for(os.path.join(hosts.sides[0], "performance/console.log"), READY)
+        wait_for(os.path.join(hosts.sides[0], "bench/console.log"), READY)
         result = ferry_move(hosts, keys, 0, 1)
         return ferry_move(hosts, keys, 1, 0) if back else result
     finally:
