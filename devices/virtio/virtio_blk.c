@@ -646,6 +646,13 @@ free_blk:
     return rc;
 }
 
+static struct virtio_blk *blk_from_device(const struct device *device)
+{
+    struct virtio_blk *blk = (struct virtio_blk *)device; // its first member
+    assert(blk->virtio.ops == &virtio_blk_ops);
+    return blk;
+}
+
 struct refresh_call {
     struct block_backend *backend;
     int result;
@@ -659,8 +666,7 @@ static void refresh(void *opaque)
 
 int virtio_blk_refresh_size(struct device *device, struct error *err)
 {
-    struct virtio_blk *blk = (struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct virtio_blk *blk = blk_from_device(device);
     struct refresh_call call = {.backend = blk->backend};
     virtio_device_call(&blk->virtio, refresh, &call);
     if (call.result < 0)
@@ -673,45 +679,35 @@ int virtio_blk_refresh_size(struct device *device, struct error *err)
 }
 
 struct track_call {
-    struct virtio_blk *blk;
-    struct block_changes *changes;
-    struct change_map *map;
+    struct rate_limiter *limiter;
+    struct block_changes **tracked, *changes;
     struct rate_limits limits;
 };
 
-static void track(void *opaque)
+static void blk_track(void *opaque)
 {
     struct track_call *call = opaque;
     // After a failure there is no limit, and the migration takes longer.
-    rate_limiter_set(&call->blk->changes, &call->limits);
-    call->blk->backend->changes = call->changes;
+    rate_limiter_set(call->limiter, &call->limits);
+    *call->tracked = call->changes;
 }
 
 void virtio_blk_track(struct device *device, struct block_changes *changes,
                       uint64_t bytes_per_second)
 {
-    struct virtio_blk *blk = (struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct virtio_blk *blk = blk_from_device(device);
     struct track_call call = {
-        .blk = blk, .changes = changes, .limits.bytes_per_second = bytes_per_second};
-    virtio_device_call(&blk->virtio, track, &call);
-}
-
-static void blk_track_cache(void *opaque)
-{
-    struct track_call *call = opaque;
-    rate_limiter_set(&call->blk->cache, &call->limits);
-    call->blk->cached = call->changes;
+        &blk->changes, &blk->backend->changes, changes, {.bytes_per_second = bytes_per_second}};
+    virtio_device_call(&blk->virtio, blk_track, &call);
 }
 
 void virtio_blk_track_cache(struct device *device, struct block_changes *changes,
                             uint64_t bytes_per_second)
 {
-    struct virtio_blk *blk = (struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct virtio_blk *blk = blk_from_device(device);
     struct track_call call = {
-        .blk = blk, .changes = changes, .limits.bytes_per_second = bytes_per_second};
-    virtio_device_call(&blk->virtio, blk_track_cache, &call);
+        &blk->cache, &blk->cached, changes, {.bytes_per_second = bytes_per_second}};
+    virtio_device_call(&blk->virtio, blk_track, &call);
 }
 
 struct oldest_call {
@@ -731,15 +727,20 @@ static void blk_find_oldest(void *opaque)
 
 uint64_t virtio_blk_oldest_request(struct device *device)
 {
-    struct oldest_call call = {.blk = (struct virtio_blk *)device, .started = UINT64_MAX};
-    assert(call.blk->virtio.ops == &virtio_blk_ops);
+    struct oldest_call call = {.blk = blk_from_device(device), .started = UINT64_MAX};
     io_thread_call(call.blk->virtio.io_thread, blk_find_oldest, &call);
     return call.started;
 }
 
+struct map_call {
+    struct virtio_blk *blk;
+    struct change_map *map;
+    struct rate_limits limits;
+};
+
 static void blk_set_change_map(void *opaque)
 {
-    struct track_call *call = opaque;
+    struct map_call *call = opaque;
     rate_limiter_set(&call->blk->backup, &call->limits);
     call->blk->map = call->map;
 }
@@ -747,9 +748,8 @@ static void blk_set_change_map(void *opaque)
 void virtio_blk_set_change_map(struct device *device, struct change_map *map,
                                uint64_t bytes_per_second)
 {
-    struct virtio_blk *blk = (struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
-    struct track_call call = {.blk = blk, .map = map, .limits.bytes_per_second = bytes_per_second};
+    struct virtio_blk *blk = blk_from_device(device);
+    struct map_call call = {.blk = blk, .map = map, .limits.bytes_per_second = bytes_per_second};
     virtio_device_call(&blk->virtio, blk_set_change_map, &call);
 }
 
@@ -767,8 +767,7 @@ static void blk_reload(void *opaque)
 
 int virtio_blk_reload(struct device *device, struct error *err)
 {
-    struct virtio_blk *blk = (struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct virtio_blk *blk = blk_from_device(device);
     struct reload_call call = {.backend = blk->backend, .err = err};
     if (blk->backend->ops->reload)
         virtio_device_call(&blk->virtio, blk_reload, &call);
@@ -777,8 +776,7 @@ int virtio_blk_reload(struct device *device, struct error *err)
 
 uint64_t virtio_blk_size(const struct device *device)
 {
-    struct virtio_blk *blk = (struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct virtio_blk *blk = blk_from_device(device);
     uint8_t capacity[8];
     virtio_device_config_copy(&blk->virtio, CONFIG_CAPACITY, capacity, sizeof(capacity));
     return bytes_get_u64(capacity) << SECTOR_SHIFT;
@@ -787,9 +785,7 @@ uint64_t virtio_blk_size(const struct device *device)
 void virtio_blk_latency(const struct device *device, enum virtio_blk_latency kind,
                         struct latency_snapshot *snapshot)
 {
-    const struct virtio_blk *blk = (const struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
-    latency_read(&blk->latencies[kind], snapshot);
+    latency_read(&blk_from_device(device)->latencies[kind], snapshot);
 }
 
 struct limits_call {
@@ -806,8 +802,7 @@ static void blk_set_limits(void *opaque)
 
 int virtio_blk_set_limits(struct device *device, const struct rate_limits *limits)
 {
-    struct virtio_blk *blk = (struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct virtio_blk *blk = blk_from_device(device);
     struct limits_call call = {.limiter = &blk->limiter, .limits = limits};
     virtio_device_call(&blk->virtio, blk_set_limits, &call);
     return call.result;
@@ -815,21 +810,15 @@ int virtio_blk_set_limits(struct device *device, const struct rate_limits *limit
 
 unsigned virtio_blk_waiting(const struct device *device)
 {
-    const struct virtio_blk *blk = (const struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
-    return atomic_load_explicit(&blk->waiting, memory_order_relaxed);
+    return atomic_load_explicit(&blk_from_device(device)->waiting, memory_order_relaxed);
 }
 
 uint64_t virtio_blk_errors(const struct device *device)
 {
-    const struct virtio_blk *blk = (const struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
-    return atomic_load_explicit(&blk->errors, memory_order_relaxed);
+    return atomic_load_explicit(&blk_from_device(device)->errors, memory_order_relaxed);
 }
 
 uint64_t virtio_blk_throttled(const struct device *device)
 {
-    const struct virtio_blk *blk = (const struct virtio_blk *)device;
-    assert(blk->virtio.ops == &virtio_blk_ops);
-    return rate_limiter_throttled(&blk->limiter);
+    return rate_limiter_throttled(&blk_from_device(device)->limiter);
 }
