@@ -120,6 +120,15 @@ struct description_call {
     int result;
 };
 
+// A Unix socket leads to a relay: an SSH login, or ferryd on the way to another cluster. The rate
+// can't be measured there, and the relay has only one connection or a few.
+static unsigned source_choose_streams(struct migration_source *s)
+{
+    if (s->params.adapts_streams && !channel_acknowledged_bytes(&s->control))
+        s->params.streams = 1;
+    return s->params.streams;
+}
+
 // Main thread. Collects what the target must know about the machine.
 static void describe_on_main(void *opaque)
 {
@@ -140,7 +149,7 @@ static void describe_on_main(void *opaque)
         call->source->next_generations[i] = d->disks[i].has_changes;
     }
     d->cpuid = *machine_cpuid(m);
-    d->streams = call->source->params.streams;
+    d->streams = source_choose_streams(call->source);
     for (unsigned i = 0; i < 2; i++) {
         struct stat st;
         if (machine_image_fd(m, i) >= 0 && fstat(machine_image_fd(m, i), &st) == 0)

@@ -250,10 +250,8 @@ static int migrate_send_start(struct control_client *client, const char *name,
                   "disks", migrate_disks_names[o->disks], "timeout_ns", (json_int_t)o->vm.timeout,
                   "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
     json_object_update_new(params, migrate_limits(o));
-    // All connections through a login share its one TCP connection.
-    const uint64_t streams = o->streams ?: way->through != way->to;
-    if (streams)
-        json_object_set_new(params, "streams", json_integer((json_int_t)streams));
+    if (o->streams)
+        json_object_set_new(params, "streams", json_integer((json_int_t)o->streams));
     if (way->host)
         json_object_set_new(params, "host", json_string(way->host));
     const struct migration_start start = {.runtime_dir = o->vm.common.runtime_dir,
