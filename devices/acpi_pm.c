@@ -215,6 +215,16 @@ void acpi_pm_power_button(struct acpi_pm *pm)
     pthread_mutex_unlock(&pm->lock);
 }
 
+// Any enabled fixed event ends such a sleep. "The firmware has released the global lock" (ACPI 6.4,
+// 5.2.10.1) asks for nothing else, and unlike a new wake device, it needs no entry in the tables.
+void acpi_pm_wake(struct acpi_pm *pm)
+{
+    pthread_mutex_lock(&pm->lock);
+    pm->pm1_status |= pm->pm1_enable & PM1_GLOBAL_LOCK;
+    update_sci(pm);
+    pthread_mutex_unlock(&pm->lock);
+}
+
 void acpi_pm_raise_gpe(struct acpi_pm *pm, unsigned event)
 {
     if (event >= ACPI_GPE0_EVENTS)

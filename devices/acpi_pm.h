@@ -47,6 +47,8 @@ struct device *acpi_pm_device(struct acpi_pm *pm);
 // Presses the power button. A booting guest clears all events before it enables them. This event
 // cannot be cleared before it is enabled, so the press is not lost. Any thread.
 void acpi_pm_power_button(struct acpi_pm *pm);
+// Wakes a guest that has suspended itself to idle, and has no effect on others. Any thread.
+void acpi_pm_wake(struct acpi_pm *pm);
 // Sets whether general-purpose event `event` (below ACPI_GPE0_EVENTS) has work to do. The guest
 // cannot clear the status bit before the work is done. Otherwise a guest that misses one interrupt,
 // for example while it boots, would never get another. Any thread.

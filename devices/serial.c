@@ -405,6 +405,14 @@ size_t serial_input(struct serial *serial, const uint8_t *bytes, size_t length)
     return taken;
 }
 
+bool serial_has_input_interrupt(struct serial *serial)
+{
+    pthread_mutex_lock(&serial->lock);
+    const bool is_enabled = serial->ier & IER_RECEIVED;
+    pthread_mutex_unlock(&serial->lock);
+    return is_enabled;
+}
+
 // Creation and state
 
 static struct serial *serial_from_device(struct device *device)

@@ -43,3 +43,5 @@ struct device *serial_device(struct serial *serial);
 void serial_output_ready(struct serial *serial);
 // Input for the guest. Returns how many bytes the receiver accepted (0 to `length`).
 size_t serial_input(struct serial *serial, const uint8_t *bytes, size_t length);
+// Whether the guest waits for input by an interrupt, as a kernel does while the port is open.
+bool serial_has_input_interrupt(struct serial *serial);

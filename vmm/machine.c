@@ -160,6 +160,7 @@ static int vmm_machine_reset(struct machine *m, const char *why, struct error *e
     // the guest before the reset. Handled later, they would stop or reset the new guest.
     atomic_store(&m->request, 0);
     atomic_store(&m->failed_vcpu, NULL);
+    machine_console_reset(m);
     int rc = reset_halted(m, err);
     if (rc < 0) {
         error_prefix(err, "resetting the machine");
@@ -754,8 +755,10 @@ int machine_resume(struct machine *m, bool force, struct error *err)
             return rc;
         m->in_doubt = false;
     }
-    if (m->state == MACHINE_RUNNING)
+    if (m->state == MACHINE_RUNNING) {
+        acpi_pm_wake(m->acpi_pm);
         return 0;
+    }
     if (m->state != MACHINE_PAUSED)
         return machine_refuse(m, "resume", err);
     int rc = machine_space_settle(m, err);
@@ -812,6 +815,8 @@ void machine_kill(struct machine *m)
         log_warning("the machine gives up '%s', of which a file was deleted or replaced",
                     deleted->path);
     machine_end(m, MACHINE_STOP_KILLED);
+    if (m->listener.killed)
+        m->listener.killed(m->listener.opaque);
 }
 
 void machine_finish(struct machine *m)

@@ -65,6 +65,8 @@ struct machine_listener {
     // An event of one device: "device-added", "device-removed", "device-disconnected", ... `reason`
     // is NULL if there is none. The callback may be NULL.
     void (*device_event)(void *opaque, const char *event, const char *id, const char *reason);
+    // Follows each machine_kill(), also if the machine had stopped before. May be NULL.
+    void (*killed)(void *opaque);
     void *opaque;
 };
 
@@ -120,7 +122,8 @@ int machine_pause(struct machine *machine, struct error *err);
 // only copy of a disk whose file was deleted.
 bool machine_guest_has_ended(const struct machine *machine);
 // Resumes the machine for a user. If a migration left it in doubt, this needs `force`: the user
-// then confirms that the machine does not run on the other host.
+// then confirms that the machine does not run on the other host. A guest that has suspended itself
+// in a running machine wakes up.
 int machine_resume(struct machine *machine, bool force, struct error *err);
 // Resets devices and vCPUs and loads the images again.
 int machine_reset(struct machine *machine, struct error *err);

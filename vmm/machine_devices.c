@@ -17,7 +17,6 @@
 #include "devices/rtc.h"
 #include "devices/test_devices.h"
 #include "devices/virtio/virtio_blk.h"
-#include "devices/virtio/virtio_console.h"
 #include "devices/virtio/virtio_fs.h"
 #include "devices/virtio/virtio_net.h"
 #include "devices/virtio/virtio_vsock.h"
@@ -59,49 +58,6 @@ static int new_io_thread(struct machine *m, const char *name, struct io_thread *
     return 0;
 }
 
-// ---- consoles ----
-
-static size_t serial_output(void *opaque, const uint8_t *bytes, size_t length)
-{
-    struct machine *m = opaque;
-    atomic_store_explicit(&m->console_port, CONSOLE_SERIAL, memory_order_relaxed);
-    return console_hub_write(m->hub, bytes, length);
-}
-
-static size_t virtio_output(void *opaque, const void *bytes, size_t length)
-{
-    struct machine *m = opaque;
-    atomic_store_explicit(&m->console_port, CONSOLE_VIRTIO, memory_order_relaxed);
-    return console_hub_write(m->hub, bytes, length);
-}
-
-static void console_input_ready(void *opaque)
-{
-    struct machine *m = opaque;
-    console_hub_input_ready(m->hub);
-}
-
-static size_t hub_input(void *opaque, const uint8_t *bytes, size_t length)
-{
-    struct machine *m = opaque;
-    if (atomic_load_explicit(&m->console_port, memory_order_relaxed) == CONSOLE_VIRTIO)
-        return virtio_console_input(m->virtio_console, bytes, length);
-    return serial_input(m->serial, bytes, length);
-}
-
-static void hub_output_ready(void *opaque)
-{
-    struct machine *m = opaque;
-    serial_output_ready(m->serial);
-    if (m->virtio_console)
-        virtio_console_output_ready(m->virtio_console);
-}
-
-static const struct console_guest hub_guest = {
-    .input = hub_input,
-    .output_ready = hub_output_ready,
-};
-
 // ---- platform ----
 
 // Runs on the vCPU's own thread. Parks the vCPUs, so that the device is removed before the guest's
@@ -116,15 +72,7 @@ static void on_ejected(void *opaque)
 
 static int create_platform(struct machine *m, struct error *err)
 {
-    struct serial_config serial = {
-        .id = "serial0",
-        .port = LAYOUT_PORT_SERIAL,
-        .gsi = LAYOUT_GSI_SERIAL,
-        .write = serial_output,
-        .input_ready = console_input_ready,
-        .opaque = m,
-    };
-    int rc = serial_create(&m->serial, &m->bus, &m->ports, &serial, err);
+    int rc = machine_console_create_serial(m, err);
     if (rc < 0)
         return rc;
     machine_devices_append(m, serial_device(m->serial));
@@ -388,17 +336,6 @@ void machine_devices_remove(struct machine *m, struct device *device)
         end_io_thread(m, thread);
 }
 
-int machine_console_create(struct device **device, const struct virtio_environment *env,
-                           struct error *err)
-{
-    struct machine *m = env->machine->machine;
-    struct virtio_console_options config = {
-        .output = virtio_output, .input_ready = console_input_ready, .opaque = m};
-    int r = virtio_console_create(&m->virtio_console, env, &config, err);
-    *device = m->virtio_console;
-    return r;
-}
-
 // A screen has several devices, so this function appends them itself.
 int machine_screen_create(struct device **device, const struct virtio_environment *env,
                           struct error *err)
@@ -527,7 +464,7 @@ int machine_devices_create(struct machine *m, struct error *err)
         return rc;
     }
     block_rings_seal(m->rings);
-    console_hub_set_guest(m->hub, &hub_guest, m);
+    machine_console_connect(m);
     return 0;
 }
 

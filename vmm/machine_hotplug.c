@@ -158,6 +158,8 @@ int machine_add_disk(struct machine *m, json_t *disk, struct block_files *files,
         machine_slots_assign(&m->config);
     rc = machine_config_check(&m->config, err);
     if (rc == 0)
+        rc = machine_config_refuse_equal_serials(&m->config, index, err);
+    if (rc == 0)
         rc = add_disk_device(m, index, files, connected, epoch_fd, id, err);
     if (rc < 0) {
         machine_config_remove_disk(&m->config, index);

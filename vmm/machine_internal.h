@@ -25,6 +25,7 @@
 #include "vmm/cpu/vcpu.h"
 #include "vmm/disks/machine_changes.h"
 #include "vmm/machine.h"
+#include "vmm/machine_console.h"
 #include "vmm/ram.h"
 #include "vmm/ram_loader.h"
 
@@ -36,8 +37,6 @@ struct mapped_slot {
 };
 
 // The console that receives input from the hub: the one that printed last.
-enum console_port { CONSOLE_SERIAL, CONSOLE_VIRTIO };
-
 struct machine_lease;
 struct machine_space;
 struct fw_cfg;
@@ -100,7 +99,7 @@ struct machine {
     struct machine_guest *guest;   // its hub
     struct device *agent;          // the port of the guest agent; NULL if there is none
     struct console_hub *hub;
-    atomic_int console_port;                          // enum console_port
+    struct console_route console;
     struct io_thread *io_threads[MACHINE_IO_THREADS]; // [0] is shared by the slow devices
     unsigned io_thread_count;
 

@@ -12,7 +12,8 @@
 
 enum { NAME_SIZE = 32, PART_LIMIT = 64 << 20, FLAG_OPTIONAL = 1 };
 
-static const char console_part[] = "console-log", counters_part[] = "counters";
+static const char console_part[] = "console-log", route_part[] = "console-route",
+                  counters_part[] = "counters";
 
 // ---- saving ----
 
@@ -79,6 +80,9 @@ int machine_state_save(struct machine *m, struct byte_writer *w, struct error *e
     }
     start = begin_part(w, console_part, FLAG_OPTIONAL);
     console_hub_save(m->hub, w);
+    end_part(w, start);
+    start = begin_part(w, route_part, FLAG_OPTIONAL);
+    machine_console_save(m, w);
     end_part(w, start);
     start = begin_part(w, counters_part, FLAG_OPTIONAL);
     machine_counters_save(m, w);
@@ -157,6 +161,9 @@ static int load_part(struct progress *p, const char *name, bool optional,
             r = irqchip_state_load(&p->irqchip, reader, err);
     } else if (strcmp(name, console_part) == 0) {
         console_hub_load(p->machine->hub, reader);
+        return 0;
+    } else if (strcmp(name, route_part) == 0) {
+        machine_console_load(p->machine, reader);
         return 0;
     } else if (strcmp(name, counters_part) == 0) {
         if (p->is_migration)

@@ -19,9 +19,22 @@ struct net_tap {
     struct net_backend backend; // first
     int fds[NET_QUEUE_PAIRS_LIMIT];
     bool enabled[NET_QUEUE_PAIRS_LIMIT];
-    struct byte_writer injected; // frames, each after its length (u32); empty if none waits
-    size_t injected_start;       // of the next one
+    struct byte_writer injected;        // frames, each after its length (u32); empty if none waits
+    size_t injected_start;              // of the next one
+    struct connection_state connection; // is set only when the tap is lost
 };
+
+// Returns the result of a transfer. Only the first queue is always attached.
+static ssize_t tap_finish(struct net_tap *tap, unsigned queue, ssize_t result)
+{
+    if (result >= 0)
+        return result;
+    const int code = errno;
+    if (code == EBADFD && queue == 0)
+        connection_state_set(&tap->connection,
+                             "its tap was deleted: remove the card, and add it again");
+    return -code;
+}
 
 static void tap_inject(struct net_backend *backend, const uint8_t *frame, size_t length)
 {
@@ -69,7 +82,7 @@ static ssize_t tap_receive(struct net_backend *backend, unsigned queue, const st
     do
         n = readv(tap->fds[queue], iov, (int)count);
     while (n < 0 && errno == EINTR);
-    return n < 0 ? -errno : n;
+    return tap_finish(tap, queue, n);
 }
 
 static ssize_t tap_send(struct net_backend *backend, unsigned queue, const struct iovec *iov,
@@ -80,7 +93,7 @@ static ssize_t tap_send(struct net_backend *backend, unsigned queue, const struc
     do
         n = writev(tap->fds[queue], iov, (int)count);
     while (n < 0 && errno == EINTR);
-    return n < 0 ? -errno : n;
+    return tap_finish(tap, queue, n);
 }
 
 static const struct {
@@ -125,6 +138,7 @@ static void tap_destroy(struct net_backend *backend)
     for (unsigned i = 0; i < backend->queue_pairs; i++)
         close(tap->fds[i]);
     byte_writer_free(&tap->injected);
+    connection_state_destroy(&tap->connection);
     free(tap);
 }
 
@@ -263,6 +277,8 @@ int net_tap_create(struct net_backend **backend, const int *fds, unsigned queues
     if (!tap)
         return error_set(err, ENOMEM, "tap '%s': out of memory", interface);
     tap->backend.ops = &tap_ops;
+    connection_state_init(&tap->connection);
+    tap->backend.connection = &tap->connection;
     byte_writer_init(&tap->injected);
     tap->backend.queue_pairs = queues;
     // The kernel accepts every kind of frame that virtio defines, and segments frames for other

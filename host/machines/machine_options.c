@@ -101,7 +101,8 @@ int machine_option_set_cpus(void *config, const char *text, struct error *err)
 
 int machine_option_add_disk(void *config, const char *text, struct error *err)
 {
-    return machine_config_add_disk(config, text, err);
+    int r = machine_config_add_disk(config, text, err);
+    return r ? r : machine_config_refuse_equal_serials(config, 0, err);
 }
 
 int machine_option_add_net(void *config, const char *text, struct error *err)
@@ -172,15 +173,18 @@ int machine_option_add_disk_path(struct machine_config *config, const char *path
     int r = machine_config_add_disk(config, text, err);
     if (!r && first)
         move_to_front(config);
-    return r;
+    return r ? r : machine_config_refuse_equal_serials(config, 0, err);
 }
 
 int machine_options_add_devices(struct machine_config *config, const struct machine_config *added,
                                 struct error *err)
 {
+    const unsigned first = config->disk_count;
     int r = 0;
     for (unsigned i = 0; i < added->disk_count && !r; i++)
         r = machine_config_append_disk(config, &added->disks[i], DEVICE_NUMBER_ANY, err);
+    if (!r)
+        r = machine_config_refuse_equal_serials(config, first, err);
     for (unsigned i = 0; i < added->net_count && !r; i++)
         r = machine_config_append_net(config, &added->nets[i], DEVICE_NUMBER_ANY, err);
     return r;

@@ -13,6 +13,7 @@
 #include "base/log.h"
 #include "base/process/fatal_signal.h"
 #include "base/process/terminal.h"
+#include "base/process/typed_input.h"
 
 enum { INPUT_SIZE = 4096, OUTPUT_SIZE = 16 * 1024 };
 
@@ -31,11 +32,10 @@ struct foreground {
     size_t input_length;  // set by the reader, reset to 0 by the loop
     size_t output_length; // set by the loop, reset to 0 by the writer
     bool stopping;
-    bool output_broken; // the reading end is closed: output is dropped
+    bool output_broken; // the reading end is closed, or was given up: output is dropped
 
     // Used only on the loop's thread.
-    size_t input_done; // how much of `input` the guest has taken
-    bool in_menu;
+    struct typed_input typed; // what the guest hasn't taken yet
     bool output_refused;
     void (*flushed)(void *opaque);
     void *flushed_opaque;
@@ -108,17 +108,16 @@ static void foreground_say(const char *text)
         log_debug("a message could not be shown");
 }
 
-static void menu_open(struct foreground *f)
+static void menu_open(void *opaque)
 {
-    f->in_menu = true;
     foreground_say("\r\n"
                    "[ferry] p power button, s pause or resume, r reset, k kill, Ctrl-] sends "
                    "Ctrl-], any other key goes back: ");
 }
 
-static void menu_choose(struct foreground *f, uint8_t key)
+static void menu_choose(void *opaque, uint8_t key)
 {
-    f->in_menu = false;
+    struct foreground *f = opaque;
     foreground_say("\r\n");
     switch (key) {
     case 'p':
@@ -140,46 +139,25 @@ static void menu_choose(struct foreground *f, uint8_t key)
 
 // ---- input ----
 
-// Passes the input to the guest. Returns true when the guest has taken all of it. Needs no lock,
-// because the reader doesn't touch `input` until input_length is 0.
-static bool pass_input(struct foreground *f, size_t length)
+static void foreground_pass_input(struct foreground *f)
 {
-    while (f->input_done < length) {
-        uint8_t *at = f->input + f->input_done;
-        size_t left = length - f->input_done;
-        uint8_t *escape = f->raw ? memchr(at, TERMINAL_ESCAPE, left) : NULL;
-        if (f->in_menu && *at != TERMINAL_ESCAPE) {
-            menu_choose(f, *at);
-            f->input_done++;
-            continue;
-        }
-        if (!f->in_menu && escape == at) {
-            menu_open(f);
-            f->input_done++;
-            continue;
-        }
-        size_t wanted = left;
-        if (f->in_menu)
-            wanted = 1;
-        else if (escape)
-            wanted = (size_t)(escape - at);
-        size_t taken = console_hub_foreground_input(f->hub, at, wanted);
-        f->input_done += taken;
-        if (taken < wanted)
-            return false;
-        f->in_menu = false;
-    }
-    return true;
+    const uint8_t *bytes;
+    const size_t length = typed_input_peek(&f->typed, &bytes);
+    if (length)
+        typed_input_advance(&f->typed, console_hub_foreground_input(f->hub, bytes, length));
 }
 
+// The reader doesn't touch `input` until input_length is 0, so its bytes need no lock.
 static void foreground_take_input(struct foreground *f)
 {
+    foreground_pass_input(f);
     pthread_mutex_lock(&f->lock);
     size_t length = f->input_length;
     pthread_mutex_unlock(&f->lock);
-    if (!length || !pass_input(f, length))
+    if (!length || !typed_input_wants_more(&f->typed))
         return;
-    f->input_done = 0;
+    typed_input_add(&f->typed, f->input, length);
+    foreground_pass_input(f);
     pthread_mutex_lock(&f->lock);
     f->input_length = 0;
     pthread_cond_broadcast(&f->changed);
@@ -214,7 +192,7 @@ static size_t foreground_take_output(void *opaque, const uint8_t *bytes, size_t 
 static void flush_check(struct foreground *f)
 {
     pthread_mutex_lock(&f->lock);
-    bool empty = !f->output_length;
+    bool empty = !f->output_length || f->output_broken;
     pthread_mutex_unlock(&f->lock);
     void (*done)(void *) = f->flushed;
     if (!empty || !done)
@@ -238,6 +216,14 @@ void foreground_flush(struct foreground *f, void (*done)(void *opaque), void *op
 {
     f->flushed = done;
     f->flushed_opaque = opaque;
+    uv_async_send(&f->wake);
+}
+
+void foreground_drop_output(struct foreground *f)
+{
+    pthread_mutex_lock(&f->lock);
+    f->output_broken = true;
+    pthread_mutex_unlock(&f->lock);
     uv_async_send(&f->wake);
 }
 
@@ -298,6 +284,8 @@ int foreground_start(struct foreground **out, uv_loop_t *loop, struct console_hu
     // Use raw mode only if both ends are the terminal. Otherwise Ctrl-C must still end the run.
     f->raw = terminal_is_ours(STDIN_FILENO) && isatty(STDOUT_FILENO) &&
              terminal_make_raw(STDIN_FILENO) == 0;
+    f->typed = (struct typed_input){
+        .has_menu = f->raw, .open_menu = menu_open, .choose = menu_choose, .opaque = f};
     console_hub_set_foreground(hub, &hub_foreground, f);
     *out = f;
     return 0;
@@ -321,6 +309,7 @@ static void foreground_on_closed(uv_handle_t *handle)
     pthread_mutex_destroy(&f->lock);
     pthread_cond_destroy(&f->changed);
     close(f->stop_fd);
+    typed_input_free(&f->typed);
     free(f);
 }
 

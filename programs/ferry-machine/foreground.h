@@ -30,6 +30,8 @@ int foreground_start(struct foreground **foreground, uv_loop_t *loop, struct con
 bool foreground_is_raw(const struct foreground *foreground);
 // Calls `done` when all output is written.
 void foreground_flush(struct foreground *foreground, void (*done)(void *opaque), void *opaque);
+// Stops waiting for the reader of standard output. The log still gets all output.
+void foreground_drop_output(struct foreground *foreground);
 // Restores the terminal and disconnects from the hub. `foreground` may be NULL. A writer that is
 // blocked by a full pipe keeps running, because the process is about to end.
 void foreground_stop(struct foreground *foreground);

@@ -28,7 +28,8 @@
 
 enum { LOG_LIMIT = 4 * 1024 * 1024, LOG_CHECK_MS = 5000, LOCK_RETRY_MS = 100 };
 enum { CLIENT_CHECK_MS = 20, CLIENT_CHECKS = 1500 };
-enum { SHUTDOWN_MS = 30000 }; // as long as `ferry stop` waits
+enum { KILLED_READER_MS = 1000 }; // how long a killed machine waits for the reader of its output
+enum { SHUTDOWN_MS = 30000 };     // as long as `ferry stop` waits
 
 // Prints a message next to the guest's console.
 static void notify(const struct process *p, const char *text)
@@ -92,6 +93,19 @@ static void process_check_client(uv_timer_t *timer)
         machine_kill(p->machine);
 }
 
+static void process_give_up_reader(uv_timer_t *timer)
+{
+    struct process *p = timer->data;
+    foreground_drop_output(p->foreground);
+}
+
+static void on_killed(void *opaque)
+{
+    struct process *p = opaque;
+    if (p->foreground)
+        uv_timer_start(&p->reader_timer, process_give_up_reader, KILLED_READER_MS, 0);
+}
+
 static void process_on_time_limit(uv_timer_t *timer)
 {
     struct process *p = timer->data;
@@ -100,6 +114,7 @@ static void process_on_time_limit(uv_timer_t *timer)
     p->has_timed_out = timer == &p->timeout_timer;
     notify(p, p->has_timed_out ? "the timeout has expired" : "the guest hasn't shut down in time");
     machine_finish(p->machine);
+    on_killed(p);
 }
 
 static void on_machine_event(void *opaque, enum machine_event event)
@@ -348,7 +363,8 @@ static int start_handles(struct process *p, struct error *err)
     uv_check_init(&p->loop, &p->log_check);
     p->log_check.data = p;
     uv_check_start(&p->log_check, on_log_check);
-    uv_timer_t *timers[] = {&p->lock_timer, &p->timeout_timer, &p->term_timer, &p->client_timer};
+    uv_timer_t *timers[] = {&p->lock_timer, &p->timeout_timer, &p->term_timer, &p->client_timer,
+                            &p->reader_timer};
     for (size_t i = 0; i < sizeof(timers) / sizeof(timers[0]); i++) {
         uv_timer_init(&p->loop, timers[i]);
         timers[i]->data = p;
@@ -698,7 +714,10 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         .changes_fd = -1,
         .oom_score.fd = -1,
         .cpu.run_queue_fd = -1,
-        .listener = {.event = on_machine_event, .device_event = on_device_event, .opaque = &p},
+        .listener = {.event = on_machine_event,
+                     .device_event = on_device_event,
+                     .killed = on_killed,
+                     .opaque = &p},
     };
     memset(&p.files, 0xff, sizeof(p.files));
     limit_thread_stacks();

@@ -6,21 +6,21 @@
 #include <unistd.h>
 
 #include "base/control/local_socket.h"
+#include "base/files/file_range.h"
 #include "base/process/terminal.h"
+#include "base/process/typed_input.h"
 #include "programs/ferry/cluster/vm_follow.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/console.h"
 
-#include "base/files/file_range.h"
-
 static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
 
 struct console {
     int socket_fd;
-    bool raw;
-    bool in_menu;
-    bool left; // the user chose to leave in the menu
+    struct typed_input typed;
+    bool has_input; // standard input hasn't ended, and may be read
+    bool left;      // the user chose to leave in the menu
 };
 
 static int console_say(const char *text)
@@ -28,80 +28,90 @@ static int console_say(const char *text)
     return file_stream_write(STDERR_FILENO, text, strlen(text));
 }
 
-// Handles the key after Ctrl-]. Returns false if the key is for the guest.
-static bool menu_took(struct console *c, char key)
+static void console_open_menu(void *opaque)
 {
-    c->in_menu = false;
-    if (key == TERMINAL_ESCAPE)
-        return false;
-    c->left = key == 'q';
+    console_say("\r\n[ferry] q leaves the console, Ctrl-] sends Ctrl-], any other key goes back: ");
+}
+
+static void console_choose(void *opaque, uint8_t key)
+{
+    struct console *c = opaque;
+    c->left |= key == 'q';
     console_say("\r\n");
+}
+
+static void console_read_input(struct console *c)
+{
+    uint8_t bytes[4096];
+    const ssize_t n = read(STDIN_FILENO, bytes, sizeof(bytes));
+    if (n < 0 && (errno == EINTR || errno == EAGAIN))
+        return;
+    if (n > 0) {
+        // The keys after the one that leaves the console aren't for the guest.
+        for (ssize_t i = 0; i < n && !c->left; i++)
+            typed_input_add(&c->typed, bytes + i, 1);
+        return;
+    }
+    c->has_input = false; // the guest's output is still wanted
+    shutdown(c->socket_fd, SHUT_WR);
+}
+
+// Returns false if the machine has ended.
+static bool console_send_input(struct console *c)
+{
+    const uint8_t *bytes;
+    const size_t length = typed_input_peek(&c->typed, &bytes);
+    const ssize_t n = length ? send(c->socket_fd, bytes, length, MSG_DONTWAIT | MSG_NOSIGNAL) : 0;
+    if (n < 0)
+        return errno == EAGAIN || errno == EINTR;
+    typed_input_advance(&c->typed, (size_t)n);
     return true;
 }
 
-static int send_typed(struct console *c, const char *bytes, size_t length)
+// Returns false if the machine has ended, or standard output is closed.
+static bool console_print_output(struct console *c)
 {
-    int r = 0;
-    for (size_t i = 0; i < length && !c->left && !r; i++) {
-        bool was_in_menu = c->in_menu;
-        if (was_in_menu && menu_took(c, bytes[i]))
-            continue;
-        if (c->raw && !was_in_menu && bytes[i] == TERMINAL_ESCAPE) {
-            c->in_menu = true;
-            console_say(
-                "\r\n"
-                "[ferry] q leaves the console, Ctrl-] sends Ctrl-], any other key goes back: ");
-            continue;
-        }
-        r = file_stream_write(c->socket_fd, bytes + i, 1);
-    }
-    return r;
+    char bytes[4096];
+    const ssize_t n = read(c->socket_fd, bytes, sizeof(bytes));
+    return n > 0 && file_stream_write(STDOUT_FILENO, bytes, (size_t)n) == 0;
 }
 
 // Copies bytes in both directions until the machine ends or the user leaves.
 static int converse(struct console *c, struct error *err)
 {
-    char bytes[4096];
-    struct pollfd states[] = {{.fd = STDIN_FILENO, .events = POLLIN},
-                              {.fd = c->socket_fd, .events = POLLIN}};
-    if (isatty(STDIN_FILENO) && !terminal_is_ours(STDIN_FILENO))
-        states[0].fd = -1;
     while (!c->left) {
-        if (poll(states, 2, -1) < 0) {
-            if (errno == EINTR)
-                continue;
+        const uint8_t *waiting;
+        const bool reads = c->has_input && typed_input_wants_more(&c->typed);
+        struct pollfd states[] = {
+            {.fd = reads ? STDIN_FILENO : -1, .events = POLLIN},
+            {.fd = c->socket_fd,
+             .events = typed_input_peek(&c->typed, &waiting) ? POLLIN | POLLOUT : POLLIN}};
+        if (poll(states, 2, -1) < 0 && errno != EINTR)
             return error_set_errno(err, errno, "waiting");
-        }
-        if (states[1].revents) {
-            ssize_t n = read(c->socket_fd, bytes, sizeof(bytes));
-            if (n <= 0)
-                return 0; // the machine has ended
-            if (file_stream_write(STDOUT_FILENO, bytes, (size_t)n) != 0)
-                return 0; // standard output is closed
-        }
-        if (states[0].revents) {
-            ssize_t n = read(STDIN_FILENO, bytes, sizeof(bytes));
-            if (n > 0 && send_typed(c, bytes, (size_t)n) != 0)
-                return 0;
-            if (n == 0) {
-                shutdown(c->socket_fd, SHUT_WR);
-                states[0].fd = -1; // input has ended, but the guest's output is still wanted
-            }
-        }
+        if (states[1].revents & ~POLLOUT && !console_print_output(c))
+            return 0;
+        if (states[0].revents)
+            console_read_input(c);
+        if (!console_send_input(c))
+            return 0;
     }
     return 0;
 }
 
 int console_on(int fd, struct error *err)
 {
-    struct console c = {.socket_fd = fd};
+    struct console c = {
+        .socket_fd = fd,
+        .typed = {.open_menu = console_open_menu, .choose = console_choose, .opaque = &c},
+        .has_input = !isatty(STDIN_FILENO) || terminal_is_ours(STDIN_FILENO)};
     if (terminal_is_ours(STDIN_FILENO) && isatty(STDOUT_FILENO)) {
         console_say("[ferry] Ctrl-] opens a menu for leaving the console\n");
         terminal_restore_on_end_signals();
-        c.raw = terminal_make_raw(STDIN_FILENO) == 0;
+        c.typed.has_menu = terminal_make_raw(STDIN_FILENO) == 0;
     }
     int r = converse(&c, err);
     terminal_restore();
+    typed_input_free(&c.typed);
     close(c.socket_fd);
     return r;
 }

@@ -96,6 +96,9 @@ static int read_config(void *values, const char *path, struct error *err)
     cpu_settings_note_removed_backend(&o->config.cpu_time);
     if (!r)
         r = run_check_overridden(&before, &o->config, err);
+    struct error equal = {0};
+    if (!r && machine_config_refuse_equal_serials(&o->config, 0, &equal) != 0)
+        fprintf(stderr, "warning: %s\n", equal.message);
     o->file_cards = o->config.net_count;
     o->new_machine.options.agent = o->config.guest_agent ? AGENT_ON : AGENT_OFF;
     return r;

@@ -32,6 +32,7 @@ enum {
     MACHINE_DISKS_LIMIT = 16,
     DISK_BACKING_LIMIT = 8,
     DISK_SERIAL_SIZE = 41,
+    DISK_SEEN_SERIAL_LENGTH = 20, // virtio 1.2, 5.2.6
     MACHINE_NETS_LIMIT = 8,
     MACHINE_NET_QUEUES_LIMIT = 8, // queue pairs of one card
     MACHINE_OEM_STRINGS_LIMIT = 16,
@@ -351,6 +352,10 @@ int machine_config_parse_cpus(const char *text, unsigned *cpus, struct error *er
 // Adds the disk of a --disk option: PATH[,ro][,size=SIZE][,base=PATH][,cache=...]... A comma in a
 // path must be doubled.
 int machine_config_add_disk(struct machine_config *config, const char *text, struct error *err);
+// Fails with -EINVAL if the guest can't tell a disk from index `first` on from an earlier one by
+// its serial number. Only for new disks: machines of 0.3.0 may have equal numbers.
+int machine_config_refuse_equal_serials(const struct machine_config *config, unsigned first,
+                                        struct error *err);
 // Whether the card is connected through a tap interface.
 static inline bool net_has_tap(const struct net_config *net)
 {

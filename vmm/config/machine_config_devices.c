@@ -27,6 +27,32 @@ static int read_id_or_slot(const char *kind, const char *key, const json_t *valu
     return 1;
 }
 
+static const char *disk_config_seen_serial(const struct disk_config *disk,
+                                           char seen[DISK_SEEN_SERIAL_LENGTH + 1])
+{
+    if (*disk->serial)
+        snprintf(seen, DISK_SEEN_SERIAL_LENGTH + 1, "%.*s", DISK_SEEN_SERIAL_LENGTH, disk->serial);
+    else
+        snprintf(seen, DISK_SEEN_SERIAL_LENGTH + 1, "disk%u", disk->number);
+    return seen;
+}
+
+int machine_config_refuse_equal_serials(const struct machine_config *config, unsigned first,
+                                        struct error *err)
+{
+    char one[DISK_SEEN_SERIAL_LENGTH + 1], other[DISK_SEEN_SERIAL_LENGTH + 1];
+    for (unsigned i = first; i < config->disk_count; i++)
+        for (unsigned k = 0; k < i; k++)
+            if (strcmp(disk_config_seen_serial(&config->disks[i], one),
+                       disk_config_seen_serial(&config->disks[k], other)) == 0)
+                return error_set(err, EINVAL,
+                                 "the guest would see the serial number '%s' for both '%s' and "
+                                 "'%s': choose numbers that differ in their first %d characters",
+                                 one, config->disks[k].path, config->disks[i].path,
+                                 DISK_SEEN_SERIAL_LENGTH);
+    return 0;
+}
+
 int disk_config_set_serial(struct disk_config *disk, const char *text, struct error *err)
 {
     static const char allowed[] =

@@ -127,6 +127,9 @@ static int change_add(struct libvirt_call *call, const struct domain_config *des
         memcpy(next->targets[device->disk->number], device->name, DOMAIN_TARGET_SIZE);
         r = machine_config_append_disk(&next->config, device->disk, device->disk->number,
                                        call->err);
+        if (!r)
+            r = machine_config_refuse_equal_serials(&next->config, next->config.disk_count - 1,
+                                                    call->err);
         if (!r) {
             change_order_disk(next);
             change_add_to_boot(&next->config, device);

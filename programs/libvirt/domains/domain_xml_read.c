@@ -115,6 +115,8 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
     }
     int r = disk_config_set_serial(&disk, xml_text(node, "serial"), err)
                 ?: machine_config_append_disk(config, &disk, number, err);
+    if (!r && *disk.serial)
+        r = machine_config_refuse_equal_serials(config, config->disk_count - 1, err);
     if (!r && xml_is(node, "@type", "volume"))
         r = machine_config_set_text(&source->pool, xml_text(node, "source/@pool"), err)
                 ?: machine_config_set_text(&source->volume, xml_text(node, "source/@volume"), err);

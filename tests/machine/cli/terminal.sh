@@ -75,6 +75,24 @@ restored console
 end_terminal
 check "the machine runs on" is_state c running
 
+# ---- a guest that reads nothing ----
+paste() { yes 'a line of a long text' | head -c 400000 >&9; }
+ferry pause c >/dev/null
+script deaf "ferry console c"
+on_terminal deaf
+shows 'Ctrl-]'
+paste
+type_keys '\035q'
+check "the console can be left after a paste" shows 'status=0'
+end_terminal
+script pasted "ferry run --name t --kernel $GUEST --append test=power --memory 32M"
+on_terminal pasted
+shows "power ready"
+paste
+type_keys '\035k'
+check "and the menu of a foreground machine works" shows 'status=1'
+end_terminal
+
 # ---- a machine from an image ----
 # It runs in the background, and the terminal becomes its console when the guest asks for a name.
 truncate -s 1M "$work/disk"

@@ -1,0 +1,52 @@
+#!/bin/sh
+# test: quick kvm network
+# The console works in each new process of a machine, and never holds its user up. Devices report what their guest would miss.
+. tests/lib/migration.sh
+FERRY_RUNTIME_DIR=$work/a
+
+has_printed() { ferry logs "$1" | grep -q "$2"; }
+answers() {
+    echo "$2" | socat -u - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/console.sock"
+    await has_printed "$1" "$2"
+}
+require "a guest uses the virtio console" run hvc "console out=virtio"
+await has_printed hvc ready
+check "which answers" answers hvc first
+ferry snapshot hvc now >/dev/null
+ferry clone hvc --name copy >/dev/null 2>&1
+check "also in a clone" answers copy cloned
+ferry restore hvc now --yes >/dev/null
+check "after a restore" answers hvc restored
+receive b
+ferry migrate copy "$place" --downtime 5s >/dev/null 2>&1
+check "and after a migration" at b answers copy migrated
+
+# ---- a reader that doesn't read ----
+is_blocked() { grep -qs pipe_write /proc/"$(ferry ps --format json | jq '.[] | select(.name == "stuck") | .pid')"/task/*/wchan; }
+mkfifo "$work/pipe"
+exec 8<>"$work/pipe"
+ferry run --kernel "$GUEST" --name stuck --memory 32M --append "test=console mode=bulk size=1M exit=none" >&8 2>"$work/errors" </dev/null &
+require "a machine waits for the reader of its output" await is_blocked
+says "ferry kill ends it without a signal" 0 "stuck: killed" ferry kill stuck
+wait $!
+check "and its process says so" grep -q killed "$work/errors"
+exec 8>&-
+
+# ---- serial numbers ----
+long=serial=postgres-production
+says "two disks can't have one serial number" 2 "*'postgres-production-' for both*" \
+    run twins idle --disk "$work/a.img,size=1M,$long-data" --disk "$work/b.img,size=1M,$long-wal"
+require "a machine has a disk" run one idle --disk "$work/a.img,size=1M"
+says "nor can a new disk have another's ID as its number" 1 "*'disk0' for both*" ferry device add one --disk "$work/b.img,size=1M,serial=disk0"
+says "also not for the next start" 1 "*'disk0' for both*" ferry set one --disk "$work/b.img,size=1M,serial=disk0"
+check "which leaves no file" not test -e "$work/b.img"
+
+# ---- a deleted tap ----
+skip_all_without_taps
+ip tuntap add tap0 mode tap && ip link set tap0 up
+require "a machine has a tap" run web net --net tap=tap0
+await has_printed web ready
+ip link delete tap0
+check "its deletion is reported" await sh -c 'ferry device list web | grep "net0 .*not connected: its tap was deleted"'
+says "also by ferry why" 0 "*net0 isn't connected*" ferry why web
+finish
