@@ -344,8 +344,9 @@ const struct api_method_entry api_methods[] = {
      RESULT({"running", API_BOOLEAN, "the machine has a host"})},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .verb = "PATCH",
      .path = "/v1/machines/{name}/rules",
-     .summary = "Changes where a machine may run, and its restart policy. The change takes effect "
-                "at once, but a running machine stays on its host.",
+     .summary =
+         "Changes where a machine may run, and its restart policy. The change takes effect "
+         "at once, but a running machine only migrates to join machines that it must be with.",
      PARAMS(MACHINE,
             {"host", API_STRING, "the only host that the machine may run on; \"\": any", OPTIONAL,
              .max = NAME_LIMIT},

@@ -11,6 +11,7 @@
 #include "cluster/records/constraints.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/known_hosts.h"
+#include "cluster/records/loads.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/restored.h"
@@ -775,6 +776,20 @@ static void manager_migrate_stopped(struct manager *manager, struct record_view 
     }
 }
 
+// Requests the migrations that bring groups together. They are queued like those of balancing.
+static void manager_gather_groups(struct manager *manager, const struct record_view *view,
+                                  struct manager_changes *changes)
+{
+    struct placement_request requests[MANAGER_CHANGES];
+    const unsigned limit = MANAGER_CHANGES - changes->count;
+    if (!manager->gather || !limit || manager->restart.waits)
+        return;
+    const unsigned count = manager->gather(manager->opaque, view, requests, limit);
+    for (unsigned i = 0; i < count; i++)
+        loads_add_request(view, record_view_machine(view, requests[i].id), requests[i].to,
+                          "a strict rule keeps it with other machines", next_change(changes, view));
+}
+
 // ---- after a restore ----
 
 // Only the report of a missing host can add further hosts to wait for, so comparing the settings is
@@ -867,5 +882,6 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
     begin_requested_migrations(manager, view, new_id, id_opaque, changes);
     drain_hosts(manager, view, now, new_id, id_opaque, changes);
     manager_migrate_stopped(manager, view, now, new_id, id_opaque, changes);
+    manager_gather_groups(manager, view, changes);
     complete_changes(view, changes);
 }

@@ -22,6 +22,7 @@
 #include "cluster/manager/lease_upkeep.h"
 #include "cluster/manager/migration_queue.h"
 #include "cluster/manager/restart.h"
+#include "cluster/placement/placement.h"
 #include "cluster/records/view.h"
 
 enum {
@@ -61,6 +62,9 @@ struct manager {
     // Whether a machine still fits on the host that an operator has chosen. NULL: always.
     bool (*fits)(void *opaque, const struct record_view *view, const struct machine_entry *machine,
                  const char *host);
+    // Returns migrations that bring groups together, as placement_gather() does. May be NULL.
+    unsigned (*gather)(void *opaque, const struct record_view *view,
+                       struct placement_request *requests, unsigned limit);
     // A faster replacement for machines_unsettled() that doesn't visit all machines. May be NULL.
     const struct machine_entry **(*select)(void *opaque);
     void *opaque;

@@ -6,7 +6,9 @@
 
 #include "base/clock.h"
 #include "base/log.h"
-#include "cluster/records/own_disks.h"
+#include "cluster/manager/placer.h"
+
+enum { MS_FOR_EACH_MACHINE = 2 }; // between two rounds of work that visits all machines
 
 // Fetches the placement on its first use in a step. The view may show new owners by then, which the
 // store can still refuse.
@@ -18,15 +20,9 @@ static bool manager_have_placement(struct manager_driver *driver)
     driver->placement = placement_cache_get(driver->cache, driver->shared, NULL);
     for (unsigned i = 0; i < changes->shown_count; i++)
         placement_cache_note_tried(driver->cache, changes->shown[i].entry->uuid);
+    if (driver->placement && placement_reserve_for_followers(driver->placement))
+        placement_cache_note_tried(driver->cache, NULL);
     return driver->placement != NULL;
-}
-
-// Reserves the host's resources, so that later placements in the same step take them into account.
-static void manager_reserve(struct manager_driver *driver, const char *uuid, const char *host,
-                            const char *migrating_to)
-{
-    placement_set_machine_host(driver->placement, uuid, host, migrating_to);
-    placement_cache_note_tried(driver->cache, uuid);
 }
 
 static bool manager_place(void *opaque, const struct record_view *view,
@@ -34,22 +30,14 @@ static bool manager_place(void *opaque, const struct record_view *view,
                           char reason[RECORD_TEXT_SIZE])
 {
     struct manager_driver *driver = opaque;
-    const struct owner_record *owner = &machine->owner;
-    struct placement_decision decision;
-    if (!manager_have_placement(driver) ||
-        placement_decide(driver->placement, machine->uuid, &decision) != 0) {
+    bool has_changed_others = false;
+    if (!manager_have_placement(driver)) {
         snprintf(reason, RECORD_TEXT_SIZE, "the manager is out of memory");
         return false;
     }
-    if (!decision.host) {
-        placement_summary(&decision, reason, RECORD_TEXT_SIZE);
+    if (!placer_place(driver->placement, view, machine, host, reason, &has_changed_others))
         return false;
-    }
-    snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
-    bool leaves = (owner->stage == OWNER_STARTED && !record_view_owner_is_over(view, owner)) ||
-                  own_disks_must_leave(view, machine);
-    manager_reserve(driver, machine->uuid, leaves ? migration_source_of(owner) : host,
-                    leaves ? host : NULL);
+    placement_cache_note_tried(driver->cache, has_changed_others ? NULL : machine->uuid);
     return true;
 }
 
@@ -58,13 +46,26 @@ static bool manager_fits(void *opaque, const struct record_view *view,
                          const struct machine_entry *machine, const char *host)
 {
     struct manager_driver *driver = opaque;
-    struct placement_verdict verdict;
-    if (!manager_have_placement(driver) ||
-        placement_explain_host(driver->placement, machine->uuid, host, &verdict) != 0 ||
-        verdict.reason != PLACEMENT_FITS)
+    if (!manager_have_placement(driver) || !placer_reserve_target(driver->placement, machine, host))
         return false;
-    manager_reserve(driver, machine->uuid, migration_source_of(&machine->owner), host);
+    placement_cache_note_tried(driver->cache, machine->uuid);
     return true;
+}
+
+// Updating the placement can take long in a large cluster. So a step that hasn't needed it only
+// searches for split groups now and then.
+static unsigned manager_gather(void *opaque, const struct record_view *view,
+                               struct placement_request *requests, unsigned limit)
+{
+    struct manager_driver *driver = opaque;
+    const uint64_t now = clock_boottime_ns();
+    if ((!driver->placement && now < driver->gather_after) || !manager_have_placement(driver))
+        return 0;
+    driver->gather_after = now + view->machine_count * MS_FOR_EACH_MACHINE * NSEC_PER_MSEC;
+    const unsigned count = placement_gather(driver->placement, view->time_ms, requests, limit);
+    if (count)
+        placement_cache_note_tried(driver->cache, NULL);
+    return count;
 }
 
 static const struct machine_entry **manager_select(void *opaque)
@@ -129,7 +130,6 @@ static void keep_texts(struct manager_changes *changes)
 static uint64_t manager_rest_ns(const struct manager *manager, const struct record_view *view,
                                 uint64_t now)
 {
-    enum { MS_FOR_EACH_MACHINE = 2 };
     bool waits =
         view->settings.held || now - manager->drain_tried_at < MANAGER_RETRY_SECONDS * NSEC_PER_SEC;
     return 2 * settings_pace_ns(&view->settings) +
@@ -249,6 +249,7 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
     driver->core.boot_id = driver->boot_id;
     driver->core.lock_id = driver->lock_id;
     driver->core.fits = manager_fits;
+    driver->core.gather = manager_gather;
     driver->core.select = manager_select;
     snprintf(driver->instance, sizeof(driver->instance), "%s", new_id(driver));
     driver->changes = malloc(sizeof(*driver->changes));

@@ -27,6 +27,7 @@ struct manager_driver {
     struct placement *placement; // the cache's placement, once the current step has needed it
     uint64_t rest_changes;       // the view's change counter at the last full step
     uint64_t rest_until;         // no full step is needed until then, unless the counter changes
+    uint64_t gather_after;       // when to search for split groups again
     struct open_operations operations;
     uint64_t operations_rereads; // the view's `rereads` at the last step
     char instance[UUID_TEXT_SIZE];

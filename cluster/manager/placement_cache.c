@@ -63,7 +63,9 @@ struct placement *placement_cache_get(struct placement_cache *cache,
 
 void placement_cache_note_tried(struct placement_cache *cache, const char *uuid)
 {
-    if (cache->tried_count < PLACEMENT_CACHE_TRIED)
+    if (!uuid)
+        cache->tried_count = PLACEMENT_CACHE_TRIED;
+    else if (cache->tried_count < PLACEMENT_CACHE_TRIED)
         strcpy(cache->tried[cache->tried_count], uuid);
     cache->tried_count++;
 }

@@ -31,7 +31,8 @@ void placement_cache_free(struct placement_cache *cache);
 struct placement *placement_cache_get(struct placement_cache *cache,
                                       const struct shared_view *shared,
                                       const struct machine_entry *tried);
-// The caller has changed this machine in the placement. The next placement_cache_get() undoes that.
+// The caller has changed this machine in the placement (NULL: several machines). The next
+// placement_cache_get() undoes that.
 void placement_cache_note_tried(struct placement_cache *cache, const char *uuid);
 // Updates the cache if it is far behind, so that the next use has little to decode.
 void placement_cache_catch_up(struct placement_cache *cache, const struct shared_view *shared);

@@ -293,6 +293,9 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
         .returns = restart_former_host(view, entry),
         .priority = constraints_priority(restarted.placement),
         .balanced_ms = restarted.balanced_ms,
+        .has_aborted = entry->owner.migration.stage == MIGRATION_ABORTED,
+        .failed_request_ms =
+            restarted.balanced_ms > entry->owner.usage.since_ms ? restarted.balanced_ms : 0,
         .restart_cpus = restarted.cpus,
         .restart_memory = restarted.memory,
         .restart_processor = placer_processor_of(constraints, false, NULL),
@@ -444,4 +447,39 @@ struct placement *placer_create(const struct record_view *view)
         return placement;
     placement_destroy(placement);
     return NULL;
+}
+
+bool placer_place(struct placement *placement, const struct record_view *view,
+                  const struct machine_entry *entry, char host[NAME_LIMIT + 1],
+                  char reason[RECORD_TEXT_SIZE], bool *has_changed_others)
+{
+    const struct owner_record *owner = &entry->owner;
+    struct placement_decision decision;
+    if (placement_decide(placement, entry->uuid, &decision)) {
+        snprintf(reason, RECORD_TEXT_SIZE, "its description or its rules can't be read");
+        return false;
+    }
+    if (!decision.host) {
+        placement_summary(&decision, reason, RECORD_TEXT_SIZE);
+        return false;
+    }
+    snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
+    *has_changed_others = placement_reserve_group(placement, entry->uuid, &decision);
+    const bool leaves =
+        (owner->stage == OWNER_STARTED && !record_view_owner_is_over(view, owner)) ||
+        own_disks_must_leave(view, entry);
+    placement_set_machine_host(placement, entry->uuid, leaves ? migration_source_of(owner) : host,
+                               leaves ? host : NULL);
+    return true;
+}
+
+bool placer_reserve_target(struct placement *placement, const struct machine_entry *entry,
+                           const char *host)
+{
+    struct placement_verdict verdict;
+    if (placement_explain_host(placement, entry->uuid, host, &verdict) ||
+        verdict.reason != PLACEMENT_FITS)
+        return false;
+    placement_set_machine_host(placement, entry->uuid, migration_source_of(&entry->owner), host);
+    return true;
 }

@@ -19,3 +19,15 @@ bool placer_update(struct placement *placement, const struct record_view *view);
 // rejects the machine, or if out of memory.
 bool placer_set_machine(struct placement *placement, const struct record_view *view,
                         const struct machine_entry *entry);
+
+// These reserve what they have found, so that later decisions in the manager's step take it into
+// account. The next placer_update() undoes that.
+
+// Chooses a machine's host, as `place` of struct manager does. Sets *has_changed_others if the host
+// was also reserved for the machine's companions.
+bool placer_place(struct placement *placement, const struct record_view *view,
+                  const struct machine_entry *entry, char host[NAME_LIMIT + 1],
+                  char reason[RECORD_TEXT_SIZE], bool *has_changed_others);
+// Returns whether the machine can migrate to this host.
+bool placer_reserve_target(struct placement *placement, const struct machine_entry *entry,
+                           const char *host);

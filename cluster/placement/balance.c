@@ -66,6 +66,14 @@ struct planner {
     unsigned refused_count;
 };
 
+// The sums for a machine and its companions, which only migrate together.
+struct balance_group {
+    unsigned count;
+    int64_t demand, expected;
+    uint64_t cpus, memory, disk_bytes;
+    bool may_balance, rests, has_moved;
+};
+
 // A possible move. Fewer `drawbacks` come first, then more `benefit`.
 struct balance_choice {
     unsigned machine;
@@ -166,36 +174,54 @@ static uint64_t balance_disk_bytes(const struct known_machine *m)
 
 // ---- checks of a move ----
 
-// Whether a machine on the same host has a strict rule to be with this machine. Placement only
-// follows such a rule if it has the machine's name, and not if it has a label.
-static bool balance_is_needed_here(struct placement *p, const struct known_machine *m)
+// Returns the next companion that runs, and so migrates with the group's first machine.
+static struct known_machine *balance_next_member(const struct known_machine *m)
 {
-    for (const struct known_machine *other = placement_influential(p); other;
-         other = other->next_influential) {
-        for (unsigned i = 0; other != m && other->at == m->at && i < other->rule_count; i++) {
-            const struct known_rule *rule = &other->rules[i];
-            if (rule->strict && !rule->away && rule->scope == PLACEMENT_LABEL &&
-                words_have(&m->labels, rule->value))
-                return true;
-        }
-    }
-    return false;
+    return m->next_in_group && !m->next_in_group->is_optional ? m->next_in_group : NULL;
 }
 
-// Whether the rules let the machine leave. Then `fits` and `rule_score` of each host are for it.
-static bool balance_ask_placement(struct placement *p, const struct known_machine *m)
+static struct balance_machine *balance_machine_of(const struct planner *b,
+                                                  const struct known_machine *m)
+{
+    return &b->machines[placement_machine_index(b->p, m)];
+}
+
+static struct balance_group balance_sum_group(const struct planner *b, struct known_machine *first)
+{
+    struct balance_group group = {.may_balance = true};
+    const uint64_t now_ms = b->question->now_ms;
+    group_collect(b->p, first);
+    for (const struct known_machine *m = first; m; m = balance_next_member(m)) {
+        const struct balance_machine *machine = balance_machine_of(b, m);
+        const uint64_t moved_ms = m->traits.balanced_ms;
+        group.count++;
+        group.demand += machine->demand;
+        group.expected += machine->expected;
+        group.cpus += m->cpus;
+        group.memory += m->memory;
+        group.disk_bytes += balance_disk_bytes(m);
+        group.may_balance &= m->traits.may_balance;
+        group.rests |=
+            moved_ms && now_ms < moved_ms + BALANCE_REST_MS && moved_ms < now_ms + BALANCE_REST_MS;
+        group.has_moved |= machine->has_moved || m->at != first->at;
+    }
+    return group;
+}
+
+// Whether the rules let the group leave. Then `fits` and `rule_score` of each host are for it.
+static bool balance_ask_placement(const struct planner *b, const struct known_machine *m,
+                                  const struct balance_group *group)
 {
     struct placement_decision decision;
-    return !balance_is_needed_here(p, m) && placement_decide(p, m->id, &decision) == 0 &&
-           decision.host;
+    return !group->has_moved && group->count <= BALANCE_MOVES_LIMIT &&
+           placement_decide(b->p, m->id, &decision) == 0 && decision.host;
 }
 
-static bool balance_can_carry(const struct balance_host *to, const struct known_machine *m,
-                              const struct balance_machine *machine)
+static bool balance_can_carry(const struct balance_host *to, const struct balance_group *group)
 {
     return to->load && !to->load->suffered_ms &&
-           to->expected + machine->expected <= balance_cpu_limit(to->load) &&
-           to->available - (int64_t)m->memory >= balance_spare_memory(to->load);
+           to->expected + group->expected <= balance_cpu_limit(to->load) &&
+           to->available - (int64_t)group->memory >= balance_spare_memory(to->load);
 }
 
 // Returns the number of machines that a failure would leave without a place, or -ENOMEM. In a large
@@ -212,22 +238,30 @@ static int balance_count_unplaced(struct planner *b, struct known_host *target)
     return r ? r : (int)tally.unplaced;
 }
 
-// Moves the machine in the placement, unless that takes room for a failure. Returns 1 if it has
-// moved, 0 if not, or -ENOMEM.
-static int balance_move_with_room(struct planner *b, struct known_machine *m, struct known_host *to)
+static void balance_move_all(struct planner *b, struct known_machine *const *members,
+                             struct known_host *to)
 {
-    struct known_host *from = m->at;
+    for (; *members; members++)
+        placement_migrate(b->p, *members, to);
+}
+
+// Moves the machines in the placement, unless that takes room for a failure. The list ends with
+// NULL. Returns 1 if they have moved, 0 if not, or -ENOMEM.
+static int balance_move_with_room(struct planner *b, struct known_machine *const *members,
+                                  struct known_host *to)
+{
+    struct known_host *from = members[0]->at;
     b->room_checks++;
-    placement_migrate(b->p, m, to);
+    balance_move_all(b, members, to);
     const int after = balance_count_unplaced(b, to);
     if (after == 0)
         return 1;
-    placement_migrate(b->p, m, from);
+    balance_move_all(b, members, from);
     const int before = balance_count_unplaced(b, to);
     if (after < 0 || before < 0)
         return -ENOMEM;
     if (after <= before)
-        placement_migrate(b->p, m, to);
+        balance_move_all(b, members, to);
     return after <= before;
 }
 
@@ -246,18 +280,10 @@ static bool balance_may_go_on(const struct planner *b)
            b->room_checks < ROOM_CHECKS;
 }
 
-// Adds the move to the plan if it leaves room. Returns 1 if so, else 0 or -ENOMEM.
-static int balance_take(struct planner *b, const struct balance_choice *choice, const char *reason)
+static void balance_add_move(struct planner *b, const struct known_machine *m,
+                             struct balance_host *from, struct balance_host *to, const char *reason)
 {
-    struct known_machine *m = b->p->machines[choice->machine];
-    struct balance_machine *machine = &b->machines[choice->machine];
-    struct balance_host *from = balance_host_of(b, m->at), *to = choice->to;
-    int r = balance_move_with_room(b, m, to->known);
-    if (r <= 0) {
-        b->refused[b->refused_count].machine = choice->machine;
-        b->refused[b->refused_count++].to = to;
-        return r;
-    }
+    struct balance_machine *machine = balance_machine_of(b, m);
     struct balance_move *move = &b->plan->moves[b->plan->move_count++];
     *move = (struct balance_move){.id = m->id,
                                   .name = placement_word_text(b->p, m->name),
@@ -271,6 +297,27 @@ static int balance_take(struct planner *b, const struct balance_choice *choice, 
     from->available += (int64_t)m->memory;
     to->expected += machine->expected;
     to->available -= (int64_t)m->memory;
+}
+
+// Adds the moves of the group to the plan if they leave room. Returns 1 if so, else 0 or -ENOMEM.
+static int balance_take(struct planner *b, const struct balance_choice *choice, const char *reason)
+{
+    struct known_machine *members[BALANCE_MOVES_LIMIT + 1] = {b->p->machines[choice->machine]};
+    struct balance_host *from = balance_host_of(b, members[0]->at);
+    const unsigned count = balance_sum_group(b, members[0]).count;
+    int r = 0;
+    if (b->plan->move_count + count <= BALANCE_MOVES_LIMIT) {
+        for (unsigned i = 1; i < count; i++)
+            members[i] = members[i - 1]->next_in_group;
+        r = balance_move_with_room(b, members, choice->to->known);
+    }
+    if (r <= 0) {
+        b->refused[b->refused_count].machine = choice->machine;
+        b->refused[b->refused_count++].to = choice->to;
+        return r;
+    }
+    for (unsigned i = 0; members[i]; i++)
+        balance_add_move(b, members[i], from, choice->to, reason);
     return 1;
 }
 
@@ -308,17 +355,15 @@ static int64_t balance_share(const struct balance_host *host, int64_t demand)
 // Finds the host on which the machine would be best off. A target must be clearly emptier than the
 // source is, or a guest that waits a little everywhere would circle for ever.
 static struct balance_choice balance_choose_target(const struct planner *b, unsigned index,
+                                                   const struct balance_group *group,
                                                    const struct balance_host *from)
 {
-    const struct known_machine *m = b->p->machines[index];
-    const struct balance_machine *machine = &b->machines[index];
     struct balance_choice best = {0};
     for (unsigned i = 0; i < b->p->host_count; i++) {
         struct balance_host *to = &b->hosts[i];
-        if (!to->known->fits || !balance_can_carry(to, m, machine) ||
-            balance_was_refused(b, index, to))
+        if (!to->known->fits || !balance_can_carry(to, group) || balance_was_refused(b, index, to))
             continue;
-        const int64_t share = balance_share(to, to->expected + machine->expected + NOISE);
+        const int64_t share = balance_share(to, to->expected + group->expected + NOISE);
         if (share < balance_share(from, from->demand) || load_lacks_memory(from->load))
             balance_keep_better(
                 &best, (struct balance_choice){
@@ -332,16 +377,16 @@ static enum balance_obstacle balance_judge(const struct planner *b, unsigned ind
                                            const struct balance_host *from,
                                            struct balance_choice *choice)
 {
-    const struct known_machine *m = b->p->machines[index];
-    const uint64_t disks = balance_disk_bytes(m), moved_ms = m->traits.balanced_ms;
-    const uint64_t now_ms = b->question->now_ms;
-    if (!m->traits.may_balance)
+    struct known_machine *m = b->p->machines[index];
+    const struct balance_group group = balance_sum_group(b, m);
+    const uint64_t disks = group.disk_bytes;
+    if (!group.may_balance)
         return OBSTACLE_EXCLUDED;
-    if (moved_ms && now_ms < moved_ms + BALANCE_REST_MS && moved_ms < now_ms + BALANCE_REST_MS)
+    if (group.rests)
         return OBSTACLE_RESTS;
-    if (!balance_ask_placement(b->p, m))
+    if (!balance_ask_placement(b, m, &group))
         return OBSTACLE_RULES;
-    *choice = balance_choose_target(b, index, from);
+    *choice = balance_choose_target(b, index, &group, from);
     if (!choice->to)
         return OBSTACLE_TARGETS;
     // Suffering that has lasted for some time will probably last as long again.
@@ -350,10 +395,10 @@ static enum balance_obstacle balance_judge(const struct planner *b, unsigned ind
     // Copying disks is a drawback, and breaking a soft rule a larger one.
     choice->drawbacks = 2 * choice->drawbacks + (disks > 0);
     // Few moves should end the suffering. Of equally busy machines, the smallest migrates fastest.
-    const int64_t mib = (int64_t)MIN(m->memory >> 20, (UINT64_C(1) << 30) - 1);
+    const int64_t mib = (int64_t)MIN(group.memory >> 20, (UINT64_C(1) << 30) - 1);
     if (!load_lacks_memory(from->load))
-        choice->benefit = (b->machines[index].demand / LEAST_DEMAND << 30) - mib;
-    else if ((int64_t)m->memory >= balance_excess(from))
+        choice->benefit = (group.demand / LEAST_DEMAND << 30) - mib;
+    else if ((int64_t)group.memory >= balance_excess(from))
         choice->benefit = (INT64_C(1) << 31) - mib;
     else
         choice->benefit = mib;
@@ -478,11 +523,12 @@ static int balance_relieve_all(struct planner *b)
 
 // ---- refilling a host ----
 
-// Returns how much of the host would be promised with `sign` times the machine, in millionths.
-static int64_t balance_fullness(const struct known_host *h, const struct known_machine *m, int sign)
+// Returns how much of the host would be promised with `sign` times the group, in millionths.
+static int64_t balance_fullness(const struct known_host *h, const struct balance_group *group,
+                                int sign)
 {
-    const int64_t cpus = (int64_t)h->cpu_used + (int64_t)m->cpus * 1000 * sign;
-    const int64_t kib = (int64_t)(h->memory_used >> 10) + (int64_t)(m->memory >> 10) * sign;
+    const int64_t cpus = (int64_t)h->cpu_used + (int64_t)group->cpus * 1000 * sign;
+    const int64_t kib = (int64_t)(h->memory_used >> 10) + (int64_t)(group->memory >> 10) * sign;
     return MAX(cpus * 1000000 / (int64_t)MAX(h->cpu_capacity, 1),
                kib * 1000000 / (int64_t)MAX(h->memory_capacity >> 10, 1));
 }
@@ -493,17 +539,23 @@ static struct balance_choice balance_choose_refill(const struct planner *b, stru
 {
     struct balance_choice best = {0};
     for (unsigned i = 0; i < b->p->machine_count; i++) {
-        const struct known_machine *m = b->p->machines[i];
+        struct known_machine *m = b->p->machines[i];
         if (!m->at || m->at == to->known || !m->at->healthy || !m->traits.runs ||
-            !m->traits.may_balance || b->machines[i].has_moved || balance_was_refused(b, i, to) ||
-            balance_fullness(to->known, m, 1) > balance_fullness(m->at, m, -1))
+            balance_was_refused(b, i, to))
+            continue;
+        const int64_t fullness = balance_fullness(m->at, &(struct balance_group){0}, 0);
+        if (best.to && !best.drawbacks && fullness <= best.benefit)
+            continue; // this spares most searches for companions
+        const struct balance_group group = balance_sum_group(b, m);
+        if (!group.may_balance ||
+            balance_fullness(to->known, &group, 1) > balance_fullness(m->at, &group, -1))
             continue;
         const bool is_measured = to->load && balance_host_of(b, m->at)->load;
         struct balance_choice better = best;
-        balance_keep_better(&better, (struct balance_choice){i, to, balance_disk_bytes(m) > 0,
-                                                             balance_fullness(m->at, m, 0)});
-        if (better.machine == i && (!is_measured || balance_can_carry(to, m, &b->machines[i])) &&
-            balance_ask_placement(b->p, m) && to->known->fits &&
+        balance_keep_better(&better,
+                            (struct balance_choice){i, to, group.disk_bytes > 0, fullness});
+        if (better.machine == i && (!is_measured || balance_can_carry(to, &group)) &&
+            balance_ask_placement(b, m, &group) && to->known->fits &&
             to->known->rule_score >= m->at->rule_score)
             best = better;
     }

@@ -11,20 +11,7 @@
 
 enum { SCORE_UNIT = 1000, SCORE_NEAR = SCORE_UNIT / 4, SCORE_RETURN = 1000 * SCORE_UNIT };
 
-static bool decide_is_usable(const struct known_host *h)
-{
-    return h->healthy && !h->draining;
-}
-
 // ---- rules ----
-
-// Whether a rule refers to a machine.
-static bool names_machine(const struct known_rule *rule, const struct known_machine *m)
-{
-    if (rule->scope == PLACEMENT_MACHINE)
-        return rule->value == m->word;
-    return rule->scope == PLACEMENT_LABEL && words_have(&m->labels, rule->value);
-}
 
 // Applies one rule between the machine and `other` to the host of `other`. `mine`: the rule belongs
 // to the machine being placed.
@@ -39,75 +26,22 @@ static void apply_rule(struct known_host *h, const struct known_rule *rule, bool
         h->with_rules |= 1u << number;
 }
 
-// A machine that has to leave its host doesn't tie other machines to that host. The other machines
-// are placed first, and the leaving machine follows them.
-static bool is_anchor(const struct known_host *h)
-{
-    return h && decide_is_usable(h);
-}
-
-// Applies the rules between `m` and `other` to the host of `other`. `anchored` collects the strict
-// rules of `m` that some host can meet.
+// Applies the rules between `m` and `other` to the host of `other`.
 static void decide_apply_machine(const struct known_machine *m, const struct known_machine *other,
-                                 struct known_host *h, uint32_t *anchored)
+                                 struct known_host *h)
 {
-    for (unsigned i = 0; i < m->rule_count; i++) {
-        const struct known_rule *rule = &m->rules[i];
-        if (!names_machine(rule, other))
-            continue;
-        apply_rule(h, rule, true, i, other);
-        if (rule->strict && !rule->away && is_anchor(h))
-            *anchored |= 1u << i;
-    }
+    for (unsigned i = 0; i < m->rule_count; i++)
+        if (rule_names_machine(&m->rules[i], other))
+            apply_rule(h, &m->rules[i], true, i, other);
     for (unsigned i = 0; i < other->rule_count; i++)
-        if (names_machine(&other->rules[i], m))
+        if (rule_names_machine(&other->rules[i], m))
             apply_rule(h, &other->rules[i], false, i, other);
-}
-
-// Strict "with" rules of other machines that name the machine being placed. If such a machine may
-// stay on its host, it pulls the placed machine to that host. `with_rules` can't express this,
-// because its bits stand for the placed machine's own rules.
-struct pull {
-    word host; // the host of the pulling machines; 0: there are none
-    bool several;
-};
-
-static void note_pull(struct pull *pull, const struct known_machine *m,
-                      const struct known_machine *other)
-{
-    for (unsigned i = 0; i < other->rule_count; i++) {
-        const struct known_rule *rule = &other->rules[i];
-        // Only a rule with this machine's name counts. A rule about a label can be met by any
-        // machine with that label.
-        if (!rule->strict || rule->away || rule->scope != PLACEMENT_MACHINE ||
-            rule->value != m->word)
-            continue;
-        pull->several |= pull->host && pull->host != other->at->word;
-        pull->host = other->at->word;
-    }
-}
-
-// The resources needed by the machine and its companions: the machines that must run on the same
-// host, and have no host where they may stay.
-struct need {
-    uint64_t cpus, memory; // totals; CPUs in thousandths
-    unsigned companions;
-};
-
-static bool must_be_together(const struct known_machine *a, const struct known_machine *b)
-{
-    for (unsigned i = 0; i < a->rule_count; i++)
-        if (a->rules[i].strict && !a->rules[i].away && a->rules[i].scope == PLACEMENT_MACHINE &&
-            a->rules[i].value == b->word)
-            return true;
-    return false;
 }
 
 struct question {
     const struct known_machine *machine;
-    struct need need;
-    uint32_t with; // bits of the strict rules that a host must meet
-    struct pull pull;
+    uint32_t with; // bits of the strict rules that a host must meet, apart from the group
+    unsigned companions;
 };
 
 static void clear_hosts(struct placement *p)
@@ -153,49 +87,36 @@ static void apply_host_rules(struct placement *p, const struct known_machine *m)
     }
 }
 
-static void decide_consider(struct question *q, const struct known_machine *other,
-                            uint32_t *anchored)
+static void decide_consider(const struct known_machine *m, const struct known_machine *other)
 {
-    const struct known_machine *m = q->machine;
     if (other == m)
         return;
     promise_space(other);
     if (other->at)
-        decide_apply_machine(m, other, other->at, anchored);
+        decide_apply_machine(m, other, other->at);
     if (other->to)
-        decide_apply_machine(m, other, other->to, anchored);
-    if (is_anchor(other->at)) {
-        note_pull(&q->pull, m, other);
-    } else if (must_be_together(m, other) || must_be_together(other, m)) {
-        q->need.cpus += (uint64_t)other->cpus * 1000;
-        q->need.memory += other->memory;
-        q->need.companions++;
-    }
+        decide_apply_machine(m, other, other->to);
 }
 
 // Visits the other machines that matter once, and stores the effect of the rules in each host.
-static void decide_prepare(struct placement *p, const struct known_machine *m, struct question *q)
+static struct question decide_apply_rules(struct placement *p, const struct known_machine *m)
 {
-    uint32_t anchored = 0;
-    *q = (struct question){.machine = m};
-    q->need = (struct need){.cpus = (uint64_t)m->cpus * 1000, .memory = m->memory};
+    struct question q = {.machine = m};
     clear_hosts(p);
     apply_host_rules(p, m);
     for (unsigned i = 0; i < m->rule_count; i++)
         if (m->rules[i].strict && !m->rules[i].away &&
             (m->rules[i].scope == PLACEMENT_HOST || m->rules[i].scope == PLACEMENT_HOST_LABEL))
-            q->with |= 1u << i;
+            q.with |= 1u << i;
     if (m->rule_count) {
         for (unsigned i = 0; i < p->machine_count; i++)
-            decide_consider(q, p->machines[i], &anchored);
+            decide_consider(m, p->machines[i]);
     } else {
         for (const struct known_machine *other = placement_influential(p); other;
              other = other->next_influential)
-            decide_consider(q, other, &anchored);
+            decide_consider(m, other);
     }
-    // A strict "with" rule is ignored if none of the machines that it names is on a usable host, so
-    // that the first machine of a group can start.
-    q->with |= anchored;
+    return q;
 }
 
 // ---- filters ----
@@ -224,7 +145,8 @@ static void find_free(const struct known_host *h, const struct known_machine *m,
 
 static uint64_t find_free_space(const struct known_space *space)
 {
-    return space->bytes > space->promised ? space->bytes - space->promised : 0;
+    const uint64_t taken = space->promised + space->for_group;
+    return space->bytes > taken ? space->bytes - taken : 0;
 }
 
 // Disks that only another host has must be copied here.
@@ -271,20 +193,22 @@ static enum placement_reason decide_check_capacity(const struct known_host *h,
         return PLACEMENT_MEMORY;
     // vCPUs of one machine that share a CPU would wait for each other, so overcommit doesn't help
     // here.
-    if (m->cpus > h->cpus)
-        return PLACEMENT_CPUS;
-    return q->need.cpus > cpus || q->need.memory > memory ? PLACEMENT_COMPANIONS : PLACEMENT_FITS;
+    return m->cpus > h->cpus ? PLACEMENT_CPUS : PLACEMENT_FITS;
+}
+
+static bool decide_group_fits(const struct known_host *h, const struct known_machine *m,
+                              const struct group_need *need)
+{
+    uint64_t cpus, memory;
+    find_free(h, m, &cpus, &memory);
+    return (uint64_t)m->cpus * 1000 + need->cpus <= cpus && m->memory + need->memory <= memory;
 }
 
 static enum placement_reason check_rules(const struct known_host *h, const struct question *q)
 {
     if (h->away)
         return PLACEMENT_AWAY;
-    if ((h->with_rules & q->with) != q->with)
-        return PLACEMENT_WITH;
-    if (q->pull.host && (q->pull.several || q->pull.host != h->word))
-        return PLACEMENT_WITH;
-    return PLACEMENT_FITS;
+    return (h->with_rules & q->with) == q->with ? PLACEMENT_FITS : PLACEMENT_WITH;
 }
 
 // The cheap checks come first. *lacking is set to the missing word, for the explanation.
@@ -311,11 +235,126 @@ static enum placement_reason decide_check_host(const struct known_host *h, const
     return reason == PLACEMENT_FITS ? decide_check_capacity(h, q) : reason;
 }
 
-static enum placement_reason filter(const struct known_host *h, const struct question *q,
-                                    word *lacking)
+static enum placement_reason decide_check_alone(const struct known_host *h,
+                                                const struct question *q, word *lacking)
 {
     const enum placement_reason reason = decide_check_host(h, q, lacking);
     return reason == PLACEMENT_FITS ? check_rules(h, q) : reason;
+}
+
+static enum placement_reason filter(const struct known_host *h, const struct question *q,
+                                    word *lacking)
+{
+    const enum placement_reason reason = decide_check_alone(h, q, lacking);
+    if (reason != PLACEMENT_FITS || !q->companions)
+        return reason;
+    if (h->absent)
+        return PLACEMENT_WITH;
+    return h->misfit || !decide_group_fits(h, q->machine, &h->need) ? PLACEMENT_COMPANIONS
+                                                                    : PLACEMENT_FITS;
+}
+
+// ---- groups ----
+
+static bool decide_keeps_away(const struct known_machine *m, const struct known_machine *other)
+{
+    for (unsigned i = 0; i < m->rule_count; i++)
+        if (m->rules[i].strict && m->rules[i].away && rule_names_machine(&m->rules[i], other))
+            return true;
+    return false;
+}
+
+// Whether a companion can't share any host with an earlier member of its group.
+static bool decide_has_conflict(const struct known_machine *first, const struct known_machine *m)
+{
+    for (const struct known_machine *other = first; other != m; other = other->next_in_group)
+        if (decide_keeps_away(m, other) || decide_keeps_away(other, m))
+            return true;
+    return false;
+}
+
+// Returns the only host that a companion leaves to the machine `first`, or NULL if the companion
+// will follow. A machine that needs a host joins its companions. Only one that could stay where it
+// is takes them along.
+static const struct known_host *decide_find_anchor(const struct placement *p,
+                                                   const struct known_machine *first,
+                                                   const struct known_machine *companion)
+{
+    if (host_is_usable(companion->to))
+        return companion->to;
+    if (!first->traits.should_run || !host_is_usable(first->at))
+        return host_is_usable(companion->at) ? companion->at : NULL;
+    return companion->traits.runs && !placement_destination(p, companion)
+               ? NULL
+               : group_host_of(p, companion);
+}
+
+static void decide_add_need(struct known_host *h, const struct known_machine *companion)
+{
+    h->whole_need.cpus += (uint64_t)companion->cpus * 1000;
+    h->whole_need.memory += companion->memory;
+    if (companion->is_optional)
+        return;
+    h->need = h->whole_need;
+    for (unsigned i = 0; i < companion->copies.count; i++) {
+        struct known_space *space = spaces_find(&h->space, companion->copies.list[i].pool);
+        if (space)
+            space->for_group += companion->copies.list[i].bytes;
+    }
+}
+
+// Notes in each host what it would mean for this companion.
+static void decide_add_companion(struct placement *p, const struct known_machine *first,
+                                 const struct known_machine *companion)
+{
+    const struct known_host *anchor = decide_find_anchor(p, first, companion);
+    const bool has_conflict = decide_has_conflict(first, companion);
+    const bool has_arrived = anchor && (anchor == companion->at || anchor == companion->to);
+    const struct question q = has_arrived ? (struct question){0} : decide_apply_rules(p, companion);
+    word lacking;
+    for (unsigned i = 0; i < p->host_count; i++) {
+        struct known_host *h = p->hosts[i];
+        const bool is_absent = anchor && anchor != h;
+        if (!is_absent && (has_arrived || h == companion->at || h == companion->to))
+            continue;
+        const bool fits =
+            !is_absent && !has_conflict && decide_check_alone(h, &q, &lacking) == PLACEMENT_FITS;
+        if (fits)
+            decide_add_need(h, companion);
+        else if (companion->is_optional)
+            h->is_partial = true;
+        else if (is_absent && !h->absent)
+            h->absent = companion->word;
+        else if (!is_absent)
+            h->misfit = companion->word;
+    }
+}
+
+// Stores in each host what the machine's rules and its group mean for that host.
+static void decide_prepare(struct placement *p, struct known_machine *m, struct question *q)
+{
+    unsigned companions = 0;
+    for (unsigned i = 0; i < p->host_count; i++) {
+        struct known_host *h = p->hosts[i];
+        h->absent = h->misfit = 0;
+        h->need = h->whole_need = (struct group_need){0};
+        h->is_partial = false;
+        for (unsigned k = 0; k < h->space.count; k++)
+            h->space.list[k].for_group = 0;
+    }
+    group_collect(p, m);
+    for (const struct known_machine *other = m->next_in_group; other;
+         other = other->next_in_group) {
+        decide_add_companion(p, m, other);
+        companions++;
+    }
+    for (unsigned i = 0; companions && i < p->host_count; i++)
+        p->hosts[i]->is_partial |= !decide_group_fits(p->hosts[i], m, &p->hosts[i]->whole_need);
+    *q = decide_apply_rules(p, m);
+    q->companions = companions;
+    for (unsigned i = 0; i < m->rule_count; i++)
+        if (group_rule_is_open(p, m, &m->rules[i]))
+            q->with |= 1u << i;
 }
 
 // ---- scores ----
@@ -367,7 +406,7 @@ static int64_t add_up(const struct placement *p, const struct known_host *h,
 // ---- decisions ----
 
 // Why the machine may fail on a host that fits. A host with a lesser doubt wins over any score.
-enum doubt { DOUBT_NONE, DOUBT_HOST, DOUBT_POOL, DOUBT_HAS_FAILED };
+enum doubt { DOUBT_NONE, DOUBT_HOST, DOUBT_PARTIAL, DOUBT_POOL, DOUBT_HAS_FAILED };
 
 static enum doubt decide_doubt(const struct known_host *h, const struct known_machine *m)
 {
@@ -376,6 +415,8 @@ static enum doubt decide_doubt(const struct known_host *h, const struct known_ma
     for (unsigned i = 0; i < h->failed_pools.count; i++)
         if (words_have(&m->pools, h->failed_pools.list[i]))
             return DOUBT_POOL;
+    if (h->is_partial)
+        return DOUBT_PARTIAL;
     return h->is_last_resort ? DOUBT_HOST : DOUBT_NONE;
 }
 
@@ -386,24 +427,34 @@ static void decide_choose(struct placement *p, const struct question *q,
     word lacking;
     enum doubt least = DOUBT_NONE;
     d->hosts = p->host_count;
+    d->companions = q->companions;
     for (unsigned i = 0; i < p->host_count; i++) {
         struct known_host *h = p->hosts[i];
         enum placement_reason reason = h == except ? PLACEMENT_OTHER_HOST : filter(h, q, &lacking);
         d->rejected[reason]++;
         h->fits = false;
-        if (reason != PLACEMENT_FITS)
+        h->is_possible = reason == PLACEMENT_FITS;
+        if (!h->is_possible)
             continue;
-        int64_t score = add_up(p, h, q->machine, &parts);
+        h->score = add_up(p, h, q->machine, &parts);
         const enum doubt doubt = decide_doubt(h, q->machine);
         h->fits = doubt == DOUBT_NONE;
         // Among equal hosts the first name wins.
-        if (d->host && (doubt == least ? score <= d->score : doubt > least))
+        if (d->host && (doubt == least ? h->score <= d->score : doubt > least))
             continue;
         least = doubt;
         d->is_last_resort = doubt != DOUBT_NONE;
         d->host = h->name;
-        d->score = score;
+        d->is_partial = h->is_partial;
+        d->score = h->score;
     }
+}
+
+void decide_rate_hosts(struct placement *p, struct known_machine *m)
+{
+    struct question q;
+    decide_prepare(p, m, &q);
+    decide_choose(p, &q, NULL, &(struct placement_decision){0});
 }
 
 int placement_decide(struct placement *p, const char *id, struct placement_decision *decision)
@@ -474,8 +525,9 @@ char *placement_summary(const struct placement_decision *d, char *out, size_t si
     return out;
 }
 
-static void explain_capacity(const struct known_host *h, const struct question *q,
-                             enum placement_reason reason, char *out, size_t size)
+static void explain_capacity(const struct placement *p, const struct known_host *h,
+                             const struct question *q, enum placement_reason reason, char *out,
+                             size_t size)
 {
     char wanted[32], free_text[32], all[32];
     uint64_t cpus, memory;
@@ -490,10 +542,13 @@ static void explain_capacity(const struct known_host *h, const struct question *
                  units_format_size(q->machine->memory, wanted, sizeof(wanted)),
                  units_format_size(memory, free_text, sizeof(free_text)),
                  units_format_size(h->memory_capacity, all, sizeof(all)));
+    } else if (h->misfit) {
+        snprintf(out, size, "must be with %s, which doesn't fit here",
+                 placement_word_text(p, h->misfit));
     } else {
-        snprintf(out, size, "can't take its %u companions: %" PRIu64 " CPUs and %s in all",
-                 q->need.companions, q->need.cpus / 1000,
-                 units_format_size(q->need.memory, wanted, sizeof(wanted)));
+        snprintf(out, size, "can't also take its companions: %" PRIu64 " CPUs and %s in all",
+                 q->machine->cpus + h->need.cpus / 1000,
+                 units_format_size(q->machine->memory + h->need.memory, wanted, sizeof(wanted)));
     }
 }
 
@@ -519,18 +574,9 @@ static void explain_disks(const struct placement *p, const struct known_host *h,
 static void explain_with(const struct placement *p, const struct known_host *h,
                          const struct question *q, char *out, size_t size)
 {
-    uint32_t unmet = q->with & ~h->with_rules;
-    for (unsigned i = 0; i < q->machine->rule_count; i++) {
-        if (!(unmet & 1u << i))
-            continue;
-        snprintf(out, size, "must be with %s, which isn't here",
-                 placement_word_text(p, q->machine->rules[i].value));
-        return;
-    }
-    snprintf(out, size,
-             q->pull.several ? "machines that must be with it are on several hosts"
-                             : "a machine that must be with it is on %s",
-             placement_word_text(p, q->pull.host));
+    const uint32_t unmet = q->with & ~h->with_rules;
+    const word whom = unmet ? q->machine->rules[__builtin_ctz(unmet)].value : h->absent;
+    snprintf(out, size, "must be with %s, which isn't here", placement_word_text(p, whom));
 }
 
 static void explain_cpu(const struct known_host *h, const struct known_machine *m, char *out,
@@ -592,7 +638,7 @@ static void explain_rejection(const struct placement *p, const struct known_host
     case PLACEMENT_CPUS:
     case PLACEMENT_MEMORY:
     case PLACEMENT_COMPANIONS:
-        explain_capacity(h, q, reason, out, size);
+        explain_capacity(p, h, q, reason, out, size);
         break;
     case PLACEMENT_AWAY:
         snprintf(out, size, "must be away from %s", placement_word_text(p, h->away));
@@ -636,6 +682,7 @@ static void decide_judge(const struct placement *p, const struct known_machine *
     static const char *const doubts[] = {
         [DOUBT_NONE] = "",
         [DOUBT_HOST] = ", but only as the last resort: the host is degraded",
+        [DOUBT_PARTIAL] = ", but only as the last resort: its whole group doesn't fit",
         [DOUBT_POOL] = ", but only as the last resort: a pool fails or is full there",
         [DOUBT_HAS_FAILED] = ", but only as the last resort: the machine has failed there",
     };

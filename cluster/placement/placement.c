@@ -189,6 +189,12 @@ unsigned placement_host_index(const struct placement *p, const struct known_host
     return placement_search((void *const *)p->hosts, p->host_count, h->name, &found);
 }
 
+unsigned placement_machine_index(const struct placement *p, const struct known_machine *m)
+{
+    bool found;
+    return placement_search((void *const *)p->machines, p->machine_count, m->id, &found);
+}
+
 int placement_compare_starts(const struct placement_start *a, const struct placement_start *b)
 {
     if (a->priority != b->priority)
@@ -216,7 +222,7 @@ static bool is_influential(const struct known_machine *m)
     return m->rule_count || m->to;
 }
 
-const struct known_machine *placement_influential(struct placement *p)
+struct known_machine *placement_influential(struct placement *p)
 {
     struct known_machine **end = &p->influential;
     if (p->knows_influential)
@@ -230,6 +236,22 @@ const struct known_machine *placement_influential(struct placement *p)
     *end = NULL;
     p->knows_influential = true;
     return p->influential;
+}
+
+struct known_machine *placement_link_machines(struct placement *p)
+{
+    struct known_machine *waiting = NULL;
+    for (unsigned i = 0; i < p->host_count; i++)
+        p->hosts[i]->first_machine = NULL;
+    for (unsigned i = 0; i < p->machine_count; i++) {
+        struct known_machine *m = p->machines[i];
+        struct known_machine **list = m->at ? &m->at->first_machine : &waiting;
+        if (!m->traits.should_run || (m->host && !m->at))
+            continue;
+        m->next_on_host = *list;
+        *list = m;
+    }
+    return waiting;
 }
 
 static void charge_hosts(struct placement *p, const struct known_machine *m, bool on)

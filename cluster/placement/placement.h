@@ -9,7 +9,7 @@
 // are whole thousandths, so that rounding is the same on all processors.
 //
 // Rules bind both sides: if a machine must not run beside another one, neither is placed beside the
-// other.
+// other. Machines that strict "with" rules tie together are a group, which is placed as a whole.
 //
 // All arguments are copied.
 #pragma once
@@ -72,13 +72,15 @@ struct placement_rule {
 
 // What mainly room.h and balance.h need to know about a machine.
 struct placement_traits {
-    bool should_run;      // its desired state
-    bool runs;            // and could begin a live migration now
-    bool no_ha;           // it doesn't start elsewhere by itself
-    bool may_balance;     // balancing may migrate it
-    bool returns;         // `near` is the host that it has had, which wins over other scores
-    int32_t priority;     // see placement_compare_starts()
-    uint64_t balanced_ms; // when balancing last tried to migrate it; 0: never
+    bool should_run;            // its desired state
+    bool runs;                  // and could begin a live migration now
+    bool no_ha;                 // it doesn't start elsewhere by itself
+    bool may_balance;           // balancing may migrate it
+    bool returns;               // `near` is the host that it has had, which wins over other scores
+    int32_t priority;           // see placement_compare_starts()
+    uint64_t balanced_ms;       // when balancing last tried to migrate it; 0: never
+    bool has_aborted;           // its last migration has failed, or was cancelled
+    uint64_t failed_request_ms; // `balanced_ms` if the machine hasn't moved since; else 0
     // What it needs when it boots again.
     uint32_t restart_cpus;
     uint64_t restart_memory;
@@ -161,7 +163,7 @@ enum placement_reason {
     PLACEMENT_CPU_MODEL,
     PLACEMENT_CPUS,
     PLACEMENT_MEMORY,
-    PLACEMENT_COMPANIONS, // no capacity for the machines that must run on the same host
+    PLACEMENT_COMPANIONS, // the machines that must run on the same host don't fit
     PLACEMENT_AWAY,       // a strict rule of this or another machine excludes the host
     PLACEMENT_WITH,       // a strict rule requires another host
     PLACEMENT_REASONS
@@ -170,6 +172,8 @@ enum placement_reason {
 struct placement_decision {
     const char *host;    // NULL: none fits; valid until the placement changes
     bool is_last_resort; // the machine may well fail on `host`, but no other host fits
+    unsigned companions; // the other members of the machine's group
+    bool is_partial;     // `host` can't also take those of them that have no host yet
     int64_t score;
     unsigned hosts, rejected[PLACEMENT_REASONS]; // number of hosts for each reason
 };
@@ -178,6 +182,25 @@ struct placement_decision {
 // migration, so its present host is excluded. Returns 0 or -ENOENT.
 int placement_decide(struct placement *placement, const char *id,
                      struct placement_decision *decision);
+// Reserves the chosen host for the companions that have to follow the machine there, so that other
+// machines don't take their room. Call it before the machine gets that host. Returns whether a
+// companion was changed, as by placement_set_machine_host().
+bool placement_reserve_group(struct placement *placement, const char *id,
+                             const struct placement_decision *decision);
+// Does the same for all machines whose turn to follow their group hasn't come yet.
+bool placement_reserve_for_followers(struct placement *placement);
+
+// A migration to request. The names belong to the placement.
+struct placement_request {
+    const char *id, *to;
+};
+
+// Finds groups that are split, or of which a member migrates, or waits for room on the group's
+// host. Writes up to `limit` migrations that bring them together, and returns their number. These
+// machines then count as requested, and their versions become 0. Ends the reservations of machines
+// without a host.
+unsigned placement_gather(struct placement *placement, uint64_t now_ms,
+                          struct placement_request *requests, unsigned limit);
 // Writes a summary such as "no host fits: 3 are draining, 5 lack memory". Returns `out`.
 char *placement_summary(const struct placement_decision *decision, char *out, size_t size);
 

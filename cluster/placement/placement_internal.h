@@ -16,7 +16,8 @@ struct words {
 struct known_space {
     word pool;
     uint64_t bytes;
-    uint64_t promised; // for a host, during a decision: space reserved for incoming migrations
+    uint64_t promised;  // for a host, during a decision: space reserved for incoming migrations
+    uint64_t for_group; // the same for the machine's companions
 };
 
 struct spaces {
@@ -31,6 +32,11 @@ struct known_rule {
     word value;
 };
 
+// What the members of a group would add to a host.
+struct group_need {
+    uint64_t cpus, memory; // CPUs in thousandths
+};
+
 struct known_host {
     char *name; // text of the word
     uint64_t version;
@@ -43,12 +49,17 @@ struct known_host {
     struct placement_processor processor;
     struct words labels, pools, failed_pools, nets;
     struct spaces space;
-    struct known_machine *first_machine; // only while losses are played
+    struct known_machine *first_machine; // see placement_link_machines()
     // For the present decision.
     uint32_t with_rules; // bits of the machine's strict rules that this host meets
     word away;           // the machine or host that excludes this host through a strict rule
     int64_t rule_score;
-    bool fits; // after placement_decide(): and not only as the last resort
+    word absent, misfit; // a companion that is tied to another host, and one that doesn't fit here
+    struct group_need need, whole_need; // without and with the optional companions
+    // Its outcome.
+    bool is_possible, fits; // `fits`: not only as the last resort
+    bool is_partial;        // as in struct placement_decision
+    int64_t score;
 };
 
 struct known_machine {
@@ -69,6 +80,9 @@ struct known_machine {
     struct placement_traits traits;
     struct known_host *left; // the source of a migration that room_anticipate() has completed
     struct known_machine *next_influential, *next_on_host;
+    // See group_collect().
+    struct known_machine *next_in_group;
+    bool is_collected, is_optional;
 };
 
 struct placement {
@@ -92,18 +106,46 @@ struct placement {
 struct known_machine *placement_find_machine(const struct placement *p, const char *id);
 // Returns the head of the list of machines that affect a machine without rules, other than by using
 // resources: machines with rules, and migrating machines. The list is sorted by id.
-const struct known_machine *placement_influential(struct placement *p);
+struct known_machine *placement_influential(struct placement *p);
+// Links the machines that should run to their hosts. Returns the list of those without a host.
+struct known_machine *placement_link_machines(struct placement *p);
 const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);
 struct known_space *spaces_find(const struct spaces *spaces, word pool); // NULL: none
 struct known_host *placement_find_host_named(const struct placement *p, const char *name);
 unsigned placement_host_index(const struct placement *p, const struct known_host *h);
+unsigned placement_machine_index(const struct placement *p, const struct known_machine *m);
 // Returns the target of the machine's migration if that is under way or requested, else NULL.
 struct known_host *placement_destination(const struct placement *p, const struct known_machine *m);
 // Puts the machine on a host, or on none, and ends its migration.
 void placement_move(struct placement *p, struct known_machine *m, struct known_host *host);
 // The same, and its local disks follow.
 void placement_migrate(struct placement *p, struct known_machine *m, struct known_host *host);
+
+static inline bool host_is_usable(const struct known_host *h)
+{
+    return h && h->healthy && !h->draining;
+}
+
+static inline bool rule_names_machine(const struct known_rule *rule, const struct known_machine *m)
+{
+    if (rule->scope == PLACEMENT_MACHINE)
+        return rule->value == m->word;
+    return rule->scope == PLACEMENT_LABEL && words_have(&m->labels, rule->value);
+}
+
+// Links the machine's companions to it by `next_in_group`, until the next call or decision. The
+// last ones are optional: they have no host, or are only tied to the machine through such members.
+// The machine breaks no rule if it goes to a host without them.
+void group_collect(struct placement *p, struct known_machine *first);
+// Returns the usable host on which a machine is or is about to be, or NULL if it needs one.
+struct known_host *group_host_of(const struct placement *p, const struct known_machine *m);
+// Whether a strict rule to be with a label can be met on another host, so that the machine needn't
+// take a partner along.
+bool group_rule_is_open(const struct placement *p, const struct known_machine *m,
+                        const struct known_rule *rule);
+// Collects the machine's group, and sets the outcome in each host, also in the machine's own.
+void decide_rate_hosts(struct placement *p, struct known_machine *m);
 
 // Whether at least `count` hosts pass all filters but the rules, and have the machine's pools in
 // working order. The machine has no host, and no disks to copy.

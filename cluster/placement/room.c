@@ -37,31 +37,16 @@ static struct known_machine **room_sort_machines(struct known_machine *first, un
     return list;
 }
 
-// Links the machines that should run to their hosts. Returns the list of those without a host.
-static struct known_machine *room_link_machines(struct placement *p)
-{
-    struct known_machine *waiting = NULL;
-    for (unsigned i = 0; i < p->host_count; i++)
-        p->hosts[i]->first_machine = NULL;
-    for (unsigned i = 0; i < p->machine_count; i++) {
-        struct known_machine *m = p->machines[i];
-        struct known_machine **list = m->at ? &m->at->first_machine : &waiting;
-        if (!m->traits.should_run || (m->host && !m->at))
-            continue;
-        m->next_on_host = *list;
-        *list = m;
-    }
-    return waiting;
-}
-
 // Returns whether a host fits.
 static bool room_place(struct placement *p, struct known_machine *m,
                        struct placement_decision *decision)
 {
     placement_decide(p, m->id, decision);
-    if (decision->host)
-        placement_move(p, m, placement_find_host_named(p, decision->host));
-    return decision->host;
+    if (!decision->host)
+        return false;
+    placement_reserve_group(p, m->id, decision);
+    placement_move(p, m, placement_find_host_named(p, decision->host));
+    return true;
 }
 
 int room_anticipate(struct placement *p)
@@ -77,9 +62,15 @@ int room_anticipate(struct placement *p)
         m->requested_to = 0;
         placement_migrate(p, m, target);
     }
-    auto_free struct known_machine **waiting = room_sort_machines(room_link_machines(p), &count);
-    for (unsigned i = 0; i < count; i++)
-        room_place(p, waiting[i], &decision);
+    auto_free struct known_machine **waiting =
+        room_sort_machines(placement_link_machines(p), &count);
+    for (unsigned i = 0; i < count; i++) {
+        if (room_place(p, waiting[i], &decision))
+            continue;
+        // No loss of a host gives this machine a place, so its group must not reserve one.
+        placement_move(p, waiting[i], NULL);
+        waiting[i]->traits.should_run = false;
+    }
     return waiting ? 0 : -ENOMEM;
 }
 
@@ -249,7 +240,7 @@ int room_play_losses_of(struct placement *p, struct known_host *const *hosts, un
 {
     auto_free struct room_word *words = room_count_words(p);
     int r = words ? 0 : -ENOMEM;
-    room_link_machines(p);
+    placement_link_machines(p);
     for (unsigned i = 0; i < count && !r; i++)
         if (hosts[i]->healthy || hosts[i]->first_machine)
             r = room_play_loss(p, words, hosts[i], visit, opaque);

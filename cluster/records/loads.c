@@ -91,14 +91,20 @@ bool loads_request_move(const struct record_view *view, const struct machine_ent
         strcmp(entry->owner.host, move->from) != 0)
         return false;
     change_clear(change);
+    loads_add_request(view, entry, move->to, move->reason, change);
+    return true;
+}
+
+void loads_add_request(const struct record_view *view, const struct machine_entry *entry,
+                       const char *to, const char *reason, struct change *change)
+{
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
     *machine = entry->machine;
-    snprintf(machine->migrate_to, sizeof(machine->migrate_to), "%s", move->to);
-    snprintf(machine->migrate_reason, sizeof(machine->migrate_reason), "%s", move->reason);
+    snprintf(machine->migrate_to, sizeof(machine->migrate_to), "%s", to);
+    snprintf(machine->migrate_reason, sizeof(machine->migrate_reason), "%s", reason);
     machine->migrate_revision = view->revision;
     machine->migrate_with = (struct migration_options){0};
     machine->balanced_ms = view->time_ms;
-    return true;
 }

@@ -23,3 +23,6 @@ int loads_decode(const char *text, struct load_host *load);
 // machine has changed since the plan was made. `entry` may be NULL.
 bool loads_request_move(const struct record_view *view, const struct machine_entry *entry,
                         const struct balance_move *move, struct change *change);
+// Adds a request for a migration that no operator has asked for to a change.
+void loads_add_request(const struct record_view *view, const struct machine_entry *entry,
+                       const char *to, const char *reason, struct change *change);

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm namespaces leases
-# The target of a migration leaves, is drained, can't start the machine, or can't be reached.
+# The target of a migration leaves, is drained, can't start the machine, or can't be reached. It is behind NAT.
 failure_points=yes
 . tests/lib/hosts.sh
 lease_times="--lease 12s --deadline 10s --stop 500ms --renew 1s"
@@ -11,6 +11,12 @@ for i in 1 2 3; do
 done
 hosts_start 1 && network_add 2 && network_add 3 || exit 1
 members=3
+# Host 3 is behind NAT: it doesn't have the address at which the others reach it.
+facts 3 --host-pool "near=$work/near3,local" --advertise-client "$subnet.103:7001"
+for i in 1 2 3; do
+    ip netns exec "$net-$i" nft "add table ip cloud; add chain ip cloud out { type nat hook output priority -100; };
+        add rule ip cloud out ip daddr $subnet.103 dnat to $subnet.3"
+done
 for i in 2 3; do
     host_boot "$i" --role learner --join "$(on 1 cluster token --quiet)@$(member_address 1)"
 done
@@ -55,6 +61,18 @@ check "the migration doesn't wait for it" await migration_is aborted
 ferryd_kill 3
 ferryd_start 3
 await hosts_alive 3
+
+# ---- a group ----
+create db --memory 16M --host h3 >/dev/null && quiet on 1 vm set db --any-host
+create app --memory 16M --with machine:db >/dev/null
+create cache --memory 16M --with machine:app >/dev/null
+group_is_on() { for name in db app cache; do machine_runs_with "$name" ".host == \"$1\"" || return; done; }
+check "a member of a group migrates" quiet on 1 migrate app h1
+check "and the others follow" await group_is_on h1
+check "a drain of their host" quiet on 1 cluster drain h1 --wait
+check "keeps them together" await group_is_on "$(machine_field db host)"
+on 1 cluster undrain h1 >/dev/null
+for name in db app cache; do on 1 kill "$name" >/dev/null; done
 
 create large --memory 200M --host h1 >/dev/null
 ip netns exec "$net-3" nft add rule inet cut in tcp dport 7100-7163 reject with tcp reset

@@ -12,5 +12,6 @@ static inline struct placement_host host(const char *name)
 
 static inline struct placement_machine machine(const char *id)
 {
-    return (struct placement_machine){.id = id, .cpus = 1, .memory = GIB};
+    return (struct placement_machine){
+        .id = id, .cpus = 1, .memory = GIB, .traits.should_run = true};
 }

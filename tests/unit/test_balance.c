@@ -183,6 +183,8 @@ static void lose_for_real(struct placement_host lost, unsigned count, char text[
             decision.host = NULL;
             if (pass)
                 placement_decide(p, id, &decision);
+            if (decision.host)
+                placement_reserve_group(p, id, &decision);
             placement_set_machine_host(p, id, decision.host, NULL);
             if (pass && !decision.host)
                 text_list_add(text, TEXT_SIZE, " ", "0:%s", id);
@@ -424,7 +426,25 @@ START_TEST(test_rules_count)
     ck_assert_str_eq(moves(NULL), "y>b");
     rule = (struct placement_rule){PLACEMENT_LABEL, "l", .strict = true};
     set(x);
-    assert_stays("placement allows no other host (2 machines)");
+    ck_assert_str_eq(moves(NULL), "x>b y>b");
+}
+END_TEST
+
+// An idle machine migrates with the busy one that it must be with, and can also hold it back.
+START_TEST(test_a_group_moves_as_a_whole)
+{
+    const struct placement_rule rule = {PLACEMENT_MACHINE, "x", .strict = true};
+    struct placement_machine follower = running("idle", "a", 1), y = running("y", "a", 1);
+    overload_a();
+    y.traits.may_balance = false;
+    set(y);
+    follower.rules = &rule;
+    follower.rule_count = 1;
+    add_busy(follower, 0);
+    ck_assert_str_eq(moves(NULL), "x>b idle>b");
+    follower.only_on = "a";
+    set(follower);
+    assert_stays("placement allows no other host");
 }
 END_TEST
 
@@ -502,6 +522,7 @@ int main(void)
         test_a_machine_rests,
         test_a_machine_on_its_way_counts_on_its_target,
         test_rules_count,
+        test_a_group_moves_as_a_whole,
         test_local_disks_move_last_and_late,
         test_no_move_takes_room,
         test_memory_pressure,

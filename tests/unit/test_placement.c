@@ -301,7 +301,7 @@ START_TEST(test_rules_of_others)
     add_ruled("friend", "a", &with, 1);
     placement_remove_machine(p, "hermit");
     ck_assert_str_eq(decide("new"), "a");
-    check_reason("new", "b", PLACEMENT_WITH, "is on a");
+    check_reason("new", "b", PLACEMENT_WITH, "must be with friend");
 }
 END_TEST
 
@@ -322,14 +322,18 @@ START_TEST(test_companions)
     placement_set_machine(p, &x);
     placement_set_machine(p, &y);
     ck_assert_str_eq(decide("x"), "");
-    ck_assert_str_eq(decide("y"), ""); // x is here and may stay
+    ck_assert_str_eq(decide("y"), ""); // x can't migrate now
+    x.traits.runs = true;
+    placement_set_machine(p, &x);
+    ck_assert_str_eq(decide("y"), "c");
     h = host("a");
     h.draining = true;
     placement_set_host(p, &h);
     check_reason("y", "b", PLACEMENT_COMPANIONS, "4 GiB in all");
     ck_assert_str_eq(decide("y"), "c");
-    placement_set_machine_host(p, "y", "c", NULL);
-    ck_assert_str_eq(decide("x"), "c");
+    placement_set_machine_host(p, "x", "a", "c");
+    add_host("d"); // it is emptier
+    ck_assert_str_eq(decide("y"), "c");
 }
 END_TEST
 
@@ -428,8 +432,10 @@ START_TEST(test_who_is_a_companion)
         ruled->rule_count = 1;
         ck_assert_int_eq(placement_set_machine(p, &m), 0);
         ck_assert_int_eq(placement_set_machine(p, &other), 0);
-        ck_assert_int_eq(reason_at("m", "a"),
-                         cases[i].bound ? PLACEMENT_COMPANIONS : PLACEMENT_FITS);
+        struct placement_decision decision;
+        ck_assert_int_eq(placement_decide(p, "m", &decision), 0);
+        ck_assert_str_eq(decision.host, "a");
+        ck_assert_int_eq(decision.is_partial, cases[i].bound);
     }
 }
 END_TEST
@@ -517,7 +523,7 @@ START_TEST(test_a_migration_uses_both_hosts)
     } cases[] = {
         {true, true, {PLACEMENT_AWAY, PLACEMENT_AWAY, PLACEMENT_FITS}},
         {true, false, {PLACEMENT_AWAY, PLACEMENT_AWAY, PLACEMENT_FITS}},
-        {false, true, {PLACEMENT_FITS, PLACEMENT_FITS, PLACEMENT_WITH}},
+        {false, true, {PLACEMENT_WITH, PLACEMENT_FITS, PLACEMENT_WITH}},
     };
     static const char *const names[] = {"a", "b", "c"};
     struct placement_machine moves = machine("moves");
@@ -579,8 +585,8 @@ START_TEST(test_several_strict_rules)
     add_ruled("x", "a", &to_m, 1);
     add_ruled("y", "b", &to_m, 1);
     add_ruled("z", "b", &to_m, 1);
-    check_reason("m", "a", PLACEMENT_WITH, "machines that must be with it are on several hosts");
-    check_reason("m", "b", PLACEMENT_WITH, "machines that must be with it are on several hosts");
+    check_reason("m", "a", PLACEMENT_WITH, "must be with y, which isn't here");
+    check_reason("m", "b", PLACEMENT_WITH, "must be with x, which isn't here");
 }
 END_TEST
 
@@ -621,8 +627,10 @@ START_TEST(test_explanations_of_capacity)
     ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
     add_ruled("y", NULL, &with, 1);
     add_ruled("z", NULL, &with, 1);
-    check_reason("m", "a", PLACEMENT_COMPANIONS,
-                 "can't take its 2 companions: 4 CPUs and 33 GiB in all");
+    check_reason("m", "a", PLACEMENT_FITS, "its whole group doesn't fit");
+    add_ruled("y", "gone", &with, 1);
+    add_ruled("z", "gone", &with, 1);
+    check_reason("m", "a", PLACEMENT_COMPANIONS, "its companions: 4 CPUs and 33 GiB in all");
     add_sized("m", "a", 1, 1);
     check_reason("m", "a", PLACEMENT_OTHER_HOST, "it is here");
 }
