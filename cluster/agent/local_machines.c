@@ -41,7 +41,8 @@ struct local_spawn {
     // "".
     char migration_id[UUID_TEXT_SIZE];
     char address[RECORD_ADDRESS_SIZE], token[80];
-    bool copies; // the migration copies disks
+    const char *advertised; // replaces all of the receiver's address but its port; or NULL
+    bool copies;            // the migration copies disks
     char reason[RECORD_TEXT_SIZE];
 };
 
@@ -136,8 +137,12 @@ static void local_machines_read_answer(struct local_spawn *spawn, int status)
     const char *text = json_string_value(json_object_get(answer, "text"));
     const char *address = json_string_value(json_object_get(answer, "address"));
     const char *token = json_string_value(json_object_get(answer, "token"));
-    if (address && token) {
-        snprintf(spawn->address, sizeof(spawn->address), "%s", address);
+    if (address && token && strchr(address, ':')) {
+        if (spawn->advertised)
+            snprintf(spawn->address, sizeof(spawn->address), "%s%s", spawn->advertised,
+                     strrchr(address, ':') + 1);
+        else
+            snprintf(spawn->address, sizeof(spawn->address), "%s", address);
         snprintf(spawn->token, sizeof(spawn->token), "%s", token);
     }
     bool failed = !answer || json_integer_value(json_object_get(answer, "code")) != 0;
@@ -568,6 +573,7 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
                                          machines->certificate, "key", machines->key, "ca",
                                          machines->ca, "peer", peer[0] ? peer : NULL));
     spawn->copies = start->new_disks;
+    spawn->advertised = start->from_cluster ? NULL : machines->advertised;
     int r = request_start(machines, spawn, start, json_pack("{s:o}", "receive", settings), err);
     if (r)
         snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, err->message);

@@ -34,6 +34,7 @@ struct local_machines {
     json_t *cluster;     // how workers get images from other hosts (image_context.h); may be NULL
     const char *listen;  // for migrations: "tcp://ADDRESS:0" or "tls://ADDRESS:0"
     const char *ports;   // the ports in `listen`
+    const char *advertised; // `listen` as other hosts reach it, up to the colon before the port
     const char *certificate, *key, *ca; // with tls://
     const struct sleeper *sleeper;      // woken by the machines' events; or NULL
     struct local_link *links;

@@ -43,7 +43,7 @@ struct host_daemon {
     struct host_daemon_options options;
     uv_loop_t *loop;
     char store[LOCAL_SOCKET_PATH_LIMIT + 8];
-    char listen[RECORD_ADDRESS_SIZE]; // address for incoming migrations
+    char listen[RECORD_ADDRESS_SIZE], advertised[RECORD_ADDRESS_SIZE]; // for incoming migrations
     char identity[UUID_TEXT_SIZE], boot_id[UUID_TEXT_SIZE];
     int lock_fd, identity_fd; // hold the locks on the runtime directory and on the identity
     struct shared_view shared;
@@ -311,6 +311,18 @@ int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_opti
     return host_daemon_publish(daemon, err);
 }
 
+// Writes the URL for migrations to the host part of `address`, which may be NULL.
+static void daemon_format_receiver(const struct host_daemon_options *o, const char *address,
+                                   const char *ports, char out[RECORD_ADDRESS_SIZE])
+{
+    struct host_port endpoint;
+    if (!address || !host_port_parse(address, &endpoint))
+        strcpy(endpoint.host, "127.0.0.1"); // a cluster with one host
+    const bool v6 = strchr(endpoint.host, ':') != NULL;
+    snprintf(out, RECORD_ADDRESS_SIZE, "%s://%s%s%s:%s", o->ca ? "tls" : "tcp", v6 ? "[" : "",
+             endpoint.host, v6 ? "]" : "", ports);
+}
+
 // Starts sharing images with other hosts. No machine depends on that, so an error is only logged.
 static void daemon_start_images(struct host_daemon *daemon)
 {
@@ -358,14 +370,11 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     r = set_agent_options(daemon, err);
     if (r)
         return r;
-    struct host_port endpoint;
-    if (!host_port_parse(daemon->options.address, &endpoint))
-        strcpy(endpoint.host, "127.0.0.1"); // a cluster with one host
-    bool v6 = strchr(endpoint.host, ':') != NULL;
-    snprintf(daemon->listen, sizeof(daemon->listen), "%s://%s%s%s:%s",
-             daemon->options.ca ? "tls" : "tcp", v6 ? "[" : "", endpoint.host, v6 ? "]" : "",
-             daemon->options.migration_ports);
+    daemon_format_receiver(&daemon->options, daemon->options.listen,
+                           daemon->options.migration_ports, daemon->listen);
+    daemon_format_receiver(&daemon->options, daemon->options.address, "", daemon->advertised);
     daemon->agent.local.listen = daemon->listen;
+    daemon->agent.local.advertised = daemon->advertised;
     daemon->agent.local.ports = daemon->options.migration_ports;
     snprintf(daemon->agent.clusters, sizeof(daemon->agent.clusters), "%s/clusters",
              daemon->options.data);

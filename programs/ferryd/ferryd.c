@@ -251,6 +251,23 @@ static bool belongs_to_cluster(const struct member_options *o)
     return member_exists(o->directory) || client_host_file_exists(o->directory);
 }
 
+// Returns the --listen-client at which other hosts arrive, or NULL if there are only Unix sockets.
+// Behind NAT, none of them is the advertised address.
+static const char *ferryd_find_listener(const struct member_options *o, const char *advertised)
+{
+    const char *found = NULL;
+    for (unsigned i = 0; i < o->listen_client_count; i++) {
+        const char *address = o->listen_client[i];
+        if (is_unix(address))
+            continue;
+        if (strcmp(address, advertised) == 0)
+            return address;
+        if (!found || (is_loopback(found) && !is_loopback(address)))
+            found = address;
+    }
+    return found;
+}
+
 // Prepares the parts of this host beside the member. The member listens for them on a separate
 // socket.
 static int create_host(struct daemon *daemon, struct member_options *options, struct error *err)
@@ -267,8 +284,7 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
     o->host = options->name;
     o->data = options->directory;
     o->address = options->advertise_client ? options->advertise_client : options->listen_client[0];
-    for (unsigned i = 0; i < options->listen_client_count && !o->listen; i++)
-        o->listen = is_unix(options->listen_client[i]) ? NULL : options->listen_client[i];
+    o->listen = ferryd_find_listener(options, o->address);
     o->election_max_ns = options->election_max_ns;
     o->certificate = options->tls_certificate;
     o->key = options->tls_key;
