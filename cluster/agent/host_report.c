@@ -58,6 +58,7 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
     if (known && !has_booted) {
         host->draining = entry->host.draining;
         host->drain_incarnation = entry->host.drain_incarnation;
+        host->drain_revision = entry->host.drain_revision;
         host->drain_forward_ns = entry->host.drain_forward_ns;
         host->stop_incarnation = entry->host.stop_incarnation;
         host->stops_with_cluster = entry->host.stops_with_cluster;

@@ -732,7 +732,7 @@ static void drain_machine(struct manager *manager, struct record_view *view,
         !migration_may_begin(&manager->queue, view, from, NULL, reason))
         return;
     bool again = owner->migration.stage == MIGRATION_ABORTED;
-    uint32_t tries = again ? owner->migration.tries : 0;
+    const uint32_t tries = migration_failed_tries(view, owner);
     if (tries >= DRAIN_TRIES_LIMIT)
         return; // the drain gives up, which `ferry vm show` reports
     if (again && now - manager->drain_tried_at < MANAGER_RETRY_SECONDS * UINT64_C(1000000000))

@@ -62,6 +62,17 @@ const char *migration_source_of(const struct owner_record *owner)
     return owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
 }
 
+uint32_t migration_failed_tries(const struct record_view *view, const struct owner_record *owner)
+{
+    const struct host_entry *host = record_view_host(view, migration_source_of(owner));
+    // Revisions begin again after a restore, so `drain_revision` can be from the future.
+    const bool is_of_earlier_drain = host && owner->mod <= host->host.drain_revision &&
+                                     host->host.drain_revision < host->host.mod;
+    return owner->migration.stage != MIGRATION_ABORTED || is_of_earlier_drain
+               ? 0
+               : owner->migration.tries;
+}
+
 bool machine_involves_host(const struct record_view *view, const struct machine_entry *entry,
                            const char *host)
 {

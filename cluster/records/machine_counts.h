@@ -24,6 +24,8 @@ bool migration_takes_a_slot(const struct machine_entry *entry);
 // Returns the host from which the machine would migrate. Without an owner, that is where its own
 // disks are.
 const char *migration_source_of(const struct owner_record *owner);
+// Returns how many migrations of the machine have failed since its host's drain was last requested.
+uint32_t migration_failed_tries(const struct record_view *view, const struct owner_record *owner);
 // Whether the host has or may get a process of the machine: as its owner, as the target of a
 // migration, or as a source whose memory is still needed.
 bool machine_involves_host(const struct record_view *view, const struct machine_entry *entry,

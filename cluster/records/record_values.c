@@ -176,6 +176,7 @@ static const struct field host_fields[] = {
     FIELD("memory", host_record, memory, FIELD_NUMBER, false),
     FIELD("draining", host_record, draining, FIELD_BOOL, true),
     FIELD("drain_incarnation", host_record, drain_incarnation, FIELD_NUMBER, true),
+    FIELD("drain_revision", host_record, drain_revision, FIELD_NUMBER, true),
     FIELD("drain_forward_ns", host_record, drain_forward_ns, FIELD_NUMBER, true),
     FIELD("stop_incarnation", host_record, stop_incarnation, FIELD_NUMBER, true),
     FIELD("stops_with_cluster", host_record, stops_with_cluster, FIELD_BOOL, true),

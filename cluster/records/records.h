@@ -162,6 +162,8 @@ struct host_record {
     // The drain ends when the host registers with a larger incarnation, as after a boot. 0: only
     // operators end it.
     uint64_t drain_incarnation;
+    // The revision at which a drain was last requested. Earlier tries of migrations don't count.
+    uint64_t drain_revision;
     // How long the drained host keeps forwarding to a machine that has migrated away; 0: the
     // default.
     uint64_t drain_forward_ns;

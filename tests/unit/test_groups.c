@@ -380,12 +380,41 @@ START_TEST(test_rules_hold_in_a_settled_cluster)
 }
 END_TEST
 
+static void request_drain(void)
+{
+    struct host_entry entry = view.hosts[0];
+    entry.host.draining = true;
+    entry.host.drain_revision = view.revision;
+    put_host(0, entry.host, entry.status);
+}
+
+START_TEST(test_a_new_drain_tries_again)
+{
+    const struct owner_record given_up = {
+        .stage = OWNER_STARTED,
+        .host = "a",
+        .incarnation = 1,
+        .migration = {.stage = MIGRATION_ABORTED, .target = "b", .tries = DRAIN_TRIES_LIMIT}};
+    create_cluster();
+    put_machine("m", (struct machine_record){.desired = DESIRED_RUNNING, .cpus = 1, .memory = 1});
+    request_drain();
+    put_owner(&view.machines[0], given_up);
+    ck_assert(!step_all(false));
+    request_drain();
+    step_manager();
+    ck_assert(migration_is_under_way(&view.machines[0].owner));
+    ck_assert_uint_eq(view.machines[0].owner.migration.tries, 1);
+    destroy_cluster();
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("groups");
     TCase *tc = tcase_create("groups");
     tcase_set_timeout(tc, 300);
     tcase_add_loop_test(tc, test_rules_hold_in_a_settled_cluster, 0, 2);
+    tcase_add_test(tc, test_a_new_drain_tries_again);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

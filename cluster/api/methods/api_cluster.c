@@ -559,15 +559,14 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     if (json_object_get(call->params, "forward_ns")) // in the record, 0 means the default
         forward_ns = MAX(json_field_number(call->params, "forward_ns"), 1);
     const bool is_forgiven = !draining && host->host.failed_starts.count;
-    if (!is_forgiven && host->host.draining == draining &&
-        host->host.drain_forward_ns == forward_ns && host->host.stop_incarnation == stopping &&
-        (until_boot || lasts || !draining))
+    if (!draining && !is_forgiven && !host->host.draining)
         return 1;
     change_compare(change, RECORD_HOST, name, host->host.mod);
     struct host_record *new = &change_put(change, RECORD_HOST, name)->host;
     *new = host->host;
     new->draining = draining;
     new->drain_incarnation = until_boot && !lasts ? host->status.incarnation : 0;
+    new->drain_revision = draining ? call->view.revision : 0;
     new->drain_forward_ns = forward_ns;
     new->stop_incarnation = stopping;
     new->stops_with_cluster = stays_stopped;

@@ -84,10 +84,10 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
     struct placement_decision decision;
     char reason[RECORD_TEXT_SIZE];
     bool again = owner->migration.stage == MIGRATION_ABORTED;
-    if (again && owner->migration.tries >= DRAIN_TRIES_LIMIT) {
+    if (migration_failed_tries(&waits->call->view, owner) >= DRAIN_TRIES_LIMIT) {
         snprintf(text, RECORD_TEXT_SIZE,
-                 "it doesn't leave '%s': %u migrations were aborted (see the logs); `ferry vm "
-                 "migrate` tries again",
+                 "it doesn't leave '%s': %u migrations were aborted (see the logs); a new "
+                 "`ferry cluster drain` or `ferry migrate` tries again",
                  from, owner->migration.tries);
         return true;
     }
