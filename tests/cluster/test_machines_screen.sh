@@ -32,6 +32,14 @@ check "also that of a client" quiet far alice screenshot web "$work/client.ppm"
 check "is complete" is_black "$work/client.ppm"
 check "keys reach the machine" refuses "takes no keys, after 0" far alice type web secret --timeout 1
 check "also by the API" test "$(far alice api vm.type name=web text=secret --format json | jq -r .rest)" = secret
+type_once() { far alice api vm.type name=web text=hunter2 request=login --format json | jq -r .rest; }
+check "a repeated request gets the same answer" test "$(type_once) $(type_once)" = "hunter2 hunter2"
+hides_text() {
+    hub "$ferry" store get --prefix ferry/ --store "$(addresses)" --tls-cert "$work/data1/tls/host.pem" \
+        --tls-key "$work/data1/tls/host.key" --tls-ca "$work/data1/tls/ca.pem" >"$work/records" &&
+        grep -q operations/login "$work/records" && ! grep hunter2 "$work/records"
+}
+check "although no record has the text" hides_text
 
 check "a client that may only read gets no screenshot" refuses "read-only certificate" far bob screenshot web "$work/bob.ppm"
 check "no screen" refuses "read-only certificate" far bob screen web --socket "$work/bob.vnc"

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "base/json_fields.h"
@@ -61,6 +62,30 @@ static bool api_operations_is_same(const struct api_call *call,
            (!name || strcmp(name, operation->name) == 0 || strcmp(name, operation->uuid) == 0);
 }
 
+// Viewers can read operations, and a text for vm.type may be a password. So the record only has the
+// length of the text that is left. A repeated request brings the text along again.
+static char *api_operation_encode_result(const json_t *result)
+{
+    json_auto_t *stored = json_deep_copy(result);
+    const json_t *rest = json_object_get(stored, "rest");
+    if (json_is_string(rest))
+        json_object_set_new(stored, "rest", json_integer((json_int_t)json_string_length(rest)));
+    return json_dumps(stored, JSON_COMPACT);
+}
+
+static json_t *api_operation_decode_result(const struct api_call *call, const char *stored)
+{
+    json_t *result = stored ? json_loads(stored, 0, NULL) : NULL;
+    const char *text = json_field_text(call->params, "text");
+    const size_t length = strlen(text), left = json_field_number(result, "rest");
+    if (!json_is_integer(json_object_get(result, "rest")))
+        return result;
+    // With another text than the first time, this could be cut within a character.
+    json_t *rest = json_string(text + length - MIN(left, length));
+    json_object_set_new(result, "rest", rest ? rest : json_string(""));
+    return result;
+}
+
 int api_operation_find(struct api_call *call)
 {
     struct record record;
@@ -74,7 +99,7 @@ int api_operation_find(struct api_call *call)
         return r;
     if (api_operations_is_same(call, operation)) {
         json_decref(call->result);
-        call->result = operation->result ? json_loads(operation->result, 0, NULL) : NULL;
+        call->result = api_operation_decode_result(call, operation->result);
         api_operation_end(call);
         r = 1;
     } else {
@@ -118,7 +143,7 @@ int api_operation_add(struct api_call *call, struct change *change)
     if (!call->id[0])
         return 0;
     free(operation->result);
-    operation->result = call->result ? json_dumps(call->result, JSON_COMPACT) : NULL;
+    operation->result = call->result ? api_operation_encode_result(call->result) : NULL;
     if (call->result && !operation->result)
         return error_set(&call->err, ENOMEM, "out of memory");
     snprintf(operation->method, sizeof(operation->method), "%s", call->method->name);
@@ -181,6 +206,7 @@ static json_t *operation_json(const struct api_call *call, const struct record *
         json_object_set_new(object, "power_cut", json_true());
     if (object && operation->result)
         json_object_set_new(object, "result", json_loads(operation->result, 0, NULL));
+    json_object_del(json_object_get(object, "result"), "rest"); // 0.3.0 has stored the text there
     return object;
 }
 
