@@ -74,7 +74,8 @@ enum { OPTIONAL = true };
 #define DEVICE {"id", API_STRING, "the device's ID, such as `disk1`", .min = 1, .max = 10}
 
 #define STATES                                                                                     \
-    "pending|starting|running|paused|hung|lease-lost|failed|stopped|unknown|lost|deleting|deleted"
+    "pending|starting|running|paused|hung|lease-lost|failed|stopped|unknown|lost|deleting|"        \
+    "deleted|unreadable"
 
 #define VERDICTS "fine|in-progress|stuck|unknown"
 #define VERDICT_FIELDS(...)                                                                        \
@@ -133,7 +134,8 @@ static const struct api_field migration_fields[] = {
 
 static const struct api_field host_fields[] = {
     {"name", API_STRING, "its name"},
-    {"state", API_STRING, "", .values = "alive|drained|unmanaged|silent|dead|unreported|unknown"},
+    {"state", API_STRING, "",
+     .values = "alive|drained|unmanaged|silent|dead|unreported|unknown|unreadable"},
     {"health", API_STRING, "", OPTIONAL,
      .values = "healthy|degraded|unmanaged|silent|dead|unknown"},
     VERDICT_FIELDS(.optional = true),

@@ -118,6 +118,13 @@ static bool are_equal_limits(const char *a, const char *b)
     return equal;
 }
 
+// Whether client_host_may_replace() reads the old record. Decoding it for all kinds would be slow.
+static bool client_host_rule_needs_old(enum record_kind kind)
+{
+    return kind == RECORD_MACHINE || kind == RECORD_TENANT || kind == RECORD_IMAGE ||
+           kind == RECORD_AUDIT || kind == RECORD_REFUSAL;
+}
+
 bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
                              const union record_value *before, const union record_value *after)
 {
@@ -183,26 +190,27 @@ static enum store_status client_host_check_put(struct member *member, const stru
     struct record_key key;
     if (op->kind != STORE_PUT || record_key_parse(op->key, &key))
         return STORE_OK;
-    // Only a registration sets the client flag, not a renewal. A replaced client host still sends
-    // renewals, and would flag the member that has taken over its name.
-    if (key.kind == RECORD_HOST_STATUS)
-        return client_host_require_flag(member, who);
-    if (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
-        key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE && key.kind != RECORD_HOST)
-        return STORE_OK;
     const struct mvcc_version next = {.value = (uint8_t *)(uintptr_t)op->value.data,
                                       .length = (uint32_t)op->value.length};
     // stored_host_is_client() searches the text, so refuse a record in which it can't find the
     // client flag.
     if (key.kind == RECORD_HOST && !stored_host_is_client(&next))
         return STORE_DENIED;
-    const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);
-    bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
-    bool may = record_decode(key.kind, op->value, &after, NULL) == 0 &&
-               client_host_may_replace(who, key.kind, known ? &before : NULL, &after);
+    // Hosts decide nothing while they can't read a record, so such a record would stop the cluster.
+    if (record_decode(key.kind, op->value, &after, NULL))
+        return STORE_DENIED;
+    const struct mvcc_version *version = client_host_rule_needs_old(key.kind)
+                                             ? member_stored(member, op->key.data, op->key.length)
+                                             : NULL;
+    const bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
+    const bool may = client_host_may_replace(who, key.kind, known ? &before : NULL, &after);
     record_free(key.kind, &before);
     record_free(key.kind, &after);
-    return may ? STORE_OK : STORE_DENIED;
+    if (!may)
+        return STORE_DENIED;
+    // Only a registration sets the client flag, not a renewal. A replaced client host still sends
+    // renewals, and would flag the member that has taken over its name.
+    return key.kind == RECORD_HOST_STATUS ? client_host_require_flag(member, who) : STORE_OK;
 }
 
 enum store_status client_host_check_txn(struct member *member, const struct tls_subject *who,

@@ -13,6 +13,8 @@ const char *machine_state_of(const struct record_view *view, const struct machin
 {
     const struct owner_record *owner = &entry->owner;
     const struct state_record *state = &entry->state;
+    if (entry->is_unreadable)
+        return "unreadable";
     if (entry->tombstone.mod)
         return "deleting";
     if (record_view_owner_is_over(view, owner) && !owner->offline)

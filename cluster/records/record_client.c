@@ -189,10 +189,10 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
     if (record_key_parse(kv->key, &record.key))
         return 0; // ignore a kind of record that only a later version knows
     int r = record_decode(record.key.kind, kv->value, &record.value, err);
-    if (r)
+    if (r && (!view->marks_unreadable || record.key.kind == RECORD_SETTINGS))
         return error_prefix(err, "%s%s", record_kind_prefix(record.key.kind), record.key.name);
     record.value.mod = kv->mod_revision;
-    r = record_view_add(view, &record);
+    r = r ? record_view_mark_unreadable(view, &record.key) : record_view_add(view, &record);
     return r ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 

@@ -192,6 +192,8 @@ static struct verdict verdict_of_process(const struct record_view *view,
 
 struct verdict verdict_of_machine(const struct record_view *view, const struct machine_entry *entry)
 {
+    if (entry->is_unreadable)
+        return verdict_make(VERDICT_STUCK, UNREADABLE_REASON);
     if (!entry->machine.mod)
         return verdict_make(VERDICT_IN_PROGRESS, "it is deleted, and hosts have to clean up");
     const struct verdict process = verdict_of_process(view, entry);

@@ -172,6 +172,29 @@ int record_view_add(struct record_view *view, struct record *record)
     return 0;
 }
 
+int record_view_mark_unreadable(struct record_view *view, const struct record_key *key)
+{
+    const enum record_kind kind = key->kind;
+    if (kind == RECORD_HOST || kind == RECORD_HOST_STATUS || kind == RECORD_RENEWAL ||
+        kind == RECORD_HOST_COPY) {
+        struct host_entry *host = obtain_host(view, key->name);
+        if (!host)
+            return -ENOMEM;
+        host->is_unreadable = true;
+    } else if (kind == RECORD_MACHINE || kind == RECORD_OWNER || kind == RECORD_STATE ||
+               kind == RECORD_TOMBSTONE) {
+        struct machine_entry *entry = obtain_machine(view, key->name);
+        if (!entry)
+            return -ENOMEM;
+        entry->is_unreadable = true;
+        if (!entry->machine.mod) {
+            entry->machine.mod = 1;
+            strcpy(entry->machine.name, entry->uuid);
+        }
+    }
+    return 0;
+}
+
 static void drop_entry(void *entries, size_t *count, size_t size, size_t index)
 {
     char *at = (char *)entries + index * size;

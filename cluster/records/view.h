@@ -10,6 +10,8 @@
 
 #include "cluster/records/records.h"
 
+#define UNREADABLE_REASON "its record is damaged, or needs a newer ferry (`ferry cluster status`)"
+
 // A record that doesn't exist has `mod` 0.
 struct host_entry {
     char name[NAME_LIMIT + 1];
@@ -17,6 +19,7 @@ struct host_entry {
     struct host_status_record status;
     struct renewal_record renewal;
     struct host_copy_record copy;
+    bool is_unreadable; // see `marks_unreadable`
 };
 
 struct machine_entry {
@@ -25,6 +28,7 @@ struct machine_entry {
     struct owner_record owner;
     struct state_record state;
     struct tombstone_record tombstone;
+    bool is_unreadable; // see `marks_unreadable`
 };
 
 struct tenant_entry {
@@ -42,6 +46,9 @@ struct record_view {
     // The timestamp (CLOCK_REALTIME) for usage accounting in changes based on this view (usage.h).
     // The caller sets it just before each step. 0: no accounting.
     uint64_t time_ms;
+    // Reading fails at a record that can't be decoded, so no decision takes it for a missing one. A
+    // list sets this flag to get a marked entry instead.
+    bool marks_unreadable;
     struct settings_record settings;
     struct manager_record manager;
     struct overload_record overload;
@@ -62,6 +69,9 @@ void record_view_clear(struct record_view *view);
 // Adds or replaces a record, and takes ownership of its strings. The order doesn't matter. Records
 // of kinds that a view doesn't hold are released. Returns 0 or -ENOMEM.
 int record_view_add(struct record_view *view, struct record *record);
+// Marks the host or machine of a record that can't be decoded. A machine without a readable name is
+// named by its UUID. Returns 0 or -ENOMEM.
+int record_view_mark_unreadable(struct record_view *view, const struct record_key *key);
 // Removes a record, and its entry if no other record is left in it.
 void record_view_remove(struct record_view *view, const struct record_key *key);
 // Applies a change that was committed at `revision`, and copies its strings. Returns 0 or -ENOMEM.

@@ -146,6 +146,17 @@ for kind in owners tombstones; do
     check "pads no $kind" refuses "not allowed" host4 put "ferry/$kind/${spy##*/}" \
         "$(printf '{"v":1,"name":"spy","stage":"none","host":"","incarnation":0,"epoch":1%17000s}' '')"
 done
+for key in "owners/${spy##*/}" "states/${spy##*/}" "tombstones/${spy##*/}" operations/x lives/h4 renewals/h4; do
+    check "claims no newer format in ${key%/*}" refuses "not allowed" host4 put "ferry/$key" '{"v":99}'
+done
+quiet store_as 1 put "$spy" '{"v":99}'
+quiet store_as 1 put ferry/hosts/future '{"v":99}'
+shows() { pattern=$1 && shift && "$@" 2>&1 | grep "$pattern"; }
+check "such a record of a member is one row among the machines" shows "${spy##*/} .*unreadable" on 1 vm ls
+check "or the hosts" shows "^future .*unreadable" on 1 cluster hosts
+check "and no decision takes it for a missing one" refuses "record's format" on 1 cluster remove future
+quiet store_as 1 del "$spy"
+quiet store_as 1 del ferry/hosts/future
 check "has no snapshot" refuses "not allowed\|isn't that of a host" host4 snapshot "$work/snapshot"
 check "removes no member" refuses "not allowed" host4 members remove h1
 said_where() {

@@ -103,6 +103,8 @@ static json_t *settings_json(const struct settings_record *s)
 static const char *host_state(const struct host_entry *host)
 {
     const struct host_health health = host_health_of(host);
+    if (host->is_unreadable)
+        return "unreadable";
     if (host->status.unreported && !host->status.declared_dead)
         return "unreported";
     if (!health.takes_machines)
@@ -261,6 +263,7 @@ int api_cluster_hosts(struct api_call *call)
     json_t *members = api_store_json(call, REQUEST_MEMBERS), *list;
     if (!members)
         return -call->err.code;
+    call->view.marks_unreadable = true;
     int r = api_read(call);
     struct host_sums *sums = r ? NULL : api_host_sums(&call->view);
     if (!r && !sums)

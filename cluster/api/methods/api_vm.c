@@ -81,6 +81,8 @@ const struct machine_entry *api_find_machine(struct api_call *call)
 
 static const char *machine_reason(const struct machine_entry *entry, const char *state)
 {
+    if (entry->is_unreadable)
+        return UNREADABLE_REASON;
     if (strcmp(state, "unknown") == 0)
         return "its host doesn't report (`ferry cluster status`)";
     // Once a machine is stopped, the reason why it was pending or lost is outdated.
@@ -295,6 +297,7 @@ int api_vm_list(struct api_call *call)
     struct page page = api_vm_take_page(call);
     struct byte_writer rows;
     byte_writer_init(&rows);
+    call->view.marks_unreadable = true;
     int r = api_read(call);
     // Also sets the page's fields used below.
     json_auto_t *list = r ? NULL : list_page(call, &page, &waits, &rows);
