@@ -121,10 +121,10 @@ void pci_hotplug_forget(struct pci_hotplug *h, unsigned slot)
     pthread_mutex_unlock(&h->lock);
 }
 
-uint32_t pci_hotplug_take_ejected(struct pci_hotplug *h)
+uint32_t pci_hotplug_take_ejected(struct pci_hotplug *h, bool only_requested)
 {
     pthread_mutex_lock(&h->lock);
-    uint32_t slots = h->ejected;
+    uint32_t slots = only_requested ? h->ejected & h->unanswered : h->ejected;
     h->ejected = 0;
     pthread_mutex_unlock(&h->lock);
     return slots;

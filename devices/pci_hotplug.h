@@ -52,4 +52,5 @@ void pci_hotplug_request_removal(struct pci_hotplug *hotplug, unsigned slot);
 // The slot's device is gone: drops all pending notifications about it.
 void pci_hotplug_forget(struct pci_hotplug *hotplug, unsigned slot);
 // The slots that the guest has ejected. Each one is returned once.
-uint32_t pci_hotplug_take_ejected(struct pci_hotplug *hotplug);
+// With `only_requested`, it drops those whose removal the host hasn't requested.
+uint32_t pci_hotplug_take_ejected(struct pci_hotplug *hotplug, bool only_requested);

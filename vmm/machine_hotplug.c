@@ -278,7 +278,9 @@ void machine_hotplug_serve(struct machine *m)
     bool running = m->state == MACHINE_RUNNING, closed = atomic_exchange(&m->eject_waits, false);
     // During a migration or snapshot, the eject request stays pending. It cannot be refused,
     // because there is no way to report a failed eject to a guest.
-    uint32_t slots = machine_is_held(m) ? 0 : pci_hotplug_take_ejected(m->hotplug);
+    // In a cluster, the record says which devices a machine has, and backups rely on that.
+    uint32_t slots =
+        machine_is_held(m) ? 0 : pci_hotplug_take_ejected(m->hotplug, machine_is_managed(m));
     if (slots && running)
         vcpus_park(&m->vcpus);
     for (struct device *d = m->devices, *next; slots && d; d = next) {

@@ -5,6 +5,7 @@
 #include "cluster/agent/hung_starts.h"
 #include "cluster/agent/lease_targets.h"
 #include "cluster/agent/local_links.h"
+#include "cluster/agent/released_devices.h"
 #include "cluster/agent/stale_copies.h"
 #include "host/machines/forwarding.h"
 
@@ -527,6 +528,8 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     if (entry && entry->owner.mod && !entry->tombstone.mod && entry->owner.stage != OWNER_NONE &&
         strcmp(entry->owner.host, driver->host) == 0 &&
         entry->owner.incarnation == self.incarnation && !self.over) {
+        if (slot->report.settled && slot->report.view.epoch == entry->owner.epoch)
+            released_devices_commit(driver, entry);
         agent_slot_report_abort(slot, &entry->owner);
         agent_slot_report_state(driver, entry, slot);
     }

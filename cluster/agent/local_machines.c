@@ -383,6 +383,14 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     json_decref(query);
 }
 
+json_t *local_list_devices(struct local_machines *machines, const char *uuid)
+{
+    json_auto_t *result = NULL;
+    local_call(machines, uuid, "device.list", NULL, CALL_TIMEOUT_MS, &result, &(struct error){0});
+    json_t *devices = json_object_get(result, "devices");
+    return devices ? json_incref(devices) : json_null();
+}
+
 // ---- starting ----
 
 // path_policy_describe(), with the limits of the machine's tenant.

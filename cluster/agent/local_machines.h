@@ -66,6 +66,8 @@ struct local_report {
 // without a process isn't searched for again, and a `settled` machine isn't queried unless it has
 // sent an event.
 void local_query(struct local_machines *machines, const char *uuid, struct local_report *report);
+// Returns the devices of the machine's process, or JSON's null. The caller releases the value.
+json_t *local_list_devices(struct local_machines *machines, const char *uuid);
 
 struct local_start {
     const char *uuid, *name;

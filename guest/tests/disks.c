@@ -6,6 +6,7 @@
 //   do=write disk=ID at=N count=N value=N     fills sectors with a 64-bit value, and flushes. The
 //                                             value 0 makes a hole. flush=0: no flush.
 //   do=churn disk=ID                          writes single sectors until the next command
+//   do=eject disk=ID                          ejects the disk, although the host hasn't asked
 //
 // Each answer repeats the command's tag=. Disks may be added at any time, and are ejected when the
 // host asks.
@@ -128,6 +129,8 @@ static void disk_run_command(struct disk *disk, const char *tag)
     } else if (option_is("disk", disk->id) && option_is("do", "churn")) {
         churning = disk;
         churned = 0;
+    } else if (option_is("disk", disk->id) && option_is("do", "eject")) {
+        port_write32(HOTPLUG_PRESENT, 1u << (disk - disks));
     } else if (option_is("disk", disk->id)) {
         disk_fill(disk, option_number("at", 0), option_number("count", 1),
                   option_number("value", 0));

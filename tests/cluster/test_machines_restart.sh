@@ -45,12 +45,18 @@ check "it gets another one" quiet on 1 device add plugged --disk data:2M
 check "which a snapshot finds" quiet on 1 snapshot plugged both
 lacks_disk1() { ! on 1 device ls plugged | grep disk1; }
 quiet on 1 pause plugged
-check "a paused guest doesn't release a disk" refuses "until this command succeeds" on 1 device remove plugged disk1 --timeout 100ms
+check "a paused guest doesn't release a disk" refuses "as soon as the guest releases it" on 1 device remove plugged disk1 --timeout 100ms
 quiet on 1 resume plugged
 check "but does so later" await lacks_disk1
 check "that doesn't prevent a restart" test "$(on 1 api vm.check_restart name=plugged --format json | jq .obstacle)" = '""'
-check "the repeated removal succeeds" quiet on 1 device remove plugged disk1
-check "and so does a snapshot" quiet on 1 snapshot plugged one
+has_one_disk() { [ "$(machine_field plugged 'next == null and (.description.disks | length) == 1')" = true ]; }
+check "the removal completes by itself" await has_one_disk
+check "so a snapshot succeeds" quiet on 1 snapshot plugged one
+check "the guest ejects its other disk unasked" env PYTHONPATH="$root/tests/lib" python3 -c \
+    'import disk_guest, sys; disk_guest.Guest(sys.argv[1]).ask("do=eject disk=disk0")' "$work/run1/$(machine_field plugged uuid)"
+keeps_disk0() { on 1 device ls plugged | grep disk0; }
+check "but the machine keeps it" keeps_disk0
+check "for its snapshots, too" quiet on 1 snapshot plugged two
 delete plugged
 
 # ---- a base in a pool ----

@@ -110,11 +110,11 @@ START_TEST(only_what_is_there_is_ejected)
     fake_out(&fake, PORT + PCI_HOTPLUG_PRESENT, 1, 1u << SLOT);
     fake_out(&fake, PORT + PCI_HOTPLUG_PRESENT + 2, 4, UINT32_MAX);
     ck_assert_uint_eq(ejects, 0);
-    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug), 0);
+    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug, false), 0);
     fake_out(&fake, PORT + PCI_HOTPLUG_PRESENT, 4, 1u << SLOT | 1u << 7);
     ck_assert_uint_eq(ejects, 1);
-    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug), 1u << SLOT);
-    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug), 0);
+    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug, false), 1u << SLOT);
+    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug, false), 0);
 }
 END_TEST
 
@@ -126,7 +126,7 @@ START_TEST(what_has_gone_is_forgotten)
     pci_hotplug_forget(hotplug, SLOT);
     ck_assert_uint_eq(fake_in(&fake, PORT + PCI_HOTPLUG_INSERTED, 4), 0);
     ck_assert_uint_eq(fake_in(&fake, PORT + PCI_HOTPLUG_REMOVAL, 4), 0);
-    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug), 0);
+    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug, false), 0);
 }
 END_TEST
 
@@ -146,7 +146,7 @@ START_TEST(state_keeps_what_is_under_way)
     ck_assert_int_eq(device->ops->load(device, &r, NULL), 0);
     ck_assert_uint_eq(fake_in(&fake, PORT + PCI_HOTPLUG_INSERTED, 4), 1u << 3);
     ck_assert_uint_eq(fake_in(&fake, PORT + PCI_HOTPLUG_REMOVAL, 4), 1u << 4);
-    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug), 1u << SLOT);
+    ck_assert_uint_eq(pci_hotplug_take_ejected(hotplug, false), 1u << SLOT);
     byte_writer_free(&w);
 }
 END_TEST

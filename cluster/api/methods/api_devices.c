@@ -246,8 +246,7 @@ int api_vm_device_remove(struct api_call *call)
         return r;
     if (device_unplug(call, change.id))
         return error_prefix(&call->err,
-                            "'%s' loses %s at its next start, but has the device until this "
-                            "command succeeds",
+                            "'%s' loses %s at its next start, or as soon as the guest releases it",
                             name, change.id);
     return device_follow(call, &change);
 }
