@@ -53,14 +53,11 @@ static void host_lease_publish(struct host_lease *lease, const char *trouble)
 }
 
 // Returns an error if the store was restored from a backup since this host joined.
-static int host_lease_read_settings(struct host_lease *lease, struct error *err)
+static int host_lease_take_settings(struct host_lease *lease,
+                                    const struct settings_record *settings, struct error *err)
 {
-    struct record settings;
-    int r = record_client_get(&lease->records, RECORD_SETTINGS, "", &settings, err);
-    if (r)
-        return r;
-    if (settings.value.settings.generation == lease->settings.generation) {
-        lease->settings = settings.value.settings;
+    if (settings->generation == lease->settings.generation) {
+        lease->settings = *settings;
         return 0;
     }
     heartbeat_link_end(&lease->link);
@@ -130,24 +127,35 @@ static void host_lease_send_grant(struct host_lease *lease)
         grant->renewal.over = true;
 }
 
-// Adds the renewals to what the agent knows of the peers. The agent of a client host doesn't follow
-// renewals. The caller frees the view.
-static int host_lease_read_peers(struct host_lease *lease, struct record_view *peers,
-                                 struct error *err)
+// Reads the settings and this host's records into `own`, and adds the renewals to what the agent
+// knows of the peers. The agent of a client host doesn't follow renewals. After a power failure,
+// all hosts poll these records at once for longer than a lease, so it is only one request. The
+// caller frees the views.
+static int host_lease_read_records(struct host_lease *lease, struct record_view *own,
+                                   struct record_view *peers, struct error *err)
 {
     pthread_mutex_lock(&lease->lock);
     int r = record_view_copy_hosts(peers, &lease->peers, NULL);
     pthread_mutex_unlock(&lease->lock);
-    if (r)
+    auto_free struct record_key *keys = r ? NULL : calloc(3 + peers->host_count, sizeof(*keys));
+    size_t count = 0;
+    if (!keys)
         return error_set(err, ENOMEM, "out of memory");
+    keys[count++] = record_key_of(RECORD_SETTINGS, "");
+    keys[count++] = record_key_of(RECORD_HOST_STATUS, lease->host);
+    keys[count++] = record_key_of(RECORD_RENEWAL, lease->host);
+    for (size_t i = 0; i < peers->host_count; i++)
+        if (strcmp(peers->hosts[i].name, lease->host) != 0)
+            keys[count++] = record_key_of(RECORD_RENEWAL, peers->hosts[i].name);
+    lease->registration.peers_read_at = clock_boottime_ns();
+    r = record_client_read_some(&lease->records, keys, count, own, err);
+    if (r)
+        return r;
     for (size_t i = 0; i < peers->host_count; i++) {
-        struct record last;
-        r = record_client_get(&lease->records, RECORD_RENEWAL, peers->hosts[i].name, &last, err);
-        if (r)
-            return r;
-        peers->hosts[i].renewal = last.value.renewal;
+        const struct host_entry *read = record_view_host(own, peers->hosts[i].name);
+        peers->hosts[i].renewal = read ? read->renewal : (struct renewal_record){0};
     }
-    return 0;
+    return host_lease_take_settings(lease, &own->settings, err);
 }
 
 // Errors are ignored, because the next attempt to register repeats the announcement.
@@ -168,59 +176,53 @@ static void host_lease_announce_boot(struct host_lease *lease,
     record_free(RECORD_HOST, &record.value);
 }
 
-// Reads the peers' records if they are needed, and returns the result of renewal_register().
-static int host_lease_plan_registration(struct host_lease *lease,
-                                        const struct host_status_record *status,
-                                        const struct renewal_record *last, struct change *change,
+// Reads this host's records into *self, and returns the result of renewal_register().
+static int host_lease_plan_registration(struct host_lease *lease, bool was_leaving,
+                                        struct host_entry *self, struct change *change,
                                         struct error *err)
 {
     struct registration *registration = &lease->registration;
-    struct record_view peers = {0};
-    int r = 0;
-    registration->peers_read_at = clock_boottime_ns();
-    const bool needs_peers = renewal_needs_peers(registration, status, last, &lease->settings);
-    if (needs_peers)
-        r = host_lease_read_peers(lease, &peers, err);
-    registration->peers = peers.revision ? &peers : NULL;
-    registration->sent = heartbeat_link_sent(&lease->link);
-    if (!r)
-        r = renewal_register(registration, status, last, &lease->settings, clock_boottime_ns(),
-                             change, err);
-    if (r == -EAGAIN && needs_peers && !lease->client_host)
-        host_lease_announce_boot(lease, status, last);
-    registration->peers = NULL;
-    record_view_free(&peers);
-    return r;
-}
-
-static int do_register(struct host_lease *lease, struct error *err)
-{
-    struct registration *registration = &lease->registration;
-    struct record record, last;
-    struct change change;
-    uint64_t revision;
-    const bool was_leaving = host_file_exists(lease->data, HOST_LEAVING_FILE);
-    int r = host_lease_read_settings(lease, err);
-    if (!r)
-        r = record_client_get(&lease->records, RECORD_HOST_STATUS, lease->host, &record, err);
-    if (!r)
-        r = record_client_get(&lease->records, RECORD_RENEWAL, lease->host, &last, err);
+    __attribute__((cleanup(record_view_free))) struct record_view own = {0}, peers = {0};
+    int r = host_lease_read_records(lease, &own, &peers, err);
     if (r)
         return r;
-    struct host_status_record *status = &record.value.host_status;
+    const struct host_entry *entry = record_view_host(&own, lease->host);
+    if (entry)
+        *self = *entry;
+    const struct host_status_record *status = &self->status;
+    const struct renewal_record *last = &self->renewal;
     // The removal of the records decides whether a host has left. If the removal is still in
     // flight, either the removal or this registration is refused, because both compare the status.
     if (was_leaving && !status->mod) {
         atomic_store(&lease->leaves, HOST_HAS_LEFT);
         return error_set(err, ECANCELED, "this host is still leaving its cluster");
     }
-    r = host_lease_plan_registration(lease, status, &last.value.renewal, &change, err);
+    const bool needs_peers = renewal_needs_peers(registration, status, last, &lease->settings);
+    registration->peers = needs_peers && peers.revision ? &peers : NULL;
+    registration->sent = heartbeat_link_sent(&lease->link);
+    r = renewal_register(registration, status, last, &lease->settings, clock_boottime_ns(), change,
+                         err);
+    registration->peers = NULL;
+    if (r == -EAGAIN && needs_peers && !lease->client_host)
+        host_lease_announce_boot(lease, status, last);
+    return r;
+}
+
+static int do_register(struct host_lease *lease, struct error *err)
+{
+    struct registration *registration = &lease->registration;
+    struct host_entry self = {0};
+    struct host_status_record *status = &self.status;
+    const struct renewal_record *last = &self.renewal;
+    struct change change;
+    uint64_t revision;
+    const bool was_leaving = host_file_exists(lease->data, HOST_LEAVING_FILE);
+    const int r = host_lease_plan_registration(lease, was_leaving, &self, &change, err);
     if (r < 0)
         return r == -ENOTUNIQ ? end_as_copy(lease, err) : r;
     if (!registration->start) {
-        registration->start =
-            host_starts_begin(&lease->starts, lease->data, last.value.renewal.start);
-        registration->start_is_old = registration->start == last.value.renewal.start;
+        registration->start = host_starts_begin(&lease->starts, lease->data, last->start);
+        registration->start_is_old = registration->start == last->start;
     }
     const uint64_t before = status->incarnation;
     if (r > 0) {
@@ -241,8 +243,8 @@ static int do_register(struct host_lease *lease, struct error *err)
     // Carry `seen` over, so that hosts that could fence this host still can if it dies before
     // reading its first view. Ignore a renewal restored from a backup, whose `seen` is a revision
     // of the old store.
-    if (last.value.renewal.seen < last.value.mod)
-        lease->grant.renewal.seen = last.value.renewal.seen;
+    if (last->seen < last->mod)
+        lease->grant.renewal.seen = last->seen;
     host_lease_send_grant(lease);
     record_client_close(&lease->records); // the heartbeat has its own connection
     return 0;

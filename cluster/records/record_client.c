@@ -416,6 +416,17 @@ static int record_client_read_keys(struct record_client *records, const struct r
     return r;
 }
 
+int record_client_read_some(struct record_client *records, const struct record_key *keys,
+                            size_t count, struct record_view *view, struct error *err)
+{
+    int r = 0;
+    for (size_t at = 0; at < count && !r; at += READ_KEYS_LIMIT) {
+        const size_t part = count - at < READ_KEYS_LIMIT ? count - at : READ_KEYS_LIMIT;
+        r = record_client_read_keys(records, keys + at, part, view, err);
+    }
+    return r;
+}
+
 int record_client_read_owner(struct record_client *records, const char *uuid,
                              struct record_view *view, struct error *err)
 {

@@ -59,6 +59,10 @@ int record_client_read_machine(struct record_client *records, const char *name,
 // and the status of the hosts that they name.
 int record_client_read_owner(struct record_client *records, const char *uuid,
                              struct record_view *view, struct error *err);
+// Adds these records to the view, as far as they exist. A dozen of them take one request. Records
+// later in the list are at least as new as earlier ones.
+int record_client_read_some(struct record_client *records, const struct record_key *keys,
+                            size_t count, struct record_view *view, struct error *err);
 // Reads one record. If it doesn't exist, `record->value.mod` is 0. The caller releases the value.
 int record_client_get(struct record_client *records, enum record_kind kind, const char *name,
                       struct record *record, struct error *err);
