@@ -703,6 +703,7 @@ static bool agent_poll(struct agent_driver *driver)
     struct error err;
     char trouble[RECORD_TEXT_SIZE];
     driver->busy = true;
+    driver->is_unregistered = false;
     local_reap(&driver->local);
     local_list(&driver->local, mark_local, driver, &err);
     const uint64_t read_at = clock_boottime_ns();
@@ -724,7 +725,8 @@ static bool agent_poll(struct agent_driver *driver)
     driver->trouble[0] = 0;
     host_lease_learn(driver->lease, &driver->view, read_at);
     host_lease_self(driver->lease, &self, trouble);
-    if (!self.incarnation)
+    driver->is_unregistered = !self.incarnation;
+    if (driver->is_unregistered)
         return true;
     learn(driver);
     lease_targets_publish_first(driver, &self);
@@ -759,7 +761,11 @@ static void await_work(struct agent_driver *driver)
 {
     uint64_t now = clock_boottime_ns();
     uint64_t idle = driver->shared->records.without_renewals ? IDLE_CLIENT_NS : IDLE_INTERVAL_NS;
-    uint64_t end = now + (driver->busy ? POLL_INTERVAL_NS : idle);
+    // After a power failure, all client hosts wait for longer than a lease. Their polls would
+    // overload the leader, and the registration wakes this thread anyway.
+    const bool awaits_lease = driver->is_unregistered && driver->shared->records.without_renewals;
+    const uint64_t busy = awaits_lease ? 2 * driver->settings.renew_ns : POLL_INTERVAL_NS;
+    uint64_t end = now + (driver->busy ? busy : idle);
     bool woken = false;
     while (!woken && now < end && (driver->busy || !host_report_is_old(driver))) {
         uint64_t next = now + HOST_REPORT_NS < end ? now + HOST_REPORT_NS : end;

@@ -43,6 +43,7 @@ struct agent_driver {
     struct sleeping_thread thread;
     // Used only by the thread itself.
     bool busy;                   // work is in progress, so the thread polls
+    bool is_unregistered;        // the last poll has read the store, but the host had no lease
     bool forwards_without_limit; // the drain's time limit for forwarding has been cleared
     struct agent_options *options;
     struct record_view view; // the part of the shared view that concerns this host

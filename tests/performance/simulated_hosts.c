@@ -24,7 +24,7 @@
 #include "cluster/store/client/store_admin.h"
 #include "programs/ferryd/client_host_poll.h"
 
-enum { BUSY_MS = 200, IDLE_MS = 30000, POLL_MS = 1000 }; // as in ferryd
+enum { BUSY_MS = 200, UNREGISTERED_MS = 4000, IDLE_MS = 30000, POLL_MS = 1000 }; // as in ferryd
 enum { FILE_SIZE = 512, JOINS_AT_ONCE = 15 };
 
 struct simulated_tls {
@@ -50,6 +50,7 @@ struct simulated_host {
     atomic_bool has_view;
     bool lapsed; // its deadline has passed since the last line
     // Of its agent.
+    bool is_unregistered;
     struct record_client agent;
     struct sleeper sleeper;
     struct record_view view;
@@ -150,6 +151,7 @@ static bool simulated_agent_poll(struct simulated_host *host)
 {
     struct record_view part = host->view;
     struct error err;
+    host->is_unregistered = false;
     if (shared_view_begin_filtered(&host->shared, &host->agent, &part, &err))
         return false;
     record_view_clear(&host->view);
@@ -162,7 +164,8 @@ static bool simulated_agent_poll(struct simulated_host *host)
     host->has_view = true;
     host_lease_learn(&host->lease, &host->view, 0);
     bool settled = true;
-    if (!simulated_time_left_ns(host))
+    host->is_unregistered = !simulated_time_left_ns(host);
+    if (host->is_unregistered)
         return false;
     for (size_t i = 0; i < host->view.machine_count; i++)
         settled &= simulated_step(host, &host->view.machines[i]);
@@ -174,6 +177,8 @@ static void *simulated_agent_main(void *opaque)
     struct simulated_host *host = opaque;
     for (;;) {
         uint64_t pause_ms = simulated_agent_poll(host) ? IDLE_MS : BUSY_MS;
+        if (host->is_unregistered)
+            pause_ms = UNREGISTERED_MS;
         sleeper_await_changes(&host->sleeper, clock_boottime_ns() + pause_ms * NSEC_PER_MSEC);
     }
     return NULL;
