@@ -188,8 +188,9 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
     struct record record;
     if (record_key_parse(kv->key, &record.key))
         return 0; // ignore a kind of record that only a later version knows
-    int r = record_decode(record.key.kind, kv->value, &record.value, err);
-    if (r && (!view->marks_unreadable || record.key.kind == RECORD_SETTINGS))
+    const bool marks = view->marks_unreadable && record.key.kind != RECORD_SETTINGS;
+    int r = record_decode(record.key.kind, kv->value, &record.value, marks ? NULL : err);
+    if (r && !marks)
         return error_prefix(err, "%s%s", record_kind_prefix(record.key.kind), record.key.name);
     record.value.mod = kv->mod_revision;
     r = r ? record_view_mark_unreadable(view, &record.key) : record_view_add(view, &record);
@@ -554,7 +555,7 @@ int record_client_list(struct record_client *records, enum record_kind kind, con
         const struct store_key_value *kv = &one->key_values[i];
         struct record record = {0};
         if (record_key_parse(kv->key, &record.key) ||
-            record_decode(kind, kv->value, &record.value, err))
+            record_decode(kind, kv->value, &record.value, NULL))
             continue; // a record of a later version
         record.value.mod = kv->mod_revision;
         r = take(context, &record, record_written_ms(kv->value));

@@ -146,7 +146,7 @@ for kind in owners tombstones; do
     check "pads no $kind" refuses "not allowed" host4 put "ferry/$kind/${spy##*/}" \
         "$(printf '{"v":1,"name":"spy","stage":"none","host":"","incarnation":0,"epoch":1%17000s}' '')"
 done
-for key in "owners/${spy##*/}" "states/${spy##*/}" "tombstones/${spy##*/}" operations/x lives/h4 renewals/h4; do
+for key in "owners/${spy##*/}" "states/${spy##*/}" "tombstones/${spy##*/}" requests/x lives/h4 renewals/h4; do
     check "claims no newer format in ${key%/*}" refuses "not allowed" host4 put "ferry/$key" '{"v":99}'
 done
 quiet store_as 1 put "$spy" '{"v":99}'

@@ -35,9 +35,7 @@ check "also by the API" test "$(far alice api vm.type name=web text=secret --for
 type_once() { far alice api vm.type name=web text=hunter2 request=login --format json | jq -r .rest; }
 check "a repeated request gets the same answer" test "$(type_once) $(type_once)" = "hunter2 hunter2"
 hides_text() {
-    hub "$ferry" store get --prefix ferry/ --store "$(addresses)" --tls-cert "$work/data1/tls/host.pem" \
-        --tls-key "$work/data1/tls/host.key" --tls-ca "$work/data1/tls/ca.pem" >"$work/records" &&
-        grep -q operations/login "$work/records" && ! grep hunter2 "$work/records"
+    host_store get --prefix ferry/ >"$work/records" && grep -q requests/login "$work/records" && ! grep hunter2 "$work/records"
 }
 check "although no record has the text" hides_text
 

@@ -201,6 +201,8 @@ struct verdict verdict_of_witness(const json_t *member)
 struct verdict verdict_of_host(const struct record_view *view, const struct host_entry *host,
                                const json_t *store)
 {
+    if (host->is_unreadable)
+        return verdict_make(VERDICT_STUCK, UNREADABLE_REASON);
     // What the store knows comes first: a refused certificate is the cause of a silence.
     struct verdict verdict = host_verdict_of_member(
         json_list_find(json_object_get(store, "members"), "name", host->name));
