@@ -291,7 +291,7 @@ static int command_await_exit(struct command *c, int *status, struct rusage *usa
                                {.fd = c->ours[2], .events = POLLIN},
                                {.fd = c->channel->fd, .events = POLLIN},
                                {.fd = c->child_signal, .events = POLLIN},
-                               {.fd = c->kernel_log, .events = POLLIN}};
+                               {.fd = c->is_measured ? -1 : c->kernel_log, .events = POLLIN}};
         poll(fds, sizeof(fds) / sizeof(fds[0]), -1);
         if (fds[4].revents && read(c->child_signal, &info, sizeof(info)) > 0 &&
             command_collect_children(c, status, usage))
@@ -422,7 +422,8 @@ int request_run(struct guest_channel *channel, struct error *err)
         return r;
     if (c.purpose != GUEST_FOR_FERRY) {
         c.kernel_log = open("/dev/kmsg", O_RDONLY | O_NONBLOCK | O_CLOEXEC);
-        lseek(c.kernel_log, 0, c.purpose == GUEST_FOR_RUN ? SEEK_SET : SEEK_END);
+        const bool includes_boot = c.purpose == GUEST_FOR_RUN || c.is_measured;
+        lseek(c.kernel_log, 0, includes_boot ? SEEK_SET : SEEK_END);
         login_session_take_over(channel, &user, c.kernel_log);
     }
     r = user_become(&user, err);

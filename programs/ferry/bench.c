@@ -326,7 +326,7 @@ const struct subcommand command_bench = {
     .arguments = "IMAGE [-- COMMAND...] | IMAGE 'SCRIPT'... | compare DIR DIR",
     .summary = "measures a command in fresh clones of a machine",
     .details = "Options of `ferry run` work here too, such as --cpus --memory --kernel --initrd "
-               "--append --hugepages --in --env and --timeout.\n"
+               "--append --disk-cache --hugepages --in --env and --timeout.\n"
                "Each run starts from the same memory and disk. The directory gets report.html, "
                "results.json, summary.csv, runs.csv, "
                "and the report of each run. `ferry bench compare --help` explains "
