@@ -81,6 +81,11 @@ check "also when it is read alone" test "$(machine_field once verdict) $(machine
 quiet on 1 vm set once --no-rules
 check "without that rule, all is fine" await all_is_fine machine once
 
+quiet on 1 vm restart web --timeout 10m --no-wait # the guest ignores its power button
+check "a restart is in progress" test "$(listed machine web)" = in-progress
+check "which doesn't degrade the cluster" status_is 0
+quiet on 1 vm restart web --timeout 1s
+
 # ---- a schedule ----
 
 if command -v restic >/dev/null; then
