@@ -1,5 +1,6 @@
 #include "base/error.h"
 
+#include <errno.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
@@ -10,6 +11,9 @@
 // A message is put together in a buffer that has space for a few long paths.
 enum { DRAFT_SIZE = 4 * PATH_MAX, SHORTEST_WORD = 60 };
 #define GAP "..."
+// ELOOP nearly always comes from O_NOFOLLOW or base/files/confined_path.h, and not from a loop.
+#define REFUSED_LINK                                                                               \
+    "ferry doesn't follow a symbolic link on this path: name the link's target instead"
 
 // Removes at least `excess` bytes from the middle of `length` bytes at `start`, and no part of a
 // UTF-8 character.
@@ -104,7 +108,9 @@ int error_set_errno(struct error *err, int code, const char *format, ...)
         va_list args;
         va_start(args, format);
         char reason[128];
-        format_into(err, code, strerror_r(code, reason, sizeof(reason)), format, args);
+        format_into(err, code,
+                    code == ELOOP ? REFUSED_LINK : strerror_r(code, reason, sizeof(reason)), format,
+                    args);
         va_end(args);
     }
     return -code;

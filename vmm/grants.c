@@ -372,7 +372,6 @@ static int apply_disk(const struct grants *grants, const struct offered_disk *of
                          disk->number, granted->path);
     if (granted)
         grants_take_disk_options(granted, disk);
-    disk->no_links = granted ? granted->no_links : allowed;
     int r = set_path(&disk->path, granted ? granted->path : path, err);
     if (r == 0 && has_base)
         r = set_path(&disk->base, granted && granted->base ? granted->base : base, err);

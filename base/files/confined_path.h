@@ -1,32 +1,45 @@
-// Files that a person without rights on this host has named, such as an operator of the cluster.
+// The one way to the files of a machine: its disks and their side files, its kernel, its UEFI
+// variables and its snapshots. tests/repo/layers.py keeps other code from opening such paths.
 //
-// ferryd writes the path of such a file as DIRECTORY//.//FILE. The kernel takes that for an
-// ordinary path. path_open() opens FILE only below DIRECTORY, and follows no symbolic link there.
-// So the check can't be deceived by a change between it and the opening.
-//
-// Below a directory that private_directory_mark() has marked, no such file can be opened at all,
-// wherever DIRECTORY is. ferry marks the directories with its keys, records and sockets.
+// These functions follow no symbolic link but those that path_links.h allows, and fail with -ELOOP
+// at any other. The kernel enforces that while it opens the file, so no change of a directory can
+// deceive them.
 #pragma once
 
 #include <limits.h>
+#include <stdbool.h>
 #include <sys/types.h>
 
-#define CONFINED_SEPARATOR "//.//"
-
-// Returns 0, -ENAMETOOLONG, or -EPERM if the file is a mark of private directories.
-int confined_path_make(const char *directory, const char *file, char out[PATH_MAX]);
-// Like open(2), but returns a descriptor or -errno, and confines paths with the mark. Then -EPERM
-// means that the file is ferry's own, or has several hard links, so that it may belong elsewhere.
+// Like open(2), but returns a descriptor or -errno, and sets errno, too. It never waits for the
+// other end of a FIFO: without O_NONBLOCK, a FIFO gives -ESPIPE.
 int path_open(const char *path, int flags, mode_t mode);
+// Opens the directory of a path with O_PATH, for unlinkat() and the like. *name returns the rest of
+// `path`, which the caller must not follow if it is a link. Returns a descriptor or -errno.
+int path_open_parent(const char *path, const char **name);
 // Makes the directory of a path, unless it exists. Returns 0, -EEXIST or another -errno.
 int path_make_directory(const char *path, mode_t mode);
-// Opens the directory of a path with O_PATH, for unlinkat() and the like. *name returns the rest of
-// `path`. Returns a descriptor or -errno.
-int path_open_parent(const char *path, const char **name);
+// Like mkdtemp(3). Returns 0 or -errno.
+int path_make_unique_directory(char *template);
 // Like unlink(2). Returns 0 or -errno.
 int path_remove(const char *path);
+// Like rmdir(2). Returns 0 or -errno.
+int path_remove_directory(const char *path);
 // Like rename(2), for two files of one directory. Returns 0 or -errno.
 int path_rename(const char *from, const char *to);
-// Marks an existing directory as ferry's own. Does nothing if that isn't possible: a process that
-// can't write there can't reveal much of it either.
-void private_directory_mark(const char *path);
+// Like rename(2), but fails with -EEXIST instead of replacing a file. Returns 0 or -errno.
+int path_move(const char *from, const char *to);
+
+// ---- files that an operator or a tenant of a cluster has named ----
+
+// Confines the paths that begin with `prefix`, for the rest of this process. The prefix is
+// DIRECTORY/FILE, and FILE has no "..". The functions above then follow no link at all below the
+// directory. They fail with -EPERM if a file lies below a private directory, or has several hard
+// links, so that it may belong elsewhere. Returns 0 or -ENOMEM.
+int path_confine(const char *prefix, size_t directory_length);
+// Whether a path names the mark of private directories. Whoever makes such a file would take the
+// whole directory from all others.
+bool path_is_reserved(const char *path);
+// Marks an existing directory as private: ferry keeps keys, records or sockets there. Does nothing
+// if that isn't possible: a process that can't write there can't reveal much of it either. Returns
+// whether it has replaced a mark of ferry 0.3.0, which is empty.
+bool private_directory_mark(const char *path);

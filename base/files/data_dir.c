@@ -173,6 +173,8 @@ int data_dir_check_owner(const char *path, struct error *err)
                          "other users can write to the data directory '%s': check its contents, "
                          "and remove that permission (chmod go-w '%s')",
                          path, path);
+    if (st.st_mode & 077) // as ferry 0.3.0 has made it; a read-only directory stays usable
+        chmod(path, st.st_mode & 07700);
     return 0;
 }
 
@@ -183,7 +185,7 @@ int data_dir_create(const char *path)
         return -ENAMETOOLONG;
     for (char *slash = strchr(above + 1, '/'); slash; slash = strchr(slash + 1, '/')) {
         *slash = 0;
-        if (mkdir(above, 0755) != 0 && errno != EEXIST)
+        if (mkdir(above, 0700) != 0 && errno != EEXIST)
             return -errno;
         *slash = '/';
     }

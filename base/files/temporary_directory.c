@@ -5,6 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
+
 enum { OPEN_DIRECTORIES = 8 };
 
 int temporary_directory_create(struct temporary_directory *directory, struct error *err)
@@ -12,7 +14,8 @@ int temporary_directory_create(struct temporary_directory *directory, struct err
     const char *parent = getenv("TMPDIR");
     if (!parent || *parent != '/')
         parent = "/tmp";
-    snprintf(directory->path, sizeof(directory->path), "%s/ferry.XXXXXX", parent);
+    auto_free char *resolved = realpath(parent, NULL); // machines get files there
+    snprintf(directory->path, sizeof(directory->path), "%s/ferry.XXXXXX", resolved ?: parent);
     if (mkdtemp(directory->path))
         return 0;
     *directory->path = 0;

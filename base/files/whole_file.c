@@ -9,17 +9,19 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 
 // The file to remove if a signal ends this process, or "". A command writes only one such file at a
 // time.
-static char unfinished[PATH_MAX];
+static char unfinished[NAME_MAX + 1];
+static int unfinished_directory;
 
 static void remove_unfinished(int number)
 {
     if (unfinished[0])
-        unlink(unfinished);
+        unlinkat(unfinished_directory, unfinished, 0);
     raise(number); // SA_RESETHAND restored the default action, so the signal ends the process when
                    // this returns
 }
@@ -69,7 +71,11 @@ int whole_file_check_kind(const char *path, const char *magic, const char *kind,
     struct stat st;
     if (stat(path, &st) != 0 || !S_ISREG(st.st_mode) || !st.st_size)
         return 0;
-    auto_close int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+    if (fd == -ELOOP && lstat(path, &st) == 0 && S_ISLNK(st.st_mode))
+        return 0; // at most the link is replaced
+    if (fd == -ELOOP)
+        return error_set_errno(err, ELOOP, "'%s'", path);
     ssize_t length = (ssize_t)strlen(magic);
     if (fd >= 0 && read(fd, start, sizeof(start)) >= length &&
         memcmp(start, magic, (size_t)length) == 0)
@@ -82,17 +88,17 @@ int whole_file_check_kind(const char *path, const char *magic, const char *kind,
 // Opens and empties the file, and locks it through this open file description. A child that
 // inherits the descriptor keeps the lock, even if this process is killed. Returns -EWOULDBLOCK if
 // another process holds the lock, or -errno.
-static int open_alone(const char *path)
+static int open_alone(int dir, const char *name)
 {
     for (;;) {
         struct stat here, there;
-        int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+        int fd = openat(dir, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
         int r = fd < 0 || flock(fd, LOCK_EX | LOCK_NB) < 0 || fstat(fd, &here) < 0 ? -errno : 0;
         // Refuse a file that another user created in advance: that user could read it. Refuse one
         // with other links too, because the data would stay visible under them.
         if (r == 0 && (here.st_uid != geteuid() || here.st_nlink > 1 || !S_ISREG(here.st_mode)))
             r = -EEXIST;
-        if (r == 0 && stat(path, &there) == 0 && here.st_ino == there.st_ino) {
+        if (r == 0 && fstatat(dir, name, &there, 0) == 0 && here.st_ino == there.st_ino) {
             if (fchmod(fd, 0600) == 0 && ftruncate(fd, 0) == 0)
                 return fd;
             r = -errno;
@@ -105,16 +111,17 @@ static int open_alone(const char *path)
     }
 }
 
-int whole_file_open(struct whole_file *file, const char *path, struct error *err)
+// Creates the partial file in file->directory.
+static int whole_file_begin(struct whole_file *file, struct error *err)
 {
-    file->path = path;
+    const char *path = file->path;
     int r = whole_file_check_path(path, err);
     if (r)
         return r;
     if (snprintf(file->partial, sizeof(file->partial), "%s.partial", path) >=
         (int)sizeof(file->partial))
         return error_set(err, ENAMETOOLONG, "'%s' is too long", path);
-    int fd = open_alone(file->partial);
+    int fd = open_alone(file->directory, basename(file->partial));
     if (fd == -EWOULDBLOCK)
         return error_set(err, EBUSY,
                          "another process is writing '%s': wait for it, or choose "
@@ -129,14 +136,35 @@ int whole_file_open(struct whole_file *file, const char *path, struct error *err
         return error_set_errno(err, -fd, "'%s' can't be made", file->partial);
     file->stream = fdopen(fd, "r+b");
     if (file->stream) {
-        memcpy(unfinished, file->partial, sizeof(unfinished));
+        unfinished_directory = file->directory;
+        snprintf(unfinished, sizeof(unfinished), "%.*s", NAME_MAX, basename(file->partial));
         remove_on_end_signals();
         return 0;
     }
     r = error_set_errno(err, errno, "'%s' can't be made", file->partial);
-    unlink(file->partial);
+    unlinkat(file->directory, basename(file->partial), 0);
     close(fd);
     return r;
+}
+
+int whole_file_open_in(struct whole_file *file, int directory, const char *path, struct error *err)
+{
+    file->path = path;
+    file->directory = directory;
+    if (directory < 0)
+        return error_set_errno(err, -directory, "'%s' can't be made", path);
+    const int r = whole_file_begin(file, err);
+    if (r)
+        close(directory);
+    return r;
+}
+
+int whole_file_open(struct whole_file *file, const char *path, struct error *err)
+{
+    char above[PATH_MAX];
+    snprintf(above, sizeof(above), "%.*s.", (int)(basename(path) - path), path);
+    const int directory = open(above, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    return whole_file_open_in(file, directory < 0 ? -errno : directory, path, err);
 }
 
 int whole_file_end(struct whole_file *file, int error, struct error *err)
@@ -145,12 +173,14 @@ int whole_file_end(struct whole_file *file, int error, struct error *err)
     if (!error && (fflush(file->stream) || fsync(fileno(file->stream))))
         r = -errno;
     unfinished[0] = 0; // the name is free soon, and another process may then use it
-    if (!error && !r && rename(file->partial, file->path))
+    if (!error && !r &&
+        renameat(file->directory, basename(file->partial), file->directory, basename(file->path)))
         r = -errno;
     // Remove the file while it is locked: afterwards it may belong to another process.
     if (error || r)
-        unlink(file->partial);
+        unlinkat(file->directory, basename(file->partial), 0);
     fclose(file->stream);
+    close(file->directory);
     if (!error && !r)
         r = sync_directory_of(file->path);
     if (error)

@@ -9,6 +9,7 @@
 
 struct whole_file {
     const char *path; // owned by the caller
+    int directory;
     char partial[PATH_MAX];
     FILE *stream; // open for reading, too
 };
@@ -17,11 +18,14 @@ struct whole_file {
 // other than SIGKILL ends the process before whole_file_end(), the partial file is removed. The
 // next attempt overwrites what a killed one left.
 int whole_file_open(struct whole_file *file, const char *path, struct error *err);
+// The same with the open directory of `path`, or -errno instead. Takes ownership of the descriptor.
+int whole_file_open_in(struct whole_file *file, int directory, const char *path, struct error *err);
 // Refuses a path that rename() must not replace, such as a device, /dev/stdout or a disk in use.
 // whole_file_open() does that itself. Returns 0 or -errno with a message.
 int whole_file_check_path(const char *path, struct error *err);
 // Fails with -EEXIST if `path` is a file that isn't empty, and doesn't begin with `magic`. `kind`
-// is for the message, such as "snapshot". So a slip of the user doesn't replace a disk.
+// is for the message, such as "snapshot". So a slip of the user doesn't replace a disk. The
+// path's directory must be resolved (confined_path.h).
 int whole_file_check_kind(const char *path, const char *magic, const char *kind, struct error *err);
 // Ends the file. If `error` is 0, the file gets its name; returns 0, or -errno with a message.
 // Otherwise removes the partial file and returns `error`.

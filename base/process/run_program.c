@@ -195,6 +195,12 @@ int run_program(const char *const *arguments, const char *package, struct error 
     return program_run(arguments, package, -1, -1, -1, err);
 }
 
+int run_program_on_files(const char *const *arguments, const char *package, int input, int output,
+                         struct error *err)
+{
+    return program_run(arguments, package, -1, input, output, err);
+}
+
 int run_program_with_input(const char *const *arguments, const char *package, const char *input,
                            struct error *err)
 {

@@ -403,6 +403,9 @@ static int local_describe(const struct local_machines *machines, const struct lo
     }
     int r = path_policy_describe(machines->facts, start->path_policy, start->description,
                                  start->uuid, description, err);
+    if (!r && start->restore && start->restore[0] && !cluster_restore_is_named(start->restore))
+        r = path_policy_resolve(machines->facts, start->path_policy, start->restore,
+                                (char[PATH_MAX]){0}, &description->config.path_rules, err);
     if (!r)
         r = path_policy_limit_networks(&description->config, start->networks, err);
     // An offline machine binds no ports, which other machines may be using by now.
@@ -540,7 +543,8 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
     } else if (cluster_restore_is_named(start->restore)) {
         origin = json_pack("{s:s}", "restore", start->restore);
     } else {
-        r = path_policy_resolve(machines->facts, start->path_policy, start->restore, snapshot, err);
+        r = path_policy_resolve(machines->facts, start->path_policy, start->restore, snapshot, NULL,
+                                err);
         if (!r)
             origin = json_pack("{s:s, s:b}", "snapshot", snapshot, "force", start->force);
     }

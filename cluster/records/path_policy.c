@@ -15,6 +15,7 @@
 #include "cluster/records/records.h"
 #include "cluster/worker/cluster_copy.h"
 #include "host/pools/pools.h"
+#include "vmm/config/path_rules.h"
 
 static const char *const trust_level_names[] = {
     [TRUST_OPERATOR] = "operator", [TRUST_ADMIN] = "admin", [TRUST_LOCAL] = "local"};
@@ -334,16 +335,16 @@ void path_policy_protect(json_t *facts, const char *file)
     free(whole);
 }
 
+// Returns the length of `directory`, or -errno with a message.
 static int confine(const char *directory, const char *file, char out[PATH_MAX], struct error *err)
 {
-    // path_open() would refuse it, too, but a plain stat() would tell the size of any file.
     if (fnmatch("?(*/)..?(/*)", file, FNM_EXTMATCH) == 0)
         return error_set(err, EPERM, "'%.60s': the path must stay in the offered directory", file);
-    int r = confined_path_make(directory, file, out);
-    return r == -EPERM
-               ? error_set(err, EPERM, "'%.60s': this file name is reserved for ferry", file)
-           : r ? error_set(err, ENAMETOOLONG, "'%.60s...' is too long", file)
-               : 0;
+    if (path_is_reserved(file))
+        return error_set(err, EPERM, "'%.60s': this file name is reserved for ferry", file);
+    if (snprintf(out, PATH_MAX, "%s/%s", directory, file) >= PATH_MAX)
+        return error_set(err, ENAMETOOLONG, "'%.60s...' is too long", file);
+    return (int)strlen(directory);
 }
 
 // A volume's name is passed to storage tools and servers, so it must not contain special
@@ -386,6 +387,7 @@ static int path_policy_refuse(enum use use, enum trust_level trust, const char *
                      trust_level_names[trust], slash == name ? 1 : (int)(slash - name), name);
 }
 
+// Returns the length of the directory to which `out` is confined, 0, or -errno with a message.
 static int resolve_name(const json_t *facts, const json_t *path_policy, enum use use,
                         const char *name, char out[PATH_MAX], struct error *err)
 {
@@ -413,24 +415,69 @@ static int resolve_name(const json_t *facts, const json_t *path_policy, enum use
     return path_policy_refuse(use, trust, name, err);
 }
 
-int path_policy_resolve(const json_t *facts, const char *path_policy, const char *name,
-                        char out[PATH_MAX], struct error *err)
+// Whether others than the host's users can write where this path lies.
+static bool path_policy_is_offered(const json_t *facts, const char *path)
 {
-    json_auto_t *all = path_policy_load(path_policy);
-    return resolve_name(facts, all, USE_READ, name, out, err);
+    static const char *const lists[] = {"pools", "directories"};
+    for (size_t k = 0; k < sizeof(lists) / sizeof(lists[0]); k++) {
+        const json_t *offer;
+        size_t i;
+        json_array_foreach (json_object_get(facts, lists[k]), i, offer)
+            if (!json_is_true(json_object_get(offer, "read_only")) &&
+                strip_directory(path, json_field_text(offer, "path")))
+                return true;
+    }
+    return false;
 }
 
 struct resolution {
     const json_t *facts, *path_policy;
+    json_t **rules;             // may be NULL
+    const char *made_directory; // where ferry makes the machine's disk, or NULL
     struct error *err;
 };
+
+// Adds the rule for a path that isn't confined.
+static int path_policy_add_named(const struct resolution *resolution, enum use use,
+                                 const char *path)
+{
+    const char *made = resolution->made_directory;
+    if ((use != USE_READ && use != USE_WRITE) || *path != '/' ||
+        path_policy_is_offered(resolution->facts, path))
+        return 0;
+    if (!made || !strip_directory(path, made))
+        return path_rules_add(resolution->rules, path, 0);
+    // The user has only named the directory above, by `--pool /DIRECTORY`.
+    auto_free char *pool = strndup(made, (size_t)(basename(made) - made));
+    return pool ? path_rules_add(resolution->rules, pool, 0) : -ENOMEM;
+}
+
+static int path_policy_resolve_one(const struct resolution *resolution, enum use use,
+                                   const char *name, char out[PATH_MAX])
+{
+    const int length =
+        resolve_name(resolution->facts, resolution->path_policy, use, name, out, resolution->err);
+    if (length < 0 || !resolution->rules)
+        return length < 0 ? length : 0;
+    const int r = length ? path_rules_add(resolution->rules, out, (size_t)length)
+                         : path_policy_add_named(resolution, use, out);
+    return r ? error_set(resolution->err, ENOMEM, "out of memory") : 0;
+}
+
+int path_policy_resolve(const json_t *facts, const char *path_policy, const char *name,
+                        char out[PATH_MAX], json_t **rules, struct error *err)
+{
+    json_auto_t *all = path_policy_load(path_policy);
+    const struct resolution resolution = {
+        .facts = facts, .path_policy = all, .rules = rules, .err = err};
+    return path_policy_resolve_one(&resolution, USE_READ, name, out);
+}
 
 static int resolve_member(void *opaque, char **name, enum use use)
 {
     const struct resolution *resolution = opaque;
     char path[PATH_MAX];
-    int r =
-        resolve_name(resolution->facts, resolution->path_policy, use, *name, path, resolution->err);
+    const int r = path_policy_resolve_one(resolution, use, *name, path);
     return r ? r : machine_config_set_text(name, path, resolution->err);
 }
 
@@ -471,7 +518,15 @@ int path_policy_resolve_description(const json_t *facts, const char *path_policy
         if (pool && json_object_get(pool, "type"))
             disk->size = 0;
     }
-    struct resolution resolution = {.facts = facts, .path_policy = all, .err = err};
+    struct machine_config *config = &description->config;
+    const char *first = description->image && config->disk_count ? config->disks[0].path : "";
+    auto_free char *made =
+        *first == '/' ? strndup(first, (size_t)(basename(first) - 1 - first)) : NULL;
+    struct resolution resolution = {.facts = facts,
+                                    .path_policy = all,
+                                    .rules = &config->path_rules,
+                                    .made_directory = made,
+                                    .err = err};
     int r = visit_names(description, resolve_member, &resolution);
     return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }

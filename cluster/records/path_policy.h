@@ -38,11 +38,11 @@ enum trust_level path_policy_level_of_disk(const char *path_policy, const char *
 bool path_policy_is_kept(const struct machine_record *before, const struct machine_record *after);
 
 // Resolves the name of a read-only file to its path on the host with these facts. Fails if the host
-// doesn't allow the file at its trust level. The result may be a confined path
-// (base/files/confined_path.h).
+// doesn't allow the file at its trust level. Adds what the process that opens the file must obey
+// to *rules (vmm/config/path_rules.h), unless `rules` is NULL.
 int path_policy_resolve(const json_t *facts, const char *path_policy, const char *name,
-                        char out[PATH_MAX], struct error *err);
-// Resolves all paths in a description, and checks its taps and sockets.
+                        char out[PATH_MAX], json_t **rules, struct error *err);
+// Resolves all paths in a description, gives it their rules, and checks its taps and sockets.
 int path_policy_resolve_description(const json_t *facts, const char *path_policy,
                                     struct cluster_description *description, struct error *err);
 // Parses a record's description, resolves its paths for this host, and names it by the UUID, as the

@@ -89,7 +89,10 @@ static void survey_add_marked(struct survey *survey, const json_t *pool, const c
     }
     snprintf(path, sizeof(path), "%s:%s%.*s", json_field_text(pool, "name"), folder,
              (int)(end - name), name);
-    if (confined_path_make(json_field_text(pool, "path"), strchr(path, ':') + 1, file) != 0)
+    if (path_is_reserved(path) ||
+        snprintf(file, sizeof(file), "%s/%s", json_field_text(pool, "path"),
+                 strchr(path, ':') + 1) >= (int)sizeof(file) ||
+        path_confine(file, strlen(json_field_text(pool, "path"))) != 0)
         return;
     json_t *entry = survey_add(survey, path, file, !survey_flag(pool, "shared"));
     json_object_set_new(entry, "marked", json_true());
@@ -102,7 +105,7 @@ static void survey_add_marked(struct survey *survey, const json_t *pool, const c
 static void survey_scan_pool(struct survey *survey, const json_t *pool)
 {
     auto_close int directory =
-        open(json_field_text(pool, "path"), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        path_open(json_field_text(pool, "path"), O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
     auto_free char **names = directory < 0 ? NULL : directory_names(directory, ".");
     if (!names)
         json_array_append_new(survey->problems,

@@ -351,7 +351,7 @@ static int cluster_machine_complete(struct cluster_machine *machine, json_t **im
         config->memory = machine->image ? NEW_MACHINE_IMAGE_MEMORY : NEW_MACHINE_MEMORY;
     int r = new_machine_publish(options, config, err);
     if (!r)
-        r = login_check(&options->login, err);
+        r = login_check(&options->login, NULL, err);
     if (!r && machine->image)
         r = describe_image(machine, image, err);
     new_machine_set_agent(options, config);

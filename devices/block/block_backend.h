@@ -163,7 +163,6 @@ struct block_file_config {
     enum block_engine engine;
     bool read_only;
     struct block_rings *rings; // the pool for its io_uring (block_rings.h); NULL: its own
-    bool no_links;             // fail if the path contains a symbolic link
     struct reconnect_delay reconnect_delay;
     const int *overlay_fds; // of an overlay, by enum block_file_role: its base and its map, which
                             // the backend takes over with the image. Else NULL

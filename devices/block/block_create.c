@@ -113,8 +113,9 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
                          "its map: move '%s' away",
                          path, map);
     if (!base) { // after a crash, there may be a map without an image
-        if (block_overlay_map_path(path, map) == 0 && unlink(map) < 0 && errno != ENOENT)
-            return error_set_errno(err, errno, "'%s'", map);
+        const int r = block_overlay_map_path(path, map) == 0 ? path_remove(map) : 0;
+        if (r && r != -ENOENT)
+            return error_set_errno(err, -r, "'%s'", map);
         return set_size(fd, path, size, err);
     }
     int kind = block_overlay_find_kind(base, err);
@@ -142,9 +143,9 @@ static int block_create_finish(int fd, const char *unfinished, const char *path,
                                  : block_create_fill(fd, path, base, size, marks, err);
     if (r < 0)
         return r;
-    if (fsync(fd) < 0 || rename(unfinished, path) < 0)
-        return error_set_errno(err, errno, "disk image '%s' can't be created", path);
-    r = sync_directory_of(path);
+    r = fsync(fd) < 0 ? -errno : path_rename(unfinished, path);
+    if (!r)
+        r = sync_directory_of(path);
     return r < 0 ? error_set_errno(err, -r, "disk image '%s' can't be created", path) : 0;
 }
 
@@ -163,7 +164,7 @@ static int create(const char *path, const char *base, uint64_t size, bool marks,
     if (create) {
         r = block_create_finish(fd, unfinished, path, base, size, marks, err);
         if (r < 0)
-            unlink(unfinished);
+            path_remove(unfinished);
     }
     close(fd);
     return r == 0 ? create : r;

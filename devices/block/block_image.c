@@ -3,11 +3,9 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <linux/openat2.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <sys/syscall.h>
 #include <sys/sysmacros.h>
 #include <time.h>
 #include <unistd.h>
@@ -57,20 +55,15 @@ int block_image_open(const char *path, const struct block_file_config *config, s
     int flags = (config->read_only ? O_RDONLY : O_RDWR) | O_CLOEXEC | O_NOCTTY;
     if (config->cache == BLOCK_CACHE_NONE)
         flags |= O_DIRECT;
-    const struct open_how how = {.flags = (uint64_t)flags,
-                                 .resolve = config->no_links ? RESOLVE_NO_SYMLINKS : 0};
-    // path_open() follows no link below the directory of a confined path, and checks more.
-    const bool is_confined = strstr(path, CONFINED_SEPARATOR) != NULL;
-    int fd = config->no_links && !is_confined ? -EINTR : path_open(path, flags, 0);
-    while (fd == -EINTR) {
-        fd = (int)syscall(SYS_openat2, AT_FDCWD, path, &how, sizeof(how));
-        fd = fd < 0 ? -errno : fd;
-    }
+    const int fd = path_open(path, flags, 0);
     if (fd >= 0)
         return fd;
     if (block_image_refuse_unfilled(path, err))
         return -EUCLEAN;
     int code = -fd;
+    if (code == ESPIPE)
+        return error_set(err, ENOTBLK, "disk image '%s' is neither a file nor a block device",
+                         path);
     if (code == EINVAL && config->cache == BLOCK_CACHE_NONE)
         return error_set(err, code,
                          "disk image '%s': cache=none needs direct I/O, which its file system "

@@ -39,8 +39,9 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
     if (r < 0)
         return r;
     // After a crash, there may be a map without an image.
-    if (unlink(name) < 0 && errno != ENOENT)
-        return error_set_errno(err, errno, "'%s'", name);
+    r = path_remove(name);
+    if (r && r != -ENOENT)
+        return error_set_errno(err, -r, "'%s'", name);
     int fd = path_open(name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     r = fd < 0 ? fd : block_map_write_header(fd, &header);
     if (fd >= 0)
@@ -115,7 +116,7 @@ int block_overlay_open_base(const char *path, const char *base, struct block_map
                             const struct block_file_config *config, struct error *err)
 {
     // Through the page cache even with cache=none: machines with the same base share it there.
-    const struct block_file_config read_only = {.read_only = true, .no_links = config->no_links};
+    const struct block_file_config read_only = {.read_only = true};
     int kind = block_overlay_find_kind(base, err);
     if (kind < 0)
         return kind;
@@ -140,8 +141,7 @@ int block_overlay_open(const char *path, const char *base, const struct block_fi
 {
     char name[PATH_MAX];
     struct block_map_header header;
-    const struct block_file_config plain = {.read_only = config->read_only,
-                                            .no_links = config->no_links};
+    const struct block_file_config plain = {.read_only = config->read_only};
     int r = block_overlay_map_path(path, name);
     if (r < 0)
         return error_set_errno(err, -r, "disk image '%s'", path);

@@ -7,6 +7,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
@@ -104,7 +105,7 @@ struct restoring_file {
 static int restoring_write(void *opaque, const char *path, struct error *err)
 {
     const struct restoring_file *file = opaque;
-    auto_close int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    auto_close int fd = path_open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     int r = fd < 0 ? -errno : sync_directory_of(path);
     return r ? error_set_errno(err, -r, "creating '%s'", path)
              : backup_extract(file->backup, file->name, fd, err);
@@ -351,7 +352,7 @@ static int restoring_describe(struct restoring *s, struct error *err)
     if (!r)
         r = restoring_describe_cards(s, err);
     if (!r)
-        r = machine_options_make_absolute(config, err);
+        r = host_path_resolve_machine(config, NULL, err);
     return r ? r : machine_config_check(config, err);
 }
 
@@ -379,7 +380,7 @@ static void restoring_check_cache(const struct restoring *s, struct disk_config 
 {
     if (disk->cache != BLOCK_CACHE_NONE)
         return;
-    auto_close int fd = open(disk->path, O_RDONLY | O_DIRECT | O_CLOEXEC);
+    auto_close int fd = path_open(disk->path, O_RDONLY | O_DIRECT | O_CLOEXEC, 0);
     if (fd >= 0)
         return;
     disk->cache = BLOCK_CACHE_WRITEBACK;
@@ -682,7 +683,7 @@ static int restoring_put_in_place(const struct disk_restoring *s, const char *st
 {
     const char *path = s->now->path;
     auto_free char *target = disk_files_link_target(path);
-    auto_close int fd = open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC);
+    auto_close int fd = path_open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC, 0);
     int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
     if (r)
         return r;
@@ -701,8 +702,8 @@ static int restoring_stage_qcow2(const struct disk_config *disk, const char *sta
                                  struct error *err)
 {
     struct block_reader contents = {0};
-    int r = block_reader_add(&contents, open(staged, O_RDONLY | O_NOFOLLOW | O_CLOEXEC), -1, staged,
-                             err);
+    int r = block_reader_add(&contents, path_open(staged, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0), -1,
+                             staged, err);
     disk_files_delete_staged(staged);
     if (!r)
         r = qcow2_contents_write(disk, staged, &contents, err);
@@ -760,8 +761,6 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err)
                 ?: saved_machine_read(runtime_dir, name, &config, err);
-    if (!r)
-        r = host_path_check_machine(&config, err);
     if (r)
         return r;
     r = restoring_describe_one(backup, number, runtime_dir, name, &added, err);

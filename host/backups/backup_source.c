@@ -13,7 +13,6 @@
 #include "host/backups/backup_priority.h"
 #include "host/backups/source_internal.h"
 #include "host/disks/qcow2_contents.h"
-#include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/running_disks.h"
 #include "host/snapshots/saved_changes.h"
@@ -57,7 +56,7 @@ static const char *backup_source_why_omitted(const struct backup_reading *b,
 static int backup_source_open_qcow2(struct source_disk *disk, struct control_client *client,
                                     struct error *err)
 {
-    const struct block_file_config how = {.read_only = true, .no_links = disk->config->no_links};
+    const struct block_file_config how = {.read_only = true};
     const int deleted = disk->files.fds[BLOCK_IN_IMAGE];
     const int fd = deleted >= 0 ? deleted : block_image_open(disk->config->path, &how, err);
     if (fd < 0)
@@ -76,7 +75,7 @@ static int backup_source_open_qcow2(struct source_disk *disk, struct control_cli
 static int backup_source_open_rest(const struct disk_config *disk, struct block_files *files,
                                    struct error *err)
 {
-    struct block_file_config how = {.read_only = true, .no_links = disk->no_links};
+    struct block_file_config how = {.read_only = true};
     int *image = &files->fds[BLOCK_IN_IMAGE], *map = &files->fds[BLOCK_IN_MAP];
     int *base = &files->fds[BLOCK_IN_BASE];
     char map_path[PATH_MAX];
@@ -179,8 +178,7 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                                            .files = deleted[i],
                                            .is_live = client && i < config->disk_count &&
                                                       !config->disks[i].read_only};
-    int r =
-        b->blob ? host_path_check_machine(config, err) : error_set(err, ENOMEM, "out of memory");
+    int r = b->blob ? 0 : error_set(err, ENOMEM, "out of memory");
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         source->disks[i].why_omitted = backup_source_why_omitted(b, &b->disks[i]);
         if (!source->disks[i].why_omitted)

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
@@ -38,7 +39,7 @@ static int disk_rescue_write(void *opaque, const char *path, struct error *err)
     struct disk_rescue *rescue = opaque;
     const struct backup_source_options options = {
         .slow_guest = true, .put = disk_rescue_put, .opaque = rescue};
-    auto_close int output = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    auto_close int output = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (output < 0 || ftruncate(output, (off_t)rescue->source.disks[rescue->index].size) != 0)
         return error_set_errno(err, errno, "creating '%s'", path);
     rescue->output = output;

@@ -14,6 +14,7 @@
 #include "base/process/run_program.h"
 #include "base/text/printable.h"
 #include "host/images/file_symbol.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/machine_spawn.h"
 
@@ -51,7 +52,7 @@ static int self_test_guest_describe(const struct self_test_guest *guest,
     if (!r && guest->share)
         r = machine_config_add_share(config, guest->share, err);
     if (!r)
-        r = machine_options_make_absolute(config, err);
+        r = host_path_resolve_machine(config, NULL, err);
     return r ? r : machine_config_check(config, err);
 }
 

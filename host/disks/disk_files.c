@@ -14,6 +14,7 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
+#include "base/files/path_links.h"
 #include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
@@ -104,8 +105,8 @@ void disk_files_undo_growth(const char *path, uint64_t size)
 
 int disk_files_delete_directory(const char *path, const char *first, int *record, struct error *err)
 {
-    auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    int r = dir < 0 ? -errno : image_remove_tree(dir, first);
+    auto_close int dir = path_open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC, 0);
+    int r = dir < 0 ? dir : image_remove_tree(dir, first);
     if (!r && record) {
         r = image_remove_tree(dir, MIGRATION_RECORD);
         cleanup_close(record);
@@ -120,9 +121,7 @@ int disk_files_delete_directory(const char *path, const char *first, int *record
 
 int disk_files_move(const char *from, const char *to, struct error *err)
 {
-    int r = renameat2(AT_FDCWD, from, AT_FDCWD, to, RENAME_NOREPLACE) == 0 ? 0 : -errno;
-    if (r == -EINVAL && access(to, F_OK) != 0) // NFS and FUSE lack that flag
-        r = rename(from, to) == 0 ? 0 : -errno;
+    int r = path_move(from, to);
     if (!r)
         r = sync_directory_of(to) ?: sync_directory_of(from);
     return r ? error_set_errno(err, -r, "moving '%s' to '%s'", from, to) : 0;
@@ -224,9 +223,9 @@ static int disk_files_move_map(const char *staged, const char *path)
 char *disk_files_link_target(const char *path)
 {
     struct stat st;
-    bool is_link =
-        !strstr(path, CONFINED_SEPARATOR) && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
-    return is_link ? realpath(path, NULL) : NULL;
+    char target[PATH_MAX];
+    const bool is_link = lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
+    return is_link && path_links_follow(path, target) == 0 ? strdup(target) : NULL;
 }
 
 // Rename the image last, so that `staged` exists as long as something is left to do.

@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
@@ -237,7 +238,7 @@ bool inventory_is_plugged(const struct inventory_machine *machine,
     char holder[80];
     if (disk->state != DISK_STATE_DETACHED || machine->migration == SAVED_MIGRATED)
         return false;
-    auto_close int fd = open(disk->path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    auto_close int fd = path_open(disk->path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     return fd >= 0 && block_image_holder(fd, false, holder, sizeof(holder));
 }
 

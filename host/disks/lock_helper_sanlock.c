@@ -25,6 +25,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "host/disks/lock_helper.h"
 #include "host/disks/sanlock_lease.h"
 #include "vmm/helpers/helper.h"
@@ -74,7 +75,7 @@ static int name_file(const struct lock_helper *helper, char file[PATH_MAX], stru
 static int claim_epoch(const char *file, const struct lock_helper *helper,
                        const struct lock_helper_request *request, struct error *err)
 {
-    auto_close int fd = open(file, O_RDWR | O_CLOEXEC);
+    auto_close int fd = path_open(file, O_RDWR | O_CLOEXEC, 0);
     if (fd < 0)
         return error_set_errno(err, errno, "'%s'", file);
     ioctl(fd, BLKFLSBUF, 0);

@@ -154,8 +154,9 @@ int qcow2_contents_check(const struct disk_config *disk, struct error *err)
 
 static int qcow2_contents_copy_file(const char *path, const char *copy)
 {
-    auto_close int from = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
-    auto_close int to = from < 0 ? -1 : open(copy, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    auto_close int from = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+    auto_close int to =
+        from < 0 ? -1 : path_open(copy, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (to < 0)
         return -errno;
     int r = sparse_copy(from,

@@ -227,7 +227,7 @@ static int seed_write_image(const char *path, const uint8_t *image, size_t lengt
         r = -errno;
     if (!r)
         return 0;
-    unlink(path);
+    path_remove(path);
     return error_set_errno(err, -r, "writing the seed '%s'", path);
 }
 

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
 #include "base/ids.h"
 #include "base/retry.h"
@@ -39,6 +40,13 @@ static int image_remove_directory(int dir, const char *path)
 
 int image_remove_tree(int dir, const char *path)
 {
+    if (dir == AT_FDCWD) {
+        const char *name;
+        auto_close int parent = path_open_parent(path, &name);
+        if (parent < 0)
+            return parent == -ENOENT ? 0 : parent;
+        return image_remove_tree(parent, name);
+    }
     if (unlinkat(dir, path, 0) == 0 || errno == ENOENT ||
         (errno == EBUSY && image_is_hidden_file(path)))
         return 0;

@@ -6,6 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/rbd_address.h"
@@ -94,21 +95,22 @@ static int device_check_disks_open(const struct machine_config *config, struct e
     return 0;
 }
 
-// A process that has failed to write its run record isn't checked.
-int device_check_paths(struct control_client *client, const struct machine_config *added,
-                       struct error *err)
+// The shared folders of a process that has failed to write its run record are unknown.
+int device_resolve_paths(struct control_client *client, struct machine_config *added,
+                         bool keeps_text, struct error *err)
 {
     auto_config struct machine_config running = {0};
     json_auto_t *record = run_record_read(client);
-    struct machine_config both = *added; // shares the strings
-    if (!record)
-        return 0;
     if (machine_config_init(&running) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = run_record_describe(record, &running, err);
+    int r = record ? run_record_describe(record, &running, err) : 0;
+    if (!r)
+        r = keeps_text ? host_path_record_machine(added, &running, err)
+                       : host_path_resolve_machine(added, &running, err);
+    struct machine_config both = *added; // shares the strings
     memcpy(both.shares, running.shares, sizeof(both.shares));
     both.share_count = running.share_count;
-    return r ? r : host_path_check_machine(&both, err);
+    return r ? r : host_path_admit_shares(&both, err);
 }
 
 int device_create_disks(const char *runtime_dir, struct machine_config *config, struct error *err)
@@ -143,18 +145,11 @@ int device_record_disks(const char *runtime_dir, const struct machine_config *co
 }
 
 static json_t *describe_disk(struct control_client *client, const struct machine_config *config,
-                             unsigned index, bool keep_id, bool managed)
+                             unsigned index, bool keep_id)
 {
     const struct disk_config *disk = &config->disks[index];
     json_t *object = disk_config_to_json(&config->disks[index]);
     forget_slot(client, object, disk->slot, keep_id);
-    if (managed) // a cluster's programs know the disk by the path that the policy has resolved
-        return object;
-    char whole[PATH_MAX]; // absolute paths, so that the description means the same everywhere
-    if (realpath(disk->path, whole))
-        json_object_set_new(object, "path", json_string(whole));
-    if (disk->base && realpath(disk->base, whole))
-        json_object_set_new(object, "base", json_string(whole));
     return object;
 }
 
@@ -164,7 +159,7 @@ static json_t *device_open_backing(const struct disk_config *disk, int *fds, uns
 {
     json_t *list = json_array();
     for (unsigned layer = 0; layer < DISK_BACKING_LIMIT && disk->backing[layer]; layer++) {
-        const int fd = open(disk->backing[layer], O_PATH | O_CLOEXEC);
+        const int fd = path_open(disk->backing[layer], O_PATH | O_CLOEXEC, 0);
         if (fd < 0)
             continue; // a description may allow files that don't exist
         json_array_append_new(list, json_pack("{s:i}", "fd", (int)*count));
@@ -199,7 +194,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         block_files_close(&files);
         return r;
     }
-    json_t *object = describe_disk(client, config, index, keep_id, managed);
+    json_t *object = describe_disk(client, config, index, keep_id);
     for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         if (files.fds[i] < 0)
             continue;

@@ -9,10 +9,10 @@
 
 #define DEVICE_REMOVE_NS (30 * NSEC_PER_SEC)
 
-// Checks the paths of new devices against the folders that the machine shares (host_path.h).
-// Returns 0 or -errno with a message.
-int device_check_paths(struct control_client *client, const struct machine_config *added,
-                       struct error *err);
+// Resolves the paths of new devices, with the folders that the machine shares (host_path.h).
+// With `keeps_text`, their links are only recorded. Returns 0 or -errno with a message.
+int device_resolve_paths(struct control_client *client, struct machine_config *added,
+                         bool keeps_text, struct error *err);
 // Checks the disks that a user adds (host/machines/image_check.h), gives them identities, creates
 // the missing images, and checks that they can be opened. `config` must have the machine's name.
 // Returns the result of machine_files_create_disks(), or -errno with a message: -EPERM if a disk

@@ -2,135 +2,367 @@
 
 #include <fcntl.h>
 #include <fnmatch.h>
-#include <linux/openat2.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <sys/syscall.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/data_dir.h"
+#include "base/files/path_links.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
+#include "host/machines/run_record.h"
+#include "host/machines/saved_machine.h"
+#include "vmm/runtime_dir.h"
 
-enum { LINKS_LIMIT = 40 }; // as in the kernel
+#define GUESTS_LINK                                                                                \
+    "'%s' is a symbolic link in a shared folder, where the guest may have made it: name the "      \
+    "link's target instead"
 
-// Resolves a path as the kernel would, until it enters a shared folder. Below that folder, it only
-// joins the names, so nothing that a guest controls is read.
-struct path_walk {
-    const struct machine_config *config;
-    char done[PATH_MAX]; // absolute, without links and without a slash at the end
-    char todo[PATH_MAX];
-    size_t share_length; // with `is_in_share`: how much of `done` names the folder
-    bool is_in_share, has_met_share;
-    unsigned links;
-};
+enum { FILES_LIMIT = 3 + MACHINE_SHARES_LIMIT + MACHINE_DISKS_LIMIT * (2 + DISK_BACKING_LIMIT) };
 
-static void path_walk_check_share(struct path_walk *walk)
+// Returns how much of a resolved path names the folder, or 0 if the path isn't in it. Folders are
+// compared by their inodes, because a mount can show a folder in several places.
+static size_t host_path_find_folder(const char *resolved, const char *folder)
 {
-    struct stat here, folder;
-    if (stat(*walk->done ? walk->done : "/", &here) != 0)
-        return;
-    for (unsigned i = 0; i < walk->config->share_count; i++)
-        if (stat(walk->config->shares[i].path, &folder) == 0 && folder.st_dev == here.st_dev &&
-            folder.st_ino == here.st_ino) {
-            walk->is_in_share = walk->has_met_share = true;
-            walk->share_length = strlen(walk->done);
-        }
-}
-
-static void path_walk_go_up(struct path_walk *walk)
-{
-    char *slash = strrchr(walk->done, '/');
-    if (slash)
-        *slash = 0;
-    walk->is_in_share &= strlen(walk->done) >= walk->share_length;
-}
-
-// Takes the first component of `todo`. Returns 0 or -errno.
-static int path_walk_step(struct path_walk *walk)
-{
-    char name[NAME_MAX + 1], link[PATH_MAX], next[PATH_MAX];
-    const size_t length = strcspn(walk->todo, "/"), used = strlen(walk->done);
-    const char *rest = walk->todo + length + strspn(walk->todo + length, "/");
-    if (length > NAME_MAX || used + length + 2 > PATH_MAX)
-        return -ENAMETOOLONG;
-    snprintf(name, sizeof(name), "%.*s", (int)length, walk->todo);
-    memmove(walk->todo, rest, strlen(rest) + 1);
-    if (strcmp(name, "..") == 0)
-        path_walk_go_up(walk);
-    if (!length || strcmp(name, ".") == 0 || strcmp(name, "..") == 0)
+    char start[PATH_MAX];
+    struct stat wanted, here;
+    if (stat(folder, &wanted) != 0)
         return 0;
-    walk->done[used] = '/';
-    memcpy(walk->done + used + 1, name, length + 1);
-    if (walk->is_in_share)
-        return 0;
-    const ssize_t n = readlink(walk->done, link, sizeof(link) - 1);
-    if (n <= 0) {
-        path_walk_check_share(walk);
-        return 0;
+    for (size_t length = 1;; length += 1 + strcspn(resolved + length + 1, "/")) {
+        snprintf(start, sizeof(start), "%.*s", (int)length, resolved);
+        if (stat(start, &here) == 0 && here.st_dev == wanted.st_dev && here.st_ino == wanted.st_ino)
+            return length;
+        if (!resolved[length])
+            return 0;
     }
-    if (++walk->links > LINKS_LIMIT)
-        return -ELOOP;
-    if (snprintf(next, sizeof(next), "%.*s/%s", (int)n, link, walk->todo) >= PATH_MAX)
-        return -ENAMETOOLONG;
-    memcpy(walk->todo, next, sizeof(next));
-    walk->done[*link == '/' ? 0 : used] = 0;
+}
+
+// The same for the outermost of a machine's shared folders. `config` may be NULL.
+static size_t host_path_find_share(const char *resolved, const struct machine_config *config)
+{
+    size_t found = 0;
+    for (unsigned i = 0; config && i < config->share_count; i++) {
+        const size_t length = host_path_find_folder(resolved, config->shares[i].path);
+        if (length && (!found || length < found))
+            found = length;
+    }
+    return found;
+}
+
+// Fails if one of the links of `path` lies in a shared folder of the machine.
+static int host_path_refuse_shared(const char *path, const json_t *links,
+                                   const struct machine_config *config, struct error *err)
+{
+    for (size_t i = 0; i < json_array_size(links); i++) {
+        const char *location = json_string_value(json_array_get(json_array_get(links, i), 0));
+        const size_t length = host_path_find_share(location, config);
+        if (length && location[length]) // a link to the folder itself lies outside
+            return error_set(err, ELOOP, "'%s': " GUESTS_LINK, path, basename(location));
+    }
     return 0;
 }
 
-static int path_walk_run(struct path_walk *walk, const char *path)
+// Resolves a path, and appends its links to `links`.
+static int host_path_trace(const char *path, const struct machine_config *config,
+                           char resolved[PATH_MAX], json_t *links, struct error *err)
 {
-    char directory[PATH_MAX] = "";
-    if (*path != '/' && !getcwd(directory, sizeof(directory)))
-        return -errno;
-    if (snprintf(walk->todo, sizeof(walk->todo), "%s/%s", directory, path) >= PATH_MAX)
-        return -ENAMETOOLONG;
-    int r = 0;
-    path_walk_check_share(walk);
-    while (*walk->todo && !r)
-        r = path_walk_step(walk);
+    const int traced = path_links_trace(path, resolved, links);
+    const int r = host_path_refuse_shared(path, links, config, err);
+    return r || !traced ? r : error_set_errno(err, -traced, "'%s'", path);
+}
+
+int host_path_resolve(const char *path, const struct machine_config *config,
+                      char resolved[PATH_MAX], struct error *err)
+{
+    json_auto_t *links = json_array();
+    return host_path_trace(path, config, resolved, links, err);
+}
+
+int host_path_resolve_for(const char *path, const char *runtime_dir, const char *machine,
+                          char resolved[PATH_MAX], struct error *err)
+{
+    auto_config struct machine_config saved = {0}, running = {0};
+    struct runtime_dir runtime;
+    json_auto_t *links = json_array();
+    int r = host_path_trace(path, NULL, resolved, links, err);
+    if (r || !json_array_size(links) || !name_is_valid(machine))
+        return r;
+    if (machine_config_init(&saved) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    if (saved_machine_exists(runtime_dir, machine))
+        r = saved_machine_read(runtime_dir, machine, &saved, err);
+    // A running guest may still have a folder that its description no longer lists.
+    if (runtime_dir_open(&runtime, runtime_dir, NULL) == 0) {
+        run_record_describe_running(&runtime, machine, &running);
+        runtime_dir_close(&runtime);
+    }
+    if (!r)
+        r = host_path_refuse_shared(path, links, &saved, err);
+    return r ? r : host_path_refuse_shared(path, links, &running, err);
+}
+
+int host_path_resolve_output(const char *path, const char *runtime_dir, const char *machine,
+                             char resolved[PATH_MAX], struct error *err)
+{
+    char directory[PATH_MAX];
+    const char *name = basename(path);
+    snprintf(directory, sizeof(directory), "%.*s.", (int)(name - path), path);
+    const int r = host_path_resolve_for(directory, runtime_dir, machine, resolved, err);
+    if (r)
+        return r;
+    const size_t used = strcmp(resolved, "/") == 0 ? 0 : strlen(resolved);
+    if ((size_t)snprintf(resolved + used, PATH_MAX - used, "/%s", name) >= PATH_MAX - used)
+        return error_set_errno(err, ENAMETOOLONG, "'%s'", path);
+    return 0;
+}
+
+// ---- a machine's paths ----
+
+// Lists the members that name a file or a folder, and returns their number. As with strchr(), they
+// may be changed only if `config` may.
+static unsigned host_path_list(const struct machine_config *machine, char **files[FILES_LIMIT])
+{
+    struct machine_config *config = (struct machine_config *)machine;
+    char **all[FILES_LIMIT] = {&config->kernel, &config->initrd, &config->firmware_vars};
+    unsigned total = 3, count = 0;
+    for (unsigned i = 0; i < config->share_count; i++)
+        all[total++] = &config->shares[i].path;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct disk_config *disk = &config->disks[i];
+        if (block_nbd_is_address(disk->path) || disk->no_links)
+            continue;
+        all[total++] = &disk->path;
+        all[total++] = &disk->base;
+        for (unsigned k = 0; k < DISK_BACKING_LIMIT; k++)
+            all[total++] = &disk->backing[k];
+    }
+    for (unsigned i = 0; i < total; i++)
+        if (*all[i] && **all[i])
+            files[count++] = all[i];
+    return count;
+}
+
+// The output of `ferry inspect` must be valid in any directory.
+static int host_path_make_absolute(char **path, struct error *err)
+{
+    if (!*path || **path == '/' || !**path)
+        return 0;
+    char here[PATH_MAX], *whole;
+    if (!getcwd(here, sizeof(here)))
+        return error_set_errno(err, errno, "the current directory");
+    if (asprintf(&whole, "%s/%s", here, *path) < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    free(*path);
+    *path = whole;
+    return 0;
+}
+
+static int host_path_resolve_member(char **path, const struct machine_config *named,
+                                    const struct machine_config *machine, struct error *err)
+{
+    char resolved[PATH_MAX];
+    json_auto_t *links = json_array();
+    int r = host_path_make_absolute(path, err);
+    if (!r)
+        r = host_path_trace(*path, named, resolved, links, err);
+    if (!r)
+        r = host_path_refuse_shared(*path, links, machine, err);
+    if (r || (path_links_are_stable(links) && path_links_record(links) == 0))
+        return r;
+    return machine_config_set_text(path, resolved, err);
+}
+
+int host_path_resolve_machine(struct machine_config *named, const struct machine_config *machine,
+                              struct error *err)
+{
+    char **files[FILES_LIMIT];
+    const unsigned count = host_path_list(named, files);
+    int r = host_path_make_absolute(&named->vsock.socket, err);
+    for (unsigned i = 0; i < named->net_count && !r; i++)
+        if (named->nets[i].kind == NET_SOCKET)
+            r = host_path_make_absolute(&named->nets[i].interface, err);
+    for (unsigned i = 0; i < named->disk_count && !r; i++)
+        if (named->disks[i].no_links)
+            r = host_path_make_absolute(&named->disks[i].path, err);
+    for (unsigned i = 0; i < count && !r; i++)
+        r = host_path_resolve_member(files[i], named, machine, err);
     return r;
 }
 
-// Makes the first `length` bytes of `path` the anchor. Returns 0 or -errno.
+static bool host_path_is_listed(const char *path, const struct machine_config *config)
+{
+    char **files[FILES_LIMIT];
+    for (unsigned i = config ? host_path_list(config, files) : 0; i > 0; i--)
+        if (strcmp(*files[i - 1], path) == 0)
+            return true;
+    return config && machine_config_find_path(config, path);
+}
+
+static int host_path_record(const char *path, const struct machine_config *config,
+                            const struct machine_config *before, struct error *err)
+{
+    char resolved[PATH_MAX];
+    json_auto_t *links = json_array();
+    int r = host_path_trace(path, config, resolved, links, err);
+    if (!r)
+        r = host_path_refuse_shared(path, links, before, err);
+    if (r)
+        return r;
+    r = path_links_record(links);
+    return r ? error_set_errno(err, -r, "recording the symbolic links of '%s'", path) : 0;
+}
+
+int host_path_record_machine(const struct machine_config *config,
+                             const struct machine_config *before, struct error *err)
+{
+    char **files[FILES_LIMIT];
+    const unsigned count = host_path_list(config, files);
+    char map[PATH_MAX];
+    int first = 0;
+    for (unsigned i = 0; i < count; i++) {
+        if (host_path_is_listed(*files[i], before))
+            continue;
+        const int r = host_path_record(*files[i], config, before, first ? NULL : err);
+        first = first ? first : r;
+        // A user who has moved an overlay may have left a link for its map, too.
+        if (!r && machine_config_find_path(config, *files[i]) &&
+            block_overlay_map_path(*files[i], map) == 0)
+            host_path_record(map, config, before, NULL);
+    }
+    return first;
+}
+
+// ---- shared folders ----
+
+// Whether the path is in a folder that the guest can write to, or leads through one.
+static bool host_path_is_shared(const char *path, const struct machine_config *config)
+{
+    char resolved[PATH_MAX];
+    struct machine_config writable = {0}; // borrows the strings
+    for (unsigned i = 0; i < config->share_count; i++)
+        if (!config->shares[i].read_only)
+            writable.shares[writable.share_count++] = config->shares[i];
+    if (!path || !writable.share_count)
+        return false;
+    const int r = host_path_resolve(path, &writable, resolved, NULL);
+    return r == -ELOOP || (!r && host_path_find_share(resolved, &writable));
+}
+
+static int host_path_refuse_socket(const char *path, struct error *err)
+{
+    return error_set(err, EPERM,
+                     "the socket '%s' is in a shared folder, where the guest could link it to any "
+                     "socket of this host: choose another directory",
+                     path);
+}
+
+int host_path_admit_shares(const struct machine_config *config, struct error *err)
+{
+    if (host_path_is_shared(config->vsock.socket, config))
+        return host_path_refuse_socket(config->vsock.socket, err);
+    for (const struct net_config *net = config->nets; net < config->nets + config->net_count; net++)
+        if (net->kind == NET_SOCKET && host_path_is_shared(net->interface, config))
+            return host_path_refuse_socket(net->interface, err);
+    for (unsigned i = 0; i < config->share_count; i++) {
+        const struct share_config *share = &config->shares[i];
+        const int r = share->read_only ? 0 : path_links_record_shared(share->path);
+        if (r && r != -ENOENT) // without a data directory, no link is recorded either
+            return error_set_errno(err, -r, "share '%s'", share->path);
+    }
+    return 0;
+}
+
+struct private_check {
+    const char *path, *runtime_dir;
+    struct error *err;
+};
+
+static int host_path_check_private_from(const char *machine, void *opaque)
+{
+    const struct private_check *check = opaque;
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) != 0)
+        return error_set(check->err, ENOMEM, "out of memory");
+    if (saved_machine_read(check->runtime_dir, machine, &config, NULL) != 0 ||
+        !host_path_is_shared(check->path, &config))
+        return 0;
+    return error_set(check->err, EPERM,
+                     "'%s' is in a shared folder of '%s', whose guest could replace it by a link: "
+                     "choose another directory",
+                     check->path, machine);
+}
+
+int host_path_check_private(const char *path, const char *runtime_dir, const char *machine,
+                            struct error *err)
+{
+    struct private_check check = {.path = path, .runtime_dir = runtime_dir, .err = err};
+    if (*path != '/')
+        return 0; // a server
+    return machine ? host_path_check_private_from(machine, &check)
+                   : saved_machine_list(runtime_dir, host_path_check_private_from, &check, err);
+}
+
+void host_path_warn_of_shares(const struct machine_config *config, const char *runtime_dir)
+{
+    char machines[PATH_MAX] = "", data[PATH_MAX] = "", resolved[PATH_MAX];
+    struct runtime_dir runtime;
+    if (!config->share_count || runtime_dir_open(&runtime, runtime_dir, NULL) != 0)
+        return;
+    saved_machine_root(runtime_dir, machines, NULL);
+    data_dir_path("", data, NULL);
+    const char *const own[] = {data, machines, runtime.path, getenv("FERRY_IMAGE_DIR")};
+    for (unsigned i = 0; i < config->share_count; i++) {
+        const struct share_config *share = &config->shares[i];
+        for (size_t k = 0; k < sizeof(own) / sizeof(own[0]); k++) {
+            if (!own[k] || !*own[k] || host_path_resolve(own[k], NULL, resolved, NULL) != 0 ||
+                !host_path_find_folder(resolved, share->path))
+                continue;
+            fprintf(stderr,
+                    "warning: the shared folder '%s' contains ferry's own directory '%s', so the "
+                    "guest can %s: share a smaller folder\n",
+                    share->path, resolved,
+                    share->read_only ? "read the keys and disks of all machines"
+                                     : "take over all machines, and this user's account");
+            break;
+        }
+    }
+    runtime_dir_close(&runtime);
+}
+
+// ---- copies to and from a guest ----
+
+// Makes the first `length` bytes of a resolved path the anchor. Returns 0 or -errno.
 static int host_path_split(struct host_path *place, const char *path, size_t length)
 {
     char top[PATH_MAX];
     const char *rest = path + length + strspn(path + length, "/");
-    const char *start = *path == '/' ? "/" : ".";
     snprintf(top, sizeof(top), "%.*s", (int)length, path);
     snprintf(place->rest, sizeof(place->rest), "%s", *rest ? rest : ".");
-    place->anchor = open(length ? top : start, O_PATH | O_DIRECTORY | O_CLOEXEC);
-    return place->anchor < 0 ? -errno : 0;
-}
-
-static int host_path_open_unshared(struct host_path *place, const char *given)
-{
-    char real[PATH_MAX];
-    const char *path = realpath(given, real) ? real : given;
-    size_t length = strlen(path);
-    int r = host_path_split(place, path, length);
-    while ((r == -ENOENT || r == -ENOTDIR) && length) {
-        const char *slash = memrchr(path, '/', length);
-        length = slash ? (size_t)(slash - path) : 0;
-        r = host_path_split(place, path, length);
-    }
-    return r;
+    place->anchor = path_open(length ? top : "/", O_PATH | O_DIRECTORY | O_CLOEXEC, 0);
+    return place->anchor < 0 ? place->anchor : 0;
 }
 
 int host_path_open(struct host_path *place, const char *path, const struct machine_config *config,
                    struct error *err)
 {
-    struct path_walk walk = {.config = config};
-    int r = strlen(path) < PATH_MAX ? 0 : -ENAMETOOLONG;
-    if (!r && config->share_count)
-        r = path_walk_run(&walk, path);
-    place->is_shared = walk.is_in_share;
-    if (!*walk.done)
-        strcpy(walk.done, "/");
-    if (!r && walk.is_in_share)
-        r = host_path_split(place, walk.done, walk.share_length);
-    else if (!r)
-        r = host_path_open_unshared(place, walk.has_met_share ? walk.done : path);
+    char resolved[PATH_MAX], real[PATH_MAX];
+    int r =
+        *path ? host_path_resolve(path, config, resolved, err) : error_set_errno(err, ENOENT, "''");
+    if (r)
+        return r;
+    const size_t shared = host_path_find_share(resolved, config);
+    // /dev/stdin, for example, may stand for a file.
+    const bool is_open_file = !resolved[path_links_measure_anchor(resolved)];
+    const char *whole = is_open_file && realpath(resolved, real) ? real : resolved;
+    size_t length = shared && whole == resolved ? shared : strlen(whole);
+    place->is_shared = shared != 0;
+    r = host_path_split(place, whole, length);
+    while ((r == -ENOENT || r == -ENOTDIR) && length) {
+        length = (size_t)((const char *)memrchr(whole, '/', length) - whole);
+        r = host_path_split(place, whole, length);
+    }
     return r ? error_set_errno(err, -r, "'%s'", path) : 0;
 }
 
@@ -140,10 +372,8 @@ static int host_path_refuse_link(const struct host_path *place, int dir, const c
     struct stat st;
     if (fstatat(dir, name, &st, AT_SYMLINK_NOFOLLOW) != 0 || !S_ISLNK(st.st_mode))
         return 0;
-    return error_set(err, ELOOP, "'%s' is a symbolic link %s", name,
-                     place->is_shared ? "in a shared folder, where the guest may have made it: "
-                                        "name the link's target instead"
-                                      : "whose target was missing at the start");
+    return place->is_shared ? error_set(err, ELOOP, GUESTS_LINK, name)
+                            : error_set_errno(err, ELOOP, "'%s'", name);
 }
 
 int host_path_open_parent(const struct host_path *place, bool creates, char name[NAME_MAX + 1],
@@ -170,138 +400,6 @@ int host_path_open_parent(const struct host_path *place, bool creates, char name
     return error_set_errno(err, errno, "'%s'", place->rest);
 }
 
-// ---- checks ----
-
-// The result has only the shared folders, and borrows their strings.
-static void host_path_pick_writable(const struct machine_config *config, struct machine_config *out)
-{
-    *out = (struct machine_config){0};
-    for (unsigned i = 0; i < config->share_count; i++)
-        if (!config->shares[i].read_only)
-            out->shares[out->share_count++] = config->shares[i];
-}
-
-// Returns whether the path is in a writable shared folder. Then the caller closes the anchor. Other
-// errors are left to whoever opens the path.
-static bool host_path_open_shared(struct host_path *place, const char *path,
-                                  const struct machine_config *config)
-{
-    struct machine_config writable;
-    host_path_pick_writable(config, &writable);
-    if (!path || !writable.share_count ||
-        host_path_open(place, path, &writable, &(struct error){0}) != 0)
-        return false;
-    if (!place->is_shared)
-        close(place->anchor);
-    return place->is_shared;
-}
-
-bool host_path_is_shared(const char *path, const struct machine_config *config)
-{
-    struct host_path place;
-    const bool is_shared = host_path_open_shared(&place, path, config);
-    if (is_shared)
-        close(place.anchor);
-    return is_shared;
-}
-
-static int host_path_check_components(const char *path, const struct machine_config *config,
-                                      struct error *err)
-{
-    struct host_path place;
-    struct error why = {0};
-    char name[NAME_MAX + 1];
-    if (!host_path_open_shared(&place, path, config))
-        return 0;
-    const int dir = host_path_open_parent(&place, false, name, &why);
-    close(place.anchor);
-    cleanup_close(&dir);
-    return dir == -ELOOP ? error_set(err, ELOOP, "%s", why.message) : 0;
-}
-
-int host_path_check(const char *path, const struct machine_config *config, struct error *err)
-{
-    if (!path || !config->share_count)
-        return 0;
-    // The walk takes "LINK/.." for the link's own directory, but the kernel would follow the link.
-    for (const char *up = strstr(path, "/.."); up; up = strstr(up + 1, "/..")) {
-        auto_free char *before = strndup(path, (size_t)(up - path));
-        if (host_path_check_components(before, config, err) != 0)
-            return error_prefix(err, "'%s'", path);
-    }
-    return host_path_check_components(path, config, err) ? error_prefix(err, "'%s'", path) : 0;
-}
-
-// Whoever has named a disk with "no_links" may be able to write to its directory.
-static int host_path_check_disk_file(const char *path, const struct disk_config *disk,
-                                     const struct machine_config *config, struct error *err)
-{
-    if (!path || !disk->no_links)
-        return host_path_check(path, config, err);
-    const struct open_how how = {.flags = O_PATH | O_CLOEXEC, .resolve = RESOLVE_NO_SYMLINKS};
-    auto_close int fd = (int)syscall(SYS_openat2, AT_FDCWD, path, &how, sizeof(how));
-    if (fd >= 0 || errno != ELOOP)
-        return 0;
-    return error_set(err, ELOOP,
-                     "'%s': ferry follows no symbolic links in the path of a disk that a migration "
-                     "or a snapshot has named",
-                     path);
-}
-
-static int host_path_check_disk(const struct disk_config *disk, const struct machine_config *config,
-                                struct error *err)
-{
-    char map[PATH_MAX];
-    if (block_nbd_is_address(disk->path))
-        return 0;
-    int r = host_path_check_disk_file(disk->path, disk, config, err);
-    if (!r)
-        r = host_path_check_disk_file(disk->base, disk, config, err);
-    if (!r && block_overlay_map_path(disk->path, map) == 0)
-        r = host_path_check_disk_file(map, disk, config, err);
-    for (unsigned i = 0; i < DISK_BACKING_LIMIT && !r; i++)
-        r = host_path_check_disk_file(disk->backing[i], disk, config, err);
-    return r;
-}
-
-static int host_path_check_socket(const char *path, const struct machine_config *config,
-                                  struct error *err)
-{
-    if (!host_path_is_shared(path, config))
-        return host_path_check(path, config, err);
-    return error_set(err, EPERM,
-                     "the socket '%s' is in a shared folder, where the guest could link it to any "
-                     "socket of this host: choose another directory",
-                     path);
-}
-
-int host_path_check_machine(const struct machine_config *config, struct error *err)
-{
-    const char *const files[] = {config->kernel, config->initrd, config->firmware_vars};
-    int r = host_path_check_socket(config->vsock.socket, config, err);
-    for (size_t i = 0; i < sizeof(files) / sizeof(files[0]) && !r; i++)
-        r = host_path_check(files[i], config, err);
-    for (unsigned i = 0; i < config->share_count && !r; i++)
-        r = host_path_check(config->shares[i].path, config, err);
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        r = host_path_check_disk(&config->disks[i], config, err);
-    for (unsigned i = 0; i < config->net_count && !r; i++)
-        if (config->nets[i].kind == NET_SOCKET)
-            r = host_path_check_socket(config->nets[i].interface, config, err);
-    return r;
-}
-
-int host_path_check_former_shares(const struct machine_config *config,
-                                  const struct machine_config *before, struct error *err)
-{
-    struct machine_config former = *config; // borrows the strings
-    former.share_count = 0;
-    for (unsigned i = 0; i < before->share_count; i++)
-        if (!host_path_is_shared(before->shares[i].path, config))
-            former.shares[former.share_count++] = before->shares[i];
-    return former.share_count ? host_path_check_machine(&former, err) : 0;
-}
-
 static bool host_path_contains(const char *path, const char *pattern, const char *folder)
 {
     auto_free char *above = realpath(path, NULL), *below = realpath(folder, NULL);
@@ -319,6 +417,5 @@ int host_path_check_unshared(const char *path, const char *pattern,
     for (unsigned i = 0; i < config->share_count; i++)
         meets |= !config->shares[i].read_only &&
                  host_path_contains(path, pattern, config->shares[i].path);
-    return meets ? error_set(err, EPERM, "'%s' is in a shared folder, or contains one", path)
-                 : host_path_check(path, config, err);
+    return meets ? error_set(err, EPERM, "'%s' is in a shared folder, or contains one", path) : 0;
 }

@@ -1,6 +1,7 @@
-// A path of this host that ferry reads or writes for a guest. In a shared folder, the guest can
-// replace each name by a symbolic link at any time. So no link is followed below such a folder,
-// while the user's own links elsewhere work as usual.
+// The paths that a user names for a machine. They are resolved once, here, and later opened through
+// base/files/confined_path.h. In a shared folder, the guest can replace each name by a symbolic
+// link at any time. So links below the machine's shared folders are refused, while the user's own
+// links elsewhere work as usual.
 //
 // Functions return 0, or a descriptor, or -errno with a message.
 #pragma once
@@ -8,6 +9,36 @@
 #include <limits.h>
 
 #include "vmm/config/machine_config.h"
+
+// Writes the path without links to `resolved`. `config` has the shared folders, and may be NULL.
+int host_path_resolve(const char *path, const struct machine_config *config,
+                      char resolved[PATH_MAX], struct error *err);
+// The same with the shared folders of the machine of this name, if there is one.
+int host_path_resolve_for(const char *path, const char *runtime_dir, const char *machine,
+                          char resolved[PATH_MAX], struct error *err);
+// The same for a file that a command creates or replaces. A link that has the file's name stays.
+int host_path_resolve_output(const char *path, const char *runtime_dir, const char *machine,
+                             char resolved[PATH_MAX], struct error *err);
+// Makes the paths in `named` fit to be stored: absolute, and resolved unless their links are stable
+// (base/files/path_links.h). The shared folders of `named` count, and those of `machine`, which
+// may be NULL.
+int host_path_resolve_machine(struct machine_config *named, const struct machine_config *machine,
+                              struct error *err);
+// Records the links in paths whose text must stay as it is. Skips the paths that `before` has, too.
+// `before` may be NULL. Goes on after an error, and returns the first.
+int host_path_record_machine(const struct machine_config *config,
+                             const struct machine_config *before, struct error *err);
+// Call this before a guest gets its shared folders. Refuses sockets in the writable ones, because
+// helpers connect to sockets while the guest runs.
+int host_path_admit_shares(const struct machine_config *config, struct error *err);
+// For a directory that a program such as restic opens by its path. Fails if the guest of a saved
+// machine can write there. `machine` is the one to check, or NULL for all.
+int host_path_check_private(const char *path, const char *runtime_dir, const char *machine,
+                            struct error *err);
+// Warns of shared folders that contain one of ferry's own directories.
+void host_path_warn_of_shares(const struct machine_config *config, const char *runtime_dir);
+
+// ---- copies to and from a guest ----
 
 struct host_path {
     int anchor;          // the shared folder, or else the deepest directory that exists
@@ -23,22 +54,6 @@ int host_path_open(struct host_path *place, const char *path, const struct machi
 // not follow `name` either, which may become a link afterwards.
 int host_path_open_parent(const struct host_path *place, bool creates, char name[NAME_MAX + 1],
                           struct error *err);
-
-// The following checks are for callers that open the path themselves afterwards. They only consider
-// folders to which the guest can write.
-
-// Whether the path is in a shared folder. `path` may be NULL.
-bool host_path_is_shared(const char *path, const struct machine_config *config);
-// Fails if the path leads through a symbolic link in a shared folder. `path` may be NULL.
-int host_path_check(const char *path, const struct machine_config *config, struct error *err);
-// The same for all files and folders of the machine. Its sockets must not be in a shared folder at
-// all, because helpers connect to them while the guest runs. The files of a disk with "no_links"
-// must not lead through any link.
-int host_path_check_machine(const struct machine_config *config, struct error *err);
-// Like host_path_check_machine(), for the folders that only the description `before` lets the guest
-// write to. No later start would notice the links that the guest has left there.
-int host_path_check_former_shares(const struct machine_config *config,
-                                  const struct machine_config *before, struct error *err);
 // For a program that follows links. Fails if the path is in a shared folder, or if such a folder is
 // in one of the path's entries that match `pattern` (as for fnmatch()).
 int host_path_check_unshared(const char *path, const char *pattern,

@@ -66,14 +66,13 @@ static bool incoming_files_share_backing(struct disk_config *disk, const char *p
     return is_shared;
 }
 
-// Sets the path of a shared disk. Symbolic links are forbidden in it, unless a returning machine
-// has used the same path here before: that path was chosen on this host, so it is trusted.
+// Sets the path of a shared disk. A returning machine keeps the path that it has had here, whose
+// links a user of this host has named.
 static int incoming_files_use_shared(struct disk_config *disk, struct claim claimed,
                                      const char *path, const struct disk_config *old,
                                      struct error *err)
 {
     bool is_old = old && strcmp(old->path, claimed.unchecked) == 0;
-    disk->no_links = !is_old || old->no_links;
     return machine_config_set_text(&disk->path, is_old ? old->path : path, err);
 }
 
@@ -481,9 +480,9 @@ static int incoming_files_create_disk(struct migration_target *target, unsigned 
         free(disk->base); // the disk is a reflink copy of the base
         disk->base = NULL;
     }
-    int fd = r < 0 ? -1 : open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+    int fd = r < 0 ? -1 : path_open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC, 0);
     if (fd >= 0 && disk->base && block_overlay_map_path(path, map) == 0)
-        map_fd = open(map, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+        map_fd = path_open(map, O_RDWR | O_NOFOLLOW | O_CLOEXEC, 0);
     if (fd >= 0 && (!disk->base || map_fd >= 0))
         return migration_target_receive_disk(target, index, fd, map_fd, is_similar, err);
     if (r > 0) {
@@ -697,9 +696,7 @@ static void incoming_files_use_old_disk(const struct inventory_machine *machine,
     if (!copy || copy->is_forgotten || copy->backing)
         return;
     bool is_overlay = block_overlay_find_kind(copy->path, NULL) == BLOCK_OVERLAY_NEEDED;
-    const struct disk_config old = {.path = copy->path,
-                                    .base = is_overlay ? copy->base : NULL,
-                                    .no_links = copy->state == DISK_STATE_SHARED};
+    const struct disk_config old = {.path = copy->path, .base = is_overlay ? copy->base : NULL};
     if (open_old_disk(&old, &files))
         migration_target_use_old_disk(target, index, &files);
 }

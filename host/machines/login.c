@@ -5,15 +5,19 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+#include "base/files/confined_path.h"
 #include "base/files/whole_file.h"
 #include "base/json_fields.h"
 #include "base/tls/ssh_key.h"
 #include "host/images/seed.h"
 #include "host/images/user_data.h"
 #include "host/images/work_files.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_options.h"
 #include "vmm/helpers/port_forward.h"
 
@@ -41,7 +45,12 @@ const char *login_find_user(const struct login_options *options)
 
 int login_read_user_data(const char *path, char **text, size_t *length, struct error *err)
 {
-    int r = work_file_read(AT_FDCWD, path, SEED_USER_DATA_LIMIT, text, length);
+    struct stat st = {0};
+    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+    int r = fd < 0 || fstat(fd, &st) != 0 ? -errno : 0;
+    *text = NULL;
+    if (!r)
+        r = S_ISREG(st.st_mode) ? bounded_read(fd, SEED_USER_DATA_LIMIT, text, length) : -EFBIG;
     if (r)
         error_set_errno(err, -r, "reading the file");
     else
@@ -59,11 +68,16 @@ int login_option_add_key(void *keys, const char *text, struct error *err)
 }
 
 // The file's user replaces the one in ferry's vendor data, so ferry must log in under that name.
-static int login_check_user_data(struct login_options *options, struct error *err)
+static int login_check_user_data(struct login_options *options, const struct machine_config *config,
+                                 struct error *err)
 {
     auto_free char *text = NULL;
     char name[LOGIN_USER_SIZE];
     size_t length;
+    if (options->user_data != options->resolved_user_data &&
+        host_path_resolve(options->user_data, config, options->resolved_user_data, err) != 0)
+        return error_prefix(err, "user data");
+    options->user_data = options->resolved_user_data;
     int r = login_read_user_data(options->user_data, &text, &length, err);
     if (r || !user_data_find_user(text, name, sizeof(name)))
         return r;
@@ -81,12 +95,13 @@ static int login_check_user_data(struct login_options *options, struct error *er
     return 0;
 }
 
-int login_check(struct login_options *options, struct error *err)
+int login_check(struct login_options *options, const struct machine_config *config,
+                struct error *err)
 {
     if (options->user && !seed_user_is_valid(options->user))
         return error_set(err, EINVAL, "'%s' is not a user's name ([a-z_][a-z0-9_-]{0,31})",
                          options->user);
-    return options->user_data ? login_check_user_data(options, err) : 0;
+    return options->user_data ? login_check_user_data(options, config, err) : 0;
 }
 
 // ---- the port ----

@@ -22,8 +22,9 @@
 enum { LOGIN_USER_SIZE = 40 };
 
 struct login_options {
-    const char *user;      // who logs in; NULL: the user who runs ferry
-    const char *user_data; // a file for cloud-init; may be NULL
+    const char *user;                  // who logs in; NULL: the user who runs ferry
+    const char *user_data;             // a file for cloud-init; may be NULL
+    char resolved_user_data[PATH_MAX]; // login_check() makes `user_data` point here
     // The user whom that file names, or "". login_check() sets it.
     char user_of_data[LOGIN_USER_SIZE];
     struct login_keys keys; // authorized in addition to the keys of the user who runs ferry
@@ -66,7 +67,9 @@ void login_load_secret(struct machine_config *config, const char *directory);
 
 // Checks the user's name and the file for cloud-init, before anything is created. Returns 0 or
 // -errno with a message.
-int login_check(struct login_options *options, struct error *err);
+// `config` has the shared folders, and may be NULL.
+int login_check(struct login_options *options, const struct machine_config *config,
+                struct error *err);
 
 // Prepares a new machine, which has its name and UUID: creates the files in its data directory,
 // adds the seed to its disks, and forwards a port of 127.0.0.1 to its SSH server, if it has a

@@ -171,8 +171,7 @@ static int open_overlay(const struct disk_config *disk, const struct block_file_
 int machine_files_open_disk(const struct disk_config *disk, bool lock, struct block_files *files,
                             struct error *err)
 {
-    struct block_file_config config = {
-        .cache = disk->cache, .read_only = disk->read_only, .no_links = disk->no_links};
+    struct block_file_config config = {.cache = disk->cache, .read_only = disk->read_only};
     int *image_fd = &files->fds[BLOCK_IN_IMAGE];
     *files = (struct block_files){{-1, -1, -1}};
     if (disk->is_qcow2)
@@ -359,7 +358,7 @@ static void watch_backing_files(struct machine_files *files, const struct disk_c
                                 unsigned index)
 {
     for (unsigned layer = 0; layer < DISK_BACKING_LIMIT && disk->backing[layer]; layer++)
-        files->backing_fds[layer][index] = open(disk->backing[layer], O_PATH | O_CLOEXEC);
+        files->backing_fds[layer][index] = path_open(disk->backing[layer], O_PATH | O_CLOEXEC, 0);
 }
 
 static int open_disks(struct machine_files *files, struct machine_config *config,

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/text/text_list.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/boot/boot_disk.h"
@@ -36,7 +37,7 @@ static bool is_linux(const char *path)
 {
     enum { HEADER = 0x202 };
     char magic[4] = {0};
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); // a FIFO would block
+    int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0); // a FIFO would block
     ssize_t n = fd < 0 ? -1 : pread(fd, magic, sizeof(magic), HEADER);
     if (fd >= 0)
         close(fd);
@@ -55,7 +56,7 @@ int machine_option_add_root(struct machine_config *config, const char *image, st
     char partition[16] = "", *line;
     if (!machine_option_boots_linux(config->kernel) || strstr(config->append, "root="))
         return 0;
-    auto_close int fd = open(image, O_RDONLY | O_CLOEXEC);
+    auto_close int fd = path_open(image, O_RDONLY | O_CLOEXEC, 0);
     int r = fd < 0 ? -errno : boot_disk_probe_fd(&disk, fd);
     if (fd < 0 || r)
         return error_set_errno(err, -r, "reading '%s'", image);
@@ -108,46 +109,6 @@ int machine_option_add_disk(void *config, const char *text, struct error *err)
 int machine_option_add_net(void *config, const char *text, struct error *err)
 {
     return machine_config_add_net(config, text, err);
-}
-
-// Makes the path absolute, so that the output of `ferry inspect` is valid in any directory.
-static int make_absolute(char **path, struct error *err)
-{
-    if (!*path || **path == '/' || !**path)
-        return 0;
-    char here[PATH_MAX], *whole;
-    if (!getcwd(here, sizeof(here)))
-        return error_set_errno(err, errno, "the current directory");
-    if (asprintf(&whole, "%s/%s", here, *path) < 0)
-        return error_set(err, ENOMEM, "out of memory");
-    free(*path);
-    *path = whole;
-    return 0;
-}
-
-int machine_options_make_absolute(struct machine_config *config, struct error *err)
-{
-    int r = make_absolute(&config->kernel, err);
-    if (!r)
-        r = make_absolute(&config->initrd, err);
-    if (!r)
-        r = make_absolute(&config->firmware_vars, err);
-    if (!r)
-        r = make_absolute(&config->vsock.socket, err);
-    for (unsigned i = 0; i < config->net_count && !r; i++)
-        if (config->nets[i].kind == NET_SOCKET)
-            r = make_absolute(&config->nets[i].interface, err);
-    for (unsigned i = 0; i < config->share_count && !r; i++)
-        r = make_absolute(&config->shares[i].path, err);
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        if (!block_nbd_is_address(config->disks[i].path)) {
-            r = make_absolute(&config->disks[i].path, err);
-            if (!r)
-                r = make_absolute(&config->disks[i].base, err);
-            for (unsigned k = 0; k < DISK_BACKING_LIMIT && !r; k++)
-                r = make_absolute(&config->disks[i].backing[k], err);
-        }
-    return r;
 }
 
 static void move_to_front(struct machine_config *config)

@@ -18,8 +18,6 @@ int machine_option_complete_append(struct machine_config *config, struct error *
 // For a Linux kernel that boots an image: makes the image's largest partition the root file system,
 // unless the command line names one. Returns 0 or -errno with a message.
 int machine_option_add_root(struct machine_config *config, const char *image, struct error *err);
-// Makes all paths absolute, so that the description is valid in any directory.
-int machine_options_make_absolute(struct machine_config *config, struct error *err);
 // Adds a disk by its path, in which commas needn't be doubled. `options` is "" or ",ro,...". With
 // `first`, the disk becomes the guest's first one, from which it boots.
 int machine_option_add_disk_path(struct machine_config *config, const char *path,

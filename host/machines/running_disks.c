@@ -298,7 +298,8 @@ struct held_devices running_disks_hold_devices(const struct machine_config *conf
         struct stat status;
         if (stat(config->disks[i].path, &status) != 0 || !S_ISBLK(status.st_mode))
             continue;
-        const int fd = open(config->disks[i].path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+        const int fd =
+            path_open(config->disks[i].path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
         if (fd >= 0)
             held.fds[held.count++] = fd;
     }

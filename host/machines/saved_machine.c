@@ -17,6 +17,7 @@
 #include "base/files/whole_file.h"
 #include "host/disks/inventory_templates.h"
 #include "host/disks/relocation.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/removal_proof.h"
 #include "vmm/config/machine_slots.h"
@@ -24,6 +25,7 @@
 #include "vmm/disks/disk_epoch.h"
 
 #define NEXT_DESCRIPTION "description.next"
+#define LINKS_RECORDED   ".resolved" // after the name of the directory of all machines
 
 // ---- places ----
 
@@ -129,6 +131,43 @@ int saved_machine_reserve(const char *runtime_dir, const char *name, struct erro
 
 // ---- the description ----
 
+static int saved_machine_load(const char *runtime_dir, const char *name,
+                              struct machine_config *config, struct error *err);
+
+struct link_recording {
+    const char *runtime_dir;
+    bool is_complete;
+};
+
+static int saved_machine_record_links_of(const char *name, void *opaque)
+{
+    struct link_recording *recording = opaque;
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) != 0)
+        return -ENOMEM;
+    if (saved_machine_load(recording->runtime_dir, name, &config, NULL) != 0)
+        return 0;
+    const int r = host_path_record_machine(&config, NULL, NULL);
+    recording->is_complete &= r == 0 || r == -ELOOP;
+    host_path_admit_shares(&config, NULL); // the guest may be running
+    return 0;
+}
+
+// ferry 0.3.0 has stored paths as users named them. Their links are recorded once, before this
+// version reads or writes its first description. A link that isn't recorded is refused later.
+static void saved_machine_record_links(const char *runtime_dir)
+{
+    char done[PATH_MAX], root[PATH_MAX];
+    struct link_recording recording = {.runtime_dir = runtime_dir, .is_complete = true};
+    if (find_dir(runtime_dir, root, NULL) != 0 ||
+        snprintf(done, sizeof(done), "%s" LINKS_RECORDED, root) >= PATH_MAX ||
+        access(done, F_OK) == 0 || errno != ENOENT || access(root, F_OK) != 0)
+        return;
+    if (saved_machine_list(runtime_dir, saved_machine_record_links_of, &recording, NULL) == 0 &&
+        recording.is_complete)
+        mkdir(done, 0700);
+}
+
 // The disks that the new description lacks stay in the inventory.
 static int saved_machine_print(const char *runtime_dir, const struct machine_config *config,
                                FILE *stream, struct error *err)
@@ -158,6 +197,7 @@ static int write_description(const char *runtime_dir, const struct machine_confi
     int r = saved_machine_path(runtime_dir, config->name, name, path, err);
     if (r)
         return r;
+    saved_machine_record_links(runtime_dir);
     r = whole_file_open(&file, path, err);
     if (!r)
         r = whole_file_end(&file, saved_machine_print(runtime_dir, config, file.stream, err), err);
@@ -228,8 +268,8 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
     return whole_file_end(&file, r, err);
 }
 
-int saved_machine_read(const char *runtime_dir, const char *name, struct machine_config *config,
-                       struct error *err)
+static int saved_machine_load(const char *runtime_dir, const char *name,
+                              struct machine_config *config, struct error *err)
 {
     char path[PATH_MAX], root[PATH_MAX];
     json_auto_t *description = NULL;
@@ -258,6 +298,13 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
         r = error_set(err, EINVAL, "'%s' describes a machine named '%s': correct the name there",
                       path, config->name);
     return r;
+}
+
+int saved_machine_read(const char *runtime_dir, const char *name, struct machine_config *config,
+                       struct error *err)
+{
+    saved_machine_record_links(runtime_dir);
+    return saved_machine_load(runtime_dir, name, config, err);
 }
 
 // ---- all files ----

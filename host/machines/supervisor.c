@@ -235,7 +235,8 @@ static void leave_directory(const struct supervisor_task *task)
 {
     struct runtime_dir dir;
     const char *data_dir = getenv("FERRY_DATA_DIR");
-    auto_free char *whole = data_dir && *data_dir ? realpath(data_dir, NULL) : NULL;
+    auto_free char *whole =
+        data_dir && *data_dir && *data_dir != '/' ? realpath(data_dir, NULL) : NULL;
     if (whole)
         setenv("FERRY_DATA_DIR", whole, 1);
     bool chosen = task->runtime_dir || getenv("FERRY_RUNTIME_DIR");

@@ -12,6 +12,7 @@
 #include "base/files/bounded_read.h"
 #include "base/files/confined_path.h"
 #include "base/files/free_space.h"
+#include "base/files/path_links.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "base/text/text_list.h"
@@ -82,7 +83,7 @@ static int trial_create_beside(const char *path, uint64_t size)
 // trial opens it only for reading.
 static int trial_try_device(const struct disk_config *disk, bool is_held, struct error *err)
 {
-    const struct block_file_config reading = {.read_only = true, .no_links = disk->no_links};
+    const struct block_file_config reading = {.read_only = true};
     char holder[80];
     auto_close int fd = block_image_open(disk->path, &reading, err);
     if (fd < 0)
@@ -99,16 +100,12 @@ static int trial_try_device(const struct disk_config *disk, bool is_held, struct
 static int trial_try_image(const struct machine_trial *trial, const struct disk_config *disk,
                            struct error *err)
 {
-    const struct block_file_config config = {.read_only = disk->read_only,
-                                             .no_links = disk->no_links};
+    const struct block_file_config config = {.read_only = disk->read_only};
     const bool is_held = trial_disk_is_held(trial, disk->path);
     char map[PATH_MAX];
     struct stat st = {0};
     if (stat(disk->path, &st) == 0 && S_ISBLK(st.st_mode))
         return trial_try_device(disk, is_held, err);
-    if (S_ISFIFO(st.st_mode)) // opening it would wait for another process
-        return error_set(err, ENOTBLK, "disk image '%s' is neither a file nor a block device",
-                         disk->path);
     auto_close int image = block_image_open(disk->path, &config, err);
     if (image < 0)
         return image;
@@ -123,7 +120,7 @@ static int trial_try_image(const struct machine_trial *trial, const struct disk_
 
 static int trial_try_base(const struct disk_config *disk, struct error *err)
 {
-    const struct block_file_config reading = {.read_only = true, .no_links = disk->no_links};
+    const struct block_file_config reading = {.read_only = true};
     auto_close int base = block_image_open(disk->base, &reading, err);
     return base < 0 ? base : block_image_lock(base, disk->base, true, err);
 }
@@ -136,7 +133,11 @@ static int trial_prepare_disk(const struct machine_trial *trial, struct disk_con
     const bool is_new = trial->new_volumes & 1u << index ||
                         (trial->new_disks & 1u << index && (disk->size || disk->base));
     if (trial->staged_disks[index]) {
-        disk->no_links = false; // ferry has named this file
+        char map[PATH_MAX];
+        if (disk->base && block_overlay_map_path(trial->staged_disks[index], map) == 0) {
+            path_links_permit(trial->staged_disks[index]); // see snapshot_restore_trial.c
+            path_links_permit(map);
+        }
         return machine_config_set_text(&disk->path, trial->staged_disks[index], err);
     }
     const bool needs_epoch = trial->is_managed && !disk->read_only;

@@ -204,7 +204,9 @@ int network_write(const struct network *network, const char *directory, struct e
 {
     char path[PATH_MAX + 32];
     static const char *const names[] = {"hosts", "cluster"};
-    int r = 0;
+    int r = data_dir_create(directory);
+    if (!r && chmod(directory, 0755) != 0)
+        r = -errno;
     for (int i = 0; i < (network->cluster.id ? 1 : 2) && !r; i++) {
         snprintf(path, sizeof(path), "%s/%s", directory, names[i]);
         r = data_dir_create(path);

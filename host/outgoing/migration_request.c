@@ -179,7 +179,7 @@ static bool request_mark_file(struct migration_request *q, const char *path,
 // Returns the probe lock by which the target can recognise a file that both hosts reach, or 0.
 static uint64_t request_mark_disk(struct migration_request *q, const struct disk_config *disk)
 {
-    struct block_file_config how = {.read_only = disk->read_only, .no_links = disk->no_links};
+    struct block_file_config how = {.read_only = disk->read_only};
     uint64_t probe;
     if (random_bytes(&probe, sizeof(probe)) || !request_mark_file(q, disk->path, &how, probe))
         return 0;

@@ -127,8 +127,8 @@ int pool_check_mounted(const char *path, struct error *err)
     return r;
 }
 
-// The directory can be one that an operator has named. With "/.", path_open() checks every path
-// component.
+// The directory can be one that an operator has named. With "/.", path_open() also refuses a
+// private directory itself.
 static int pool_dir_open_pool(const struct pool *pool, struct error *err)
 {
     char path[PATH_MAX + 2];
@@ -314,7 +314,7 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     const char *const others[] = {"/disk.part", "/disk.chunks", "/seed.iso", "/uefi-variables",
                                   mark};
     uuid_format(&removal->machine, mark + strlen(mark));
-    auto_close int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+    auto_close int fd = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW, 0);
     if (fd < 0)
         return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", directory);
     // Use the open descriptor from here on, because a guest that can write to the pool could
@@ -332,9 +332,10 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     if (r)
         return error_prefix(err, "'%s'", directory);
     // Files that users have put there are kept.
-    return rmdir(directory) == 0 || errno == ENOTEMPTY || errno == EEXIST
+    r = path_remove_directory(directory);
+    return !r || r == -ENOTEMPTY || r == -EEXIST
                ? 0
-               : error_set_errno(err, errno, "removing '%s'", directory);
+               : error_set_errno(err, -r, "removing '%s'", directory);
 }
 
 // Whether the path is that of the file `name` in a directory that was made for this machine.

@@ -13,6 +13,7 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
+#include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "host/disks/sanlock_lease.h"
@@ -166,7 +167,7 @@ static int pool_lvm_join(const struct pool *pool, struct error *err)
 // deleted volumes.
 static int clear(const char *path, uint64_t from, uint64_t size, FILE *progress, struct error *err)
 {
-    int r = 0, fd = open(path, O_WRONLY | O_CLOEXEC | O_EXCL);
+    int r = 0, fd = path_open(path, O_WRONLY | O_CLOEXEC | O_EXCL, 0);
     if (fd < 0)
         return error_set_errno(err, errno, "clearing the new volume '%s'", path);
     for (uint64_t at = from; at < size && !r; at += CLEARED_AT_ONCE) {

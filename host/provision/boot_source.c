@@ -8,7 +8,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/files/confined_path.h"
 #include "host/images/image_format.h"
+#include "host/machines/host_path.h"
 
 // A block device with unrecognised contents counts as a raw disk. Such a regular file is refused,
 // because it may not be a disk at all.
@@ -42,10 +44,13 @@ static bool is_image_name(const char *text)
     return *text && strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789.:-_") == strlen(text);
 }
 
-int boot_source_recognise(const char *text, enum boot_source *source, struct error *err)
+int boot_source_recognise(const char *text, const struct machine_config *config,
+                          enum boot_source *source, struct error *err)
 {
-    // A pipe would block.
-    int fd = open(text, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    char resolved[PATH_MAX];
+    if (host_path_resolve(text, config, resolved, err) != 0)
+        return -err->code;
+    int fd = path_open(resolved, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
     if (fd < 0 && errno == ENOENT && is_image_name(text)) {
         *source = BOOT_SOURCE_IMAGE;
         return 0;

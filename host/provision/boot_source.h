@@ -4,6 +4,8 @@
 
 #include "base/error.h"
 
+#include "vmm/config/machine_config.h"
+
 enum boot_source {
     BOOT_SOURCE_KERNEL,
     BOOT_SOURCE_DISK,   // a raw disk or block device
@@ -15,4 +17,5 @@ enum boot_source {
 
 // Recognises `text`. Text with a slash is always a file. Returns 0, or -errno with a message if the
 // file can't be read, or if `text` is neither a file nor the name of an image.
-int boot_source_recognise(const char *text, enum boot_source *source, struct error *err);
+int boot_source_recognise(const char *text, const struct machine_config *config,
+                          enum boot_source *source, struct error *err);

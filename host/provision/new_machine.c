@@ -13,6 +13,7 @@
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
 #include "host/machines/copy_identity.h"
+#include "host/machines/host_path.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
@@ -177,8 +178,11 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
     err->code = 0;
     // An imported image is removed if the machine fails to start. A downloaded image is kept.
     machine->store.added = is_file ? json_array() : NULL;
+    char resolved[PATH_MAX];
+    if (is_file && host_path_resolve(what, config, resolved, err) != 0)
+        return -err->code;
     return is_file
-               ? image_store_import(&machine->store, what, NULL, &machine->transfer,
+               ? image_store_import(&machine->store, resolved, NULL, &machine->transfer,
                                     &machine->image, err)
                : image_store_pull(&machine->store, what, &machine->transfer, &machine->image, err);
 }
@@ -295,7 +299,7 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
                         const char *what, struct error *err)
 {
     enum boot_source source = BOOT_SOURCE_IMAGE;
-    int r = new_machine_names_image(what) ? 0 : boot_source_recognise(what, &source, err);
+    int r = new_machine_names_image(what) ? 0 : boot_source_recognise(what, config, &source, err);
     if (r)
         return r;
     switch (source) {

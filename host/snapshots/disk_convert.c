@@ -6,7 +6,6 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "host/disks/disk_files.h"
-#include "host/machines/host_path.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
@@ -43,7 +42,7 @@ static int disk_convert_one(struct disk_config *disk, json_t *converted, struct 
 
 static int disk_convert_all(struct machine_config *config, void *converted, struct error *err)
 {
-    int r = host_path_check_machine(config, err);
+    int r = 0;
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (config->disks[i].is_qcow2)
             r = disk_convert_one(&config->disks[i], converted, err);

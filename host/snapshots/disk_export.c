@@ -6,6 +6,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
 #include "base/process/run_program.h"
 #include "devices/block/block_nbd.h"
@@ -13,7 +14,6 @@
 #include "devices/block/rbd_address.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/images/store_internal.h"
-#include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -36,16 +36,28 @@ static const struct export_format *disk_export_format_of(const char *file)
     return NULL;
 }
 
+static int disk_export_convert(const struct export_format *format, const char *raw,
+                               const char *converted, struct error *err)
+{
+    auto_close int from = path_open(raw, O_RDONLY | O_CLOEXEC, 0);
+    auto_close int to =
+        from < 0 ? from : path_open(converted, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (to < 0)
+        return error_set_errno(err, -to, "creating '%s'", converted);
+    const char *const arguments[] = {"qemu-img",      "convert",     "-q",           "-f",
+                                     "raw",           "-O",          format->name,   "-o",
+                                     format->options, PROGRAM_INPUT, PROGRAM_OUTPUT, NULL};
+    return run_program_on_files(arguments, "qemu-utils", from, to, err);
+}
+
 static int disk_export_publish(const char *complete, const char *file, struct error *err)
 {
-    auto_close int fd = open(complete, O_RDONLY | O_CLOEXEC);
+    auto_close int fd = path_open(complete, O_RDONLY | O_CLOEXEC, 0);
     if (fd >= 0)
         fchmod(fd, 0600); // not every file system has modes
-    // NFS doesn't support RENAME_NOREPLACE, so fall back to link().
-    bool failed = fd < 0 || fsync(fd) != 0 ||
-                  (renameat2(AT_FDCWD, complete, AT_FDCWD, file, RENAME_NOREPLACE) != 0 &&
-                   (errno != EINVAL || link(complete, file) != 0));
-    int r = failed ? -errno : sync_directory_of(file);
+    int r = fd < 0 || fsync(fd) != 0 ? -errno : path_move(complete, file);
+    if (!r)
+        r = sync_directory_of(file);
     return r ? error_set_errno(err, -r, "exporting to '%s'", file) : 0;
 }
 
@@ -62,19 +74,16 @@ int disk_export_as(const char *extension, disk_export_writer *write_raw, void *o
     char folder[PATH_MAX], raw[PATH_MAX + 16], converted[PATH_MAX + 16];
     if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return error_set(err, EEXIST, "'%s' exists: remove it, or choose another name", file);
-    // Prefix a relative path with "./", or qemu-img could mistake it for an option or a protocol.
-    if (snprintf(folder, sizeof(folder), "%s%s.XXXXXX", *file == '/' ? "" : "./", file) >= PATH_MAX)
+    if (snprintf(folder, sizeof(folder), "%s.XXXXXX", file) >= PATH_MAX)
         return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
-    if (!mkdtemp(folder))
-        return error_set_errno(err, errno, "exporting to '%s'", file);
+    int r = path_make_unique_directory(folder);
+    if (r)
+        return error_set_errno(err, -r, "exporting to '%s'", file);
     snprintf(raw, sizeof(raw), "%s/raw", folder);
     snprintf(converted, sizeof(converted), "%s/converted", folder);
-    int r = write_raw(opaque, raw, err);
+    r = write_raw(opaque, raw, err);
     if (!r && format)
-        r = run_program((const char *const[]){"qemu-img", "convert", "-f", "raw", "-O",
-                                              format->name, "-o", format->options, raw, converted,
-                                              NULL},
-                        "qemu-utils", err);
+        r = disk_export_convert(format, raw, converted, err);
     if (!r)
         r = disk_export_publish(format ? converted : raw, file, err);
     image_remove_tree(AT_FDCWD, folder);
@@ -100,8 +109,7 @@ static int disk_export_to_file(void *file, struct block_reader *disk, struct err
 int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink, void *opaque,
                            struct error *err)
 {
-    struct disk_config reading = {
-        .path = disk->path, .base = disk->base, .no_links = disk->no_links, .read_only = true};
+    struct disk_config reading = {.path = disk->path, .base = disk->base, .read_only = true};
     struct block_files files;
     struct block_reader reader;
     if (block_nbd_is_address(disk->path) || rbd_address_is(disk->path))
@@ -160,8 +168,6 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
     r = snapshots_read_description(home, &config, err);
     if (r)
         return r;
-    if (host_path_check_machine(&config, err) != 0)
-        return -err->code;
     const struct disk_config *disk = machine_config_find_disk_id(&config, id);
     return disk ? disk_export_open_files(disk, sink, opaque, err)
                 : error_set(err, ENOENT, "'%s' has no %s", home->machine, id);

@@ -32,17 +32,27 @@ struct move {
 
 // ---- checks ----
 
+// A path that ends with a slash must be a directory.
+static int disk_move_resolve(const char *to, const char *runtime_dir, const char *machine,
+                             char resolved[PATH_MAX], struct error *err)
+{
+    const int r = host_path_resolve_for(to, runtime_dir, machine, resolved, err);
+    if (!r && !*basename(to) && access(to, F_OK) != 0)
+        return error_set_errno(err, errno, "the directory '%s'", to);
+    return r;
+}
+
+// `to` is resolved.
 static int disk_move_choose_path(const char *from, const char *to, char path[PATH_MAX],
                                  struct error *err)
 {
     struct stat st;
     const bool is_directory = stat(to, &st) == 0 && S_ISDIR(st.st_mode);
     auto_free char *given = strndup(to, is_directory ? strlen(to) : (size_t)(basename(to) - to));
-    auto_free char *directory = given ? realpath(*given ? given : ".", NULL) : NULL;
-    if (!directory)
+    if (!given || access(given, F_OK) != 0)
         return error_set_errno(err, errno, "the directory of '%s'", to);
-    if (snprintf(path, PATH_MAX, "%s/%s", strcmp(directory, "/") ? directory : "",
-                 basename(is_directory ? from : to)) >= PATH_MAX)
+    if (snprintf(path, PATH_MAX, "%s%s%s", to, is_directory && to[1] ? "/" : "",
+                 is_directory ? basename(from) : "") >= PATH_MAX)
         return error_set_errno(err, ENAMETOOLONG, "'%s'", to);
     json_auto_t *utf8 = json_string(path);
     return utf8 ? 0 : error_set(err, EINVAL, "'%s' isn't valid UTF-8", path);
@@ -236,17 +246,6 @@ static int disk_move_record(const struct move *move, struct error *err)
     return r ? r : inventory_note_move(root, move->machine->name, move->disk, move->to, err);
 }
 
-static int disk_move_check_links(const struct move *move, const char *to, struct error *err)
-{
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    if (saved_machine_read(move->runtime_dir, move->machine->name, &config, NULL) != 0)
-        return 0;
-    const int r = host_path_check(move->disk->path, &config, err);
-    return r ? r : host_path_check(to, &config, err);
-}
-
 static int disk_move_locked(struct move *move, struct error *err)
 {
     const struct snapshot_home *home = SNAPSHOTS_OF(move->runtime_dir, move->machine->name);
@@ -291,7 +290,7 @@ int disk_move(const char *runtime_dir, const char *reference, const char *to, ch
 {
     auto_inventory struct inventory inventory = {0};
     struct move move = {.runtime_dir = runtime_dir, .inventory = &inventory, .to = path};
-    char name[NAME_LIMIT + 1];
+    char name[NAME_LIMIT + 1], target[PATH_MAX];
     int r = disk_move_find(runtime_dir, reference, &inventory, &move, err);
     if (r)
         return r;
@@ -306,8 +305,8 @@ int disk_move(const char *runtime_dir, const char *reference, const char *to, ch
     if (!r && strcmp(name, move.machine->name) != 0)
         r = error_set(err, EBUSY, "another command has just changed '%s': try again", reference);
     if (!r)
-        r = disk_move_check_links(&move, to, err);
+        r = disk_move_resolve(to, runtime_dir, name, target, err);
     if (!r)
-        r = disk_move_choose_path(move.disk->path, to, path, err);
+        r = disk_move_choose_path(move.disk->path, target, path, err);
     return r ? r : disk_move_locked(&move, err);
 }

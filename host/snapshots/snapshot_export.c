@@ -5,6 +5,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
 #include "base/process/run_program.h"
@@ -192,9 +193,14 @@ static int export_describe(struct snapshot_archive *e, struct error *err)
     auto_free char *settings = json_dumps(e->settings, JSON_COMPACT | JSON_ENSURE_ASCII);
     if (!settings || strlen(settings) >= APPLIANCE_SETTINGS_SIZE)
         return error_set(err, E2BIG, "the command line and the SMBIOS strings are too long");
-    FILE *out = fopen(export_path(e, DESCRIPTION), "we");
-    if (!out)
-        return export_fail(e->path, err);
+    const int fd =
+        path_open(export_path(e, DESCRIPTION), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    FILE *out = fd < 0 ? NULL : fdopen(fd, "w");
+    if (!out) {
+        export_fail(e->path, err);
+        cleanup_close(&(int){fd});
+        return -err->code;
+    }
     struct snapshot_ovf ovf = e->ovf;
     ovf.config = &e->source.then;
     ovf.settings = settings;
@@ -208,12 +214,12 @@ static int export_describe(struct snapshot_archive *e, struct error *err)
 
 static int export_write_manifest(struct snapshot_archive *e, struct error *err)
 {
-    auto_close int out = open(export_path(e, MANIFEST), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+    auto_close int out = path_open(export_path(e, MANIFEST), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
     int r = out < 0 ? export_fail(e->path, err) : 0;
     for (unsigned i = 0; i <= e->ovf.file_count && !r; i++) {
         const char *name = i ? e->ovf.files[i - 1].name : DESCRIPTION;
         char digest[IMAGE_DIGEST_SIZE] = "";
-        auto_close int fd = open(export_path(e, name), O_RDONLY | O_CLOEXEC);
+        auto_close int fd = path_open(export_path(e, name), O_RDONLY | O_CLOEXEC, 0);
         r = fd < 0 ? export_fail(e->path, err)
                    : digest_file(&(struct digest_request){.fd = fd}, digest,
                                  &(struct image_report){0}, err);
@@ -225,17 +231,27 @@ static int export_write_manifest(struct snapshot_archive *e, struct error *err)
 
 static int export_pack(struct snapshot_archive *e, const char *file, struct error *err)
 {
-    enum { FIXED = 8 };
-    const char *archive = export_path(e, "archive");
+    enum { FIXED = 7 };
     const char *pack[FIXED + MACHINE_DISKS_LIMIT + APPLIANCE_FILES + 1] = {
-        "tar", "--force-local", "-C", e->folder, "-cf", archive, DESCRIPTION, MANIFEST};
+        "tar", "-C", PROGRAM_INPUT, "-cf", "-", DESCRIPTION, MANIFEST};
     for (unsigned i = 0; i < e->ovf.file_count; i++)
         pack[FIXED + i] = e->ovf.files[i].name;
-    int r = run_program(pack, "tar", err);
-    auto_close int fd = r ? -1 : open(archive, O_RDONLY | O_CLOEXEC);
-    if (!r && (fd < 0 || fchmod(fd, 0600) != 0 || fsync(fd) != 0 || rename(archive, file) != 0))
-        r = export_fail(file, err);
-    return r ? r : sync_directory_of(file);
+    auto_close int folder = path_open(e->folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
+    const int flags = O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC;
+    auto_close int archive = folder < 0 ? -1 : openat(folder, "archive", flags, 0600);
+    if (archive < 0)
+        return export_fail(file, err);
+    int r = run_program_on_files(pack, "tar", folder, archive, err);
+    if (r)
+        return r;
+    const char *name;
+    auto_close int parent = path_open_parent(file, &name);
+    r = parent;
+    if (parent >= 0)
+        r = fsync(archive) != 0 || renameat(folder, "archive", parent, name) != 0
+                ? -errno
+                : sync_directory_of(file);
+    return r ? error_set_errno(err, -r, "exporting '%s'", file) : 0;
 }
 
 static int export_fill_folder(struct snapshot_archive *e, const char *runtime_dir,
@@ -267,12 +283,13 @@ int snapshot_export(const char *runtime_dir, const char *machine, const char *sn
         r = whole_file_check_kind(file, DESCRIPTION, "snapshot archive", err);
     if (!r)
         r = whole_file_check_path(file, err);
-    bool has_folder = !r && mkdtemp(e.folder);
+    const int made = r ? r : path_make_unique_directory(e.folder);
     if (!r)
-        r = has_folder ? export_fill_folder(&e, runtime_dir, err) : export_fail(file, err);
+        r = made ? error_set_errno(err, -made, "exporting '%s'", file)
+                 : export_fill_folder(&e, runtime_dir, err);
     if (!r)
         r = export_pack(&e, file, err);
-    if (has_folder)
+    if (!made)
         image_remove_tree(AT_FDCWD, e.folder);
     snapshot_source_close(&e.source);
     return r;

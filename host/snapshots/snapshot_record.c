@@ -3,6 +3,7 @@
 #include <errno.h>
 
 #include "base/json_record.h"
+#include "vmm/config/path_rules.h"
 
 enum { SNAPSHOT_RECORD_VERSION = 1 };
 
@@ -73,6 +74,9 @@ static int snapshot_record_check_file(const json_t *entry, bool needs_path, stru
 {
     struct recorded_file file = {0};
     int r = json_record_read(file_fields, entry, &file, err);
+    if (!r && path_rules_respell(file.path) &&
+        json_string_set(json_object_get(entry, "path"), file.path) != 0)
+        r = error_set(err, ENOMEM, "out of memory");
     if (!r && needs_path && !file.path)
         r = error_set(err, EINVAL, "a file has no path");
     json_record_free(file_fields, &file);

@@ -19,7 +19,6 @@
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
-#include "host/machines/host_path.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_description.h"
@@ -372,16 +371,11 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
                             char copy[PATH_MAX], struct error *err)
 {
     const struct snapshot_home *home = &restore->home;
-    if (home->is_running && host_path_is_shared(path, home->running ?: &restore->before))
-        return error_set(err, EBUSY,
-                         "'%s' is in a shared folder, where the running guest could replace it by "
-                         "a link: stop the machine first",
-                         path);
     struct stat st;
-    const struct disk_config *disk = machine_config_find_path(&restore->before, path);
-    const bool follows = !home->config && !(disk && disk->no_links);
-    bool is_link = follows && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
-    auto_free char *target = is_link ? realpath(path, NULL) : strdup(path);
+    auto_close int present = path_open(path, O_PATH | O_CLOEXEC, 0);
+    if (present < 0 && present != -ENOENT)
+        return error_set_errno(err, -present, "'%s' can't be replaced", path);
+    auto_free char *target = disk_files_link_target(path) ?: strdup(path);
     if (!target || (access(path, W_OK) != 0 && errno != ENOENT))
         return error_set_errno(err, errno, "'%s' can't be replaced", path);
     if (stat(path, &st) == 0 && !S_ISREG(st.st_mode))

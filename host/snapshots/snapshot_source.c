@@ -14,7 +14,6 @@
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
-#include "host/machines/host_path.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -44,8 +43,7 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
     // Never trust a record's paths in a cluster, because guests may be able to write to the pool.
     source->has_own_paths =
         !home->config && json_is_true(json_object_get(source->record, "own_paths"));
-    return snapshots_read_description(home, &source->present, err)
-               ?: host_path_check_machine(&source->present, err);
+    return snapshots_read_description(home, &source->present, err);
 }
 
 void snapshot_source_close(struct snapshot_source *source)
@@ -97,7 +95,7 @@ bool snapshot_disk_is_seed(const struct disk_config *disk, const struct uuid *ma
     enum { LABEL_AT = 16 * 2048 + 40, HEAD = 64 << 10 };
     char uuid[UUID_TEXT_SIZE];
     auto_free char *head = calloc(1, HEAD);
-    auto_close int fd = open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    auto_close int fd = path_open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
     uuid_format(machine, uuid);
     return head && file_range_read(fd, head, HEAD, 0) > 0 &&
            memcmp(head + LABEL_AT, "CIDATA", 6) == 0 && memmem(head, HEAD, uuid, strlen(uuid));

@@ -27,7 +27,7 @@
 #include "host/disks/relocation.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
-#include "host/machines/host_path.h"
+#include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_plan.h"
@@ -250,9 +250,7 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
                          "'%s' has a snapshot '%s' already: choose another name, or remove it "
                          "(ferry snapshot rm %s %s)",
                          home->machine, name, home->machine, name);
-    int r = host_path_check_machine(config, err);
-    if (!r)
-        r = snapshot_file_path(home, name, "", copy->directory, err);
+    int r = snapshot_file_path(home, name, "", copy->directory, err);
     if (!r)
         r = snapshot_file_path(home, SNAPSHOT_PARTIAL, "", copy->partial, err);
     if (!r)
@@ -318,6 +316,7 @@ static int snapshots_ask(struct snapshot_copy *copy, struct control_client *clie
         return error_set_errno(err, errno, "creating a socket");
     int pause_socket = fds[1];
     json_auto_t *params = snapshots_request(copy, fds, &count, err);
+    run_record_spell_paths(client, params);
     json_object_set_new(params, "gate", json_pack("{s:i}", "fd", 0));
     int r = err->code
                 ? -err->code
@@ -512,7 +511,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 
 int snapshot_copy_file(const char *from_path, const char *to_path, struct error *err)
 {
-    auto_close int from = open(from_path, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
+    auto_close int from = path_open(from_path, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0);
     return from < 0 ? error_set_errno(err, errno, "copying '%s'", from_path)
                     : snapshot_copy_open_file(from, to_path, err);
 }

@@ -12,9 +12,8 @@ struct receiver_arguments {
     uint64_t limit;
     bool is_managed;
     char removed_in_cluster[REMOVED_SNAPSHOTS_SIZE];
-    bool no_links[MACHINE_DISKS_LIMIT]; // not part of the JSON description
-    char runtime_dir[PATH_MAX];         // empty for the default
-    char document[];                    // {"description", "removed"}
+    char runtime_dir[PATH_MAX]; // empty for the default
+    char document[];            // {"description", "removed"}
 };
 
 static int snapshot_receiver_run(void *arguments, struct error *err)
@@ -28,8 +27,6 @@ static int snapshot_receiver_run(void *arguments, struct error *err)
         machine_config_from_json(&config, json_object_get(document, "description"), ORIGIN_HOST,
                                  &unsent) != 0)
         return -EINVAL;
-    for (unsigned i = 0; i < config.disk_count; i++)
-        config.disks[i].no_links = a->no_links[i];
     if (a->is_managed)
         cluster_snapshots_receive(HELPER_SOCKET, &config, a->limit, a->removed_in_cluster);
     else
@@ -45,8 +42,9 @@ HELPER_KIND(receiver_helper, .name = "ferry-snap-recv", SNAPSHOT_HELPER_RIGHTS,
 int snapshot_receiver_start(const struct start_request *start, const struct machine_config *config,
                             uint64_t limit, int *socket, struct error *err)
 {
-    json_auto_t *document = json_pack("{s:o, s:O*}", "description", machine_config_to_json(config),
-                                      "removed", start->incoming_files.removed_snapshots);
+    json_auto_t *document =
+        json_pack("{s:o, s:O*}", "description", machine_config_to_request(config, err), "removed",
+                  start->incoming_files.removed_snapshots);
     const size_t length = json_dumpb(document, NULL, 0, JSON_COMPACT);
     const size_t size = sizeof(struct receiver_arguments) + length + 1;
     auto_free struct receiver_arguments *a = length ? calloc(1, size) : NULL;
@@ -56,8 +54,6 @@ int snapshot_receiver_start(const struct start_request *start, const struct mach
     a->is_managed = start->lease != NULL;
     if (a->is_managed)
         memcpy(a->removed_in_cluster, start->expected->removed_snapshots, REMOVED_SNAPSHOTS_SIZE);
-    for (unsigned i = 0; i < config->disk_count; i++)
-        a->no_links[i] = config->disks[i].no_links;
     snprintf(a->runtime_dir, sizeof(a->runtime_dir), "%s",
              start->runtime_dir ? start->runtime_dir : "");
     json_dumpb(document, a->document, length, JSON_COMPACT);

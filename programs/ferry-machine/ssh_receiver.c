@@ -17,6 +17,7 @@
 #include "base/net/stream_tunnel.h"
 #include "base/options.h"
 #include "base/process/run_program.h"
+#include "host/machines/host_path.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/peer_request.h"
@@ -119,7 +120,11 @@ static int ssh_receiver_trust_request(struct receiver *receiver, struct ssh_rece
         return error_prefix(err, "the description that `ferry migrate` has sent");
     if (devices && machine_config_from_json(granted, devices, ORIGIN_SSH, err) != 0)
         return error_prefix(err, "the devices that `ferry migrate` has sent");
-    return machine_options_make_absolute(granted, err);
+    // The offer names files in the same words, so these descriptions keep their text.
+    int r = host_path_record_machine(&o->descriptions.requested, NULL, err);
+    if (!r)
+        r = host_path_record_machine(&o->descriptions.next_start, NULL, err);
+    return r ? r : host_path_resolve_machine(granted, NULL, err);
 }
 
 static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_receiver_options *o,

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "host/clones/template.h"
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
@@ -19,7 +20,7 @@ struct commit_options {
 // An import goes by a file's contents, and the guest can write any header to its disk.
 static int commit_check_disk(const struct disk_config *disk, struct error *err)
 {
-    auto_close int fd = open(disk->path, O_RDONLY | O_CLOEXEC);
+    auto_close int fd = path_open(disk->path, O_RDONLY | O_CLOEXEC, 0);
     if (fd < 0)
         return error_set_errno(err, errno, "opening '%s'", disk->path);
     if (image_format_of(fd) == IMAGE_FORMAT_RAW)

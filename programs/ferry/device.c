@@ -53,10 +53,8 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
         return r;
     snprintf(o->config.name, sizeof(o->config.name), "%s", name);
     int created = machine_config_add_macs(&o->config, err);
-    if (!created && o->config.disk_count)
-        created = machine_options_make_absolute(&o->config, err);
     if (!created)
-        created = device_check_paths(client, &o->config, err);
+        created = device_resolve_paths(client, &o->config, false, err);
     if (!created)
         created = device_create_disks(o->common.runtime_dir, &o->config, err);
     const bool has_id = created >= 0 && o->config.disk_count &&

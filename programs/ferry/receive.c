@@ -1,9 +1,11 @@
 // ferry receive: waits for a machine that another host sends, and runs it.
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/ids.h"
 #include "base/units.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_spawn.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/options/grant_options.h"
@@ -12,6 +14,7 @@
 struct receive_options {
     struct grant_options granted; // must be the first member
     struct receiver receiver;
+    char new_disks[PATH_MAX];
     struct machine_lease_params lease;
     bool offline;
     int sandbox;
@@ -95,6 +98,15 @@ static int receive_check_options(const struct subcommand *command, const struct 
     return OPTIONS_GO;
 }
 
+static int receive_resolve_paths(struct receive_options *o, struct error *err)
+{
+    const char *directory = o->receiver.new_disks;
+    // The plan reports a directory that is missing.
+    if (directory && strcmp(directory, "off") != 0 && realpath(directory, o->new_disks))
+        o->receiver.new_disks = o->new_disks;
+    return host_path_resolve_machine(&o->granted.grants.devices, NULL, err);
+}
+
 static int cli_receive(const struct subcommand *command, int argc, char **argv)
 {
     struct receive_options o = {0};
@@ -131,7 +143,7 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
         error_set(&err, EINVAL,
                   "a token is valid for only one machine; with --keep listen at tls://, or use "
                   "--insecure");
-    else
+    else if (receive_resolve_paths(&o, &err) == 0)
         status = machine_spawn_receiver(receiver, &err);
     fprintf(stderr, "ferry: receive: %s\n", err.message);
     return status;

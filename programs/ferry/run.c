@@ -318,7 +318,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
     if (publish_ports(o, err) != 0)
         return err->code == EINVAL ? STATUS_USAGE : failure;
     if (run_set_name(o, err) != 0 || check_restart(o, err) != 0 ||
-        login_check(&o->new_machine.options.login, err) != 0)
+        host_path_resolve_machine(&o->config, NULL, err) != 0 ||
+        login_check(&o->new_machine.options.login, &o->config, err) != 0)
         return STATUS_USAGE;
     if (o->command.arguments)
         run_files_add_program(&o->command.files, &o->command.options, o->command.arguments[0]);
@@ -356,11 +357,11 @@ static int run_complete_config(struct run_options *o, struct error *err)
     int r = o->cpu_time ? cpu_settings_from_json(&config->cpu_time, o->cpu_time, err) : 0;
     json_decref(o->cpu_time);
     if (!r)
-        r = machine_options_make_absolute(config, err);
+        r = host_path_resolve_machine(config, NULL, err);
     if (!r)
-        r = host_path_check_machine(config, err);
+        r = host_path_admit_shares(config, err);
     if (!r)
-        r = host_path_check(o->new_machine.options.login.user_data, config, err);
+        host_path_warn_of_shares(config, o->common.runtime_dir);
     if (!r)
         r = image_check_disks(config, err);
     // ferryd's descriptions are complete.
@@ -587,7 +588,8 @@ static int run_prepare_archive(struct run_options *o, const char *file, struct e
     snprintf(path, sizeof(path), "%s%s", strchr(file, '/') ? "" : "./", file);
     if (access(path, R_OK) != 0)
         error_set_errno(err, errno, "'%s'", file);
-    else if (boot_source_recognise(path, &source, err) != 0 || source != BOOT_SOURCE_FORMAT)
+    else if (boot_source_recognise(path, &o->config, &source, err) != 0 ||
+             source != BOOT_SOURCE_FORMAT)
         error_set(err, EINVAL, "'%s' is not an archive of `ferry snapshot export`", file);
     else
         return run_prepare(o, path, err);

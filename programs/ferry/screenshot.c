@@ -1,16 +1,30 @@
 // ferry screenshot
+#include <fcntl.h>
 #include <png.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/whole_file.h"
 #include "base/library.h"
+#include "host/machines/host_path.h"
 #include "host/machines/screen_client.h"
 #include "programs/ferry/access/screen_link.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 
 // libpng is loaded only here, so that other commands start without it.
+// The file may be a pipe. Returns NULL with errno.
+static FILE *screenshot_create(const char *path)
+{
+    const int fd = path_open(path, O_WRONLY | O_CREAT | O_TRUNC | O_NONBLOCK | O_CLOEXEC, 0666);
+    FILE *file = fd < 0 || fcntl(fd, F_SETFL, 0) != 0 ? NULL : fdopen(fd, "w");
+    if (fd >= 0 && !file)
+        close(fd);
+    return file;
+}
+
 static int screenshot_write(const struct screen_copy *copy, const char *path, struct error *err)
 {
     const char *ending = strrchr(path, '.');
@@ -23,7 +37,7 @@ static int screenshot_write(const struct screen_copy *copy, const char *path, st
     if (strcmp(path, "-") != 0 &&
         whole_file_check_kind(path, is_ppm ? "P6" : "\x89PNG", "picture in this format", err))
         return -err->code;
-    FILE *file = strcmp(path, "-") == 0 ? stdout : fopen(path, "we");
+    FILE *file = strcmp(path, "-") == 0 ? stdout : screenshot_create(path);
     if (!file)
         return error_set_errno(err, errno, "creating '%s'", path);
     png_image image = {.version = PNG_IMAGE_VERSION,
@@ -41,10 +55,14 @@ static int screenshot_one(struct machine_link *link, void *opaque, struct error 
 {
     const struct common_options *o = opaque;
     struct screen_copy copy = {0};
+    char path[PATH_MAX] = "-";
+    if (strcmp(o->arguments[1], path) != 0 &&
+        host_path_resolve_for(o->arguments[1], o->runtime_dir, link->name, path, err) != 0)
+        return -err->code;
     auto_close int fd = screen_link_picture(link, err);
     int r = fd < 0 ? fd : screen_client_receive(fd, &copy, err);
     if (r == 0)
-        r = screenshot_write(&copy, o->arguments[1], err);
+        r = screenshot_write(&copy, path, err);
     free(copy.pixels);
     return r;
 }

@@ -436,8 +436,21 @@ static int set_connect(struct change *change, struct error *err)
     return r;
 }
 
+// A running guest may still have a folder that the description no longer lists.
+static int set_resolve_paths(const struct change *change, struct set_options *o, struct error *err)
+{
+    int r = change->client ? device_resolve_paths(change->client, &o->added, false, err) : 0;
+    if (!r)
+        r = host_path_resolve_machine(&o->added, &change->before, err);
+    if (!r)
+        r = host_path_resolve_machine(&o->cards, NULL, err);
+    if (!r)
+        host_path_warn_of_shares(&o->added, o->common.runtime_dir);
+    return r;
+}
+
 // Tries the changes on a copy of the description, before a disk is created or enlarged.
-static int set_check(struct change *change, struct error *err)
+static int set_check(struct change *change, struct set_options *o, struct error *err)
 {
     const char *runtime_dir = change->set->common.runtime_dir;
     struct machine_config trial;
@@ -449,11 +462,11 @@ static int set_check(struct change *change, struct error *err)
     if (!r)
         r = set_connect(change, err);
     if (!r)
+        r = set_resolve_paths(change, o, err);
+    if (!r)
         r = set_edit(&trial, change, err);
     if (!r && set_count_added(change))
-        r = host_path_check_machine(&trial, err);
-    if (!r)
-        r = host_path_check_former_shares(&trial, &change->before, err);
+        r = host_path_admit_shares(&trial, err);
     if (!r)
         r = machine_config_check(&trial, err);
     machine_config_free(&trial);
@@ -545,15 +558,13 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         return -err->code;
     int r = machine_config_init(&change.config) != 0 || machine_config_init(&change.before) != 0
                 ? error_set(err, ENOMEM, "out of memory")
-                : machine_options_make_absolute(&o->added, err);
-    if (!r)
-        r = machine_options_make_absolute(&o->cards, err);
+                : 0;
     if (!r && o->restart)
         r = set_read_restart(o->restart, &change.restart, &change.restart_limit, err);
     if (!r)
         r = machine_config_add_macs(&o->added, err);
     if (!r)
-        r = set_check(&change, err);
+        r = set_check(&change, o, err);
     snprintf(o->added.name, sizeof(o->added.name), "%s", name);
     int created = r ? r : set_create_disks(&change, &o->added, err);
     r = created < 0 ? created : 0;

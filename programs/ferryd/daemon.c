@@ -1,17 +1,21 @@
 #include "programs/ferryd/daemon.h"
 
 #include <fcntl.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
+#include "base/files/path_links.h"
 #include "base/files/replace_file.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/net/host_port.h"
 #include "base/tls/tls.h"
@@ -180,12 +184,46 @@ static void mark_own_directories(const struct host_daemon *daemon)
 {
     const char *images = getenv("FERRY_IMAGE_DIR");
     char data[PATH_MAX];
-    private_directory_mark(daemon->options.data);
+    if (private_directory_mark(daemon->options.data) && path_links_note_upgrade() != 0)
+        log_error("the upgrade can't be noted in the data directory, so machines whose paths have "
+                  "symbolic links may not start");
     private_directory_mark(daemon->agent.local.dir.path);
     if (images && *images)
         private_directory_mark(images);
     if (data_dir_path("", data, NULL) == 0)
         private_directory_mark(data);
+}
+
+// Takes ownership of the JSON object of a pool or an offered directory.
+static void *daemon_record_offer(void *opaque)
+{
+    json_auto_t *offer = opaque;
+    const char *path = json_field_text(offer, "path");
+    struct error err;
+    int r = path_links_record_configured(path);
+    if (!r && !json_is_true(json_object_get(offer, "read_only")))
+        r = path_links_record_shared(path);
+    if (r && error_set_errno(&err, -r, "resolving '%s'", path))
+        log_error("%s", err.message);
+    return NULL;
+}
+
+// Resolves the pools or the offered directories, and records that others can write there. Each gets
+// a thread, because storage can hang.
+static void daemon_record_offers(const json_t *offers)
+{
+    enum { PATIENCE_S = 2 };
+    for (size_t i = 0; i < json_array_size(offers); i++) {
+        if (json_object_get(json_array_get(offers, i), "type"))
+            continue; // it has volumes instead of files
+        json_t *offer = json_deep_copy(json_array_get(offers, i));
+        const struct timespec limit = {.tv_sec = time(NULL) + PATIENCE_S};
+        pthread_t thread;
+        if (!offer || pthread_create(&thread, NULL, daemon_record_offer, offer) != 0)
+            json_decref(offer);
+        else if (pthread_timedjoin_np(thread, NULL, &limit) != 0)
+            pthread_detach(thread);
+    }
 }
 
 static int daemon_set_up(struct host_daemon *daemon, struct error *err)
@@ -206,6 +244,8 @@ static int daemon_set_up(struct host_daemon *daemon, struct error *err)
     if (r)
         return r;
     mark_own_directories(daemon);
+    daemon_record_offers(json_object_get(daemon->options.facts, "pools"));
+    daemon_record_offers(json_object_get(daemon->options.facts, "directories"));
     int n = snprintf(daemon->store, sizeof(daemon->store), "unix:%s/.store.sock",
                      daemon->agent.local.dir.path);
     if (n < 0 || (size_t)n >= sizeof(daemon->store))

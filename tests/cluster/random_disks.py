@@ -204,13 +204,13 @@ class World:
 
     @operation(3, essential=True)
     def add_file(self, dice):
-        machine, kind = self.pick(dice), dice.pick(("no", "a hard", "a symbolic"))
+        machine, kind = self.pick(dice), dice.pick(("no", "a hard"))
         path = dice.pick(path for path in FILES[:2] if not self.file_of(path, machine.host).exists())
         file, link = self.file_of(path, machine.host), self.work / f"link{len(self.log)}"
         self.log.append(f"(the user makes {path}, with {kind} link)")
         link.write_bytes(bytes(SIZE))
         link.chmod(0o640)
-        {"no": os.rename, "a hard": os.link, "a symbolic": os.symlink}[kind](link, file)
+        {"no": os.rename, "a hard": os.link}[kind](link, file)
         self.attach(machine, path, dice)
         disk = self.users[file] = next(disk for disk in machine.disks.values() if disk.path == path)
         disk.link = link if link.exists() else None
@@ -336,9 +336,6 @@ class World:
         if any(disk not in machine.disks.values() for disk in machine.snapshots[name]):
             self.ferry("restore", machine, name, *options, refusal="no longer a writable disk")
             options.append("--force")
-        if any(disk in machine.snapshots[name] and self.file_of(disk.path, machine.host).is_symlink() for disk in machine.disks.values()):
-            self.ferry("restore", machine, name, *options, refusal="symbolic link")
-            return
         self.ferry("restore", machine, name, *options)
         for disk in machine.disks.values():
             disk.data[:] = machine.snapshots[name].get(disk, disk.data)

@@ -74,7 +74,7 @@ check "also if the host offers a directory above it" refused "Operation not perm
     h2 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
 check "nor a disk outside of it" refused "doesn't offer it for writing" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
 ln -s "$work/data2/tls/ca.key" "$work/offered/link"
-check "a link leads nowhere" refused "symbolic links" h1 --kernel "$work/offered/guest" --initrd "$work/offered/link"
+check "a link leads nowhere" refused "symbolic link" h1 --kernel "$work/offered/guest" --initrd "$work/offered/link"
 check "nor the hosts' addresses for its guest" refused "only an administrator" h1 --kernel "$work/offered/guest" --net user,allow=host
 runs_offered() {
     truncate -s 1M "$work/offered/disk"

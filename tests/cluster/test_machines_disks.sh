@@ -125,22 +125,24 @@ check "and a crash ends the wait" refuses "has stopped" interrupt_migration kill
 quiet on 1 vm delete slow --wait
 
 # ---- a user's files ----
-truncate -s 1M "$work/own1/hard.img" "$work/target"
+target=$work/own1/plain.img
+truncate -s 1M "$work/own1/hard.img" "$target"
 ln "$work/own1/hard.img" "$work/link"
-ln -s "$work/target" "$work/own1/soft.img"
-require "a machine has files with links" create app --disk own:1M --disk own:hard.img --disk own:soft.img --disk own:1M
+require "a machine has files with links" create app --disk own:1M --disk own:hard.img --disk own:plain.img --disk own:1M
 path_of() { on 1 vm show app --format json | jq -r ".description.disks[$1].path[4:]"; }
 first=$(path_of 0) last=$(path_of 3)
 require "and a snapshot" quiet on 1 snapshot app first --disks-only
+mv "$target" "$work/elsewhere" && ln -s "$work/elsewhere" "$target"
 check "which isn't restored in part" refuses "symbolic link" on 1 restore app first --yes
+mv "$work/elsewhere" "$target"
 check "the machine migrates" quiet migrate app h2
 state_of() { on 1 disk inspect "$1" --host "$2" | jq -r '.[0].state'; }
 has_state() { [ "$(state_of "$1" "$2")" = "$3" ]; }
 is_unused() { on 1 disk inspect app/disk0 --host "$1" | jq -e '.[0].used_by == []' >/dev/null; }
 check "the old copies of its snapshots are listed" await has_state app/snapshots h1 old
-write own2/hard.img "news" && write own2/soft.img "news"
+write own2/hard.img "news" && write own2/plain.img "news"
 head -c 1M /dev/urandom 1<>"$work/own2/$last"
-is_arriving() { quiet ls "$work"/target.incoming-*; }
+is_arriving() { quiet ls "$target".incoming-*; }
 quiet on 1 vm migrate --no-wait app --to h1 --bandwidth 64K
 check "a return begins" await is_arriving
 quiet on 1 vm migrate app --cancel
@@ -148,13 +150,13 @@ check "and is cancelled" await not is_arriving
 await is_unused h1 && await why app cancelled
 quiet on 1 vm migrate --no-wait app --to h1 --bandwidth 64K
 await not why app cancelled
-has_arrived_in_part() { [ -s "$work/target.incoming-00000000" ]; }
+has_arrived_in_part() { [ -s "$target.incoming-00000000" ]; }
 require "another return begins" await has_arrived_in_part
 uuid=$(machine_field app uuid)
 ferryd_stop 1
 pkill -KILL -f "ferry-machine $uuid .*$work/run1"
 python3 -c 'import fcntl, signal, sys; file = open(sys.argv[1], "r+"); fcntl.lockf(file, fcntl.LOCK_EX); print(flush=True); signal.pause()' \
-    "$work/target.incoming-00000000" >"$work/locked" &
+    "$target.incoming-00000000" >"$work/locked" &
 holder=$!
 await test -s "$work/locked"
 ferryd_continue 1
@@ -164,7 +166,7 @@ check "but is deleted afterwards" await not is_arriving
 await is_unused h1
 says "the old copy is still there" 0 old state_of app/disk2 h1
 says "as is the file that was being overwritten" 0 incomplete state_of app/disk1 h1
-touch -r "$work/target" "$work/time" && write target "an edit" && touch -r "$work/time" "$work/target"
+touch -r "$target" "$work/time" && write own1/plain.img "an edit" && touch -r "$work/time" "$target"
 # The source stops before it updates the machine's state, which must not be where the client finds the reason.
 echo agent-after-aborted:stop >"$work/point2"
 check "an edit that keeps the file's mtime is noticed" refuses "nothing proves" migrate app h1
@@ -174,7 +176,7 @@ check "the machine's state has that reason, too" await why app "nothing proves"
 check "the user gives the edit up" await quiet on 2 disk outdate app/disk2 --host h1
 check "then the machine returns" quiet on 1 vm migrate app --to h1 --no-snapshots --wait
 check "to the file with the hard link" has link news
-check "and to the target of the symbolic link" has target news
+check "and to the plain one" has own1/plain.img news
 check "snapshots that have stayed behind are listed" await has_state app/snapshots h2 detached
 
 # ---- what stays of a deleted machine ----

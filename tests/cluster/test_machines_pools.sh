@@ -181,6 +181,13 @@ if nsenter --target "$(cat "$work/init2")" --mount mount --bind "$work/fstab" /e
     check "and gets no disk" has_volumes "$work/near2" astray 0
 fi
 
+# ---- another host can make links in a shared pool ----
+truncate -s 1M "$work/private.img"
+ln -s "$work/private.img" "$work/pool/linked.img"
+check "not even root's machine gets a file through one" not create linked data:linked.img
+check "which the error says" grep -q "symbolic link" "$work/output"
+quiet on 1 vm delete linked --wait
+
 # ---- without TLS, hosts can't ask each other for a trial start ----
 require "a machine is bound to a host" create untried data:1M --host h1
 says "a restart from another host says so" 0 "*note: not tried*host 'h1' can't be asked*" on 2 restart untried

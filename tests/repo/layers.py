@@ -262,7 +262,41 @@ OTHER_FORMATS = {
     "migrate/migrate_control.c": "disks",
     "migrate/source_status.c": "disks",
 }
-REMOVAL = re.compile(r"(?<![\w>.])(unlink(?:at)?|rename(?:at2?)?|remove|truncate|path_remove|path_rename|image_remove_tree"
+# These folders work with the files of machines, and open them through base/files/confined_path.h.
+MACHINE_FILE_FOLDERS = ("cluster/worker/", "devices/block/", "host/backups/", "host/clones/", "host/disks/", "host/machines/",
+                        "host/outgoing/", "host/pools/", "host/provision/", "host/snapshots/", "migrate/snapshot/",
+                        "programs/ferry-machine/", "programs/ferry/snapshots/", "programs/libvirt/domains/",
+                        "programs/libvirt/storage/", "vmm/boot/", "vmm/disks/", "vmm/qcow2/")
+# Their files that use other paths directly, and which ones.
+OPENS_OTHER_PATHS = {
+    "cluster/worker/cluster_disk.c": "the image store",
+    "devices/block/block_image.c": "/proc",
+    "host/backups/backup_schedules.c": "the data directory",
+    "host/backups/backup_target.c": "a password file",
+    "host/backups/backup_timer.c": "systemd's units",
+    "host/backups/repository.c": "a repository",
+    "host/backups/sftp_login.c": "SSH keys",
+    "host/backups/source_running.c": "/proc, and a buffer without a name",
+    "host/clones/template.c": "the data directory",
+    "host/disks/incoming_disks.c": "the data directory",
+    "host/disks/inventory": "the data directory",
+    "host/machines/restart_lock.c": "the data directory",
+    "host/machines/run_record.c": "the runtime directory",
+    "host/machines/running_": "/proc",
+    "host/machines/saved_": "the data directory",
+    "host/machines/supervisor.c": "the runtime directory",
+    "host/provision/boot_reader.c": "the image store",
+    "host/provision/new_machine.c": "the first bytes of a file whose import opens it again",
+    "programs/ferry-machine/machine_creation.c": "the image store",
+    "programs/libvirt/domains/variables.c": "the data directory",
+    "programs/libvirt/storage/pools.c": "the list of pools, and their directories",
+    "vmm/boot/firmware_files.c": "the host's firmware",
+    "vmm/qcow2/descriptors_main.c": "nothing: it replaces open() in qemu-nbd",
+}
+BY_PATH = re.compile(r"(?<![\w>.])(?:(f?open|creat|truncate|l?chown|chmod|unlink|rename|link|mkdir|rmdir|mkdtemp|mko?stemp)\("
+                     r"|(openat|renameat2?|unlinkat|mkdirat|linkat)\(AT_FDCWD)([^;{]*)")
+MACHINE_FILE = re.compile(r"\bdisk(s\[[^]]*\])?(->|\.)(path|base|backing)\b|(->|\.)(kernel|initrd|firmware_vars)\b")
+REMOVAL = re.compile(r"(?<![\w>.])(unlink(?:at)?|rename(?:at2?)?|remove|truncate|path_remove|path_rename|path_move|image_remove_tree"
                      r"|uv_fs_unlink|uv_fs_rename)\(([^;{]*)")
 START = re.compile(r"\b(run_program\w*|program_start|process_spawn|confined_program_run|confined_spawn|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
 OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
@@ -461,6 +495,24 @@ def check_one_way():
     return holds
 
 
+def path_faults(path, text):
+    """The calls with which a file could follow a link on the way to a machine's files."""
+    is_watched = path.startswith(MACHINE_FILE_FOLDERS) and not path.startswith(tuple(OPENS_OTHER_PATHS))
+    return [f"{path}: calls {call or call_at}(): use base/files/confined_path.h, or OPENS_OTHER_PATHS for no machine's files"
+            for call, call_at, arguments in BY_PATH.findall(re.sub(r"//.*", "", text))
+            if MACHINE_FILE.search(arguments) or (is_watched and not arguments.startswith(('"/proc/', '"/dev/', '"/sys/')))]
+
+
+def check_paths():
+    works = (path_faults("host/snapshots/new.c", "fd = open(copy, O_RDONLY);")
+             and path_faults("host/disks/inventory.c", "unlink(config->disks[i].path);")
+             and path_faults("programs/ferry/new.c", 'fopen(config->kernel, "re");')
+             and not path_faults("host/snapshots/new.c", "path_open(copy, O_RDONLY, 0); openat(dir, name, O_RDONLY);"))
+    faults = [fault for name, text in sources("*.c") for fault in path_faults(name, text)]
+    print(f"{'ok' if works and not faults else 'not ok'} - only one module opens the files of machines", *faults, sep="\n# ")
+    return works and not faults
+
+
 def dense_faults(path, text):
     """The worst forms that CONTRIBUTING.md forbids: assignments in `if` and `return`, and nested conditionals on one line."""
     code = re.sub(r"""//.*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])+'""", "", text)
@@ -504,7 +556,7 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    others = [check_coverage(), check_descriptions(), check_removals(), check_forks(), check_one_way(), check_density(), check_symbols()]
+    others = [check_coverage(), check_descriptions(), check_removals(), check_paths(), check_forks(), check_one_way(), check_density(), check_symbols()]
     return 1 if not all(others) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":

@@ -193,7 +193,6 @@ START_TEST(an_allowed_directory_is_not_left)
     strcpy(strstr(offer.vsock.unchecked, "/../v"), "/v");
     ck_assert_msg(apply() == 0, "%s", err.message);
     ck_assert_str_eq(config.disks[0].path, in_root("images/web.img"));
-    ck_assert(config.disks[0].no_links);
     ck_assert_str_eq(config.vsock.socket, in_root("images/v"));
 }
 END_TEST

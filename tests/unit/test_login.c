@@ -191,18 +191,18 @@ END_TEST
 START_TEST(options_are_checked)
 {
     char path[100];
-    ck_assert_int_eq(login_check(&options, &err), 0);
+    ck_assert_int_eq(login_check(&options, NULL, &err), 0);
     options.user = "anna; rm";
-    ck_assert_int_eq(login_check(&options, &err), -EINVAL);
+    ck_assert_int_eq(login_check(&options, NULL, &err), -EINVAL);
     options.user = NULL;
     snprintf(path, sizeof(path), "%s/user-data", directory);
     options.user_data = path;
-    ck_assert_int_eq(login_check(&options, &err), -ENOENT);
+    ck_assert_int_eq(login_check(&options, NULL, &err), -ENOENT);
     sh("echo 'packages: [nginx]' >user-data");
-    ck_assert_int_eq(login_check(&options, &err), -EINVAL);
+    ck_assert_int_eq(login_check(&options, NULL, &err), -EINVAL);
     ck_assert_msg(strstr(err.message, "#cloud-config") != NULL, "%s", err.message);
     sh("echo '#cloud-config' >user-data");
-    ck_assert_int_eq(login_check(&options, &err), 0);
+    ck_assert_int_eq(login_check(&options, NULL, &err), 0);
 }
 END_TEST
 

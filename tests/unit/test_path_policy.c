@@ -3,7 +3,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/files/confined_path.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/records/records.h"
 #include "tests/unit/run_suite.h"
@@ -29,27 +28,28 @@ static json_t *make_facts(void)
 
 static const struct {
     const char *member, *who;
-    const char *expected; // the path that is opened, or NULL if the host refuses it
+    // The path that is opened, or NULL if the host refuses it. A bar instead of a slash ends the
+    // directory to which the path is confined.
+    const char *expected;
 } cases[] = {
     {"\"kernel\": \"/boot/vmlinuz\"", "local", "/boot/vmlinuz"},
     {"\"kernel\": \"/boot/vmlinuz\"", "operator", NULL},
     {"\"kernel\": \"tls/ca.key\"", "operator", NULL},
-    {"\"kernel\": \"/srv/iso/linux\"", "operator", "/srv/iso" CONFINED_SEPARATOR "linux"},
+    {"\"kernel\": \"/srv/iso/linux\"", "operator", "/srv/iso|linux"},
     {"\"kernel\": \"/srv/iso/../../etc/shadow\"", "operator", NULL},
     {"\"kernel\": \"/srv/iso/a/../../x\"", "operator", NULL},
-    {"\"kernel\": \"/srv/iso/a../..b\"", "operator", "/srv/iso" CONFINED_SEPARATOR "a../..b"},
+    {"\"kernel\": \"/srv/iso/a../..b\"", "operator", "/srv/iso|a../..b"},
     {"\"kernel\": \"/srv/isolated/linux\"", "operator", NULL},
-    {"\"kernel\": \"/srv/isolated/linux\"", "admin", "/srv" CONFINED_SEPARATOR "isolated/linux"},
+    {"\"kernel\": \"/srv/isolated/linux\"", "admin", "/srv|isolated/linux"},
     {"\"initrd\": \"/var/lib/ferry/cluster/tls/ca.key\"", "operator", NULL},
     {"\"firmware_vars\": \"/srv/iso/vars\"", "operator", NULL},
-    {"\"firmware_vars\": \"/srv/vm/vars\"", "operator", "/srv/vm" CONFINED_SEPARATOR "vars"},
+    {"\"firmware_vars\": \"/srv/vm/vars\"", "operator", "/srv/vm|vars"},
     {"\"disks\": [{\"path\": \"/srv/iso/a\"}]", "operator", NULL},
-    {"\"disks\": [{\"path\": \"/srv/iso/a\", \"read_only\": true}]", "operator",
-     "/srv/iso" CONFINED_SEPARATOR "a"},
-    {"\"disks\": [{\"path\": \"/srv/vm/a\"}]", "operator", "/srv/vm" CONFINED_SEPARATOR "a"},
+    {"\"disks\": [{\"path\": \"/srv/iso/a\", \"read_only\": true}]", "operator", "/srv/iso|a"},
+    {"\"disks\": [{\"path\": \"/srv/vm/a\"}]", "operator", "/srv/vm|a"},
     {"\"disks\": [{\"path\": \"/srv/vm/a\", \"base\": \"/etc/shadow\"}]", "operator", NULL},
     {"\"disks\": [{\"path\": \"/dev/sda\"}]", "operator", NULL},
-    {"\"disks\": [{\"path\": \"disks:web\"}]", "operator", "/srv/disks" CONFINED_SEPARATOR "web"},
+    {"\"disks\": [{\"path\": \"disks:web\"}]", "operator", "/srv/disks|web"},
     {"\"disks\": [{\"path\": \"disks:web\"}]", "local", "/srv/disks/web"},
     {"\"disks\": [{\"path\": \"disks:../web\"}]", "local", NULL},
     {"\"disks\": [{\"path\": \"disks:../web\"}]", "operator", NULL},
@@ -98,11 +98,33 @@ START_TEST(hosts_offer)
     int r = path_policy_resolve_description(facts, path_policy, &description, &err);
     ck_assert_msg((r == 0) == (cases[_i].expected != NULL), "%s: %s", text, err.message);
     char *resolved = cluster_description_to_text(&description);
-    if (cases[_i].expected)
-        ck_assert_msg(strstr(resolved, cases[_i].expected) != NULL, "%s: %s", text, resolved);
+    char path[100];
+    snprintf(path, sizeof(path), "%s", cases[_i].expected ? cases[_i].expected : "");
+    char *bar = strchr(path, '|');
+    if (bar)
+        *bar = '/';
+    ck_assert_msg(strstr(resolved, path) != NULL, "%s: %s", text, resolved);
+    ck_assert_int_eq(json_integer_value(json_object_get(description.config.path_rules, path)),
+                     bar ? bar - path : 0);
     free(resolved);
     free(path_policy);
     json_decref(facts);
+}
+END_TEST
+
+// Root's links count on each host, but not where others can write, or where ferry has made the
+// files.
+START_TEST(only_plain_paths_of_root_keep_their_links)
+{
+    auto_description struct cluster_description description = {0};
+    json_auto_t *facts = make_facts();
+    const char *text = "{\"image\": {}, \"kernel\": \"/opt/linux\", \"disks\": ["
+                       "{\"path\": \"/mnt/web-1/disk\"}, {\"path\": \"disks:a\"}, "
+                       "{\"path\": \"/srv/disks/b\"}]}";
+    ck_assert(!cluster_description_parse(&description, text, NULL) &&
+              !path_policy_resolve_description(facts, NULL, &description, NULL));
+    json_auto_t *expected = json_pack("{s:i, s:i}", "/opt/linux", 0, "/mnt/", 0);
+    ck_assert(json_equal(description.config.path_rules, expected));
 }
 END_TEST
 
@@ -111,7 +133,7 @@ static bool is_local(const struct machine_record *machine, const char *path)
 {
     char out[PATH_MAX];
     struct error err = {0};
-    return path_policy_resolve(NULL, machine->path_policy, path, out, &err) == 0;
+    return path_policy_resolve(NULL, machine->path_policy, path, out, NULL, &err) == 0;
 }
 
 static struct machine_record change(const struct machine_record *before, const char *description,
@@ -285,10 +307,10 @@ START_TEST(keys_are_not_offered)
                        "\"path\": \"/usr\"}]}",
                        0, NULL);
     path_policy_protect(facts, "/etc/passwd");
-    ck_assert_int_eq(path_policy_resolve(facts, "{}", "a:passwd", out, &err), -EPERM);
-    ck_assert_int_eq(path_policy_resolve(facts, "{}", "b:disk", out, &err), 0);
+    ck_assert_int_eq(path_policy_resolve(facts, "{}", "a:passwd", out, NULL, &err), -EPERM);
+    ck_assert_int_eq(path_policy_resolve(facts, "{}", "b:disk", out, NULL, &err), 0);
     ck_assert_int_eq(
-        path_policy_resolve(facts, "{\"read a:disk\": \"local\"}", "a:disk", out, &err), 0);
+        path_policy_resolve(facts, "{\"read a:disk\": \"local\"}", "a:disk", out, NULL, &err), 0);
     json_decref(facts);
 }
 END_TEST
@@ -298,6 +320,7 @@ int main(void)
     Suite *suite = suite_create("path policy");
     TCase *tc = tcase_create("path policy");
     tcase_add_loop_test(tc, hosts_offer, 0, sizeof(cases) / sizeof(cases[0]));
+    tcase_add_test(tc, only_plain_paths_of_root_keep_their_links);
     tcase_add_test(tc, changes_raise_nothing);
     tcase_add_test(tc, a_new_use_of_a_file_raises_nothing);
     tcase_add_test(tc, root_makes_a_disk_of_an_operator_writable);

@@ -115,6 +115,7 @@ void machine_config_free(struct machine_config *config)
     free(config->secret_oem_string);
     free(config->cpu_model);
     free(config->vsock.socket);
+    json_decref(config->path_rules);
     *config = (struct machine_config){0};
 }
 

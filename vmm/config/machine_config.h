@@ -58,7 +58,8 @@ struct disk_config {
     // The user has said that it is a qcow2 file, which a helper serves (vmm/qcow2/qcow2_helper.h).
     bool is_qcow2;
     char *backing[DISK_BACKING_LIMIT]; // the files that its headers may name; the rest is NULL
-    // Do not follow symbolic links in the path: whoever sent the machine may be able to make some.
+    // ferry 0.3.0 has set this for paths that a migration's source has named. Their links aren't
+    // a user's, so they are never recorded (host/machines/host_path.h).
     bool no_links;
     // Only this host can reach the storage, so a lock on a block device keeps all others away. The
     // cluster says so with each start; never saved.
@@ -184,6 +185,9 @@ struct machine_config {
     unsigned restart_limit; // of RESTART_ON_FAILURE: how often in a row; 0: always
     bool temporary;         // removed with its files at its end
     bool debug_exit;
+    // What the cluster's path access policy says about the paths (path_rules.h), or NULL. Only
+    // requests between this host's programs have it.
+    json_t *path_rules;
     bool force; // run a stock image even if this KVM emulates ring 0
 };
 

@@ -48,6 +48,7 @@ int machine_config_copy(struct machine_config *to, const struct machine_config *
         return 0;
     machine_config_free(to);
     *to = *from;
+    json_incref(to->path_rules);
     char **const texts[] = {&to->kernel,           &to->initrd,    &to->append,
                             &to->firmware_vars,    &to->cpu_model, &to->vsock.socket,
                             &to->secret_oem_string};

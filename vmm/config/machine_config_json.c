@@ -9,6 +9,7 @@
 #include "base/units.h"
 #include "devices/virtio/virtio_vsock.h"
 #include "vmm/config/machine_config_internal.h"
+#include "vmm/config/path_rules.h"
 
 const char *const machine_on_reboot_names[] = {
     [ON_REBOOT_RESTART] = "restart", [ON_REBOOT_EXIT] = "exit", NULL};
@@ -63,6 +64,7 @@ int config_read_text(char **member, bool nullable, const json_t *value, struct e
     char *copy = strdup(json_string_value(value));
     if (!copy)
         return error_set(err, ENOMEM, "out of memory");
+    path_rules_respell(copy);
     free(*member);
     *member = copy;
     return 0;
@@ -469,6 +471,8 @@ json_t *machine_config_to_request(const struct machine_config *config, struct er
         if (config->disks[i].is_local)
             is_whole = json_object_set_new(json_array_get(json_object_get(object, "disks"), i),
                                            "local", json_true()) == 0;
+    if (is_whole && config->path_rules)
+        is_whole = json_object_set(object, PATH_RULES_KEY, config->path_rules) == 0;
     if (is_whole && !why.code)
         return json_incref(object);
     error_set(err, why.code ? why.code : ENOMEM, "%s", why.code ? why.message : "out of memory");
@@ -571,9 +575,18 @@ int config_origin_check(enum config_origin origin, const json_t *object, struct 
 int machine_config_from_json(struct machine_config *config, const json_t *object,
                              enum config_origin origin, struct error *err)
 {
+    json_t *rules = origin == ORIGIN_HOST ? json_object_get(object, PATH_RULES_KEY) : NULL;
+    json_auto_t *others = rules ? json_copy((json_t *)object) : NULL;
+    json_object_del(others, PATH_RULES_KEY);
     int r = config_origin_check(origin, object, err);
     if (!r)
-        r = config_read_members(config, object, err);
+        r = config_read_members(config, rules ? others : object, err);
+    // The rules take effect here, so that no reader of a request can forget them.
+    if (!r && rules) {
+        json_decref(config->path_rules);
+        config->path_rules = json_incref(rules);
+        r = path_rules_apply(rules, err);
+    }
     // Only this host knows which storage is its own.
     const bool has_foreign_disks = origin != ORIGIN_HOST && json_object_get(object, "disks");
     for (unsigned i = 0; has_foreign_disks && i < config->disk_count; i++)

@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "vmm/qcow2/qcow2_chain.h"
@@ -31,7 +32,8 @@ int foreign_file_open(const char *path, bool writes, struct error *err)
     // Opening a device can have side effects, and opening a FIFO can block.
     if (stat(path, &st) == 0 && !S_ISREG(st.st_mode))
         return error_set(err, EINVAL, "'%s' is not a file", path);
-    const int fd = open(path, (writes ? O_RDWR : O_RDONLY) | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    const int fd =
+        path_open(path, (writes ? O_RDWR : O_RDONLY) | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     if (fd < 0)
         return error_set_errno(err, errno, "'%s'", path);
     const int r = foreign_file_check(fd, path, writes, err);

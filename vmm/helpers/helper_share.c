@@ -32,6 +32,7 @@
 #include <unistd.h>
 
 #include "base/control/descriptor_message.h"
+#include "base/files/confined_path.h"
 #include "base/process/process_spawn.h"
 #include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_namespaces.h"
@@ -325,7 +326,7 @@ int helper_share_start(const char *path, bool read_only, int *connection, int *s
     const struct server *server = find_server();
     if (!server)
         return helper_share_check(err);
-    int folder = open(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    int folder = path_open(path, O_PATH | O_DIRECTORY | O_CLOEXEC, 0);
     if (folder < 0)
         return error_set_errno(err, errno, "opening the folder");
     const struct share share = {.server = (unsigned)(server - servers), .read_only = read_only};

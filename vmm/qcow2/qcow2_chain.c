@@ -136,8 +136,7 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
 static int qcow2_chain_add(struct qcow2_chain *chain, const struct disk_config *disk,
                            struct qcow2_layer layer, struct error *err)
 {
-    const struct block_file_config config = {.read_only = layer.read_only,
-                                             .no_links = disk->no_links};
+    const struct block_file_config config = {.read_only = layer.read_only};
     struct stat st = {0};
     if (chain->count == QCOW2_CHAIN_LIMIT)
         return error_set(err, EINVAL, "the backing files of '%s' form a loop", disk->path);

@@ -361,7 +361,7 @@ static int qcow2_helper_await(const struct helper_request *request, struct error
 // message.
 static int qcow2_helper_reopen(const struct disk_config *disk, int layer, struct error *err)
 {
-    const struct block_file_config config = {.read_only = true, .no_links = disk->no_links};
+    const struct block_file_config config = {.read_only = true};
     struct stat first, second;
     const int fd = block_image_open(disk->path, &config, err);
     if (fd < 0 || (fstat(layer, &first) == 0 && fstat(fd, &second) == 0 &&

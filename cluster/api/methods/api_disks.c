@@ -24,8 +24,8 @@ static json_t *api_disks_add_use(struct disk_request *request, const struct mach
                                  const char *path)
 {
     char file[PATH_MAX];
-    if (!path[0] ||
-        path_policy_resolve(request->facts, entry->machine.path_policy, path, file, NULL) != 0)
+    if (!path[0] || path_policy_resolve(request->facts, entry->machine.path_policy, path, file,
+                                        NULL, NULL) != 0)
         return NULL;
     json_t *use = json_pack(
         "{s:s, s:s, s:s, s:b}", "machine", entry->uuid, "path", path, "file", file, "local",

@@ -18,6 +18,7 @@
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/config/path_rules.h"
 #include "vmm/machine.h"
 
 const json_t *record_next_description(const json_t *machine)
@@ -57,6 +58,8 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
     auto_free char *path_policy_text = path_policy ? json_dumps(path_policy, 0) : NULL;
     json_auto_t *volumes = facts_list_volumes(facts, config, UINT32_MAX);
     r = path_policy_resolve_description(facts, path_policy_text, device, err);
+    if (!r)
+        r = path_rules_apply(config->path_rules, err);
     if (!r && config->net_count && *json_field_text(machine, "tenant"))
         r = limit_networks(dir, json_field_text(machine, "tenant"), config, err);
     if (r || !config->disk_count)

@@ -155,25 +155,10 @@ bool import_files_is_public_sibling(const char *description, const char *path)
 
 // ---- reading ----
 
-// The path was resolved before the user consented. Refuse the file if a part of the path has become
-// a symbolic link since.
-static int import_files_open_of_host(const char *path, struct error *err)
-{
-    char link[32], opened[PATH_MAX] = "";
-    int fd = foreign_file_open(path, false, err);
-    if (fd < 0)
-        return fd;
-    snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
-    if (readlink(link, opened, sizeof(opened) - 1) > 0 && strcmp(opened, path) == 0)
-        return fd;
-    close(fd);
-    return error_set(err, EPERM, "'%s' was replaced during the import", path);
-}
-
 int import_files_peek(const struct import_files *files, const char *path, struct error *err)
 {
     if (!files->members)
-        return import_files_open_of_host(path, err);
+        return foreign_file_open(path, false, err);
     int fd = regular_file_open(files->directory, json_field_text(files->members, path));
     return fd < 0 ? error_set_errno(err, -fd, "'%s'", path) : fd;
 }

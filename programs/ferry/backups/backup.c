@@ -7,6 +7,7 @@
 #include "base/time_zone.h"
 #include "base/units.h"
 #include "host/backups/backup_schedules.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_descriptions.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -85,7 +86,9 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
     backup_display_begin(&display, IMAGE_STEP_BACK_UP);
     struct machine_freeze freeze = {
         .runtime_dir = o->common.runtime_dir, .machine = name, .choice = o->freeze};
-    int r = backups_reach_machine(home, &machine, err);
+    int r = host_path_check_private(target->location, o->common.runtime_dir, name, err);
+    if (!r)
+        r = backups_reach_machine(home, &machine, err);
     const struct backup_request request = {.target = target,
                                            .name = name,
                                            .home = home,

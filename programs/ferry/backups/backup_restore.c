@@ -4,6 +4,7 @@
 #include "base/json_fields.h"
 #include "base/units.h"
 #include "host/backups/backup_hosts.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_spawn.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/backups/backups.h"
@@ -50,9 +51,13 @@ static int backups_restore_from(const struct backup_options *o, struct backup *b
                         json_string(o->output ? o->output : restore.name));
     if (o->output && backup->record && !o->disk)
         return error_set(err, EINVAL, "say which disk goes to the file, such as --disk disk0");
+    char output[PATH_MAX];
+    if (o->output &&
+        host_path_resolve_output(o->output, restore.runtime_dir, restore.name, output, err) != 0)
+        return -err->code;
     if (o->output)
         return backup_restore_to_file(
-            backup, o->disk ? backup_disk_file(disk, file) : "cluster.backup", o->output, err);
+            backup, o->disk ? backup_disk_file(disk, file) : "cluster.backup", output, err);
     if (o->disk)
         return backups_restore_disk(o, backup, disk, restore.name, err);
     if (json_object_get(backup->record, "extra"))

@@ -7,6 +7,7 @@
 #include "base/json_fields.h"
 #include "base/process/terminal.h"
 #include "host/backups/backup_schedules.h"
+#include "host/machines/host_path.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/backups/in_cluster.h"
 #include "programs/ferry/text/output.h"
@@ -126,6 +127,8 @@ int backups_prepare_target(const struct backup_options *o, struct backup_target 
 {
     char created[PATH_MAX];
     int r = backups_find_target(o, o->location, target, err);
+    if (!r)
+        r = host_path_check_private(target->location, o->common.runtime_dir, NULL, err);
     if (r)
         return r;
     r = backup_target_prepare(target, o->common.runtime_dir, created, err);

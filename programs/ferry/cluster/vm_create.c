@@ -89,7 +89,7 @@ static int request_image(struct cluster_machine *machine, json_t *params, struct
     struct login_options *login = &machine->options.login;
     char *data = NULL;
     size_t length = 0;
-    int r = login_check(login, err);
+    int r = login_check(login, NULL, err);
     if (!r && login->user_data)
         r = login_read_user_data(login->user_data, &data, &length, err);
     if (r)

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "cluster/api/streams/snapshot_stream.h"
 #include "host/snapshots/disk_export.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -97,7 +98,7 @@ enum { HELLO_MS = 15000, CHECK_MS = 24 * 3600 * 1000 }; // the host first reads 
 
 static int vm_snapshots_receive_disk(void *client, const char *raw, struct error *err)
 {
-    auto_close int fd = open(raw, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    auto_close int fd = path_open(raw, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     return fd < 0 ? error_set_errno(err, errno, "making '%s'", raw)
                   : snapshot_stream_receive(client, fd, err);
 }

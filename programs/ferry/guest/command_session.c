@@ -92,14 +92,17 @@ int command_option_add_variables(void *options, const char *path, struct error *
 {
     struct command_options *o = options;
     auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    struct stat st = {0};
     char *text = NULL;
     size_t length;
     if (o->variable_file_count == COMMAND_FILES_LIMIT)
         return error_set(err, EINVAL, "more than %d files", COMMAND_FILES_LIMIT);
-    int r = fd < 0 ? -errno : bounded_read(fd, GUEST_MESSAGE_LIMIT, &text, &length);
+    int r = fd < 0 || fstat(fd, &st) != 0 ? -errno
+                                          : bounded_read(fd, GUEST_MESSAGE_LIMIT, &text, &length);
     if (r)
         return error_set_errno(err, -r, "'%s'", path);
     o->variable_paths[o->variable_file_count] = path;
+    o->variable_inodes[o->variable_file_count] = st.st_ino;
     o->variable_files[o->variable_file_count++] = text;
     if (strncmp(text, BYTE_ORDER_MARK, strlen(BYTE_ORDER_MARK)) == 0)
         text += strlen(BYTE_ORDER_MARK);

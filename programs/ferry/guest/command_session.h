@@ -14,6 +14,7 @@ struct command_options {
     const char *environment[COMMAND_VARIABLES_LIMIT + 1]; // NAME=VALUE; ends with NULL
     char *variable_files[COMMAND_FILES_LIMIT]; // the contents, into which `environment` points
     const char *variable_paths[COMMAND_FILES_LIMIT];
+    ino_t variable_inodes[COMMAND_FILES_LIMIT]; // of the files that were read
     unsigned variable_file_count;
     char *variable_copies[COMMAND_VARIABLES_LIMIT]; // of the arguments of --env
     unsigned variable_copy_count;

@@ -1,10 +1,12 @@
 #include "programs/ferry/guest/run_files.h"
 
+#include <fcntl.h>
 #include <libgen.h>
 #include <string.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "host/machines/host_path.h"
 #include "programs/ferry/report/run_report.h"
 
@@ -110,12 +112,28 @@ static int run_files_check_distinct(const struct run_files *files, unsigned inde
     return 0;
 }
 
+// The file was read before the shared folders were known, so a guest's link may be gone again.
+static int run_files_check_variables(const struct command_options *options, unsigned index,
+                                     const struct machine_config *config, struct error *err)
+{
+    const char *path = options->variable_paths[index];
+    char resolved[PATH_MAX];
+    struct stat st;
+    const int r = config->share_count ? host_path_resolve(path, config, resolved, err) : 0;
+    if (r || !config->share_count)
+        return r;
+    auto_close int fd = path_open(resolved, O_PATH | O_CLOEXEC, 0);
+    if (fd < 0 || fstat(fd, &st) != 0 || st.st_ino != options->variable_inodes[index])
+        return error_set(err, ESTALE, "'%s' was replaced while it was read: try again", path);
+    return 0;
+}
+
 int run_files_open(struct run_files *files, struct command_options *options,
                    const struct machine_config *config, struct error *err)
 {
     struct run_file file;
     for (unsigned i = 0; i < options->variable_file_count; i++)
-        if (host_path_check(options->variable_paths[i], config, err) != 0)
+        if (run_files_check_variables(options, i, config, err) != 0)
             return error_prefix(err, "--env-file");
     for (unsigned i = 0; i < files->inputs.count; i++) {
         run_file_parse(&file, options, files->inputs.texts[i]);

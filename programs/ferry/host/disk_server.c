@@ -54,7 +54,7 @@ static const uint8_t no_owner[DISK_RIGHT_KEY]; // after a release
 
 static int disk_server_open_disk(struct client *c, struct error *err)
 {
-    const struct block_file_config writable = {.no_links = true};
+    const struct block_file_config writable = {0};
     char path[DISK_RIGHT_NAME + 8];
     c->image = block_image_open(c->request.name, &writable, err);
     if (c->image < 0)

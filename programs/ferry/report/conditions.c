@@ -9,6 +9,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
+#include "base/files/confined_path.h"
 #include "host/diagnose/host_facts.h"
 #include "host/images/digest.h"
 #include "vmm/doctor/doctor_noise.h"
@@ -54,7 +55,7 @@ static json_t *conditions_digest_file(const char *path)
     char digest[IMAGE_DIGEST_SIZE];
     struct stat st;
     auto_close int fd =
-        stat(path, &st) == 0 && S_ISREG(st.st_mode) ? open(path, O_RDONLY | O_CLOEXEC) : -1;
+        stat(path, &st) == 0 && S_ISREG(st.st_mode) ? path_open(path, O_RDONLY | O_CLOEXEC, 0) : -1;
     if (fd < 0 || digest_file(&(struct digest_request){.fd = fd}, digest, &(struct image_report){0},
                               &(struct error){0}))
         return json_null();

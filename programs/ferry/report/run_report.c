@@ -1,9 +1,11 @@
 #include "programs/ferry/report/run_report.h"
 
 #include <errno.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/whole_file.h"
 #include "base/json_fields.h"
@@ -176,7 +178,9 @@ int run_report_check_path(const char *path, struct error *err)
     if (lstat(path, &st) == 0 &&
         S_ISLNK(st.st_mode)) // such as /dev/stdout, which would be replaced
         return error_set(err, EINVAL, "--report: '%s' is a symbolic link: name a file", path);
-    if (whole_file_check_kind(path, "{", "report", err) || whole_file_open(&file, path, err))
+    auto_free char *resolved = strncmp(path, "/proc/", 6) == 0 ? NULL : realpath(path, NULL);
+    if (whole_file_check_kind(resolved ? resolved : path, "{", "report", err) ||
+        whole_file_open(&file, path, err))
         return error_prefix(err, "--report");
     whole_file_end(&file, -ECANCELED, err);
     return 0;

@@ -5,6 +5,7 @@
 
 #include "base/json_fields.h"
 #include "host/backups/disk_rescue.h"
+#include "host/machines/host_path.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
@@ -18,9 +19,10 @@ struct export_options {
     const char *snapshot;
 };
 
-static int disk_export_listed(const char *runtime_dir, const char *reference, const char *file,
+static int disk_export_listed(const char *runtime_dir, const char *reference, const char *named,
                               struct error *err)
 {
+    char file[PATH_MAX];
     auto_inventory struct inventory inventory = {0};
     struct inventory_machine *machine;
     struct inventory_disk *disk;
@@ -28,6 +30,8 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
     if (r)
         return r;
     r = inventory_find(&inventory, reference, &machine, &disk, err);
+    if (!r)
+        r = host_path_resolve_output(named, runtime_dir, machine->name, file, err);
     if (r)
         return r;
     if (disk->state == DISK_STATE_INCOMPLETE)
@@ -68,9 +72,9 @@ static int disk_export_deleted(const char *runtime_dir, const char *name, const 
 static int disk_export_act(const struct subcommand *command, void *values, struct error *err)
 {
     struct export_options *o = values;
-    const char *disk = o->common.arguments[0], *file = o->common.arguments[1];
+    const char *disk = o->common.arguments[0];
     const char *slash = strrchr(disk, '/'); // a tenant's machine has a slash in its name, too
-    char machine[2 * NAME_LIMIT + 3];
+    char machine[2 * NAME_LIMIT + 3], file[PATH_MAX];
     snprintf(machine, sizeof(machine), "%.*s", slash ? (int)(slash - disk) : 0, disk);
     bool is_name = slash && disk[0] != '/' && disk[0] != '.'; // not a path or a UUID
     if (is_name && machine_access_find(command, &o->common, machine, err))
@@ -81,6 +85,9 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
     // The file at the path of a deleted disk isn't that disk.
     if (in_cluster && !o->snapshot && vm_refuse_deleted_disks(&o->common, machine, err))
         return -err->code;
+    if (host_path_resolve_output(o->common.arguments[1], o->common.runtime_dir,
+                                 in_cluster ? "" : machine, file, err) != 0)
+        return -err->code;
     int r = 1;
     if (in_cluster)
         r = vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err);
@@ -90,10 +97,10 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
     else if (is_name && name_is_valid(machine))
         r = disk_export_deleted(o->common.runtime_dir, machine, slash + 1, file, err);
     if (r > 0)
-        r = disk_export_listed(o->common.runtime_dir, disk, file, err);
+        r = disk_export_listed(o->common.runtime_dir, disk, o->common.arguments[1], err);
     if (r)
         return r;
-    output_name(file, "written", o->common.format);
+    output_name(o->common.arguments[1], "written", o->common.format);
     return STATUS_OK;
 }
 

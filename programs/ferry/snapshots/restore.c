@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/ids.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
@@ -173,7 +174,11 @@ static int restore_file(const struct subcommand *command, struct restore_options
                                     .force = o->force,
                                     .lease = lease_option_params(&o->lease),
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
-    int status = machine_spawn_snapshot(o->file, &request, &err);
+    char file[PATH_MAX];
+    if (host_path_resolve(o->file, NULL, file, &err) != 0 ||
+        host_path_resolve_machine(&o->granted.grants.devices, NULL, &err) != 0)
+        return command_fail(command, &err);
+    int status = machine_spawn_snapshot(file, &request, &err);
     if (err.code)
         command_fail(command, &err);
     return status;

@@ -2,9 +2,11 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/files/confined_path.h"
 #include "base/files/whole_file.h"
 #include "base/units.h"
 #include "cluster/api/streams/snapshot_stream.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_descriptions.h"
 #include "host/machines/next_start.h"
 #include "host/snapshots/snapshots.h"
@@ -36,7 +38,8 @@ static int snapshot_to(struct machine_link *link, const char *path, json_t **res
                        struct error *err)
 {
     struct whole_file file;
-    int r = whole_file_open(&file, path, err);
+    const char *name;
+    int r = whole_file_open_in(&file, path_open_parent(path, &name), path, err);
     if (r)
         return r;
     r = cli_write_snapshot(link, fileno(file.stream), result, err);
@@ -78,7 +81,7 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     struct error err = {0};
     struct machine_link link;
     json_auto_t *result = NULL;
-    char **arguments;
+    char **arguments, file[PATH_MAX];
     int status = options_parse(command, argc, argv, &o, &arguments);
     if (status == OPTIONS_GO)
         status = snapshots_read_name_or_file(command, arguments[1], &o.file);
@@ -92,6 +95,8 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         return options_usage_error(command,
                                    "--disks-only needs a named snapshot: a file has no disks");
     if (r == 0)
+        r = host_path_resolve_output(o.file, o.common.runtime_dir, arguments[0], file, &err);
+    if (r == 0)
         r = whole_file_check_kind(o.file, "FERRYSNP", "snapshot", &err);
     if (r == 0)
         r = machine_link_open(&link, &o.common, arguments[0], &err);
@@ -100,7 +105,7 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         freeze_access_init(&access, &o.common, arguments[0], o.freeze);
         r = machine_freeze_begin(&access.freeze, &err);
         if (r == 0)
-            r = snapshot_to(&link, o.file, &result, &err);
+            r = snapshot_to(&link, file, &result, &err);
         machine_freeze_end(&access.freeze);
         if (r == 0)
             snapshot_note_pending(&link, o.common.runtime_dir);

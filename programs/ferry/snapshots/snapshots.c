@@ -10,6 +10,7 @@
 #include "base/process/run_program.h"
 #include "base/process/terminal.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/host_path.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/machine_snapshot.h"
 #include "host/snapshots/snapshot_clone.h"
@@ -343,9 +344,10 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
         return error_set(err, ENOTSUP,
                          "snapshots of a cluster's machine can't be exported: use `ferry disk "
                          "export` for each disk, or `ferry backup`");
-    char omitted[SNAPSHOT_OMITTED_SIZE];
-    int r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], arguments[2], omitted,
-                            err);
+    char omitted[SNAPSHOT_OMITTED_SIZE], file[PATH_MAX];
+    int r = host_path_resolve_output(arguments[2], common->runtime_dir, arguments[0], file, err);
+    if (!r)
+        r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], file, omitted, err);
     if (r)
         return r;
     if (*omitted)

@@ -146,7 +146,7 @@ static int change_plug(struct libvirt_call *call, const struct domain *domain,
 {
     json_auto_t *result = NULL;
     char former[DEVICE_ID_SIZE];
-    if (device_check_paths(domain->client, config, call->err) != 0)
+    if (device_resolve_paths(domain->client, config, true, call->err) != 0)
         return -call->err->code;
     if (device->card)
         return definition_provide_networks(call, config)

@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "devices/net/net_mac.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/removal_proof.h"
 #include "host/machines/saved_machine.h"
@@ -320,6 +321,9 @@ static int definition_complete(struct libvirt_call *call, const struct domain *d
         config->nets[i].number = DEVICE_NUMBER_ANY;
     if (members == DOMAIN_XML_MEMBERS && domain->saved && definition_inherit(&m))
         return -ENOMEM;
+    // Clients expect to get their paths back as they have sent them.
+    if (host_path_record_machine(config, domain->saved ? &domain->saved->config : NULL, call->err))
+        return -call->err->code;
     definition_number(&m);
     definition_order_boot(&m);
     int r = storage_complete_disks(call, config, m.known_backing) ?: definition_identify(&m);

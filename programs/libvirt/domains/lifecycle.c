@@ -2,6 +2,7 @@
 #include <errno.h>
 
 #include "base/cleanup.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/machine_spawn.h"
@@ -207,8 +208,14 @@ static int lifecycle_save(struct libvirt_call *call, struct domain *domain)
     memory.stays_paused = call->flags & SAVE_PAUSED;
     if (!memory.path && !domain->is_persistent)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the domain is transient: define it first");
-    return lifecycle_check_file(call, &call->arguments[1])
-               ?: saved_memory_write(&memory, call->err);
+    char path[PATH_MAX];
+    int r = lifecycle_check_file(call, &call->arguments[1]);
+    if (!r && memory.path) {
+        r = host_path_resolve_output(memory.path, call->runtime_dir, domain->machine, path,
+                                     call->err);
+        memory.path = path;
+    }
+    return r ? r : saved_memory_write(&memory, call->err);
 }
 
 // Gives the domain `opaque` the name of the machine that has its UUID.
@@ -223,10 +230,12 @@ static int lifecycle_match_uuid(struct libvirt_call *call, struct domain *other,
 
 static int lifecycle_restore(struct libvirt_call *call)
 {
-    const char *path = call->arguments[0].text;
+    char path[PATH_MAX];
     auto_domain struct domain domain = {0};
     struct snapshot_file *file;
-    if (lifecycle_check_file(call, &call->arguments[0]) || snapshot_open(&file, path, call->err))
+    if (lifecycle_check_file(call, &call->arguments[0]) ||
+        host_path_resolve(call->arguments[0].text, NULL, path, call->err) ||
+        snapshot_open(&file, path, call->err))
         return -EINVAL;
     struct domain wanted = {.uuid = snapshot_offer(file)->uuid};
     snapshot_close(file);

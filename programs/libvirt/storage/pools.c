@@ -7,6 +7,7 @@
 #include "base/cleanup.h"
 #include "base/files/free_space.h"
 #include "base/files/json_file.h"
+#include "base/files/path_links.h"
 #include "base/files/replace_file.h"
 #include "host/machines/saved_machine.h"
 #include "programs/libvirt/procedures.h"
@@ -37,6 +38,9 @@ int storage_pools_open(struct libvirt_call *call, bool lock, struct storage_pool
     json_auto_t *document = fd < 0 ? json_pack("{s:i, s:[]}", "version", POOLS_VERSION, "pools")
                                    : json_file_read(fd, 0, NULL);
     pools->all = json_incref(json_object_get(document, "pools"));
+    // Whoever opens a volume reports a link that can't be recorded.
+    for (size_t i = 0; i < json_array_size(pools->all); i++)
+        path_links_record_configured(json_field_text(json_array_get(pools->all, i), "path"));
     return json_is_array(pools->all) && json_field_number(document, "version") == POOLS_VERSION
                ? 0
                : error_set(call->err, EINVAL,

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
 #include "host/images/image_format.h"
@@ -195,7 +196,7 @@ static bool volume_is_base_image(const struct storage *storage, const char *top,
         return false;
     struct boot_disk found;
     enum image_format format;
-    auto_close int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
     return volume_declared_format(storage, path) != VOLUME_UNKNOWN ||
            qcow2_header_read(fd, &(struct qcow2_header){0}, NULL) == 0 ||
            (image_format_find_in_file(fd, &found, &format, NULL) == 0 &&

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
 #include "base/process/run_program.h"
 #include "host/disks/disk_files.h"
@@ -175,10 +176,21 @@ static int new_volume_create_qcow2(const struct new_volume *volume, const char *
 {
     char size[24];
     snprintf(size, sizeof(size), "%" PRIu64, volume->capacity);
-    return run_program((const char *const[]){"qemu-img", "create", "-quf", "qcow2", path, size,
-                                             volume->backing ? "-b" : NULL, volume->backing, "-F",
-                                             volume->backing_format, NULL},
-                       "qemu-utils", err);
+    auto_close int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "creating '%s'", path);
+    const char *const arguments[] = {"qemu-img",
+                                     "create",
+                                     "-quf",
+                                     "qcow2",
+                                     PROGRAM_OUTPUT,
+                                     size,
+                                     volume->backing ? "-b" : NULL,
+                                     volume->backing,
+                                     "-F",
+                                     volume->backing_format,
+                                     NULL};
+    return run_program_on_files(arguments, "qemu-utils", -1, fd, err);
 }
 
 static int new_volume_copy(const struct new_volume *volume, int fd, struct error *err)
@@ -213,7 +225,7 @@ static int new_volume_write(void *opaque, const char *path, struct error *err)
     const struct new_volume *volume = opaque;
     if (!volume->source && volume->format == VOLUME_QCOW2)
         return new_volume_create_qcow2(volume, path, err);
-    auto_close int fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    auto_close int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return error_set_errno(err, errno, "creating '%s'", path);
     int r = volume->source ? new_volume_copy(volume, fd, err) : 0;

@@ -57,6 +57,6 @@ done
 [ $winners = 10 ] && ok "of two starts of one name exactly one succeeds" || not_ok "of two starts of one name exactly one succeeds" "$winners of 10"
 for i in 3 6 9 12 15 18 21 24 27 30; do ferry kill "m$i"; done >/dev/null
 check "rm --all" ferry rm --all
-left=$(find "$FERRY_RUNTIME_DIR" -mindepth 1 ! -name '.lock' ! -name '.fact-*' ! -name '.machines')
+left=$(find "$FERRY_RUNTIME_DIR" -mindepth 1 ! -name '.lock' ! -name '.fact-*' ! -name '.machines' ! -name '.machines.resolved')
 [ -z "$left" ] && ok "no file is left" || not_ok "no file is left" "$left"
 finish

@@ -42,7 +42,7 @@ for i in 1 2; do
     host $i
     mkdir "$SANLOCK_RUN_DIR" "${disk%/*}"
     ln -s "$(echo "$devices" | sed -n ${i}p)" "$disk"
-    ln -s "$storage/epoch" "$disk.epoch"
+    ln "$storage/epoch" "$disk.epoch"
     ln -s "$storage/lockspace" "${disk%/*}/ferry-lockspace"
     sanlock daemon -w 0 -h 0 -l 0 -U "$(id -un)" -G "$(id -gn)" -e "host$i"
     await sanlock client status

@@ -24,14 +24,13 @@ says "a socket can't be in the folder" 125 "*socket*is in a shared folder*" $onc
 truncate -s 1M data.img
 require "a machine has a disk in the folder" ferry run "$OLDPWD/$GUEST" --name own -d --append test=idle --memory 32M --share . --disk data.img
 ferry kill own >/dev/null && ferry snapshot own before >/dev/null && ferry start own >/dev/null
-says "a running guest could swap that disk during a restore" 1 "*shared folder*stop the machine first*" ferry restore own before --yes
-ferry kill own >/dev/null
-check "a stopped one can't" ferry restore own before --yes
+check "a restore replaces that disk while the guest runs" ferry restore own before --yes
+ferry kill own >/dev/null 2>&1
 says "a disk doesn't move through a link" 1 "*'dist' is a symbolic link in a shared folder*" ferry disk move own/disk0 dist/moved
 ln -sf "$work/private/key" data.img
-for command in "start own" "snapshot own one" "disk export own/disk0 $work/copy" "disk convert own" "set own --remove share0"; do
+for command in "start own" "snapshot own one" "disk export own/disk0 $work/copy"; do
     # shellcheck disable=SC2086 # several words
-    says "${command%% own*} refuses a link in its place" 1 "*'data.img' is a symbolic link in a shared folder*" ferry $command
+    says "${command%% own*} refuses a link in its place" 1 "*doesn't follow a symbolic link*" ferry $command
 done
 says "nor is a file enlarged through one" 1 "*symbolic link in a shared folder*" ferry set own --remove disk0 --disk input,size=2M
 
@@ -46,7 +45,8 @@ says "a new disk is checked, too" 1 "*symbolic link in a shared folder*" ferry d
 for target in dist "$guest_home/.."; do
     says "scp, which follows links, is kept out of ${target#"$guest_home"/}" 1 "*is in a shared folder, or contains one*" ferry cp 'web:*' "$target"
 done
-check "a path that leaves the folder doesn't pass its links" ferry cp web:/etc/passwd dist/../../passwd
+says "a path can't leave the folder through a link" 1 "*symbolic link in a shared folder*" ferry cp web:/etc/passwd dist/../../passwd
+check "but otherwise it can" ferry cp web:/etc/passwd ../passwd
 check "so the file arrives beside the folder" test -f ../passwd
 invariant "still nothing outside has changed" is_untouched
 finish

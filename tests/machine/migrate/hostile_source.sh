@@ -102,7 +102,7 @@ check "a machine migrates with a disk that both hosts reach" move a linked
 at b ferry kill linked >/dev/null
 mv "$work/shared/disk" "$work/shared/other"
 ln -s "$work/secret" "$work/shared/disk"
-says "a link that replaces the disk isn't followed" 1 "*shared/disk': ferry follows no symbolic links*" at b ferry start linked
+says "a link that replaces the disk isn't followed" 1 "*shared/disk'*doesn't follow a symbolic link*" at b ferry start linked
 
 truncate -s 16M "$work/large"
 truncate -s 1M "$work/new/large-disk.img"
@@ -112,13 +112,13 @@ says "an existing disk isn't used for a new one" 1 "*there is a disk *large-disk
     move a large --disks copy
 check "nor enlarged" [ "$(stat -c %s "$work/new/large-disk.img")" = 1048576 ]
 
-# An operator of a cluster may only use files below one directory.
-mkdir "$work/operators" "$work/outside"
-ln -s "$work/outside" "$work/operators/link"
+# A directory becomes a link after the receiver has started.
+mkdir -p "$work/operators/link" "$work/outside"
 truncate -s 1M "$work/fixed"
 at a run confined idle --disk "$work/fixed,ro" >/dev/null
-described a confined ".disks[0].path = \"$work/operators//.//link/disk\"" >"$work/config"
+described a confined ".disks[0].path = \"$work/operators/link/disk\"" >"$work/config"
 admit b --config "$work/config" --lease "uuid=$(described a confined .uuid),epoch=1,deadline=none,new-disks=1"
+rmdir "$work/operators/link" && ln -s "$work/outside" "$work/operators/link"
 says "a new disk isn't made through a link" 1 "*making the disk*" move a confined --disks copy
 check "nothing is made outside" [ -z "$(ls -A "$work/outside")" ]
 

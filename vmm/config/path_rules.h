@@ -1,0 +1,28 @@
+// What a cluster's path access policy demands of the process that opens a machine's files.
+//
+// ferryd decides from the names alone, because storage can hang. It passes the result with the
+// description to the machine's process or to a worker as {PATH: LENGTH}:
+//
+// - An operator or a tenant has named the path, whose first LENGTH bytes are a pool or an offered
+//   directory. The path is confined (base/files/confined_path.h).
+// - With a LENGTH of 0, a user of the hosts has named it elsewhere. Each host records its own
+// stable
+//   links (base/files/path_links.h).
+#pragma once
+
+#include <jansson.h>
+#include <stdbool.h>
+
+#include "base/error.h"
+
+#define PATH_RULES_KEY "path_rules"
+
+// Adds a rule to *rules, which may be NULL at first. Returns 0 or -ENOMEM.
+int path_rules_add(json_t **rules, const char *path, size_t length);
+// Makes this process obey the rules, which may be NULL. Returns 0 or -errno with a message.
+int path_rules_apply(const json_t *rules, struct error *err);
+
+// ferry 0.3.0 has spelled confined paths in a way of its own, which its snapshots and its running
+// machines still have. Changes a path to the usual spelling, and returns whether it had the old
+// one.
+bool path_rules_respell(char *path);
