@@ -128,6 +128,7 @@ check "and its deletion removes them" await is_empty 1
 ferryd_kill 1
 FERRY_FAILURE_POINT=source-before-ask:stop ferryd_start 1
 await hosts_alive 1
+starts_before=$(starts)
 create goes && create stays && create forced
 stopped_processes() { ps -eo pid=,stat=,args= | awk -v run="$work/run1" '$2 ~ /^T/ && index($0, run) {print $1}'; }
 all_are_stopped() { [ "$(stopped_processes | wc -l)" = 3 ]; }
@@ -157,7 +158,7 @@ on 1 vm delete --no-wait forced >/dev/null
 has_only() { [ "$(on "$1" vm ls --all --format json | jq -r '.[].name')" = "$2" ] && [ "$(ls "$work/pool$1" | grep -vc "^$2-")" = 0 ]; }
 check "berlin has only that one" await has_only 1 stays
 check "and paris only the other" await has_only 2 goes
-check "all have kept their memory" test "$(starts)" = 6
+check "all have kept their memory" test "$(starts)" = $((starts_before + 3))
 
 # ---- what doesn't migrate ----
 
