@@ -49,6 +49,8 @@ check "and thaws" ferry exec --timeout 2m web mkdir /mnt/after
 check "the snapshot is cloned" ferry clone web/one --name copy
 says "the clone has thawed, and has its name but not the command" 1 copy \
     ferry exec --timeout 2m copy sh -c 'mkdir /mnt/after && hostname && pidof sleep'
+says "the OOM killer spares ferry-guest, but not its command" 0 "-1000?0" \
+    ferry exec --timeout 2m copy sh -c 'cat /proc/$PPID/oom_score_adj /proc/self/oom_score_adj'
 says "an out-of-memory kill is named" 137 "*(out-of-memory):*| Out of memory: Killed process *" ferry exec --timeout 5m copy \
     sh -c 'echo 1000 >/proc/self/oom_score_adj; echo f >/proc/sysrq-trigger; exec sleep 999'
 says "a panic has its own status" 123 "*" ferry exec --timeout 2m web sh -c 'echo c >/proc/sysrq-trigger'
