@@ -2,7 +2,6 @@
 
 #include <fcntl.h>
 #include <poll.h>
-#include <signal.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
@@ -13,7 +12,7 @@
 // The descriptors of the process in the session. On the link, that process sends DONE when it is
 // ready, gets the request, and sends DONE again at its end.
 enum { CLIENT_FD = 3, LINK_FD, KERNEL_LOG_FD, FD_COUNT };
-enum { OPEN_LIMIT_MS = 60000, STATUS_NO_SU = 127 };
+enum { OPEN_LIMIT_MS = 60000 };
 
 // ---- inside the session ----
 
@@ -57,34 +56,47 @@ static void login_session_execute_su(const struct user *user, int fds[FD_COUNT])
     *next++ = LOGIN_SESSION_OPTION;
     *next = *user->account.pw_shell ? user->account.pw_shell : "/bin/sh";
     execvp("su", (char *const *)arguments);
-    _exit(STATUS_NO_SU);
 }
 
-// Returns whether the process in the session has got the request.
+// su becomes a child of init. needrestart restarts the service of an outdated process's parent, and
+// a restart of ferry-guest would end the command that has upgraded a library.
+static void login_session_start_su(const struct user *user, int fds[FD_COUNT])
+{
+    const pid_t child = fork();
+    if (child == 0) {
+        if (fork() == 0)
+            login_session_execute_su(user, fds);
+        _exit(0);
+    }
+    if (child > 0)
+        waitpid(child, NULL, 0);
+}
+
+// Returns whether the process in the session has got the request. Without it, that process ends.
 static bool login_session_pass_request(const struct guest_channel *client,
-                                       struct guest_channel *link, pid_t su)
+                                       struct guest_channel *link, int su_output)
 {
     struct error err = {0};
     struct pollfd fds[] = {{.fd = link->fd, .events = POLLIN},
                            {.fd = client->fd, .events = POLLRDHUP}};
-    if (poll(fds, 2, OPEN_LIMIT_MS) <= 0 || fds[1].revents) {
-        kill(su, SIGKILL);
-        if (fds[1].revents)
-            _exit(0); // nobody wants the command any more
+    if (poll(fds, 2, OPEN_LIMIT_MS) <= 0) {
+        dprintf(su_output, "it hasn't answered within a minute");
         return false;
     }
+    if (fds[1].revents)
+        _exit(0); // nobody wants the command any more
     return guest_message_expect(link, GUEST_MESSAGE_DONE, &err) == 0 &&
            guest_message_send(link, GUEST_MESSAGE_RUN, client->body.data, client->body.length,
                               &err) == 0;
 }
 
-// A broken PAM must not lock out the command that would repair it.
+// A broken PAM must not lock out the command that would repair it. A guest without su gets no
+// warning.
 static void login_session_warn(struct guest_channel *client, int su_output)
 {
-    char reason[300] = "it hasn't answered", text[400];
-    const ssize_t n = pread(su_output, reason, sizeof(reason) - 1, 0);
-    if (n > 0)
-        reason[n] = 0;
+    char reason[300] = "", text[400];
+    if (pread(su_output, reason, sizeof(reason) - 1, 0) <= 0)
+        return;
     const int length =
         snprintf(text, sizeof(text),
                  "warning: the command has no login session, because su has failed: %.*s\n",
@@ -106,29 +118,21 @@ static void login_session_report_loss(struct guest_channel *client)
 void login_session_take_over(struct guest_channel *channel, const struct user *user, int kernel_log)
 {
     struct guest_channel link;
-    int ends[2], status = 0;
+    int ends[2];
     const bool has_pam = access("/etc/pam.d", F_OK) == 0 || access("/usr/lib/pam.d", F_OK) == 0;
     if (!has_pam || access("/run/systemd/system", F_OK) != 0 || user->is_unlisted)
         return;
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
         return;
     auto_close int output = memfd_create("su", MFD_CLOEXEC);
-    const pid_t su = fork();
-    if (su == 0)
-        login_session_execute_su(user,
-                                 (int[]){-1, output, output, channel->fd, ends[1], kernel_log});
+    login_session_start_su(user, (int[]){-1, output, output, channel->fd, ends[1], kernel_log});
     close(ends[1]);
     guest_channel_open(&link, ends[0]);
-    const bool is_served = su > 0 && login_session_pass_request(channel, &link, su);
-    if (su > 0)
-        waitpid(su, &status, 0);
-    if (is_served) {
-        link.silence_ms = 1; // a process that drops late output may still have the link
+    if (login_session_pass_request(channel, &link, output)) {
         if (guest_message_expect(&link, GUEST_MESSAGE_DONE, &(struct error){0}) != 0)
             login_session_report_loss(channel);
         _exit(0);
     }
     guest_channel_close(&link);
-    if (su > 0 && WEXITSTATUS(status) != STATUS_NO_SU)
-        login_session_warn(channel, output);
+    login_session_warn(channel, output);
 }

@@ -23,6 +23,9 @@ ferry exec -u anna web -- sh -c "$facts" >"$work/exec" 2>&1 </dev/null
 check "ssh has the guest's settings" grep -qz 'LANG=C.UTF-8.*http_proxy=.* 777 .*active.*/session' "$work/ssh"
 check "and exec has the same" diff "$work/ssh" "$work/exec"
 says "root, too" 0 "888*/user-0.slice/session-*.scope" ferry exec web sh -c 'ulimit -n; cat /proc/self/cgroup'
+# needrestart looks at the parents of processes, too.
+says "no ancestor of a command belongs to a service" 0 "" ferry exec web sh -c \
+    'p=$$; while [ $p != 1 ]; do grep service /proc/$p/cgroup; p=$(($(ps -o ppid= $p))); done'
 says "the command is found in the session's PATH" 0 "" ferry exec web program
 says "-e wins" 0 "C?/tmp" ferry exec -e LANG=C -w /tmp web sh -c 'echo $LANG; pwd'
 says "a chosen group is the only one" 0 "daemon?777" ferry exec -u anna:1 web sh -c 'id -Gn; ulimit -n'
