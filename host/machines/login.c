@@ -51,7 +51,10 @@ int login_read_user_data(const char *path, char **text, size_t *length, struct e
     *text = NULL;
     if (!r)
         r = S_ISREG(st.st_mode) ? bounded_read(fd, SEED_USER_DATA_LIMIT, text, length) : -EFBIG;
-    if (r)
+    if (r == -EFBIG)
+        error_set(err, EFBIG, "it must be a regular file of at most %d KiB",
+                  SEED_USER_DATA_LIMIT / 1024);
+    else if (r)
         error_set_errno(err, -r, "reading the file");
     else
         r = seed_check_user_data(*text, *length, err);
