@@ -37,9 +37,10 @@ def storage_of(path):
     existing = next(each for each in (Path(path).resolve(), *Path(path).resolve().parents) if each.exists())
     if stat.S_ISBLK(existing.stat().st_mode):
         return f"the block device {existing}"
-    found = subprocess.run(["findmnt", "--json", "--output=SOURCE,FSTYPE,TARGET", "--target", existing], capture_output=True, check=False)
-    if found.returncode:
-        return f"the file system of {existing}"
+    try:
+        found = subprocess.run(["findmnt", "--json", "--output=SOURCE,FSTYPE,TARGET", "--target", existing], capture_output=True, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        return f"the file system at {next(filter(os.path.ismount, (existing, *existing.parents)))}"
     return "{source} ({fstype} at {target})".format_map(json.loads(found.stdout)["filesystems"][-1])
 
 
