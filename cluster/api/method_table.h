@@ -252,7 +252,10 @@ const struct api_method_entry api_methods[] = {
      .for_tenants = true, .verb = "POST", .path = "/v1/machines/{name}/restart", .operation = true,
      .summary = "Shuts a machine's guest down, and starts the machine with its pending changes. "
                 "Fails with `wrong-state`, and changes nothing, if a trial start fails.",
-     PARAMS(MACHINE, REVISION, STOP_TIMEOUT, USE_ROOM), RESULT(OPERATION, UNTRIED)},
+     PARAMS(MACHINE, REVISION, STOP_TIMEOUT, USE_ROOM,
+            {"no_trial", API_BOOLEAN,
+             "go on if the host for the next start can't be asked for a trial start", OPTIONAL}),
+     RESULT(OPERATION, UNTRIED)},
     {"vm.restore", METHOD(api_vm_restore), API_OPERATOR, .slow = true, .several_steps = true,
      .verb = "POST", .path = "/v1/machines/{name}/restore", .operation = true,
      .summary = "Kills a machine's guest, and starts the machine from a snapshot. The call first "

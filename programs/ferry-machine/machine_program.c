@@ -209,6 +209,7 @@ static int machine_program_try(struct parsed_request *parsed, const json_t *sett
         return STATUS_FAILED;
     request->trial = &trial;
     request->again = true;
+    request->has_checked_disks = trial.is_managed && trial.memory_file; // as in a cluster's restore
     const int status = machine_launch(config, request, err);
     request->trial = NULL;
     json_object_set_new(parsed->answer, "untried", json_string(trial.untried));

@@ -140,12 +140,16 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
     return 0;
 }
 
-static const struct option_spec options[] = {VM_OPTIONS_NO_WAIT,
-                                             OPTION_STOP_TIMEOUT,
-                                             OPTION_NO_COMMAND(struct vm_options, no_command),
-                                             OPTION_USE_ROOM(struct vm_options, use_room),
-                                             OPTIONS_COMMON,
-                                             {0}};
+static const struct option_spec options[] = {
+    VM_OPTIONS_NO_WAIT,
+    OPTION_STOP_TIMEOUT,
+    OPTION_NO_COMMAND(struct vm_options, no_command),
+    OPTION_USE_ROOM(struct vm_options, use_room),
+    FLAG_OPTION("no-trial", struct vm_options, no_trial,
+                "go on if the host for the next start can't be asked for a trial start",
+                .scope = OPTION_IN_CLUSTER),
+    OPTIONS_COMMON,
+    {0}};
 const struct subcommand command_restart = {
     .name = "restart",
     .arguments = "NAME...",

@@ -162,14 +162,28 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
     return stop_save_and_kill(dir, runtime_dir, name, err);
 }
 
+// Whether the machine is on this host, has no process, and won't get one from its restart policy.
+static bool stop_finds_ended(const struct runtime_dir *dir, const char *runtime_dir,
+                             const char *name)
+{
+    auto_config struct machine_config config = {0};
+    if (runtime_dir_may_run(dir, name) || machine_client_has_migrated(dir, name, NULL))
+        return false;
+    if (!saved_machine_exists(runtime_dir, name))
+        return runtime_dir_is_alive(dir, name) == 0;
+    if (machine_config_init(&config) != 0 ||
+        saved_machine_read(runtime_dir, name, &config, NULL) != 0)
+        return false;
+    if (config.restart != RESTART_NO)
+        return saved_machine_stop_restarts(runtime_dir, name);
+    return saved_migration_check(runtime_dir, name, NULL) == 0;
+}
+
 int stop_report(const struct runtime_dir *dir, const struct common_options *common,
                 const char *name, int r, const char *how)
 {
     const bool had_ended =
-        (r == -ESRCH || r == -ENOENT) && !runtime_dir_may_run(dir, name) &&
-        (runtime_dir_is_alive(dir, name) == 0 || saved_machine_exists(common->runtime_dir, name)) &&
-        !machine_client_has_migrated(dir, name, NULL) &&
-        saved_migration_check(common->runtime_dir, name, NULL) == 0;
+        (r == -ESRCH || r == -ENOENT) && stop_finds_ended(dir, common->runtime_dir, name);
     if (r && !had_ended)
         return r;
     if (!had_ended)

@@ -130,7 +130,7 @@ class World:
         wait_until(f"{machine} has booted", self.guest(machine).has_booted)
 
     def boot(self, machine):
-        self.ferry("vm", "start", machine)
+        self.ferry("vm", "start", machine, "--no-wait")
         self.await_boot(machine)
 
     def halt(self, machine):
@@ -311,7 +311,7 @@ class World:
         for one, data in zip(files, older):
             one.rename(self.work / one.name)
             one.write_bytes(data)
-        self.ferry("vm", "start", machine)
+        self.ferry("vm", "start", machine, "--no-wait")
         wait_until("the older copy is refused", lambda: "older copy" in self.hosts.show(machine.name)["reason"])
         self.halt(machine)
         for one in files:
@@ -388,7 +388,7 @@ class World:
         in_place = [file for file in copies.values() if file.stat().st_nlink > 1]
         staged = f"own{target}/{copies['disk0'].name}.incoming-*"
         # No switch is that short, so the migration goes on until it is cancelled.
-        self.ferry("vm", "migrate", machine, "--to", f"h{target}", "--bandwidth", "64K", "--downtime", "1ms")
+        self.ferry("vm", "migrate", machine, "--to", f"h{target}", "--bandwidth", "64K", "--downtime", "1ms", "--no-wait")
         wait_until("the copy begins", lambda: any(self.work.glob(staged)))
         if dice.chance(0.5):
             self.log.append("(the target's processes are killed)")
@@ -470,7 +470,7 @@ class World:
         self.hosts.sh(f"host_boot 1; await quiet on 1 cluster restore {backup}", must="the cluster is restored")
         backup.unlink()
         self.join()
-        self.ferry("vm", "start", late)
+        self.ferry("vm", "start", late, "--no-wait")
         wait_until("a start without the disk is refused", lambda: "isn't here" in self.hosts.show("late")["reason"])
         self.halt(late)
         self.ferry("vm", "set", late, "--host", "h2")

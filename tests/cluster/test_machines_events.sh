@@ -103,7 +103,7 @@ check "who waits for its end sees it" grep -q "^brief: stopped" "$work/brief"
 check "that was a change" test "$(last_change "$changed")" -gt "$changed"
 check "it starts again" answers "^brief$" on 3 start brief
 check "and runs when the command returns" test "$(machine_field brief state)" = running
-check "the same for its end" answers "^brief$" on 1 stop brief
+check "the same for its end" answers "^brief: [a-z]*ed$" on 1 stop brief
 check "then it can be removed" quiet on 1 rm brief
 
 logged() { on 1 vm logs web | grep -q "beat="; }

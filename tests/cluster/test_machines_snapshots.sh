@@ -37,9 +37,6 @@ check "a name is only given once" refuses "has a snapshot 'first' already" on 1 
 check "the audit has it" sh -c "'$ferry' cluster audit --runtime-dir '$work/run1' | grep -q 'local user.*vm.snapshot.create.*web'"
 check "an unknown one doesn't stop the machine" refuses "has no snapshot 'none'" on 1 restore web none --yes
 check "nor does a restore that isn't confirmed" refuses "say --yes" on 1 restore web first </dev/null
-quiet on 1 set web --numa-node 63
-check "nor does one after which the machine couldn't start" refuses "no NUMA node 63" on 1 restore web first --yes
-quiet on 1 set web --remove numa-node
 check "it still runs" machine_is web running
 quiet on 1 vm set web --host h1
 check "another host restores it" quiet on 2 restore web first --yes

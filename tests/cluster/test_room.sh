@@ -51,7 +51,8 @@ check "the status names the machine that wouldn't fit" status_has "if h3 fails, 
 check "and warns" status_warns "should keep room for a failure"
 check "so does a metric" has_metric 'ferry_host_loss_unplaced_machines{host="h3"} 1'
 quiet on 1 set b --host h2
-check "a restart may use the room" quiet on 1 restart b
+check "without certificates, another host can't try a restart" refuses "can't be tried on host 'h2'.*--no-trial" on 1 restart b
+check "a restart may use the room" quiet on 1 restart b --no-trial
 quiet on 1 set a --host h1
 check "a bound machine is named as such" status_has "if h1 fails, these stay down: a (it may only run on this host)"
 check "and isn't a lack of room" has_metric 'ferry_host_loss_unplaced_machines{host="h1"} 0'

@@ -17,16 +17,16 @@ rows() {
 0|M: killed|off|kill M
 0|M|running|kill M; start M
 0|M|running|start M
-0|M: stopped|off|willing; stop M
+0|M: stopped|off|willing; stop M --timeout 5m
 0|M: killed|off|stop M --timeout 100ms
 0|M: stopped|off|kill M; stop M
 0|M: stopped|off|kill M; kill M
-0|M: stopped|off|willing; pause M; stop M
-0|M|running|willing; restart M
+0|M: stopped|off|willing; pause M; stop M --timeout 5m
+0|M|running|willing; restart M --timeout 5m
 0|warning: 'M' was killed*|running|restart M --timeout 100ms
 0|M|running|kill M; restart M
 1|M: *|off|kill M; wait M
-0|M: *|off|willing; stop M; wait M
+0|M: *|off|willing; stop M --timeout 5m; wait M
 1|*is running: stop it first*|running|rm M
 0|*|gone|rm M --force
 0|*|gone|kill M; rm M

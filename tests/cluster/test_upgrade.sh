@@ -50,10 +50,9 @@ slot_of_disk() { with_new vm device list slots --format json | jq -e '.[] | sele
 slot=$(slot_of_disk)
 check "the new version removes the first one" quiet with_new vm set slots --remove disk0
 says "a stop with a timeout is refused while hosts are old" 1 "*older version*" with_new stop slots --timeout 5m
-check "the old host starts the machine again" quiet with_new restart slots
+check "the old host starts the machine again" quiet with_new restart slots --no-trial
 check "with the other disk in its slot" test "$(slot_of_disk)" = "${slot:-none}"
-check "it is restored" eval 'quiet with_new snapshot slots first && quiet with_new restore slots first --yes'
-says "and killed" 0 "slots: killed" with_new kill slots
+says "it is killed" 0 "slots: killed" with_new kill slots
 quiet with_new vm delete slots --wait
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
@@ -91,6 +90,11 @@ upgrade() { # HOST: as the package does it: the machines run on
     await ferryd_has_ended "$1"
     ferryd_start "$1"
 }
+restores_among_old_hosts() (
+    ferry=$new_ferry
+    create brief --host h1 --disk "$work/brief.img,size=1M" && quiet on 3 snapshot brief first &&
+        quiet on 3 restart brief && quiet on 3 restore brief first --yes && quiet on 3 rm --force --yes brief
+)
 ferryd_has_ended() {
     ! ferryd_runs "$1"
 }
@@ -99,6 +103,9 @@ for i in 3 2 1; do
     created=$(done_so_far created)
     upgrade "$i"
     check "host $i is back" await hosts_alive_at $((i % 3 + 1)) 4
+    if [ "$i" = 3 ]; then
+        check "it restores a machine of an old host" restores_among_old_hosts
+    fi
     check "with host $i upgraded, machines migrate" await more_than migrated $((migrated + 2))
     check "and new ones start" await more_than created $((created + 2))
 done

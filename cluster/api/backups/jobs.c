@@ -355,7 +355,7 @@ static json_t *backup_status_precondition(const struct record_view *view,
         return json_string("");
     if (host && host->status.fenced && !host->status.declared_dead)
         return json_sprintf("ferry cluster declare-dead %s && ", holder);
-    return json_sprintf("ferry vm stop %s --wait && ", name);
+    return json_sprintf("ferry stop %s && ", name);
 }
 
 // Returns "loss" for a result of vm.backup.status.

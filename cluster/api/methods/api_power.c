@@ -220,8 +220,9 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
         return -call->err.code;
     struct machine_entry restarted = *entry; // borrows the strings
     restarted.machine.restore_mode = plan->mode;
-    plan->trial = (struct restart_trial){
-        .is_restore = plan->snapshot, .is_tried_on_own_host = plan->snapshot, .needs_answer = true};
+    plan->trial = (struct restart_trial){.is_restore = plan->snapshot,
+                                         .is_tried_on_own_host = plan->snapshot,
+                                         .needs_answer = !api_power_flag(call, "no_trial")};
     if (api_restart_try(call, &restarted, &plan->trial))
         return -call->err.code;
     if (plan->trial.obstacle.code)

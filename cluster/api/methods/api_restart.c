@@ -142,7 +142,7 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
         error_set(
             &trial->obstacle, EBUSY,
             "its start can't be tried on host '%s' (%.200s). Run the command on that host, or "
-            "stop the machine and start it",
+            "say --no-trial",
             trial->host, call->err.message);
     else if (r)
         snprintf(trial->untried, sizeof(trial->untried),
