@@ -118,7 +118,8 @@ check "paris has nothing of it any more" await is_empty 2
 check "it was started only once" test "$(starts)" = 1
 on 1 vm restart paris/shop --wait >"$work/output" 2>&1
 check "it can start again, from its copied disks" await works paris/shop 1
-check "and from its snapshot" quiet on 1 restore paris/shop first --yes
+check "its snapshot is restored" quiet on 1 restore paris/shop first --yes
+check "and it starts from that" quiet on 1 start paris/shop
 on 1 vm delete paris/shop --wait >"$work/output" 2>&1
 check "and its deletion removes them" await is_empty 1
 

@@ -53,6 +53,7 @@ says "a deletion says what it does" 0 "*keeping the disk all:mine.img*deleting t
 require "the first disk is removed" quiet on 1 vm set web --remove disk0
 check "and the snapshot is still restored on request" quiet on 1 restore web first --yes --force
 check "with the other disk's contents" has all/b.img "at the snapshot"
+require "it starts" quiet on 1 start web
 says "the snapshot is verified" 0 "first: intact" on 2 snapshot verify web
 check "a disk that is in use isn't exported" refuses "stop the machine" on 2 disk export web/disk1 "$work/export"
 check "its snapshot is, from another host" quiet on 2 disk export web/disk1 "$work/export" --snapshot first
