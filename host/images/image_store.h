@@ -125,6 +125,8 @@ struct image_pull_options {
     // or its directory is in `allowed_files` (NULL-terminated), or ask() returns true for the
     // paths. Both fields may be NULL.
     const char *const *allowed_files;
+    // For an import: the file's path without links, if the caller has resolved it already.
+    const char *resolved;
     bool (*ask)(const char *const *paths, unsigned count);
 };
 

@@ -181,9 +181,10 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
     char resolved[PATH_MAX];
     if (is_file && host_path_resolve(what, config, resolved, err) != 0)
         return -err->code;
+    struct image_pull_options import = machine->transfer;
+    import.resolved = resolved;
     return is_file
-               ? image_store_import(&machine->store, resolved, NULL, &machine->transfer,
-                                    &machine->image, err)
+               ? image_store_import(&machine->store, what, NULL, &import, &machine->image, err)
                : image_store_pull(&machine->store, what, &machine->transfer, &machine->image, err);
 }
 

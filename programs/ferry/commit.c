@@ -4,6 +4,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/path_links.h"
 #include "host/clones/template.h"
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
@@ -46,8 +47,13 @@ static int commit_import(const struct commit_options *o, const struct image_stor
     int r = commit_check_disk(system, err);
     if (r)
         return r;
+    char resolved[PATH_MAX];
+    r = path_links_follow(system->path, resolved);
+    if (r)
+        return error_set_errno(err, -r, "opening '%s'", system->path);
     struct image_progress_display display;
-    const struct image_pull_options transfer = {.progress = image_progress_show,
+    const struct image_pull_options transfer = {.resolved = resolved,
+                                                .progress = image_progress_show,
                                                 .note = image_progress_note,
                                                 .opaque = &display,
                                                 .size_limit = disk_stamp_read(system->path).size};

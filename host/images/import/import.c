@@ -8,7 +8,6 @@
 
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
-#include "base/files/path_links.h"
 #include "base/text/text_list.h"
 #include "host/images/catalogue.h"
 #include "host/images/convert.h"
@@ -283,11 +282,11 @@ int image_store_import(const struct image_store *store, const char *file, const 
         return error_set(err, EINVAL, "'%s' is not a name for an image (examples: mine, debian:12)",
                          name);
     snprintf(whole_name, sizeof(whole_name), "%s", name ? name : "");
-    int r = path_links_follow(file, path);
-    if (!r && access(path, F_OK) != 0)
-        r = -errno;
-    r = r ? error_set_errno(err, -r, "'%s'", file)
-          : import_describe(whole_name, &target.record, err);
+    const char *resolved = options ? options->resolved : NULL;
+    if (resolved)
+        snprintf(path, sizeof(path), "%s", resolved);
+    int r = resolved || realpath(file, path) ? import_describe(whole_name, &target.record, err)
+                                             : error_set_errno(err, errno, "'%s'", file);
     if (r)
         return r;
     json_auto_t *added = store->added ? json_incref(store->added) : json_array();

@@ -51,12 +51,10 @@ static int image_transfer(const struct image_options *o, struct image_store *sto
                                                .allowed_files = o->allowed_files,
                                                .ask = image_ask_for_files};
     struct image image;
-    char resolved[PATH_MAX];
     image_progress_begin(&display);
     display.quiet = o->quiet;
     int r = o->download ? image_store_pull(store, source, &options, &image, err)
-                        : image_store_import(store, realpath(source, resolved) ? resolved : source,
-                                             o->name, &options, &image, err);
+                        : image_store_import(store, source, o->name, &options, &image, err);
     image_progress_end(&display);
     if (r)
         return r;
