@@ -10,6 +10,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/storage_proofs.h"
 #include "cluster/records/usage.h"
 
 enum { BACKOFF_DOUBLINGS = 7 };
@@ -261,6 +262,8 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
 {
     if (!continues && s->entry->machine.end.is_requested)
         return commit_requested_end(s);
+    if (s->local->awaits_storage && !continues)
+        return AGENT_WAIT;
     if (s->local->unprepared)
         return s->now >= s->machine->not_before ? AGENT_PREPARE : AGENT_WAIT;
     if (!continues && s->entry->machine.restore_mode == RESTORE_AND_STOP)
@@ -268,6 +271,10 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
     if (!is_time_to_start(s))
         return AGENT_WAIT;
     struct owner_record *owner = agent_change_owner(s);
+    // Without this note, a host that refuses its copy of the disks would become their last host.
+    if (owner->ran && s->local->has_shared_disks)
+        snprintf(owner->disks.last_host, sizeof(owner->disks.last_host), "%s",
+                 storage_last_host(s->owner));
     owner->stage = OWNER_STARTED;
     owner->epoch++;
     owner->kept_epoch = continues ? continues : owner->epoch;
@@ -362,11 +369,28 @@ static bool has_another_holder(const struct step *s)
            own_disks_holder_is_replaced(s->view, owner);
 }
 
+// Sets the storage of a machine whose guest has run here. Until this host has its proofs, those of
+// the last host stay: that host has the same disks.
+static void agent_note_storage(const struct step *s, struct disk_record *record)
+{
+    const struct local_view *local = s->local;
+    snprintf(record->last_host, sizeof(record->last_host), "%s",
+             local->has_shared_disks ? s->self->host : "");
+    if (local->proofs[0] || !local->has_shared_disks)
+        memcpy(record->proofs, local->proofs, sizeof(record->proofs));
+    else if (!s->owner->ran)
+        strcpy(record->proofs, DISK_NO_PROOF);
+}
+
 // Whether the record lacks the disks that the process has claimed, or their new state.
 static bool agent_disk_record_is_behind(const struct step *s)
 {
     const struct disk_record *record = &s->owner->disks;
-    return record->is_forced || (s->local->writes_disks && record->epoch != s->owner->epoch) ||
+    struct disk_record next = *record;
+    agent_note_storage(s, &next);
+    return strcmp(next.last_host, record->last_host) != 0 ||
+           strcmp(next.proofs, record->proofs) != 0 || record->is_forced ||
+           (s->local->writes_disks && record->epoch != s->owner->epoch) ||
            !recorded_disks_equal(&record->list, &s->local->identities);
 }
 
@@ -383,6 +407,7 @@ static enum agent_action commit_ran(struct step *s)
     owner->disks.epoch = owner->epoch;
     owner->disks.is_forced = false;
     owner->disks.list = s->local->identities;
+    agent_note_storage(s, &owner->disks);
     // Clear `copied` once the machine has no local disks, or placement would bind it to this host.
     owner->copied &= s->local->has_own_disks;
     own_disks_set_holder(owner,
@@ -524,7 +549,7 @@ static enum agent_action step_without_process(struct step *s)
         !agent_machine_is_out_of_sight(s->self, s->entry, s->local))
         return return_to_source(s);
     // The guest has ended before this agent saw it run. What it has written is only on this host.
-    if (s->local->has_own_disks && s->local->end == END_CLEAN &&
+    if ((s->local->has_own_disks || s->local->has_shared_disks) && s->local->end == END_CLEAN &&
         s->local->epoch == s->owner->epoch && (!s->owner->ran || has_another_holder(s)))
         return commit_ran(s);
     if (s->local->end == END_CLEAN && s->local->epoch == s->owner->epoch &&

@@ -58,6 +58,9 @@ struct local_view {
     char failure[RECORD_TEXT_SIZE]; // why its outgoing migration or its process has failed, or ""
     bool copies;                    // with `address`: the migration copies disks
     bool has_own_disks;             // the machine has local disks
+    bool has_shared_disks;          // it has writable disks in other directories (storage_proofs.h)
+    char proofs[DISK_PROOFS_SIZE];  // this host's proofs for them; "": not known yet
+    bool awaits_storage;            // the directory of a new disk is being marked and proved
     bool is_tidying;                // stale disk copies are being removed (stale_copies.h)
     bool ran;                       // the guest has started running
     bool migrating;                 // its migration has started, and hasn't failed

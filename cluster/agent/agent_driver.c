@@ -75,7 +75,8 @@ static void agent_prepare(struct agent_driver *driver, struct agent_slot *slot,
     if (slot->workers[WORKER_PREPARES].process.pid)
         return;
     log_info("machine %s (%s): preparing its disk", entry->machine.name, slot->uuid);
-    if (preparation_start(&slot->workers[WORKER_PREPARES], &driver->local, entry, &err))
+    if (preparation_start(&slot->workers[WORKER_PREPARES], &driver->local, &driver->view, entry,
+                          &err))
         agent_machine_failed(&slot->machine, clock_boottime_ns());
 }
 
@@ -117,6 +118,9 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
     };
     if (!own_disks_may_be_created(&entry->owner))
         start.new_disks = 0;
+    json_auto_t *markers = storage_expect(&driver->view, entry, driver->host, start.description,
+                                          start.new_disks, false);
+    start.markers = markers;
     log_info("machine %s (%s): starting, epoch %lu", machine->name, slot->uuid, start.epoch);
     slot->migration_failure[0] = 0;
     slot->report.reason[0] = 0; // clear why the previous process ended
@@ -216,6 +220,9 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .new_disks = owner_is_arriving(owner)
                          ? UINT32_MAX
                          : facts_list_local(driver->local.facts, entry->machine.description)};
+    json_auto_t *markers = storage_expect(&driver->view, entry, driver->host, start.description,
+                                          start.new_disks, true);
+    start.markers = markers;
     slot->report.searched = false;
     network_driver_check_machine(&driver->networks, entry, &start.obstacle);
     if (local_receive(&driver->local, &start, owner->migration.id,
@@ -488,13 +495,15 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
         slot->is_bound =
             deadline_machine_is_bound(&entry->machine, driver->host, driver->local.facts);
     }
+    agent_slot_follow_storage(slot, &driver->storage, entry, records != slot->records);
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
     agent_slot_explain_silence(slot);
     hung_starts_check(driver, slot);
     stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;
-    slot->report.view.is_bound = slot->is_bound;
+    slot->report.view.is_bound = slot->is_bound || slot->storage.is_alone;
+    agent_slot_report_storage(slot, &driver->storage);
     slot->report.view.is_tidying = slot->workers[WORKER_TIDIES].process.pid;
     if (outbound_follow(&slot->outbound, driver, entry)) {
         // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): true only with an entry
@@ -615,6 +624,7 @@ static void take_options(struct agent_driver *driver)
     driver->options = next;
     driver->facts_at = 0;
     driver->local.facts = next->facts;
+    host_storage_forget_paths(&driver->storage);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
         slot->records = 0; // a pool may have become local, or shared
 }
@@ -662,6 +672,8 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     }
     atomic_store(&driver->shared->migrates, migrates);
     agent_ask_for_missing(driver, &all);
+    host_storage_learn(&driver->storage, &all, driver->shared->is_filtered, driver->host,
+                       driver->options->facts);
     host_networks_name_machines(&all, driver->shared->is_filtered, &driver->named);
     all.time_ms = record_client_time_ms(&driver->records);
     if (network_driver_plan(&driver->networks, driver->host, &all, driver->shared->is_filtered))
@@ -733,7 +745,8 @@ static bool agent_poll(struct agent_driver *driver)
     if (network_driver_apply(&driver->networks, &driver->view, driver->options->about.address))
         driver->facts_at = 0;
     host_report_prepare(driver);
-    driver->busy = driver->pools.process.pid || driver->networks.is_pending;
+    driver->busy =
+        driver->pools.process.pid || driver->storage.is_busy || driver->networks.is_pending;
     // Report only after the networks are set up. Facts without this host's WireGuard key would make
     // the other hosts drop that key.
     if (driver->networks.verdicts)
@@ -812,6 +825,7 @@ static void end_thread(struct agent_driver *driver)
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
         slot->seen = slot->unread = false;
     forget_unseen(driver);
+    host_storage_close(&driver->storage);
     host_pools_close(&driver->pools);
     network_driver_close(&driver->networks);
     record_view_free(&driver->view);

@@ -9,6 +9,7 @@
 #include "cluster/agent/host_lease.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/host_pools.h"
+#include "cluster/agent/host_storage.h"
 #include "cluster/agent/local_machines.h"
 #include "cluster/agent/network_driver.h"
 #include "cluster/agent/restore_report.h"
@@ -50,6 +51,7 @@ struct agent_driver {
     struct agent_slot *slots;
     uint64_t facts_at; // when this host's facts were last refreshed
     struct host_pools pools;
+    struct host_storage storage;
     struct named_machines named;
     struct network_driver networks;
     struct restore_report restore;

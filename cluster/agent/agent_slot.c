@@ -199,3 +199,29 @@ void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record 
         migration_describe_failure(&owner->migration, slot->report.reason,
                                    sizeof(slot->report.reason));
 }
+
+void agent_slot_follow_storage(struct agent_slot *slot, const struct host_storage *storage,
+                               const struct machine_entry *entry, bool has_changed)
+{
+    if (!entry || (!has_changed && slot->storage_version == storage->version))
+        return;
+    slot->storage =
+        storage_use_of(storage->directories, storage->survey, entry->machine.description, 0);
+    slot->storage_version = storage->version;
+}
+
+// A machine that starts without a proof is only bound to its host for longer, so the wait is short.
+void agent_slot_report_storage(struct agent_slot *slot, const struct host_storage *storage)
+{
+    const uint64_t now = clock_boottime_ns(), patience_ns = 10 * NSEC_PER_SEC;
+    struct local_view *view = &slot->report.view;
+    if (!host_storage_is_awaited(storage, slot->uuid))
+        slot->awaits_storage_since = 0;
+    else if (!slot->awaits_storage_since)
+        slot->awaits_storage_since = now;
+    view->awaits_storage =
+        slot->awaits_storage_since && now - slot->awaits_storage_since < patience_ns;
+    view->has_shared_disks = slot->storage.is_shared;
+    snprintf(view->proofs, sizeof(view->proofs), "%s",
+             slot->storage.is_settled ? slot->storage.proofs : "");
+}

@@ -38,7 +38,10 @@ struct agent_slot {
     bool hangs;            // the process hasn't answered for too long
     bool start_has_hung;   // the last start was ended (hung_starts.h)
     bool orphan_logged, has_own_disks, is_bound;
-    bool out_of_sight; // agent_machine_is_out_of_sight()
+    struct storage_use storage;
+    uint64_t storage_version;      // of the host's storage, when `storage` was computed
+    uint64_t awaits_storage_since; // when its start began to wait for a marker or a proof, or 0
+    bool out_of_sight;             // agent_machine_is_out_of_sight()
 };
 
 // Whether one of its workers runs.
@@ -46,6 +49,11 @@ bool agent_slot_is_working(const struct agent_slot *slot);
 // Carries out AGENT_SHUT_DOWN. Call it in each poll, until the process has ended.
 void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry);
+// Updates `storage` of the slot. `has_changed`: the machine's records have changed.
+void agent_slot_follow_storage(struct agent_slot *slot, const struct host_storage *storage,
+                               const struct machine_entry *entry, bool has_changed);
+// Adds the machine's shared storage to the report.
+void agent_slot_report_storage(struct agent_slot *slot, const struct host_storage *storage);
 // Writes the machine's state to the store, if it has changed.
 void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
                              const struct agent_slot *slot);

@@ -671,7 +671,7 @@ static void host_lease_note_peers(struct host_lease *lease, const struct record_
                                              .value.host_status = host->status});
         struct record about = {.key = record_key_of(RECORD_HOST, host->name),
                                .value.host = host->host};
-        about.value.host.facts = NULL;
+        about.value.host.facts = about.value.host.storage = NULL;
         if (!r)
             r = record_view_add(&lease->peers, &about);
     }

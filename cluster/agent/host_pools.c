@@ -57,6 +57,10 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
     }
     json_decref(pools->space);
     pools->space = space;
+    char failed[RECORD_TEXT_SIZE];
+    json_auto_t *measured = host_pools_add(pools, facts);
+    host_pools_list_failed(measured, failed);
+    pools->has_failed = failed[0];
 }
 
 void host_pools_poll(struct host_pools *pools, struct local_machines *machines, const json_t *facts)
@@ -71,9 +75,7 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
             worker_close(&pools->process);
         return;
     }
-    char failed[RECORD_TEXT_SIZE];
-    host_pools_list_failed(pools, facts, failed);
-    const uint64_t interval = failed[0] ? RETRY_NS : INTERVAL_NS;
+    const uint64_t interval = pools->has_failed ? RETRY_NS : INTERVAL_NS;
     if (!json_array_size(json_object_get(facts, "pools")) ||
         (pools->started_at && !pools->is_stale && now - pools->started_at < interval))
         return;
@@ -95,17 +97,15 @@ json_t *host_pools_add(const struct host_pools *pools, const json_t *facts)
     return whole;
 }
 
-void host_pools_list_failed(const struct host_pools *pools, const json_t *facts,
-                            char names[RECORD_TEXT_SIZE])
+void host_pools_list_failed(const json_t *facts, char names[RECORD_TEXT_SIZE])
 {
     const json_t *pool;
     size_t i;
     names[0] = 0;
     json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const char *name = json_field_text(pool, "name");
-        const json_t *space = json_object_get(pools->space, name);
-        const bool is_full = json_field_number(space, "size") && !json_field_number(space, "free");
-        if (is_full || json_object_get(space, "error"))
+        const bool is_full = json_field_number(pool, "size") && !json_field_number(pool, "free");
+        if (is_full || json_object_get(pool, "error"))
             text_list_add(names, RECORD_TEXT_SIZE, " ", "%s", name);
     }
 }

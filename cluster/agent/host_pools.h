@@ -10,6 +10,7 @@ struct host_pools {
     struct worker_process process;
     uint64_t started_at; // CLOCK_BOOTTIME
     bool is_stale;       // much data has been written, so measure again at once
+    bool has_failed;     // a pool has an error, or is full
     const char *host;    // this host's name
     json_t *space;       // the worker's results by pool name; NULL: none yet
 };
@@ -20,7 +21,6 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines,
 // Returns a new copy of the facts in which the pools have "size" and "free", or "error".
 json_t *host_pools_add(const struct host_pools *pools, const json_t *facts);
 // Writes the names of the pools that have an error or less than 1 % of free space, separated by
-// spaces.
-void host_pools_list_failed(const struct host_pools *pools, const json_t *facts,
-                            char names[RECORD_TEXT_SIZE]);
+// spaces. `facts` are from host_pools_add().
+void host_pools_list_failed(const json_t *facts, char names[RECORD_TEXT_SIZE]);
 void host_pools_close(struct host_pools *pools);

@@ -18,7 +18,8 @@ static bool same_about(const struct host_record *a, const struct host_record *b)
            a->format == b->format && strcmp(a->certificate, b->certificate) == 0 &&
            strcmp(a->heartbeat_key, b->heartbeat_key) == 0 &&
            strcmp(a->problems, b->problems) == 0 && strcmp(a->failed_pools, b->failed_pools) == 0 &&
-           strcmp(a->facts ? a->facts : "", b->facts ? b->facts : "") == 0;
+           strcmp(a->facts ? a->facts : "", b->facts ? b->facts : "") == 0 &&
+           strcmp(a->storage ? a->storage : "", b->storage ? b->storage : "") == 0;
 }
 
 // The key stays for a whole incarnation, because hosts whose ferryd is dead can't learn a new one.
@@ -48,13 +49,15 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
     const bool has_booted = drain_is_old && !stays_stopped;
     if (!driver->options->about.client)
         host_report_choose_key(entry, self->incarnation, driver->options->about.heartbeat_key);
-    if (known && !drain_is_old && same_about(&entry->host, &driver->options->about))
+    struct host_record about = driver->options->about;
+    about.storage = driver->storage.text || !known ? driver->storage.text : entry->host.storage;
+    if (known && !drain_is_old && same_about(&entry->host, &about))
         return;
     driver->busy = true;
     change_clear(&change);
     change_compare(&change, RECORD_HOST, driver->host, entry ? entry->host.mod : 0);
     struct host_record *host = &change_put(&change, RECORD_HOST, driver->host)->host;
-    *host = driver->options->about;
+    *host = about;
     if (known && !has_booted) {
         host->draining = entry->host.draining;
         host->drain_incarnation = entry->host.drain_incarnation;
@@ -90,13 +93,17 @@ void host_report_prepare(struct agent_driver *driver)
     host_pools_poll(&driver->pools, &driver->local, driver->options->facts);
     if (measured && !driver->pools.process.pid)
         driver->facts_at = 0; // the free space has changed
+    if (driver->storage.version != driver->storage.polled_version)
+        driver->facts_at = 0; // a pool may have lost its marker
+    host_storage_poll(&driver->storage, record_view_host(&driver->view, driver->host),
+                      driver->options->facts);
     if (driver->facts_at && now - driver->facts_at < HOST_REPORT_NS)
         return;
     driver->facts_at = now;
     atomic_store(&driver->lease->data_full, host_report_disk_is_full(driver->lease->data));
-    host_pools_list_failed(&driver->pools, driver->options->facts,
-                           driver->options->about.failed_pools);
     json_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);
+    host_storage_add_errors(&driver->storage, with_pools);
+    host_pools_list_failed(with_pools, driver->options->about.failed_pools);
     json_auto_t *clusters = other_cluster_names(driver->clusters);
     if (json_array_size(clusters)) // a restored cluster must query these clusters
         json_object_set(with_pools, "clusters", clusters);

@@ -513,6 +513,8 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
         strcmp(start->restore, json_field_text(copy, "state")) == 0)
         json_object_update_new(origin, json_pack("{s:b, s:O*}", "is_clone", true, "load_whole",
                                                  json_object_get(copy, "preload")));
+    if (start->markers)
+        json_object_set(origin, "markers", start->markers);
     if (start->offline)
         json_object_set_new(origin, "offline", json_true());
     json_auto_t *document =

@@ -84,6 +84,7 @@ struct local_start {
     // disks.
     uint32_t new_disks;
     struct disk_expectation expected;
+    json_t *markers;       // for storage_markers_check(); borrowed, may be NULL
     struct error obstacle; // if it has a code, the start fails with this message
     bool from_cluster;     // a receiver's source is in another cluster, and connects through ferryd
     uint64_t snapshot_bytes; // with `from_cluster`: what its snapshots may store

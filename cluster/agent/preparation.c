@@ -11,6 +11,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
+#include "cluster/records/storage_proofs.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_snapshots.h"
@@ -19,7 +20,8 @@
 // What the worker makes before the machine's next start.
 struct preparation_task {
     struct cluster_description description; // without its image if the disks exist
-    json_t *volumes;
+    json_t *volumes, *markers;
+    uint32_t new_disks;
     const char *restore; // the snapshot that replaces the disks, or NULL
     struct error fault;  // of the description
 };
@@ -28,6 +30,7 @@ static void preparation_task_free(struct preparation_task *task)
 {
     cluster_description_free(&task->description);
     json_decref(task->volumes);
+    json_decref(task->markers);
 }
 #define auto_task __attribute__((cleanup(preparation_task_free)))
 
@@ -40,8 +43,8 @@ static void preparation_plan(struct preparation_task *task, const struct local_m
     cluster_description_parse(&task->description, takes_next ? machine->next : machine->description,
                               &task->fault);
     uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
-    task->volumes = facts_list_volumes(machines->facts, &task->description.config,
-                                       own_disks_may_be_created(owner) ? disks : 0);
+    task->new_disks = own_disks_may_be_created(owner) ? disks : 0;
+    task->volumes = facts_list_volumes(machines->facts, &task->description.config, task->new_disks);
     task->restore = cluster_restore_is_named(machine->restore) ? machine->restore : NULL;
     if (owner->ran || !own_disks_may_be_created(owner))
         json_decrefp(&task->description.image);
@@ -84,6 +87,8 @@ static int preparation_start_worker(struct preparation *preparation,
                                          "volumes", task->volumes, "restore", task->restore,
                                          "cluster", json_deep_copy(machines->cluster))))
         return error_set(err, ENOMEM, "out of memory");
+    if (json_object_set(request, "markers", task->markers))
+        return error_set(err, ENOMEM, "out of memory");
     if (task->restore &&
         json_object_set_new(request, "runtime_dir", json_string(machines->dir.path)))
         return error_set(err, ENOMEM, "out of memory");
@@ -91,12 +96,16 @@ static int preparation_start_worker(struct preparation *preparation,
 }
 
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
-                      const struct machine_entry *entry, struct error *err)
+                      const struct record_view *view, const struct machine_entry *entry,
+                      struct error *err)
 {
     if (preparation->process.pid)
         return 0;
     auto_task struct preparation_task task = {0};
     preparation_plan(&task, machines, entry);
+    task.markers =
+        storage_expect(view, entry, entry->owner.host,
+                       entry->machine.next ?: entry->machine.description, task.new_disks, false);
     int r = preparation_start_worker(preparation, machines, entry, &task, err);
     preparation->mod = entry->machine.mod;
     preparation->done = false;

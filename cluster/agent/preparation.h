@@ -26,7 +26,8 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
                            const struct machine_entry *entry);
 // Does nothing if the worker is already running.
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
-                      const struct machine_entry *entry, struct error *err);
+                      const struct record_view *view, const struct machine_entry *entry,
+                      struct error *err);
 // Begins a removal as cluster_disk_remove() does it. Takes ownership of `removal`.
 int preparation_remove(struct preparation *preparation, struct local_machines *machines,
                        const char *uuid, json_t *removal, struct error *err);

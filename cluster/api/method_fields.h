@@ -165,6 +165,17 @@ static const struct api_field host_fields[] = {
     {0},
 };
 
+static const struct api_field storage_fields[] = {
+    {"storage", API_STRING, "`POOL:`, `POOL:DIRECTORY` or a path"},
+    {"host", API_STRING, ""},
+    {"state", API_STRING, "", .values = "shared|unshared|local|pending|missing|unmarked"},
+    {"directory", API_STRING, "its path on the host"},
+    {"marker", API_STRING, "the ID of the marker that the host has accepted, or \"\""},
+    {"proof", API_STRING, "equal on hosts that share the storage, or \"\""},
+    {"problem", API_STRING, "why the state is `missing`, or \"\""},
+    {0},
+};
+
 static const struct api_field settings_fields[] = {
     {"cluster", API_STRING, "its ID"},
     {"generation", API_INTEGER, "increases with each restore"},

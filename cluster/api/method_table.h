@@ -62,6 +62,17 @@ const struct api_method_entry api_methods[] = {
     {"cluster.undrain", CHANGE(api_cluster_undrain, NULL), API_OPERATOR, API_OWN_HOST,
      .verb = "POST", .path = "/v1/hosts/{host}/undrain",
      .summary = "Allows machines on a host again.", PARAMS(HOST)},
+    {"cluster.storage", METHOD(api_cluster_storage), API_VIEWER, .verb = "GET",
+     .path = "/v1/storage",
+     .summary = "Lists what each host has proved about the directories of disks.",
+     PARAMS({"host", API_STRING, "only this host", OPTIONAL, .min = 1, .max = NAME_LIMIT}),
+     RESULT({"storage", API_OBJECTS, "", .fields = storage_fields})},
+    {"cluster.adopt_storage", METHOD(api_cluster_adopt_storage), API_ADMIN, API_OWN_HOST,
+     .verb = "POST", .path = "/v1/hosts/{host}/adopt-storage",
+     .summary =
+         "Makes a host accept the directory that it has now, also in place of dead hosts' storage.",
+     PARAMS(HOST, {"storage", API_STRING, "a pool or a directory, as `cluster.storage` names it",
+                   .min = 1, .max = 256})},
     {"cluster.remove", METHOD(api_cluster_remove), API_OPERATOR, API_MEMBERS_ONLY,
      .several_steps = true, .verb = "DELETE", .path = "/v1/hosts/{host}",
      .summary = "Removes a host's records and its member of the store. Fails with `wrong-state` "

@@ -213,6 +213,7 @@ const char *api_inbound_port(const char *address, const char *ports);
 int api_inbound_connect(const struct api *api, struct record_client *records, const char *uuid,
                         const char *ticket);
 
+api_method api_cluster_storage, api_cluster_adopt_storage;
 api_fill api_cluster_set, api_cluster_revoke_lease, api_cluster_drain, api_cluster_undrain;
 api_fill api_cluster_stop, api_cluster_start;
 api_fill api_cluster_tenant_set, api_cluster_tenant_remove;

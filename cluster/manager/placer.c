@@ -11,6 +11,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/storage_proofs.h"
 #include "cluster/worker/cluster_copy.h"
 
 enum { COPIES_LIMIT = 16 }; // most pools that the disks of one machine are copied to
@@ -37,6 +38,9 @@ static uint64_t placer_machine_version(const struct record_view *view,
     uint64_t version = placer_host_version(view, record_view_host(view, owner->host));
     if (strcmp(holder, owner->host) != 0)
         version = version_add(version, placer_host_version(view, record_view_host(view, holder)));
+    if (owner->disks.last_host[0])
+        version = version_add(
+            version, placer_host_version(view, record_view_host(view, owner->disks.last_host)));
     version = version_add(version_add(version, entry->machine.mod), entry->tombstone.mod);
     // During a manager step, the view shows a new epoch before the record has a new revision.
     return version_add(version_add(version, owner->mod), owner->epoch);
@@ -94,9 +98,11 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
     const struct host_record *about = &entry->host;
     json_t *facts = about->facts ? json_loads(about->facts, 0, NULL) : NULL;
     json_t *pool_names = facts_pool_names(facts, false);
-    struct word_list labels = {0}, pools = {0}, nets = {0};
+    struct word_list labels = {0}, pools = {0}, nets = {0}, proofs = {0};
+    json_auto_t *proof_names = storage_proofs_of_host(entry);
     int r = word_list_take(&labels, json_object_get(facts, "labels"));
     r |= word_list_take(&nets, json_object_get(facts, "nets"));
+    r |= word_list_take(&proofs, proof_names);
     r |= word_list_take(&pools, pool_names);
     struct placement_space space[FACTS_WORDS_LIMIT];
     const struct host_health health = host_health_of(entry);
@@ -117,6 +123,8 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
         .labels = labels.list,
         .pools = pools.list,
         .nets = nets.list,
+        .proofs = proofs.list,
+        .needs_no_proofs = about->format < FORMAT_PROOFS,
         .space = space,
         .space_count = placer_list_space(about, facts, space),
         .version = version,
@@ -125,6 +133,7 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
     word_list_free(&labels);
     word_list_free(&pools);
     word_list_free(&nets);
+    word_list_free(&proofs);
     json_decref(pool_names);
     json_decref(facts);
     return r;
@@ -314,6 +323,27 @@ static void placer_reserve_restart(struct placement_machine *machine,
         machine->migrating_to = record->end.host;
 }
 
+// Completes the machine by its shared storage, and passes it to placement.
+static int placer_set_with_storage(struct placement *placement, struct placement_machine *machine,
+                                   const struct record_view *view,
+                                   const struct machine_entry *entry)
+{
+    struct storage_needs needs = storage_needs_of(view, entry);
+    struct word_list recorded = {0}, present = {0};
+    int r = word_list_take(&recorded, needs.recorded);
+    if (!r)
+        r = word_list_take(&present, needs.present);
+    machine->storage.last_host = needs.last_host;
+    machine->storage.proofs[0] = recorded.list;
+    machine->storage.proofs[1] = present.list;
+    if (!r)
+        r = placement_set_machine(placement, machine);
+    word_list_free(&recorded);
+    word_list_free(&present);
+    storage_needs_free(&needs);
+    return r;
+}
+
 // Returns -EINVAL for a machine that placement rejects.
 static int placer_add_machine(struct placement *placement, const struct record_view *view,
                               const struct machine_entry *entry, uint64_t version)
@@ -383,7 +413,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         machine.migrating_to = NULL;
     placer_find_disks(&machine, copies, view, entry, &constraints, facts);
     placer_follow_template(&machine, view, entry, &constraints);
-    int r = placement_set_machine(placement, &machine);
+    machine.storage.is_open = placed && owner->stage == OWNER_STARTED && !owner->offline;
+    int r = placer_set_with_storage(placement, &machine, view, entry);
     json_decref(facts);
     constraints_free(&constraints);
     return r;

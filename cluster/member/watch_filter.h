@@ -19,7 +19,7 @@
 #include "cluster/member/filter_index.h"
 
 // Size limit of an owner record or a tombstone, in bytes. No legitimate record can reach it.
-enum { FILTER_RECORD_MAX = 16 << 10 };
+enum { FILTER_RECORD_MAX = 20 << 10 };
 enum { FILTER_BITS = 4096 };
 
 struct watch_filter {

@@ -42,6 +42,7 @@ struct question {
     const struct known_machine *machine;
     uint32_t with; // bits of the strict rules that a host must meet, apart from the group
     unsigned companions;
+    bool needs_no_proofs;
 };
 
 static void clear_hosts(struct placement *p)
@@ -167,6 +168,15 @@ static enum placement_reason decide_check_disks(const struct known_host *h,
     return m->copies.count ? PLACEMENT_FITS : PLACEMENT_DISKS;
 }
 
+bool placement_has_storage(const struct known_host *h, const struct known_machine *m)
+{
+    word lacking;
+    for (unsigned i = 0; i < 2; i++)
+        if (m->proofs[i].count && have_all(&m->proofs[i], &h->proofs, &lacking))
+            return true;
+    return !m->storage_on || m->storage_on == h->word || h->needs_no_proofs;
+}
+
 static bool decide_cpu_is_unknown(const struct known_host *h, const struct known_machine *m)
 {
     return m->processor.described && !h->processor.described;
@@ -229,6 +239,8 @@ static enum placement_reason decide_check_host(const struct known_host *h, const
         return PLACEMENT_POOLS;
     if (!have_all(&m->nets, &h->nets, lacking))
         return PLACEMENT_NETS;
+    if (!q->needs_no_proofs && !placement_has_storage(h, m))
+        return PLACEMENT_STORAGE;
     enum placement_reason reason = decide_check_disks(h, m, lacking);
     if (reason == PLACEMENT_FITS)
         reason = decide_check_cpu(h, m);
@@ -493,6 +505,8 @@ static const struct {
     [PLACEMENT_LABELS] = {"labels", "lack a label", "lacks a label"},
     [PLACEMENT_POOLS] = {"pools", "lack a pool", "lacks a pool"},
     [PLACEMENT_DISKS] = {"disks", "can't get the machine's disks, which are on another host", NULL},
+    [PLACEMENT_STORAGE] = {"storage", "haven't proved to share the storage of the disks",
+                           "hasn't proved to share the storage of the disks"},
     [PLACEMENT_SPACE] = {"space", "lack space for the disks", "lacks space for the disks"},
     [PLACEMENT_NETS] = {"nets", "lack a network", "lacks a network"},
     [PLACEMENT_CPU_MODEL] = {"cpu-model", "have an incompatible CPU or no KVM",
@@ -632,6 +646,12 @@ static void explain_rejection(const struct placement *p, const struct known_host
     case PLACEMENT_SPACE:
         explain_disks(p, h, q->machine, lacking, out, size);
         break;
+    case PLACEMENT_STORAGE:
+        snprintf(
+            out, size,
+            "hasn't proved to share the storage of the disks with %s (`ferry cluster storage`)",
+            placement_word_text(p, q->machine->storage_on));
+        break;
     case PLACEMENT_CPU_MODEL:
         explain_cpu(h, q->machine, out, size);
         break;
@@ -720,6 +740,7 @@ int placement_explain_host(struct placement *p, const char *id, const char *host
     if (!m || at == p->host_count)
         return -ENOENT;
     decide_prepare(p, m, &q);
+    q.needs_no_proofs = m->is_storage_open;
     decide_judge(p, m, &q, p->hosts[at], verdict);
     return 0;
 }

@@ -305,6 +305,7 @@ static void free_host(struct known_host *h)
     free(h->pools.list);
     free(h->failed_pools.list);
     free(h->nets.list);
+    free(h->proofs.list);
     free(h->space.list);
     free(h);
 }
@@ -339,6 +340,8 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     intern_all(p, host->labels, &h->labels, rc);
     intern_all(p, host->pools, &h->pools, rc);
     intern_all(p, host->failed_pools, &h->failed_pools, rc);
+    intern_all(p, host->proofs, &h->proofs, rc);
+    h->needs_no_proofs = host->needs_no_proofs;
     intern_all(p, host->nets, &h->nets, rc);
     take_spaces(p, host->space, host->space_count, &h->space, rc);
     if (*rc < 0) {
@@ -410,6 +413,8 @@ static void free_machine(struct known_machine *m)
     free(m->pools.list);
     free(m->nets.list);
     free(m->near.list);
+    free(m->proofs[0].list);
+    free(m->proofs[1].list);
     free(m->avoided.list);
     free(m->copies.list);
     free(m);
@@ -459,6 +464,10 @@ static struct known_machine *make_machine(struct placement *p,
     intern_all(p, machine->near, &m->near, rc);
     intern_all(p, machine->avoided, &m->avoided, rc);
     take_spaces(p, machine->copies, machine->copy_count, &m->copies, rc);
+    m->storage_on = intern(p, machine->storage.last_host, rc);
+    m->is_storage_open = machine->storage.is_open;
+    intern_all(p, machine->storage.proofs[0], &m->proofs[0], rc);
+    intern_all(p, machine->storage.proofs[1], &m->proofs[1], rc);
     copy_rules(p, machine, m, rc);
     if (*rc < 0) {
         free_machine(m);
@@ -582,7 +591,7 @@ static void placement_copy_host(struct placement *p, const struct known_host *fr
     struct known_host *h = placement_duplicate(from, sizeof(*h), failed);
     if (!h)
         return;
-    struct words *lists[] = {&h->labels, &h->pools, &h->failed_pools, &h->nets};
+    struct words *lists[] = {&h->labels, &h->pools, &h->failed_pools, &h->nets, &h->proofs};
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
         placement_own_words(lists[i], failed);
     placement_own_spaces(&h->space, failed);
@@ -596,8 +605,8 @@ static void placement_copy_machine(struct placement *p, const struct known_machi
     struct known_machine *m = placement_duplicate(from, sizeof(*m), failed);
     if (!m)
         return;
-    struct words *lists[] = {&m->labels, &m->host_labels, &m->pools,
-                             &m->nets,   &m->near,        &m->avoided};
+    struct words *lists[] = {&m->labels, &m->host_labels, &m->pools,     &m->nets,
+                             &m->near,   &m->avoided,     &m->proofs[0], &m->proofs[1]};
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
         placement_own_words(lists[i], failed);
     placement_own_spaces(&m->copies, failed);

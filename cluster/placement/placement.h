@@ -49,7 +49,9 @@ struct placement_host {
     const char *cpu_id; // machines with the CPU "host" only migrate between equal IDs; may be NULL
     struct placement_processor processor;
     placement_names labels, pools, nets;
-    placement_names failed_pools;        // it is the last resort for machines that need one of them
+    placement_names failed_pools; // it is the last resort for machines that need one of them
+    placement_names proofs;       // of its shared storage
+    bool needs_no_proofs; // it runs an older version, which takes equal paths for the same storage
     const struct placement_space *space; // free space for copies of disks
     unsigned space_count;
     uint64_t version; // for the caller: see placement_host_at()
@@ -87,6 +89,14 @@ struct placement_traits {
     struct placement_processor restart_processor;
 };
 
+// Which hosts reach a machine's disks in shared storage: the last host, and each host with all
+// proofs of one of the lists. An empty list fits no host.
+struct placement_storage {
+    const char *last_host; // NULL: all hosts
+    placement_names proofs[2];
+    bool is_open; // the machine runs, so a migration can show that its target has the same files
+};
+
 struct placement_machine {
     const char *id;           // its UUID
     const char *name;         // for messages; NULL: the ID
@@ -105,6 +115,7 @@ struct placement_machine {
     // The space that another host needs for copies of the disks. Empty if they can't be copied now.
     const struct placement_space *copies;
     unsigned copy_count;
+    struct placement_storage storage;
     const struct placement_rule *rules;
     unsigned rule_count; // up to PLACEMENT_RULES_LIMIT
     struct placement_traits traits;
@@ -157,8 +168,9 @@ enum placement_reason {
     PLACEMENT_OTHER_HOST, // the machine is bound to another host, or should leave this host
     PLACEMENT_LABELS,
     PLACEMENT_POOLS,
-    PLACEMENT_DISKS, // another host has the machine's disks, and this host can't get copies
-    PLACEMENT_SPACE, // not enough space for copies of the disks
+    PLACEMENT_DISKS,   // another host has the machine's disks, and this host can't get copies
+    PLACEMENT_STORAGE, // the host hasn't proved to have the storage of the machine's last host
+    PLACEMENT_SPACE,   // not enough space for copies of the disks
     PLACEMENT_NETS,
     PLACEMENT_CPU_MODEL,
     PLACEMENT_CPUS,
@@ -216,7 +228,8 @@ struct placement_verdict {
 int placement_explain(struct placement *placement, const char *id,
                       int (*visit)(void *opaque, const struct placement_verdict *verdict),
                       void *opaque);
-// Does the same for one host. Returns 0, or -ENOENT if there is no such machine or host.
+// Does the same for one host, as the target that somebody has named. For a live migration, that
+// host needs no proof of its storage. Returns 0, or -ENOENT if there is no such machine or host.
 int placement_explain_host(struct placement *placement, const char *id, const char *host,
                            struct placement_verdict *verdict);
 const char *placement_reason_name(enum placement_reason reason);

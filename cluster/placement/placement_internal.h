@@ -47,7 +47,8 @@ struct known_host {
     uint64_t cpu_used, memory_used;         // by machines and reservations
     word cpu_id;
     struct placement_processor processor;
-    struct words labels, pools, failed_pools, nets;
+    struct words labels, pools, failed_pools, nets, proofs;
+    bool needs_no_proofs;
     struct spaces space;
     struct known_machine *first_machine; // see placement_link_machines()
     // For the present decision.
@@ -74,6 +75,9 @@ struct known_machine {
     struct placement_processor processor;
     struct words labels, host_labels, pools, nets, near, avoided;
     struct spaces copies;
+    word storage_on; // these three are as in struct placement_storage
+    struct words proofs[2];
+    bool is_storage_open;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
     word name, requested_to;
@@ -147,6 +151,8 @@ bool group_rule_is_open(const struct placement *p, const struct known_machine *m
 // Collects the machine's group, and sets the outcome in each host, also in the machine's own.
 void decide_rate_hosts(struct placement *p, struct known_machine *m);
 
+// Whether the host reaches the machine's disks in shared storage.
+bool placement_has_storage(const struct known_host *h, const struct known_machine *m);
 // Whether at least `count` hosts pass all filters but the rules, and have the machine's pools in
 // working order. The machine has no host, and no disks to copy.
 bool placement_has_hosts(const struct placement *p, const struct known_machine *m, unsigned count);

@@ -194,7 +194,8 @@ struct host_record {
     // status record or of its last renewal, whichever is later. The announcement is valid only
     // until one of these two records changes (host_is_booting()).
     uint64_t booted_after;
-    char *facts; // further input for placement (facts.h): a JSON object; owned, may be NULL
+    char *facts;   // further input for placement (facts.h): a JSON object; owned, may be NULL
+    char *storage; // its proofs of shared storage (storage_proofs.h): the same
 };
 
 struct host_status_record {
@@ -743,6 +744,7 @@ enum {
     FORMAT_BACKUPS = 9,   // capability only: the host makes and restores backups and clones
     FORMAT_PENDING = 10,  // capability only: a clone's pending changes wait for its second start
     FORMAT_RESTARTS = 10, // machines with an end request, which an older host would forget
+    FORMAT_PROOFS = 10,   // capability only: the host proves its shared storage
     FORMAT_NEWEST = FORMAT_PENDING
 };
 

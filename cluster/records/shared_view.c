@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/crc32c.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/log.h"
@@ -204,6 +205,16 @@ static void shared_view_note_change(struct shared_view *shared, const struct mac
            entry && entry->machine.mod ? entry->uuid : "");
 }
 
+// Each host answers the proofs of the others, also those of client hosts (storage_proofs.h).
+static uint32_t shared_view_sum_storage(const struct shared_view *shared,
+                                        const struct record_key *key)
+{
+    const struct host_entry *host =
+        key->kind == RECORD_HOST ? record_view_host(&shared->view, key->name) : NULL;
+    const char *text = host ? host->host.storage : NULL;
+    return text ? crc32c(0, text, strlen(text)) : 0;
+}
+
 static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
                                   const struct store_key_value *kv, struct error *err)
 {
@@ -238,6 +249,7 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     }
     bool here = concerns_host(shared, &key);
     const size_t host_count = shared->view.host_count;
+    const uint32_t storage = shared_view_sum_storage(shared, &key);
     int r = 0;
     shared_view_count(shared, &key, -1);
     if (gone)
@@ -247,7 +259,8 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     shared_view_count(shared, &key, 1);
     if (shared->view.host_count != host_count) // the rules of any machine may name that host
         shared->has_counts = false;
-    shared->changes_here += here || concerns_host(shared, &key);
+    shared->changes_here +=
+        here || concerns_host(shared, &key) || storage != shared_view_sum_storage(shared, &key);
     return r;
 }
 

@@ -261,10 +261,9 @@ int record_view_copy_hosts(struct record_view *to, const struct record_view *fro
         if (!new)
             return -ENOMEM;
         *new = *old;
-        if (!host || strcmp(old->name, host) == 0)
-            r = record_copy_texts(RECORD_HOST, &new->host);
-        else
+        if (host && strcmp(old->name, host) != 0)
             new->host.facts = NULL;
+        r = record_copy_texts(RECORD_HOST, &new->host);
     }
     for (size_t i = 0; i < from->tenant_count && !r; i++) {
         struct tenant_entry *new = obtain_tenant(to, from->tenants[i].name);

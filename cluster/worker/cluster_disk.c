@@ -19,6 +19,7 @@
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
+#include "host/disks/storage_marker.h"
 #include "host/images/sparse.h"
 #include "host/machines/image_check.h"
 #include "host/pools/pools.h"
@@ -282,10 +283,14 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
     struct preparation p = {.source = source};
     json_auto_t *restore = json_incref(json_object_get(request, "restore"));
     json_auto_t *runtime_dir = json_incref(json_object_get(request, "runtime_dir"));
+    json_auto_t *markers = json_incref(json_object_get(request, "markers"));
+    json_object_del(request, "markers");
     json_object_del(request, "restore");
     json_object_del(request, "runtime_dir");
     int r = machine_config_init(&p.config) ? error_set(err, ENOMEM, "out of memory")
                                            : cluster_disk_read_description(&p, request, err);
+    if (!r)
+        r = storage_markers_check(&p.config, markers, err);
     if (!r)
         r = volumes_make(p.volumes, &p.config.uuid, stdout, err);
     if (!r && p.image)

@@ -2,6 +2,7 @@
 
 #include "base/json_fields.h"
 #include "host/disks/managed_disks.h"
+#include "host/disks/storage_marker.h"
 #include "host/machines/machine_trial.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
@@ -67,7 +68,9 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, const char
     struct disk_expectation expected;
     disk_expectation_from_json(&expected, json_object_get(request, "expected"));
     expected.machine = next.uuid;
-    r = managed_disks_check(&next, &expected, trial.new_disks, err);
+    r = storage_markers_check(&next, json_object_get(request, "markers"), err);
+    if (!r)
+        r = managed_disks_check(&next, &expected, trial.new_disks, err);
     if (!r)
         r = volumes_try(json_object_get(request, "volumes"), err);
     if (r)

@@ -16,6 +16,7 @@
 #include "cluster/worker/cluster_inventory.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "cluster/worker/cluster_storage.h"
 #include "cluster/worker/cluster_trial.h"
 #include "host/images/catalogue.h"
 #include "host/pools/volumes.h"
@@ -185,6 +186,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"version", .ask = worker_find_version},
                  {"remove", .run = cluster_disk_remove},
                  {"space", .run = worker_print_space},
+                 {"storage", .run = cluster_storage_examine},
                  {"snapshots", .ask = cluster_snapshots_ask},
                  {"send-snapshots", .run = cluster_snapshots_send},
                  {"backup", .run = cluster_backups_run_job},

@@ -14,6 +14,7 @@
 //   disks     cluster_inventory_ask(). Prints {"result": ...}
 //   trial     cluster_trial_run(); with "restore", for any snapshot. Prints {"result": ...}
 //   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
+//   storage   cluster_storage_examine()
 //   describe  the parameters of `vm.create` for a machine from an image, and the "hosts" of the
 //             cluster. Prints {"result": DESCRIPTION}
 //   version   {"image": NAME, "images": those of the cluster}. Prints {"result": VERSION}

@@ -1,5 +1,6 @@
 #include "host/disks/disk_record.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/json_fields.h"
@@ -34,7 +35,8 @@ void recorded_disks_from_json(struct recorded_disks *list, const json_t *array)
 
 bool disk_record_is_empty(const struct disk_record *record)
 {
-    return !record->epoch && !record->forgotten_from && !record->is_forced && !record->list.count;
+    return !record->epoch && !record->forgotten_from && !record->is_forced && !record->list.count &&
+           !record->last_host[0];
 }
 
 json_t *disk_record_to_json(const struct disk_record *record)
@@ -53,9 +55,11 @@ json_t *disk_record_to_json(const struct disk_record *record)
     for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT && record->known_until[i]; i++)
         if (json_array_append_new(known, json_integer((json_int_t)record->known_until[i])) != 0)
             return NULL;
-    return json_pack("{s:I, s:I, s:O*, s:b, s:O}", "epoch", (json_int_t)record->epoch,
+    return json_pack("{s:I, s:I, s:O*, s:b, s:O, s:s*, s:s*}", "epoch", (json_int_t)record->epoch,
                      "forgotten_from", (json_int_t)record->forgotten_from, "known_until", known,
-                     "forced", record->is_forced, "list", list);
+                     "forced", record->is_forced, "list", list, "last_host",
+                     record->last_host[0] ? record->last_host : NULL, "proofs",
+                     record->proofs[0] ? record->proofs : NULL);
 }
 
 void disk_record_from_json(struct disk_record *record, const json_t *object)
@@ -66,5 +70,8 @@ void disk_record_from_json(struct disk_record *record, const json_t *object)
     for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT; i++)
         record->known_until[i] = (uint64_t)json_integer_value(json_array_get(known, i));
     record->is_forced = json_is_true(json_object_get(object, "forced"));
+    snprintf(record->last_host, sizeof(record->last_host), "%s",
+             json_field_text(object, "last_host"));
+    snprintf(record->proofs, sizeof(record->proofs), "%s", json_field_text(object, "proofs"));
     recorded_disks_from_json(&record->list, json_object_get(object, "list"));
 }

@@ -12,6 +12,10 @@ enum { DISK_RECORD_LIMIT = 16, DISK_RECORD_RESTORES_LIMIT = 7 };
 // The size of a string with the IDs of 32 removed snapshots, newest first, separated by spaces.
 enum { REMOVED_SNAPSHOTS_SIZE = 32 * 20 + 1 };
 
+// Proofs of shared storage (cluster/records/storage_proofs.h), and lists of them.
+enum { DISK_PROOF_LENGTH = 20, DISK_PROOFS_SIZE = DISK_RECORD_LIMIT * (DISK_PROOF_LENGTH + 1) };
+#define DISK_NO_PROOF "-" // a proof that no host has
+
 struct recorded_disk {
     uint32_t number; // as in "disk0"
     uint32_t branch; // as in struct disk_label
@@ -35,6 +39,10 @@ struct disk_record {
     uint64_t known_until[DISK_RECORD_RESTORES_LIMIT];
     bool is_forced; // an operator has told the next start to use the disks that it finds
     struct recorded_disks list;
+    // For disks in shared directories: the host on which the guest has used them last, and that
+    // host's proofs for the directories, separated by spaces. "" from older versions.
+    char last_host[NAME_LIMIT + 1];
+    char proofs[DISK_PROOFS_SIZE];
 };
 
 // Returns NULL if the record doesn't list the disk.

@@ -135,6 +135,7 @@ struct inventory_disk *inventory_add_disk(struct inventory_machine *machine,
 static void inventory_free_disk(struct inventory_disk *disk)
 {
     free(disk->path);
+    free(disk->mount);
     free(disk->base);
     json_decref(disk->backing);
 }
@@ -156,6 +157,7 @@ struct disk_config inventory_files_of(const struct inventory_disk *disk)
 static const struct record_field inventory_fields[] = {
     {"path", RECORD_TEXT, AT(path), .is_required = true},
     {.key = "base", RECORD_TEXT, AT(base)},
+    {.key = "mount", RECORD_TEXT, AT(mount)},
     {.key = "backing", RECORD_ARRAY, AT(backing)},
     {"state", RECORD_CHOICE, AT(state), .is_required = true, .choices = disk_state_names},
     {"made_by_ferry", RECORD_BOOL, AT(made_by_ferry), .is_required = true},
@@ -186,6 +188,7 @@ int inventory_save(const struct inventory *inventory, const struct inventory_mac
 {
     json_auto_t *document = json_pack("{s:[]}", "copies");
     int r = 0;
+    inventory_update_mounts(machine);
     for (size_t i = 0; i < machine->disk_count && !r; i++)
         if (!machine->disks[i].is_forgotten || machine->disks[i].number >= 0)
             r = inventory_write_entry(machine->disks[i], json_object_get(document, "copies"), err);

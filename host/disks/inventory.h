@@ -26,7 +26,8 @@
 struct inventory_disk {
     struct disk_identity identity;
     char *path;
-    char *base; // NULL: none
+    char *base;  // NULL: none
+    char *mount; // the mount point of its file system; NULL: unknown, or never missing
     // The allowed backing files of a qcow2 disk, as an array. NULL: the disk is raw.
     json_t *backing;
     int number;             // the N of "diskN"; -1 if the description doesn't list the disk
@@ -163,10 +164,21 @@ bool inventory_needs_base(const char *path, const char *base);
 // Fails with -EBUSY if `config` writes to a user's file on which an overlay or a snapshot is based.
 int inventory_check_bases(const char *root, const struct machine_config *config, struct error *err);
 
+// ---- mount points (inventory_mounts.c) ----
+
+// Sets `mount` of the machine's disks, and returns whether one has changed. A disk whose storage
+// isn't mounted keeps its mount point.
+bool inventory_update_mounts(const struct inventory_machine *machine);
+// Records the mount points of a saved machine's disks.
+int inventory_note_mounts(const char *root, const char *name, struct error *err);
+// Fails with -ENODEV if a new file at `path` would be in the empty mount point of any machine's
+// disk.
+int inventory_check_mounted(const char *root, const char *path, struct error *err);
+
 // ---- changes (inventory_changes.c) ----
 
-// Refuses incomplete copies among the disks of `config`. Without `force`, it also refuses to write
-// to a user's file whose machine is on another host.
+// Refuses incomplete copies among the disks of `config`, and disks whose storage isn't mounted.
+// Without `force`, it also refuses to write to a user's file whose machine is on another host.
 int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
                            struct error *err);
 // Before a saved machine starts: makes its files the current copies, and gives `config` their

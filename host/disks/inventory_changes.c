@@ -52,6 +52,8 @@ int inventory_check_usable(const char *root, const struct machine_config *config
     for (unsigned i = 0; i < config->disk_count; i++)
         has_others |= strncmp(config->disks[i].path, own, strlen(own)) != 0;
     int r = has_others ? inventory_open(&inventory, root, NULL, INVENTORY_AWAY, err) : 0;
+    for (unsigned i = 0; i < config->disk_count && has_others && !r; i++)
+        r = inventory_check_mounted(root, config->disks[i].path, err);
     for (size_t m = 0; m < inventory.machine_count; m++) {
         const struct inventory_machine *machine = &inventory.machines[m];
         for (unsigned i = 0; i < config->disk_count && !r; i++)
@@ -380,14 +382,29 @@ static int inventory_check_strays(const struct inventory_machine *machine, struc
         machine->directory, stray);
 }
 
+// Whether ferry's file may be the only current copy of a machine that is on another host now.
+static bool inventory_is_lent(const struct inventory_disk *disk)
+{
+    return disk->state == DISK_STATE_SHARED && disk->made_by_ferry && !disk->read_only &&
+           !disk->is_missing;
+}
+
 int inventory_check_removal(const struct inventory *inventory,
                             const struct inventory_machine *machine, struct error *err)
 {
+    char name[INVENTORY_NAME_SIZE];
     int r = inventory_check_independent(inventory, machine, err);
     for (size_t i = 0; i < machine->disk_count && !r; i++) {
         const struct inventory_disk *disk = &machine->disks[i];
         const struct disk_facts facts = inventory_facts_of_removal(disk);
-        if (disk->made_by_ferry)
+        if (inventory_is_lent(disk))
+            r = error_set(
+                err, EBUSY,
+                "'%s' has migrated away, but still uses the file '%s' of this host: move the disk "
+                "on its "
+                "present host first (ferry disk move), or delete it here (ferry disk rm %s)",
+                machine->name, disk->path, inventory_name_disk(machine, disk, name));
+        else if (disk->made_by_ferry)
             r = disk_files_check_deletion(disk->path, &facts, err);
         else if (inventory_is_inside(machine, disk->path))
             r = error_set(err, EPERM,

@@ -169,16 +169,15 @@ static int incoming_files_choose_base(const struct choice *c, unsigned index, co
     return 0;
 }
 
-// Whether `path` is a read-only file, such as the seed, that ferry has made for this machine in
-// another data directory. Sharing that file would keep `ferry rm` from removing the old machine.
-static bool incoming_files_is_in_old_directory(const struct choice *c,
-                                               const struct disk_config *disk, const char *path)
+// Whether ferry has made the file `path` for this machine in another data directory. Sharing that
+// file would keep `ferry rm` from removing the old machine.
+static bool incoming_files_is_in_old_directory(const struct choice *c, const char *path)
 {
     char own[PATH_MAX], tail[PATH_MAX];
     const char *name = c->description->config.name, *file = basename(path);
     const size_t length = (size_t)snprintf(tail, sizeof(tail), "machines/%s/%s", name, file);
-    if (!disk->read_only || (strcmp(file, "seed.iso") != 0 && !inventory_is_disk_name(file)) ||
-        length > strlen(path) || strcmp(path + strlen(path) - length, tail) != 0)
+    if ((strcmp(file, "seed.iso") != 0 && !inventory_is_disk_name(file)) || length > strlen(path) ||
+        strcmp(path + strlen(path) - length, tail) != 0)
         return false;
     return saved_machine_path(c->runtime_dir, name, file, own, NULL) == 0 &&
            !inventory_is_same_file(own, path);
@@ -217,9 +216,12 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
         return 0;
     const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
     bool can_copy = incoming->may_bring_disks && offered->size;
+    // A read-only file is small, and a disk that returns has a copy here.
+    const bool comes_home =
+        can_copy && (disk->read_only || (copy && copy->state != DISK_STATE_SHARED));
     if (!has_base && find_marked(disk, claimed->path, offered->probe, path) &&
         !(can_copy && incoming_files_is_awaited(copy, path)) &&
-        !(can_copy && incoming_files_is_in_old_directory(c, disk, path)) &&
+        !(comes_home && incoming_files_is_in_old_directory(c, path)) &&
         (!claimed->is_qcow2 || incoming_files_share_backing(disk, path, offered->probe))) {
         incoming->probed_disks |= 1u << index;
         return incoming_files_use_shared(disk, claimed->path, path,
@@ -247,7 +249,8 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
         r = incoming_disks_choose(&incoming->disks, c->inventory, c->machine, config, index,
                                   incoming->directory != NULL, path, err);
     if (!r && copy && copy->is_missing)
-        r = pool_check_mounted(path, err);
+        r = inventory_check_mounted(c->inventory->root, copy->path, err)
+                ?: pool_check_mounted(path, err);
     if (!r)
         r = incoming_files_choose_base(c, index, path, copy, err);
     incoming->new_disks |= r ? 0 : 1u << index;

@@ -87,6 +87,20 @@ bool pool_volume_is_generated(const char *volume)
     return true;
 }
 
+size_t pool_storage_length(const char *path)
+{
+    const char *end = strrchr(path, '/');
+    if (!end)
+        return 0;
+    const char *slash = memrchr(path, '/', (size_t)(end - path));
+    const char *name = slash ? slash + 1 : path;
+    char directory[NAME_MAX + 1];
+    snprintf(directory, sizeof(directory), "%.*s", (int)(end - name), name);
+    if (pool_volume_is_generated(directory))
+        end = slash ? slash : path;
+    return (size_t)(end - path);
+}
+
 const char *pool_volume_key(const char *path)
 {
     const char *name = basename(path);

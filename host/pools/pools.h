@@ -126,6 +126,10 @@ int pool_delete_volume(const char *path, const struct uuid *machine, const struc
                        struct error *err);
 // Whether ferry has chosen this name for a new volume: NAME-1f2e3d4c, with a random number.
 bool pool_volume_is_generated(const char *volume);
+// Returns how much of a disk's path names the directory with the storage's marker: the disk's own
+// directory, or the one above a directory that ferry has named for a machine. No slash is included
+// at the end.
+size_t pool_storage_length(const char *path);
 // Returns the end of a path, which tells the volumes of one machine apart: the random number of a
 // generated name, or the name of a disk in the machine's directory. NULL for other paths.
 const char *pool_volume_key(const char *path);

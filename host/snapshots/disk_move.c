@@ -134,7 +134,8 @@ static int disk_move_check(struct move *move, struct error *err)
                          disk->path);
     if (strcmp(disk->path, move->to) == 0)
         return error_set(err, EEXIST, "the disk is at '%s' already", move->to);
-    if (pool_check_mounted(move->to, err) != 0 || disk_move_check_target(move, err) != 0)
+    if (inventory_check_mounted(move->inventory->root, move->to, err) != 0 ||
+        pool_check_mounted(move->to, err) != 0 || disk_move_check_target(move, err) != 0)
         return -err->code;
     move->is_there = lstat(move->to, &st) == 0;
     if (move->is_there && !disk->is_missing && !inventory_is_same_file(move->to, disk->path))

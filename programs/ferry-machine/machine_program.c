@@ -11,6 +11,7 @@
 #include "base/process/run_program.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/disks/managed_disks.h"
+#include "host/disks/storage_marker.h"
 #include "host/machines/image_check.h"
 #include "programs/ferry-machine/cluster_clone.h"
 #include "programs/ferry-machine/machine_launch.h"
@@ -285,6 +286,8 @@ static int machine_program_start(struct parsed_request *parsed, struct error *er
         return machine_program_try(parsed, json_object_get(document, "trial"), err);
     if (saved)
         return machine_launch_saved(saved, &parsed->request, err);
+    if (storage_markers_check(config, json_object_get(document, "markers"), err))
+        return STATUS_FAILED;
     if (settings)
         return machine_program_receive(parsed, settings, err);
     // Only ferryd's requests say whether the machine's disks are being restored.

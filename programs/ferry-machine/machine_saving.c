@@ -263,6 +263,28 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
     return 0;
 }
 
+static int machine_saving_write_new(struct machine_saving *saving, struct error *err)
+{
+    const char *runtime_dir = saving->request->runtime_dir;
+    int r = saved_machine_check_new(runtime_dir, saving->config, err);
+    if (r)
+        return r;
+    saving->is_new = true;
+    r = saved_machine_write(runtime_dir, saving->config, err);
+    return r ? r : migration_record_write(saving->migration_fd, SAVED_AT_HOME, NULL, err);
+}
+
+// A machine also starts on a full file system, without this record.
+static void machine_saving_note_mounts(const struct machine_saving *saving)
+{
+    char root[PATH_MAX];
+    struct error why = {0};
+    if (saving->config->disk_count &&
+        saved_machine_root(saving->request->runtime_dir, root, NULL) == 0 &&
+        inventory_note_mounts(root, saving->config->name, &why) != 0)
+        log_warning("the mount points of the disks aren't recorded: %s", why.message);
+}
+
 // Saves the description. The machine has its name now, and no other process can start it.
 int machine_saving_begin(struct machine_saving *saving, struct error *err)
 {
@@ -278,14 +300,10 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
                         : saved_migration_open(request->runtime_dir, name, !request->again, err);
     if (saving->migration_fd < 0)
         return saving->migration_fd;
-    if (request->again)
-        return prepare_again(saving, err);
-    r = saved_machine_check_new(request->runtime_dir, saving->config, err);
-    if (r)
-        return r;
-    saving->is_new = true;
-    r = saved_machine_write(request->runtime_dir, saving->config, err);
-    return r ? r : migration_record_write(saving->migration_fd, SAVED_AT_HOME, NULL, err);
+    r = request->again ? prepare_again(saving, err) : machine_saving_write_new(saving, err);
+    if (!r)
+        machine_saving_note_mounts(saving);
+    return r;
 }
 
 int machine_saving_record(const struct machine_saving *saving, enum saved_migration migration,

@@ -494,7 +494,7 @@ class World:
         for file in {*self.detached, *self.old}:
             if file.exists():
                 self.delete_file(file)
-        self.await_deletion("the pools are empty", "own?/*", "all/*")  # a host deletes a volume's side files last
+        self.await_deletion("the pools are empty", "own?/[!.]*", "all/[!.]*")  # a host deletes a volume's side files last
         if left := json.loads(self.ferry("disk", "ls", "--cluster", "--format", "json")):
             raise Wrong(f"all is removed, but disks are listed\n{left}")
 

@@ -30,7 +30,8 @@ check "until there is space again" await health_is 3 healthy
 # ---- a missing mount ----
 
 quiet create db --host h1
-uuid=$(create web --host h2 --disk all:1M)
+truncate -s 1M "$work/all/tools.iso" # a writable disk would bring a marker, and host 3 wouldn't be tried
+uuid=$(create web --host h2 --disk all:tools.iso,ro)
 quiet create mail --host h2
 quiet on 1 vm stop web --wait
 quiet on 1 vm set web --any-host

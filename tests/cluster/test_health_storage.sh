@@ -14,7 +14,8 @@ require "two hosts form a cluster" hosts_start 2 1
 
 create() { quiet on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle" --memory 32M; }
 create db --host h1
-create web --host h1 --disk all:1M
+truncate -s 1M "$work/all/tools.iso" # a writable disk would need a proof, and bindfs doesn't pass locks on
+create web --host h1 --disk all:tools.iso,ro
 quiet on 1 vm stop web --wait
 quiet on 1 vm set web --any-host
 kill -STOP "$server"

@@ -95,7 +95,7 @@ stop db
 says "disk prune keeps the old copy of a stopped machine" 0 "" on 2 disk prune --cluster
 says "and deletes only that with --old" 0 "own:db-???????? on h1" on 2 disk prune --cluster --old
 check "disk rm deletes the detached disk" quiet on 2 disk rm own:archive.img --host h1
-says "and nothing is left of both" 0 "" ls -A "$work/own1"
+says "and nothing is left of both" 0 "" ls -A -I .ferry-storage "$work/own1"
 quiet on 1 vm create reader --stopped --kernel "$guest" --memory 32M --disk "own:$(basename "$work"/own2/db-????????),ro"
 check "a machine isn't deleted with a disk that another one reads" refuses "'reader' needs a disk" on 1 vm delete db
 

@@ -159,7 +159,7 @@ on 1 cluster drain "$drained" >/dev/null
 check "after a drain it gets one on another host" await has_disks 2
 on 1 cluster undrain "$drained"
 on 1 vm delete never --wait >/dev/null
-has_no_copies() { [ -z "$(find "$work"/near? -mindepth 1)" ]; }
+has_no_copies() { [ -z "$(find "$work"/near? -mindepth 1 ! -name .ferry-storage)" ]; }
 check "its deletion removes both" await has_no_copies
 
 check "a machine can have its disk in a local pool" quiet create shop idle --pool near --disk-size 32M --wait

@@ -91,6 +91,7 @@ check "the machine's deletion gives its deleted disk up" quiet on 1 vm delete un
 # ---- the pool is full ----
 in_host1() { nsenter --target "$(cat "$work/init1")" --mount "$@"; }
 if in_host1 mount -t tmpfs -o size=16M tmpfs "$work/near1"; then
+    quiet on 1 cluster adopt-storage h1 near
     in_host1 dd if=/dev/urandom of="$work/near1/data.img" bs=1M count=6 status=none
     require "a machine's disk fills a third of its pool" create large --disk near:data.img
     check "a snapshot fits" quiet on 1 snapshot large one --disks-only

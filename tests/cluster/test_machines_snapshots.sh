@@ -94,7 +94,7 @@ sed -i "s|\"[^\"]*/web-[0-9a-f]*\"|\"$work/victim\"|g" "$record"
 check "a restore ignores the paths in a forged snapshot" quiet restore_at 1000
 check "so no other file is made" test ! -e "$work/victim"
 check "the machine is deleted" quiet on 1 vm delete web --wait
-check "with its snapshots" await sh -c "[ -z \"\$(ls -A '$work/pool')\" ]"
+check "with its snapshots" await sh -c "[ -z \"\$(ls -A -I .ferry-storage '$work/pool')\" ]"
 
 check "a machine has a disk that only its host has" create roams near:2M
 check "and a snapshot there" quiet on 1 snapshot roams home
@@ -210,6 +210,6 @@ await lists roams home 2>/dev/null
 
 quiet on 1 vm migrate roams --to h1 --wait
 quiet on 1 vm delete roams --wait
-check "its deletion also removes the snapshots on its earlier host" await sh -c "[ -z \"\$(find '$work/near1' '$work/near2' -mindepth 1)\" ]"
+check "its deletion also removes the snapshots on its earlier host" await sh -c "[ -z \"\$(find '$work/near1' '$work/near2' -mindepth 1 ! -name .ferry-storage)\" ]"
 check "no machine has run twice" check_traces
 finish

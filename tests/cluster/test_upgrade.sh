@@ -119,6 +119,11 @@ check "the one that migrated runs" await machine_is mover running
 check "all hosts vote as before" await hosts_vote 3
 check "and have the new version" await versions_are "$new_ferry"
 
+is_proved() { on 1 cluster storage --format json | jq -e --arg key "$work" '[.[] | select(.storage == $key).state] == ["shared", "shared", "shared", "shared"]'; }
+check "the hosts have proved the directory of the disks by themselves" await is_proved
+check "so the machine that migrated keeps its failover" await machine_runs_with mover .deadline
+check "on all of them" eval '! on 1 vm explain mover | grep proved'
+
 # ---- machines of the old version meet the new one ----
 check "a machine still runs with the old version" runs_with late "$old/ferry"
 check "the new ferryd migrates it" quiet on 1 vm migrate late --wait

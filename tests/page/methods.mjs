@@ -14,6 +14,8 @@ const ELSEWHERE = {
     'network.probe': 'hosts call it for network.check',
     'backup.secrets': 'only hosts may call it',
     'backup.job': 'only hosts may call it',
+    'cluster.storage': 'the warnings and the pools of the hosts show what is wrong',
+    'cluster.adopt_storage': 'a rare repair, after a look at the files on the host',
     'vm.template': 'only hosts may call it',
     'vm.check_restart': 'vm.restart and vm.restore check the same',
     'vm.kill': 'only while a host runs version 0.3.0: vm.stop has a timeout',

@@ -270,6 +270,7 @@ MACHINE_FILE_FOLDERS = ("cluster/worker/", "devices/block/", "host/backups/", "h
 # Their files that use other paths directly, and which ones.
 OPENS_OTHER_PATHS = {
     "cluster/worker/cluster_disk.c": "the image store",
+    "cluster/worker/cluster_storage.c": "a storage directory, only for its marker",
     "devices/block/block_image.c": "/proc",
     "host/backups/backup_schedules.c": "the data directory",
     "host/backups/backup_target.c": "a password file",
@@ -280,6 +281,7 @@ OPENS_OTHER_PATHS = {
     "host/clones/template.c": "the data directory",
     "host/disks/incoming_disks.c": "the data directory",
     "host/disks/inventory": "the data directory",
+    "host/disks/storage_marker.c": "a storage directory, only for its marker",
     "host/machines/restart_lock.c": "the data directory",
     "host/machines/run_record.c": "the runtime directory",
     "host/machines/running_": "/proc",

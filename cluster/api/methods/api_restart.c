@@ -14,6 +14,7 @@
 #include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/quota.h"
+#include "cluster/records/storage_proofs.h"
 #include "host/machines/machine_trial.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
@@ -105,6 +106,7 @@ json_t *api_restart_describe_trial(struct api_call *call, const struct machine_e
         {"runs_here", json_boolean(runs && strcmp(owner->host, call->api->host) == 0)},
         {"has_locks", json_boolean(machine_may_migrate_live(&call->view, entry))},
         {"expected", disk_expectation_to_json(&expected)},
+        {"markers", storage_expect(&call->view, entry, call->api->host, next, new_disks, false)},
         {"next_new_disks", json_integer(new_disks)},
         {"volumes", restart_list_volumes(call, next, new_disks)},
         {"cluster_cards", networks_cards(entry, true) ?: json_array()},

@@ -9,8 +9,10 @@
 #include "cluster/api/streams/daemon_client.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/path_policy.h"
+#include "cluster/records/storage_proofs.h"
 #include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
+#include "host/disks/storage_marker.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
@@ -42,6 +44,28 @@ static int limit_networks(const struct runtime_dir *dir, const char *tenant,
     return r ? r : path_policy_limit_networks(config, json_string_value(networks), err);
 }
 
+// Fails if the directory of the disk lacks its marker.
+static int record_device_check_marker(const struct runtime_dir *dir, const char *host,
+                                      const json_t *facts, const struct machine_config *config,
+                                      struct error *err)
+{
+    const struct disk_config *disk = &config->disks[0];
+    char key[PATH_MAX];
+    if (disk->read_only || !storage_key_of(NULL, disk->path, key))
+        return 0;
+    if (facts_pool_has_copies(facts_find_pool(facts, key)))
+        key[pool_name_length(key) + 1] = 0;
+    json_auto_t *result = NULL;
+    int r =
+        daemon_client_call(dir, "cluster.storage", json_pack("{s:s}", "host", host), &result, err);
+    json_t *row = json_list_find(json_object_get(result, "storage"), "storage", key);
+    if (r || (!*json_field_text(row, "marker") && !*json_field_text(row, "problem")))
+        return r;
+    json_object_set_new(row, "number", json_integer(disk->number));
+    json_auto_t *expected = json_pack("[O]", row);
+    return storage_markers_check(config, expected, err);
+}
+
 // Makes the disk's volume if it is a new one, and replaces POOL:FILE by this host's path. Fails if
 // the path access policy doesn't allow the device.
 static int record_device_prepare(const struct runtime_dir *dir, const json_t *machine,
@@ -57,7 +81,10 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
     json_t *path_policy = json_object_get(machine, "origins");
     auto_free char *path_policy_text = path_policy ? json_dumps(path_policy, 0) : NULL;
     json_auto_t *volumes = facts_list_volumes(facts, config, UINT32_MAX);
-    r = path_policy_resolve_description(facts, path_policy_text, device, err);
+    if (config->disk_count)
+        r = record_device_check_marker(dir, json_field_text(machine, "host"), facts, config, err);
+    if (!r)
+        r = path_policy_resolve_description(facts, path_policy_text, device, err);
     if (!r)
         r = path_rules_apply(config->path_rules, err);
     if (!r && config->net_count && *json_field_text(machine, "tenant"))

@@ -479,6 +479,8 @@ static const struct subcommand *const subcommands[] = {
     &cluster_token,
     &cluster_status,
     &cluster_hosts,
+    &cluster_storage,
+    &cluster_adopt_storage,
     &cluster_drain,
     &cluster_undrain,
     &cluster_balance,

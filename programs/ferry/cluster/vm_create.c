@@ -7,6 +7,7 @@
 #include "cluster/worker/cluster_machine.h"
 #include "host/machines/machine_options.h"
 #include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/cluster.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/placement_options.h"
 #include "programs/ferry/cluster/vm.h"
@@ -266,6 +267,8 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         o->vm.timeout = IMAGE_TIMEOUT;
     if (!r && o->vm.wait && !o->stopped)
         r = vm_await_running(&o->vm.common, full, o->vm.timeout, o->machine.image, err);
+    if (!r && !cluster_access_is_tenant(&o->vm.common))
+        cluster_note_unshared(&o->vm.common, &o->machine.config);
     if (!r && o->vm.common.format == OUTPUT_JSON)
         output_json_line(result);
     else if (!r)

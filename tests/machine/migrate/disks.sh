@@ -231,4 +231,28 @@ check "and the machine goes on" works_on a small
 take b --new-disks "$work/b,size=9M"
 check "it takes one of that size" move a small
 check "which works on there" works_on b small
+
+# ---- host a can reach the data directory of host b ----
+truncate -s 8M "$work/own/trip"
+at a run trip "blk mode=loop size=1M seconds=0" --disk "$work/own/trip" >/dev/null
+take b
+require "a machine migrates with its disk" move a trip
+take a
+check "and back" move b trip
+check "where it has its own file again" [ "$(disk_of a trip)" = "$work/own/trip" ]
+at a run made "blk mode=loop size=1M seconds=0" --disk "$work/own/made,size=8M" >/dev/null
+at a ferry kill made >/dev/null
+at a ferry disk move made/disk0 "$work/a/.machines/made/disk" >/dev/null
+at a ferry start made >/dev/null
+take b
+require "so does one whose disk is in its data directory" move a made --disks copy
+take a
+check "it comes back" move b made
+check "and doesn't keep host b's file" [ "$(disk_of a made)" = "$work/a/.machines/made/disk" ]
+take b
+require "the first machine leaves again" move a trip
+take c
+require "and goes on to a host that shares host b's file" move b trip
+at c ferry kill trip >/dev/null
+says "host b keeps that file" 1 "*still uses the file*" at b ferry rm -y trip
 finish

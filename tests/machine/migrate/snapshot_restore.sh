@@ -221,5 +221,18 @@ if with_fstab true 2>/dev/null; then
         with_fstab ferry restore away one --yes
     says "nor does a disk move there" 1 "*isn't mounted*" with_fstab ferry disk move away/disk0 "$work/vms/moved.img"
 fi
+# A mount that no fstab names: the disk's mount point is recorded.
+mkdir "$work/point" "$work/volume"
+with_mount() { unshare --mount sh -c 'mount --bind "$0/volume" "$0/point" && exec "$@"' "$work" "$@"; }
+if with_mount true 2>/dev/null; then
+    with_mount ferry run --kernel "$GUEST" --detach --name mounted --memory 32M --append test=idle --disk "$work/point/disk,size=1M" >/dev/null &&
+        ferry kill mounted >/dev/null && with_mount ferry snapshot mounted one >/dev/null
+    says "a restore knows the mount point of a disk" 1 "*point', which has a disk of 'mounted', isn't mounted*" \
+        ferry restore mounted one --yes
+    says "so does a start" 1 "*isn't mounted*" ferry start mounted
+    says "and another machine" 1 "*isn't mounted*" run other idle --disk "$work/point/other,size=1M"
+    check "the mount point stays empty" test -z "$(ls -A "$work/point")"
+    check "with the mount, the machine starts" with_mount ferry start mounted
+fi
 says "a restore tells that it has made a missing file" 0 "*away.img' was missing*" ferry restore away one --yes
 finish

@@ -1,0 +1,133 @@
+// cluster.storage and cluster.adopt_storage (cluster/records/storage_proofs.h)
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/json_fields.h"
+#include "cluster/api/methods.h"
+#include "cluster/records/host_health.h"
+#include "cluster/records/storage_proofs.h"
+
+static const char *api_storage_state_of(const json_t *entry, const json_t *summary)
+{
+    const json_t *proof =
+        json_object_get(json_object_get(summary, "proofs"), json_field_text(entry, "proof"));
+    const bool is_pending =
+        json_is_true(json_object_get(entry, "pending")) || json_object_get(entry, "adopt");
+    return json_object_get(entry, "error")                  ? "missing"
+           : is_pending                                     ? "pending"
+           : !storage_entry_holds(entry)                    ? "unmarked"
+           : json_is_true(json_object_get(entry, "local"))  ? "local"
+           : json_is_true(json_object_get(proof, "shared")) ? "shared"
+                                                            : "unshared";
+}
+
+static void api_storage_add_host(json_t *list, const struct host_entry *host, const json_t *survey)
+{
+    json_auto_t *directories = storage_directories_of(host);
+    const char *key;
+    json_t *entry;
+    json_object_foreach (directories, key, entry) {
+        if (json_object_get(entry, "exempt"))
+            continue;
+        const char *state = api_storage_state_of(entry, json_object_get(survey, key));
+        json_array_append_new(list,
+                              json_from_fields((struct json_field[]){
+                                  {"storage", json_string(key)},
+                                  {"host", json_string(host->name)},
+                                  {"state", json_string(state)},
+                                  {"directory", json_string(json_field_text(entry, "directory"))},
+                                  {"marker", json_string(json_field_text(entry, "marker"))},
+                                  {"proof", json_string(json_field_text(entry, "proof"))},
+                                  {"problem", json_string(json_field_text(entry, "error"))},
+                                  {0}}));
+    }
+}
+
+int api_cluster_storage(struct api_call *call)
+{
+    const char *only = api_text(call, "host");
+    int r = api_read(call);
+    if (r)
+        return r;
+    if (only && !record_view_host(&call->view, only))
+        return api_refuse_host(call, only);
+    json_auto_t *survey = storage_survey(&call->view);
+    json_t *list = json_array();
+    for (size_t i = 0; i < call->view.host_count; i++)
+        if (!only || strcmp(call->view.hosts[i].name, only) == 0)
+            api_storage_add_host(list, &call->view.hosts[i], survey);
+    call->result = json_pack("{s:o}", "storage", list);
+    return 0;
+}
+
+// Lists the proofs for a key that only dead hosts have. No host can see their locks any more.
+static json_t *api_storage_list_lost(const struct record_view *view, const char *key)
+{
+    json_auto_t *dead = json_object(), *alive = json_object();
+    for (size_t i = 0; i < view->host_count; i++) {
+        json_auto_t *directories = storage_directories_of(&view->hosts[i]);
+        const json_t *entry = json_object_get(directories, key);
+        if (storage_entry_holds(entry))
+            json_set_change(view->hosts[i].status.fenced ? dead : alive,
+                            json_field_text(entry, "proof"), true);
+    }
+    json_t *lost = json_array(), *value;
+    const char *proof;
+    json_object_foreach (dead, proof, value)
+        if (!json_object_get(alive, proof))
+            json_array_append_new(lost, json_string(proof));
+    return lost;
+}
+
+// A pool may be named without its colon, and a directory with a slash at its end.
+static void api_storage_read_key(const char *name, char key[PATH_MAX])
+{
+    size_t length = strlen(name);
+    while (length > 1 && name[length - 1] == '/')
+        length--;
+    snprintf(key, PATH_MAX, "%.*s%s", (int)length, name, name_is_valid(name) ? ":" : "");
+}
+
+static int api_storage_fill_adoption(struct api_call *call, struct change *change)
+{
+    const char *name = api_text(call, "host");
+    const struct host_entry *host = record_view_host(&call->view, name);
+    char key[PATH_MAX];
+    if (!host || !host->host.mod)
+        return api_refuse_host(call, name);
+    if (!host_health_of(host).takes_machines)
+        return error_set(&call->err, EBUSY, "host '%s' doesn't answer", name);
+    api_storage_read_key(api_text(call, "storage"), key);
+    json_auto_t *storage = host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
+    json_t *directories = json_object_get(storage, "directories");
+    if (!json_object_get(json_object_get(directories, key), "directory"))
+        return error_set(&call->err, ENOENT,
+                         "host '%s' has no storage '%.200s' (`ferry cluster storage` lists it)",
+                         name, key);
+    json_object_set_new(directories, key,
+                        json_pack("{s:O, s:b, s:o}", "directory",
+                                  json_object_get(json_object_get(directories, key), "directory"),
+                                  "adopt", true, "inherits",
+                                  api_storage_list_lost(&call->view, key)));
+    // The result owns the text until the change is committed.
+    auto_free char *text = json_dumps(storage, JSON_COMPACT | JSON_SORT_KEYS);
+    json_decref(call->result);
+    call->result = text ? json_string(text) : NULL;
+    if (!call->result)
+        return error_set(&call->err, ENOMEM, "out of memory");
+    change_compare(change, RECORD_HOST, name, host->host.mod);
+    struct host_record *next = &change_put(change, RECORD_HOST, name)->host;
+    *next = host->host;
+    next->storage = (char *)json_string_value(call->result);
+    return 0;
+}
+
+int api_cluster_adopt_storage(struct api_call *call)
+{
+    const int r = api_change(call, api_storage_fill_adoption);
+    json_decref(call->result);
+    call->result = NULL;
+    return r;
+}

@@ -1,0 +1,316 @@
+#include "cluster/records/storage_proofs.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "base/text/text_list.h"
+#include "cluster/records/host_health.h"
+#include "cluster/records/own_disks.h"
+#include "host/pools/pools.h"
+#include "vmm/config/cluster_description.h"
+
+enum { WITNESSES_LIMIT = 2 };
+
+static bool storage_flag(const json_t *object, const char *name)
+{
+    return json_is_true(json_object_get(object, name));
+}
+
+static json_t *storage_load(const struct host_entry *host)
+{
+    return host && host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
+}
+
+json_t *storage_directories_of(const struct host_entry *host)
+{
+    json_auto_t *storage = storage_load(host);
+    json_t *directories = json_object_get(storage, "directories");
+    return json_is_object(directories) ? json_incref(directories) : json_object();
+}
+
+bool storage_entry_holds(const json_t *entry)
+{
+    return *json_field_text(entry, "proof") && !json_object_get(entry, "error");
+}
+
+bool storage_key_of(const json_t *directories, const char *path, char key[PATH_MAX])
+{
+    const size_t pool = pool_name_length(path);
+    if (!pool) {
+        const size_t length = pool_storage_length(path);
+        snprintf(key, PATH_MAX, "%.*s", length ? (int)length : 1, path);
+        return path[0] == '/' && (strncmp(path, "/dev/", 5) || !strncmp(path, "/dev/shm/", 9));
+    }
+    snprintf(key, PATH_MAX, "%.*s", (int)pool + 1, path);
+    const json_t *entry = json_object_get(directories, key);
+    // A directory in a shared pool may be another mount.
+    if (!storage_flag(entry, "local"))
+        snprintf(key, PATH_MAX, "%.*s", (int)(pool + 1 + pool_storage_length(path + pool + 1)),
+                 path);
+    return !storage_flag(entry, "exempt");
+}
+
+json_t *storage_proofs_of_host(const struct host_entry *host)
+{
+    json_auto_t *directories = storage_directories_of(host);
+    json_t *proofs = json_array(), *entry;
+    const char *key;
+    json_object_foreach (directories, key, entry) {
+        if (!storage_entry_holds(entry) || storage_flag(entry, "local"))
+            continue;
+        json_array_append(proofs, json_object_get(entry, "proof"));
+        json_array_extend(proofs, json_object_get(entry, "inherits"));
+    }
+    return proofs;
+}
+
+// ---- the survey ----
+
+static json_t *storage_obtain(json_t *object, const char *name)
+{
+    if (!json_object_get(object, name))
+        json_object_set_new(object, name, json_object());
+    return json_object_get(object, name);
+}
+
+static void storage_count(json_t *object, const char *name, uint64_t number)
+{
+    const uint64_t sum = json_field_number(object, name) + number;
+    json_object_set_new(object, name, json_integer((json_int_t)(sum % (UINT64_C(1) << 52))));
+}
+
+static uint64_t storage_hash(uint64_t hash, const char *text)
+{
+    for (; *text; text++)
+        hash = (hash ^ (unsigned char)*text) * UINT64_C(0x100000001b3);
+    return hash;
+}
+
+static bool storage_host_answers(const struct host_entry *host)
+{
+    return host->host.format >= FORMAT_PROOFS && host_health_of(host).takes_machines;
+}
+
+static void storage_survey_add_proof(json_t *summary, const struct host_entry *host,
+                                     const json_t *entry)
+{
+    json_t *proof =
+        storage_obtain(storage_obtain(summary, "proofs"), json_field_text(entry, "proof"));
+    json_object_set_new(proof, "shared", json_boolean(json_object_size(proof)));
+    json_object_set(proof, "marker", json_object_get(entry, "marker"));
+    json_t *witnesses = storage_obtain(proof, "witnesses");
+    if (storage_host_answers(host) && json_object_size(witnesses) < WITNESSES_LIMIT)
+        json_set_change(witnesses, host->name, true);
+}
+
+// Adds a host's entry to the summary of its key. `tally` has what only storage_survey() needs.
+static void storage_survey_add(json_t *summary, json_t *tally, const struct host_entry *host,
+                               const json_t *entry, uint64_t attempt)
+{
+    const bool holds = storage_entry_holds(entry) && !storage_flag(entry, "local");
+    const char *marker = json_field_text(entry, holds ? "marker" : "sees");
+    const char *proof = holds ? json_field_text(entry, "proof") : DISK_NO_PROOF;
+    if (holds)
+        storage_survey_add_proof(summary, host, entry);
+    if (!json_object_get(tally, "knows"))
+        json_object_set_new(tally, "knows", json_array());
+    storage_count(tally, "results", !storage_flag(entry, "pending"));
+    if (holds)
+        json_set_change(storage_obtain(tally, "accepted"), marker, true);
+    if (storage_host_answers(host) && json_object_get(entry, "knows"))
+        json_array_append(json_object_get(tally, "knows"), json_object_get(entry, "knows"));
+    else
+        storage_count(tally, "answers", storage_host_answers(host));
+    if (!marker[0] || !storage_host_answers(host))
+        return;
+    json_t *viewers = storage_obtain(storage_obtain(tally, "markers"), marker);
+    json_set_change(storage_obtain(viewers, "proofs"), proof, true);
+    storage_count(viewers, "round", storage_hash(storage_hash(attempt + 1, host->name), proof));
+}
+
+static void storage_survey_conclude(json_t *summary, json_t *tally, size_t answering, bool has_old)
+{
+    const char *marker;
+    json_t *viewers, *value;
+    size_t i;
+    json_object_foreach (json_object_get(tally, "accepted"), marker, value)
+        storage_count(summary, "markers", storage_hash(1, marker));
+    json_array_foreach (json_object_get(tally, "knows"), i, value)
+        storage_count(tally, "answers", json_equal(value, json_object_get(summary, "markers")));
+    json_object_set_new(summary, "open",
+                        json_boolean(json_field_number(tally, "answers") < answering));
+    json_object_set_new(summary, "compared",
+                        json_boolean(!has_old && json_field_number(tally, "results") > 1));
+    json_object_foreach (json_object_get(tally, "markers"), marker, viewers)
+        if (json_object_size(json_object_get(viewers, "proofs")) > 1)
+            json_object_set(storage_obtain(summary, "rounds"), marker,
+                            json_object_get(viewers, "round"));
+}
+
+json_t *storage_survey(const struct record_view *view)
+{
+    json_auto_t *tallies = json_object();
+    json_t *survey = json_object(), *value;
+    size_t answering = 0;
+    bool has_old = false;
+    const char *key;
+    void *next;
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        json_auto_t *storage = storage_load(host);
+        answering += storage_host_answers(host);
+        has_old |= host->host.facts && host->host.format < FORMAT_PROOFS && !host->status.fenced;
+        json_object_foreach (json_object_get(storage, "directories"), key, value)
+            storage_survey_add(storage_obtain(survey, key), storage_obtain(tallies, key), host,
+                               value, json_field_number(storage, "attempt"));
+    }
+    json_object_foreach_safe (survey, next, key, value) {
+        if (json_object_get(value, "proofs"))
+            storage_survey_conclude(value, json_object_get(tallies, key), answering, has_old);
+        else
+            json_object_del(survey, key);
+    }
+    return survey;
+}
+
+const struct host_entry *storage_surveyor(const struct record_view *view)
+{
+    for (size_t i = 0; i < view->host_count; i++)
+        if (!view->hosts[i].host.client && storage_host_answers(&view->hosts[i]))
+            return &view->hosts[i];
+    return NULL;
+}
+
+// ---- machines ----
+
+static void storage_use_add(struct storage_use *use, const json_t *entry, const json_t *summary)
+{
+    const char *proof = json_field_text(entry, "proof");
+    const json_t *known = json_object_get(json_object_get(summary, "proofs"), proof);
+    const bool is_settled = proof[0] && !storage_flag(entry, "pending");
+    use->is_shared = true;
+    use->is_settled &= is_settled;
+    use->is_alone |= is_settled && storage_entry_holds(entry) &&
+                     storage_flag(summary, "compared") && known && !storage_flag(known, "shared");
+    if (!text_list_has(use->proofs, ' ', proof))
+        text_list_add(use->proofs, sizeof(use->proofs), " ", "%.*s", DISK_PROOF_LENGTH, proof);
+}
+
+struct storage_use storage_use_of(const json_t *directories, const json_t *survey, const char *text,
+                                  uint32_t skipped)
+{
+    struct storage_use use = {.is_settled = true};
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const struct disk_config *disk = &description.config.disks[i];
+        char key[PATH_MAX];
+        if (disk->read_only || skipped >> i & 1 || !storage_key_of(directories, disk->path, key))
+            continue;
+        const json_t *entry = json_object_get(directories, key);
+        if (!storage_flag(entry, "local"))
+            storage_use_add(&use, entry, json_object_get(survey, key));
+    }
+    return use;
+}
+
+const char *storage_last_host(const struct owner_record *owner)
+{
+    return owner->disks.last_host[0] ? owner->disks.last_host : own_disks_holder(owner);
+}
+
+static json_t *storage_split(const char *proofs)
+{
+    json_t *list = json_array();
+    while (*proofs) {
+        const size_t length = strcspn(proofs, " ");
+        json_array_append_new(list, json_stringn(proofs, length));
+        proofs += length + (proofs[length] == ' ');
+    }
+    return list;
+}
+
+// An operator who has restored the disks on another host binds the machine to that host.
+static bool storage_is_overruled(const struct machine_entry *entry, const struct host_entry *last)
+{
+    return entry->machine.host[0] && (!last || !last->status.mod || last->status.declared_dead ||
+                                      entry->owner.restored || entry->owner.disks.is_forced);
+}
+
+struct storage_needs storage_needs_of(const struct record_view *view,
+                                      const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct machine_record *machine = &entry->machine;
+    const struct host_entry *last = record_view_host(view, storage_last_host(owner));
+    struct storage_needs needs = {0};
+    if (!owner->ran || storage_is_overruled(entry, last))
+        return needs;
+    if (last && last->host.storage) {
+        json_auto_t *directories = storage_directories_of(last);
+        const struct storage_use use =
+            storage_use_of(directories, NULL, machine->next ?: machine->description,
+                           machine_record_new_disks(machine, owner->new_disks));
+        if (!use.is_shared)
+            return needs;
+        if (use.is_settled)
+            needs.present = storage_split(use.proofs);
+    }
+    if (owner->disks.proofs[0])
+        needs.recorded = storage_split(owner->disks.proofs);
+    // Without both, only ferry 0.3.0 has run the machine, and its rule holds.
+    if (needs.recorded || needs.present)
+        needs.last_host = storage_last_host(owner);
+    return needs;
+}
+
+void storage_needs_free(struct storage_needs *needs)
+{
+    json_decref(needs->recorded);
+    json_decref(needs->present);
+    *needs = (struct storage_needs){0};
+}
+
+static bool storage_has_all(const json_t *proofs, const json_t *needed)
+{
+    for (size_t i = 0; i < json_array_size(needed); i++)
+        if (!json_list_has_value(proofs, json_array_get(needed, i)))
+            return false;
+    return needed != NULL;
+}
+
+json_t *storage_expect(const struct record_view *view, const struct machine_entry *entry,
+                       const char *name, const char *text, uint32_t new_disks, bool is_incoming)
+{
+    const struct host_entry *host = record_view_host(view, name);
+    json_auto_t *directories = storage_directories_of(host);
+    json_auto_t *proofs = storage_proofs_of_host(host);
+    struct storage_needs needs = storage_needs_of(view, entry);
+    const bool must_prove = !is_incoming && needs.last_host && strcmp(needs.last_host, name) != 0;
+    // The host's proofs may have changed since placement has chosen it.
+    const bool has_proofs =
+        storage_has_all(proofs, needs.recorded) || storage_has_all(proofs, needs.present);
+    storage_needs_free(&needs);
+    json_t *list = json_array();
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const struct disk_config *disk = &description.config.disks[i];
+        char key[PATH_MAX];
+        if (disk->read_only || !storage_key_of(directories, disk->path, key))
+            continue;
+        const json_t *own = json_object_get(directories, key);
+        const bool is_new = new_disks >> i & 1;
+        const bool is_known = json_object_get(own, "marker") || json_object_get(own, "error");
+        const bool needs_stamp = must_prove && !is_new && !storage_flag(own, "local");
+        const char *stamp = has_proofs ? json_field_text(own, "stamp") : "";
+        if (needs_stamp || (is_new && is_known))
+            json_array_append_new(list, json_pack("{s:i, s:s, s:s, s:s*}", "number",
+                                                  (int)disk->number, "directory",
+                                                  is_known ? json_field_text(own, "directory") : "",
+                                                  "marker", json_field_text(own, "marker"), "stamp",
+                                                  needs_stamp ? stamp : NULL));
+    }
+    return list;
+}

@@ -1,0 +1,82 @@
+// Proofs of shared storage: a machine changes its host without a copy of its disks only if both
+// hosts have proved to reach the same files (docs/internals/leases.md, "Shared storage is proved").
+//
+// A storage directory holds writable disks, and is known by its key: "POOL:", "POOL:DIRECTORY" or a
+// plain path. `storage` in a host's record has an entry for each key under "directories":
+//
+//   directory   the path on that host
+//   marker      the ID of the marker that the host has accepted (host/disks/storage_marker.h)
+//   stamp       the marker's inode and ctime at that time
+//   proof       a random name. A host gets another host's name only by seeing that host's lock on
+//               the marker. So hosts with the same proof have the same storage
+//   pending     the proof is new, and hasn't been compared with those of other hosts yet
+//   error       why the directory isn't that storage now. The proof doesn't count meanwhile
+//   sees        with `error`: the ID of another marker that is there
+//   knows       without `marker`: the survey's "markers" when the host found none
+//   local       the directory is a `local` pool, whose disks migrations copy
+//   exempt      the pool isn't a directory, and its volumes have identities of their own
+//   adopt       an operator has told the host to accept what it finds
+//   inherits    proofs of lost hosts, whose machines an operator has allowed to start here
+//
+// This code is pure.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+
+#include "cluster/records/view.h"
+
+// Returns the "directories" of a host, which may be NULL. The object is empty if there are none.
+json_t *storage_directories_of(const struct host_entry *host);
+// Whether the entry's directory has the accepted marker.
+bool storage_entry_holds(const json_t *entry);
+// Writes the key for a disk's path, as a description has it, on the host with these directories.
+// Returns false for disks that are no files.
+bool storage_key_of(const json_t *directories, const char *path, char key[PATH_MAX]);
+// Returns a new list of the proofs that a host has.
+json_t *storage_proofs_of_host(const struct host_entry *host);
+
+// Returns a new object that sums up the entries of all hosts, by key:
+//
+//   markers    a number that changes when a host has made a marker
+//   open       a host hasn't examined the directory since then
+//   compared   several hosts have a result, and no host runs an older version
+//   proofs     by proof: its "marker", whether it is "shared" by several hosts, and the
+//              "witnesses" that show their locks
+//   rounds     by marker, if the hosts that see it have different proofs: a number that changes
+//              whenever they should compare their locks again
+json_t *storage_survey(const struct record_view *view);
+// A client host doesn't see other client hosts, so one member has the survey in its record. Returns
+// that member, or NULL.
+const struct host_entry *storage_surveyor(const struct record_view *view);
+
+// What a host has for the shared disks of a machine.
+struct storage_use {
+    bool is_shared;  // the machine has writable disks in files outside of `local` pools
+    bool is_settled; // the host has a proof for each of them, and none is pending
+    bool is_alone;   // according to the survey, no other host has one of the proofs
+    char proofs[DISK_PROOFS_SIZE]; // if `is_settled`: these proofs, separated by spaces
+};
+// `skipped` has one bit for each disk of the description that doesn't count. `survey` may be NULL.
+struct storage_use storage_use_of(const json_t *directories, const json_t *survey,
+                                  const char *description, uint32_t skipped);
+
+// Where a machine finds its disks: on its last host, and on hosts with all proofs of either list.
+struct storage_needs {
+    const char *last_host; // NULL: on any host
+    json_t *recorded;      // the proofs of the last host when the machine ran there, or NULL
+    json_t *present;       // its proofs now, or NULL
+};
+// Returns the host on which the machine's guest has run last, or "".
+const char *storage_last_host(const struct owner_record *owner);
+// `last_host` belongs to `entry`.
+struct storage_needs storage_needs_of(const struct record_view *view,
+                                      const struct machine_entry *entry);
+void storage_needs_free(struct storage_needs *needs);
+
+// Returns a new list for storage_markers_check(), for a start of this description on a host.
+// `new_disks` has one bit for each disk that the host may create. A migration's target needs no
+// proof (`is_incoming`), because it sees the source's locks on the disks themselves.
+json_t *storage_expect(const struct record_view *view, const struct machine_entry *entry,
+                       const char *host, const char *description, uint32_t new_disks,
+                       bool is_incoming);

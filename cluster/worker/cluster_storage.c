@@ -1,0 +1,161 @@
+#include "cluster/worker/cluster_storage.h"
+
+#include <fcntl.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/json_fields.h"
+#include "base/retry.h"
+#include "devices/block/block_image.h"
+#include "host/disks/storage_marker.h"
+#include "host/pools/pools.h"
+#include "vmm/config/path_rules.h"
+
+enum { PROBE_INTERVAL_MS = 50, THREAD_STACK_BYTES = 256 << 10 };
+
+struct examination {
+    const char *key;
+    const json_t *request;
+    pthread_t thread;
+    bool has_thread;
+};
+
+// The descriptor comes from the disk's path, which the path access policy has allowed. So no client
+// gets a marker into a directory in which it can't have a disk.
+static bool cluster_storage_has_disk(int directory, const json_t *use)
+{
+    const char *disk = json_field_text(use, "disk"), *name;
+    char marker[PATH_MAX];
+    struct stat own, other;
+    snprintf(marker, sizeof(marker), "%.*s/" STORAGE_MARKER_NAME, (int)pool_storage_length(disk),
+             disk);
+    auto_close int parent = path_open_parent(marker, &name);
+    if (parent < 0 || fstat(parent, &other) != 0 || fstat(directory, &own) != 0)
+        return false;
+    if (own.st_dev != other.st_dev || own.st_ino != other.st_ino)
+        return false;
+    auto_close int file = path_open(disk, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    return file >= 0 || (file == -ENOENT && json_is_true(json_object_get(use, "is_new")));
+}
+
+static bool cluster_storage_may_create(int directory, const json_t *request)
+{
+    const json_t *uses = json_object_get(request, "create");
+    struct statx st;
+    bool may = json_is_true(json_object_get(request, "create_mounted")) &&
+               statx(directory, "", AT_EMPTY_PATH, 0, &st) == 0 &&
+               (st.stx_attributes & STATX_ATTR_MOUNT_ROOT);
+    may |= json_is_true(json_object_get(request, "adopt"));
+    for (size_t i = 0; i < json_array_size(uses) && !may; i++)
+        may = cluster_storage_has_disk(directory, json_array_get(uses, i));
+    return may && pool_check_mounted(json_field_text(request, "directory"), NULL) == 0;
+}
+
+static void cluster_storage_print(const char *key, const struct storage_marker *marker,
+                                  const char *error, const char *proof)
+{
+    json_auto_t *line = json_pack("{s:s, s:s, s:s, s:s*, s:s*}", "key", key, "marker", marker->id,
+                                  "stamp", marker->stamp, "error", error, "proof", proof);
+    auto_free char *text = line ? json_dumps(line, JSON_COMPACT) : NULL;
+    if (text)
+        printf("%s\n", text);
+    fflush(stdout);
+}
+
+// The last digits of a proof say where its lock is.
+static uint64_t cluster_storage_probe_of(const char *proof)
+{
+    const size_t digits = 15, length = strlen(proof);
+    return strtoull(proof + (length > digits ? length - digits : 0), NULL, 16);
+}
+
+// The locks are write locks, because an NFS client with a read delegation keeps read locks to
+// itself. A lock that another host with the same proof holds is as good as this host's.
+static void cluster_storage_compare_locks(const struct examination *e, int directory)
+{
+    const json_t *hold = json_object_get(e->request, "hold");
+    const json_t *seek = json_object_get(e->request, "seek");
+    struct retry retry = retry_begin(STORAGE_ROUND_SECONDS * UINT64_C(1000), PROBE_INTERVAL_MS);
+    struct storage_marker marker;
+    auto_close int fd = storage_marker_open(directory, O_RDWR, &marker);
+    const bool holds = hold && strcmp(marker.id, json_field_text(hold, "marker")) == 0 &&
+                       strcmp(marker.stamp, json_field_text(hold, "stamp")) == 0;
+    if (fd < 0)
+        return;
+    do {
+        if (holds)
+            block_image_set_probe(fd, false,
+                                  cluster_storage_probe_of(json_field_text(hold, "proof")));
+        for (size_t i = 0; i < json_array_size(seek); i++) {
+            const char *proof = json_string_value(json_array_get(seek, i));
+            if (proof && block_image_has_probe(fd, false, cluster_storage_probe_of(proof))) {
+                cluster_storage_print(e->key, &marker, NULL, proof);
+                return;
+            }
+        }
+    } while (retry_pause(&retry));
+}
+
+static void *cluster_storage_examine_one(void *opaque)
+{
+    const struct examination *e = opaque;
+    struct storage_marker marker = {0};
+    auto_close int directory =
+        open(json_field_text(e->request, "directory"), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_close int fd = directory < 0 ? -errno : storage_marker_open(directory, O_RDONLY, &marker);
+    if (fd == -ENOENT && directory >= 0 && cluster_storage_may_create(directory, e->request) &&
+        storage_marker_create(directory) == 0)
+        fd = storage_marker_open(directory, O_RDONLY, &marker);
+    cluster_storage_print(e->key, &marker, fd < 0 && fd != -ENOENT ? strerror(-fd) : NULL, NULL);
+    if (fd >= 0 && (json_object_get(e->request, "hold") || json_object_get(e->request, "seek")))
+        cluster_storage_compare_locks(e, directory);
+    return NULL;
+}
+
+// A disk whose rules can't be applied gets no marker.
+static void cluster_storage_apply_rules(json_t *request)
+{
+    const char *key;
+    json_t *one;
+    json_object_foreach (request, key, one) {
+        json_t *uses = json_object_get(one, "create");
+        for (size_t i = json_array_size(uses); i-- > 0;)
+            if (path_rules_apply(json_object_get(json_array_get(uses, i), PATH_RULES_KEY),
+                                 &(struct error){0}) != 0)
+                json_array_remove(uses, i);
+    }
+}
+
+// Each directory has a thread, so that storage which hangs doesn't delay the others.
+int cluster_storage_examine(json_t *request, struct error *err)
+{
+    auto_free struct examination *all = calloc(json_object_size(request) + 1, sizeof(*all));
+    if (!all)
+        return error_set(err, ENOMEM, "out of memory");
+    cluster_storage_apply_rules(request);
+    pthread_attr_t attributes;
+    pthread_attr_init(&attributes);
+    pthread_attr_setstacksize(&attributes, THREAD_STACK_BYTES);
+    size_t count = 0;
+    const char *key;
+    json_t *one;
+    json_object_foreach (request, key, one) {
+        struct examination *e = &all[count++];
+        *e = (struct examination){.key = key, .request = one};
+        e->has_thread =
+            pthread_create(&e->thread, &attributes, cluster_storage_examine_one, e) == 0;
+        if (!e->has_thread)
+            cluster_storage_examine_one(e);
+    }
+    pthread_attr_destroy(&attributes);
+    for (size_t i = 0; i < count; i++)
+        if (all[i].has_thread)
+            pthread_join(all[i].thread, NULL);
+    return 0;
+}

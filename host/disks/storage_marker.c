@@ -1,0 +1,128 @@
+#include "host/disks/storage_marker.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/ids.h"
+#include "base/json_fields.h"
+
+enum { ID_LENGTH = 16, OPEN_FLAGS = O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC };
+
+// NFS would answer from its cache for up to a minute.
+static int storage_marker_stat(int fd, struct statx *st)
+{
+    const unsigned wanted = STATX_BASIC_STATS | STATX_MNT_ID;
+    return statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, wanted, st) == 0 ? 0 : -errno;
+}
+
+int storage_marker_open(int directory, int flags, struct storage_marker *marker)
+{
+    struct storage_marker found = {0};
+    struct statx st;
+    *marker = found;
+    // Another host may just have made the marker. This ends a cached "no such file".
+    int r = storage_marker_stat(directory, &st);
+    if (r)
+        return r;
+    auto_close int fd = openat(directory, STORAGE_MARKER_NAME, flags | OPEN_FLAGS);
+    if (fd < 0)
+        return errno == ELOOP ? -ENOENT : -errno;
+    r = storage_marker_stat(fd, &st);
+    if (r)
+        return r;
+    if (!S_ISREG(st.stx_mode))
+        return -ENOENT;
+    if (pread(fd, found.id, ID_LENGTH, 0) < 0)
+        return -errno;
+    if (strspn(found.id, "0123456789abcdef") != ID_LENGTH)
+        return -ENOENT;
+    snprintf(found.stamp, sizeof(found.stamp), "%" PRIu64 " %" PRId64 ".%09u", (uint64_t)st.stx_ino,
+             (int64_t)st.stx_ctime.tv_sec, st.stx_ctime.tv_nsec);
+    *marker = found;
+    r = fd;
+    fd = -1;
+    return r;
+}
+
+// An empty file is completed, so a crash or a full disk leaves nothing that needs a repair.
+int storage_marker_create(int directory)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_len = 1};
+    struct statx st;
+    uint64_t number;
+    int r = random_bytes(&number, sizeof(number));
+    if (r)
+        return r;
+    auto_close int fd = openat(directory, STORAGE_MARKER_NAME, O_RDWR | O_CREAT | OPEN_FLAGS, 0600);
+    if (fd < 0)
+        return -errno;
+    fcntl(fd, F_OFD_SETLKW, &lock); // storage without locks needs a marker, too
+    r = storage_marker_stat(fd, &st);
+    if (r || st.stx_size)
+        return r;
+    if (!S_ISREG(st.stx_mode) || st.stx_nlink != 1)
+        return -EPERM;
+    if (dprintf(fd, "%016" PRIx64 "\nferry recognizes its storage by this file. Don't change it.\n",
+                number) < 0)
+        return -errno;
+    return fsync(fd) == 0 && fsync(directory) == 0 ? 0 : -errno;
+}
+
+// A link or a mount can lead from the proved directory to other storage. The start reports a disk
+// that can't be opened.
+static bool storage_marker_covers(int marker, const char *path)
+{
+    struct statx own, disk;
+    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    if (fd < 0)
+        return true;
+    if (storage_marker_stat(marker, &own) != 0 || storage_marker_stat(fd, &disk) != 0)
+        return false;
+    return !S_ISREG(disk.stx_mode) || own.stx_mnt_id == disk.stx_mnt_id;
+}
+
+// A machine's record keeps only 200 characters of a message.
+static int storage_marker_check(const struct disk_config *disk, const json_t *expected,
+                                struct error *err)
+{
+    const char *path = json_field_text(expected, "directory");
+    struct storage_marker found = {0};
+    auto_close int directory = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_close int fd = directory < 0 ? -errno : storage_marker_open(directory, O_RDONLY, &found);
+    if (path[0] && fd < 0 && fd != -ENOENT)
+        return error_set_errno(err, -fd, "reading '%s/" STORAGE_MARKER_NAME "'", path);
+    if (path[0] && (fd < 0 || strcmp(found.id, json_field_text(expected, "marker")) != 0))
+        return error_set(err, ESTALE,
+                         "'%.70s' lacks the marker of the cluster's storage: mount the storage, or "
+                         "run `ferry cluster adopt-storage`",
+                         path);
+    if (!json_object_get(expected, "stamp"))
+        return 0;
+    if (fd < 0 || strcmp(found.stamp, json_field_text(expected, "stamp")) != 0 ||
+        !storage_marker_covers(fd, disk->path))
+        return error_set(err, ESTALE,
+                         "this host hasn't proved that its disk%u is the file that the machine has "
+                         "used last, and not a copy",
+                         disk->number);
+    return 0;
+}
+
+int storage_markers_check(const struct machine_config *config, const json_t *expected,
+                          struct error *err)
+{
+    int r = 0;
+    for (size_t i = 0; i < json_array_size(expected) && !r; i++) {
+        const json_t *one = json_array_get(expected, i);
+        const struct disk_config *disk =
+            machine_config_find_disk(config, (unsigned)json_field_number(one, "number"));
+        if (disk)
+            r = storage_marker_check(disk, one, err);
+    }
+    return r;
+}

@@ -1,0 +1,38 @@
+// The marker of a directory in which a cluster keeps disks: a file with a random ID, which never
+// changes. It tells the storage from an empty mount point. A copy of the directory has the same ID,
+// but another stamp, and no lock on the original shows there (docs/internals/leases.md).
+//
+// Storage can hang, so these functions run in workers, and in a machine's process before its
+// sandbox.
+#pragma once
+
+#include <jansson.h>
+
+#include "base/error.h"
+#include "vmm/config/machine_config.h"
+
+#define STORAGE_MARKER_NAME ".ferry-storage"
+
+struct storage_marker {
+    char id[17];    // hexadecimal digits
+    char stamp[56]; // the file's inode and ctime
+};
+
+// Opens and reads the marker of an open directory, with O_RDONLY or O_RDWR. Returns the descriptor,
+// -ENOENT if there is no valid marker, or another -errno.
+int storage_marker_open(int directory, int flags, struct storage_marker *marker);
+// Creates the marker durably, unless there is one. Another host may do the same concurrently.
+// Returns 0 or -errno.
+int storage_marker_create(int directory);
+
+// Checks the directories of a machine's disks before a start, or before a disk is created.
+// `expected` may be NULL, or is a list of:
+//
+//   number      of a disk, as in "disk0"
+//   directory   which must have the marker
+//   marker      its ID
+//   stamp       only if the machine ran on another host last: the stamp that this host has proved
+//
+// Returns 0, or -ESTALE with a message. Changes nothing.
+int storage_markers_check(const struct machine_config *config, const json_t *expected,
+                          struct error *err);

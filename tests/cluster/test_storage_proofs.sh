@@ -1,0 +1,94 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# A machine changes its host without a copy of its disks only if both hosts have proved to share their storage.
+# Host 1 has the store. Hosts 2 and 3 are client hosts, which don't see each other's records, and share the pool "data".
+# Host 1 has a copy of that pool, which is renewed all the time, with its marker.
+. tests/lib/hosts.sh
+
+mkdir "$work/pool" "$work/copy" "$work/srv"
+facts 1 --host-pool "data=$work/copy"
+facts 2 --host-pool "data=$work/pool"
+facts 3 --host-pool "data=$work/pool"
+require "a cluster starts" hosts_start 1
+for members in 2 3; do
+    network_add "$members"
+    host_boot "$members" --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
+done
+require "with three hosts" await hosts_alive 3
+
+create() { # NAME HOST DISK
+    on 1 vm create "$1" --wait --timeout 60s --kernel "$guest" --append test=idle --memory 32M --host "$2" --disk "$3" \
+        >"$work/output" 2>&1 && quiet on 1 vm set "$1" --any-host
+}
+states() { on 1 cluster storage --format json | jq -r --arg key "$1" '[.[] | select(.storage == $key) | .state] | join(" ")'; }
+has_states() { [ "$(states "$1")" = "$2" ]; }
+runs_on() { machine_runs_with "$1" ".host == \"$2\" and .deadline == ${3:-true}"; }
+never_ran_on_1() { [ ! -e "$work/run1/$(machine_field db uuid)/console.log" ]; }
+restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; } # which examines the markers at once
+
+# ---- an empty mount point ----
+require "a machine gets a disk in the pool" create db h2 data:1M
+check "two hosts prove the pool by themselves, and the third lacks it" await has_states data: "missing shared shared"
+check "which takes no disk" eval '! create astray h1 data:1M'
+check "and says why" grep -q "lacks the marker" "$work/output"
+check "its directory stays empty" test -z "$(ls -A "$work/copy")"
+quiet on 1 vm delete astray --wait
+
+# ---- a copy ----
+while [ ! -e "$work/copied" ] && [ -d "$work/pool" ]; do
+    cp -a "$work/pool/." "$work/copy" 2>/dev/null
+    sleep 0.1
+done &
+copier=$!
+stop_copying() { touch "$work/copied" && wait "$copier"; }
+at_exit stop_copying
+await test -s "$work/copy/.ferry-storage"
+restart_ferryd 1
+check "a copy with the marker proves nothing" await has_states data: "unshared shared shared"
+says "placement knows that" 0 "*h1*hasn't proved to share the storage*" on 1 vm explain db
+power_off 2
+check "the machine fails over to the host that shares its storage" await runs_on db h3
+check "where the status says that it has no other host" await eval 'on 1 cluster status | grep -q "h3 fails.* db "'
+power_off 3
+waits() { on 1 vm ls | grep -q "^db .*no host fits.*hasn't proved to share"; }
+check "without that host, the machine waits" await waits
+invariant "and has never started from the copy" never_ran_on_1
+host_boot 2
+check "a proof outlasts a boot, and needs no witness" await runs_on db h2
+stop_copying
+
+# ---- a marker that changes ----
+host_boot 3
+await hosts_alive 3
+proof() { on 1 cluster storage --host "$1" --format json | jq -r '.[] | select(.storage == "data:") | .proof'; }
+old=$(proof h2)
+chmod -R u+r "$work/pool"
+restart_ferryd 2
+has_proved_again() { [ "$(proof h2)" != "$old" ] && [ "$(proof h2)" = "$(proof h3)" ]; }
+check "after a change of all files' stamps, the hosts prove the pool again" await has_proved_again
+check "and the machine keeps its failover" await eval 'on 1 vm explain db | grep "^h3" | grep -vq proved'
+
+# ---- plain paths ----
+truncate -s 1M "$work/srv/web.img"
+require "a machine has a disk by its path" create web h3 "$work/srv/web.img"
+check "whose directory all hosts prove" await has_states "$work/srv" "shared shared shared"
+quiet on 1 vm delete web --wait
+
+# ---- an operator adopts the copy ----
+quiet on 1 vm stop db --wait
+cp -a "$work/pool/." "$work/copy"
+is_dead() { on 1 cluster hosts --format json | jq -e --arg name "h$1" '.[] | select(.name == $name).state == "dead"'; }
+for i in 2 3; do # one by one: a majority that fails at once isn't fenced
+    power_off "$i"
+    await is_dead "$i"
+done
+quiet on 1 vm start db --no-wait
+check "a stopped machine doesn't start from the copy either" await waits
+invariant "so far it hasn't run there" never_ran_on_1
+check "an unknown storage can't be adopted" refuses "has no storage" on 1 cluster adopt-storage h1 nothing
+check "an operator adopts the copy" on 1 cluster adopt-storage h1 data
+check "then the machine starts there, without a deadline" await runs_on db h1 false
+
+check "no machine ran twice" check_traces
+passing || on 1 cluster storage | cat - "$work/output" | sed 's/^/# /'
+finish
