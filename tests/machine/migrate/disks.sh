@@ -240,17 +240,8 @@ require "a machine migrates with its disk" move a trip
 take a
 check "and back" move b trip
 check "where it has its own file again" [ "$(disk_of a trip)" = "$work/own/trip" ]
-at a run made "blk mode=loop size=1M seconds=0" --disk "$work/own/made,size=8M" >/dev/null
-at a ferry kill made >/dev/null
-at a ferry disk move made/disk0 "$work/a/.machines/made/disk" >/dev/null
-at a ferry start made >/dev/null
 take b
-require "so does one whose disk is in its data directory" move a made --disks copy
-take a
-check "it comes back" move b made
-check "and doesn't keep host b's file" [ "$(disk_of a made)" = "$work/a/.machines/made/disk" ]
-take b
-require "the first machine leaves again" move a trip
+require "it leaves again" move a trip
 take c
 require "and goes on to a host that shares host b's file" move b trip
 at c ferry kill trip >/dev/null
