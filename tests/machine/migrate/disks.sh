@@ -243,7 +243,13 @@ check "where it has its own file again" [ "$(disk_of a trip)" = "$work/own/trip"
 take b
 require "it leaves again" move a trip
 take c
-require "and goes on to a host that shares host b's file" move b trip
+require "host c gets a copy" move b trip --disks copy
+take b
+check "it returns to host b, which reaches that copy" move c trip
+check "and has ferry's file on host b again" [ "$(disk_of b trip)" = "$work/b/.machines/trip/disk" ]
+check "so host c can remove its own" at c ferry rm -y trip
+take c
+require "it goes on to a host that shares host b's file" move b trip
 at c ferry kill trip >/dev/null
 says "host b keeps that file" 1 "*still uses the file*" at b ferry rm -y trip
 finish
