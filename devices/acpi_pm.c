@@ -288,7 +288,6 @@ static void pm_save(struct device *device, struct byte_writer *writer)
     struct acpi_pm *pm = acpi_pm_from_device(device);
     pthread_mutex_lock(&pm->lock);
     pm->saved_timer = timer_ticks(pm);
-    pm->gpe0_status |= pm->gpe0_pending; // for versions that only know this field
     state_section_save(&section, pm, writer);
     pthread_mutex_unlock(&pm->lock);
 }

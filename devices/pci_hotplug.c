@@ -16,7 +16,7 @@ struct pci_hotplug {
     pthread_mutex_t lock; // guards the rest
     uint32_t inserted, removal, ejected;
     uint32_t unanswered; // requested removals of devices that are still there
-    unsigned asked;      // how many times these requests were repeated
+    uint32_t asked;      // how many times these requests were repeated
 };
 
 // Called with the lock held after each change. The event stays raised until the guest has read
@@ -159,12 +159,8 @@ static const struct state_field fields[] = {
     STATE_FIELD(STATE_U32, struct pci_hotplug, inserted),
     STATE_FIELD(STATE_U32, struct pci_hotplug, removal),
     STATE_FIELD(STATE_U32, struct pci_hotplug, ejected),
-    {.name = "unanswered",
-     .type = STATE_U32,
-     .offset = offsetof(struct pci_hotplug, unanswered),
-     .count = 1,
-     .since = 1,
-     .optional = true},
+    STATE_OPTIONAL(STATE_U32, struct pci_hotplug, unanswered),
+    STATE_OPTIONAL(STATE_U32, struct pci_hotplug, asked),
     {.name = NULL},
 };
 
@@ -182,7 +178,7 @@ static int hotplug_load(struct device *device, struct byte_reader *reader, struc
 {
     struct pci_hotplug *h = pci_hotplug_from_device(device);
     pthread_mutex_lock(&h->lock);
-    h->unanswered = 0; // missing in states of older versions
+    h->unanswered = h->asked = 0; // missing in states of older versions
     int r = state_section_load(&section, h, reader, err);
     update_event(h);
     pthread_mutex_unlock(&h->lock);

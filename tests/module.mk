@@ -37,6 +37,7 @@ $(B)/tests/unit/test_api_rights: LDLIBS += -Wl,--wrap=record_client_list,--wrap=
 
 # Parts of the command line, which isn't in the library.
 $(B)/tests/unit/test_snapshot_tree: LDLIBS += -Wl,--wrap=file_range_write,--wrap=file_range_zero,--wrap=fsync
+$(B)/tests/unit/test_device_migration: LDLIBS += -Wl,--wrap=clock_gettime,--wrap=timerfd_create,--wrap=timerfd_settime
 $(B)/tests/unit/test_start_phases: $(addprefix $(B)/obj/programs/ferry/text/,start_phases.o guest_text.o status_line.o style.o)
 $(B)/tests/unit/test_event_text: $(addprefix $(B)/obj/programs/ferry/text/,event_text.o output.o table.o style.o)
 $(B)/tests/unit/test_guest_text: $(addprefix $(B)/obj/programs/ferry/text/,guest_text.o style.o)

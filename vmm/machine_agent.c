@@ -98,11 +98,16 @@ void machine_agent_serve(struct machine *m)
         virtio_serial_set_note(m->agent, left);
 }
 
-void machine_agent_resumed(struct machine *m)
+bool machine_agent_clock_is_wrong(const struct machine *m)
 {
     bool long_pause =
         m->halted_since && clock_boottime_ns() - m->halted_since >= (uint64_t)LONG_PAUSE_NS;
-    const bool set_clock = m->clock_is_wrong || long_pause;
+    return m->clock_is_wrong || long_pause;
+}
+
+void machine_agent_resumed(struct machine *m)
+{
+    const bool set_clock = machine_agent_clock_is_wrong(m);
     m->clock_is_wrong = false;
     machine_guest_resumed(m, set_clock && !machine_agent_is_open(m));
     if (set_clock && machine_agent_is_open(m))

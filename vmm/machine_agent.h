@@ -15,6 +15,8 @@
 bool machine_has_agent_port(const struct machine *machine);
 // Whether an agent in the guest has opened the port.
 bool machine_agent_is_open(const struct machine *machine);
+// Whether the guest's clock is to be set when the halted machine continues.
+bool machine_agent_clock_is_wrong(const struct machine *machine);
 // Connects a client's socket to the agent, and takes ownership of it on success. With `thaw` the
 // machine thaws the guest's file systems when the client has gone, however it ended. Returns
 // -EBUSY while the port has another client (MACHINE_EVENT_AGENT follows), -ENOTSUP without a port,

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "vmm/machine_agent.h"
 #include "vmm/machine_clock.h"
 #include "vmm/machine_counters.h"
 #include "vmm/machine_guest.h"
@@ -13,7 +14,7 @@
 enum { NAME_SIZE = 32, PART_LIMIT = 64 << 20, FLAG_OPTIONAL = 1 };
 
 static const char console_part[] = "console-log", route_part[] = "console-route",
-                  counters_part[] = "counters";
+                  counters_part[] = "counters", pending_part[] = "pending";
 
 // ---- saving ----
 
@@ -86,6 +87,10 @@ int machine_state_save(struct machine *m, struct byte_writer *w, struct error *e
     end_part(w, start);
     start = begin_part(w, counters_part, FLAG_OPTIONAL);
     machine_counters_save(m, w);
+    end_part(w, start);
+    start = begin_part(w, pending_part, FLAG_OPTIONAL);
+    byte_writer_u8(w, m->reboots);
+    byte_writer_u8(w, m->guest_needs_time || machine_agent_clock_is_wrong(m));
     end_part(w, start);
     byte_writer_string(w, "");
     return w->failed ? error_set_errno(err, ENOMEM, "saving the machine's state") : 0;
@@ -168,6 +173,10 @@ static int load_part(struct progress *p, const char *name, bool optional,
     } else if (strcmp(name, counters_part) == 0) {
         if (p->is_migration)
             machine_counters_load(p->machine, reader);
+        return 0;
+    } else if (strcmp(name, pending_part) == 0) {
+        p->machine->reboots = byte_reader_u8(reader);
+        p->machine->clock_is_wrong = byte_reader_u8(reader) && p->is_migration;
         return 0;
     } else {
         r = load_vcpu(p, name, reader, err);
@@ -267,7 +276,7 @@ int machine_state_load(struct machine *m, struct byte_reader *reader, const stru
         chosen.kind = machine_guest_is_open(m) ? MACHINE_GAP_NONE : MACHINE_GAP_BY_DATE;
     if (r == 0)
         r = machine_state_put(p, &chosen, err);
-    m->clock_is_wrong = gap->kind == MACHINE_GAP_BY_DATE || gap->kind == MACHINE_GAP_OF_CLONE;
+    m->clock_is_wrong |= gap->kind == MACHINE_GAP_BY_DATE || gap->kind == MACHINE_GAP_OF_CLONE;
     for (unsigned i = 0; i < m->vcpus.count; i++)
         vcpu_state_free(&p->vcpus[i]);
     free(p->vcpus);

@@ -48,6 +48,8 @@ struct net_backend_ops {
     int (*set_receive_offloads)(struct net_backend *backend, unsigned offloads);
     // Enables or disables one queue; NULL for a backend with a single queue. 0 or -errno.
     int (*enable_queue)(struct net_backend *backend, unsigned queue, bool enabled);
+    // Updates `connection` without a transfer; NULL if it is always up to date. Any thread.
+    void (*probe)(struct net_backend *backend);
     // Frees the backend and closes its descriptors.
     void (*destroy)(struct net_backend *backend);
 };

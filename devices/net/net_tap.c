@@ -4,6 +4,7 @@
 #include <fcntl.h>
 #include <linux/if_tun.h>
 #include <net/if.h>
+#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
@@ -24,15 +25,24 @@ struct net_tap {
     struct connection_state connection; // is set only when the tap is lost
 };
 
-// Returns the result of a transfer. Only the first queue is always attached.
-static ssize_t tap_finish(struct net_tap *tap, unsigned queue, ssize_t result)
+// Only the first queue is always attached.
+static void tap_probe(struct net_backend *backend)
+{
+    struct net_tap *tap = (struct net_tap *)backend;
+    struct pollfd first = {.fd = tap->fds[0]};
+    if (poll(&first, 1, 0) == 1 && (first.revents & POLLERR))
+        connection_state_set(&tap->connection,
+                             "its tap was deleted: remove the card, and add it again");
+}
+
+// Returns the result of a transfer.
+static ssize_t tap_finish(struct net_tap *tap, ssize_t result)
 {
     if (result >= 0)
         return result;
     const int code = errno;
-    if (code == EBADFD && queue == 0)
-        connection_state_set(&tap->connection,
-                             "its tap was deleted: remove the card, and add it again");
+    if (code == EBADFD)
+        tap_probe(&tap->backend);
     return -code;
 }
 
@@ -82,7 +92,7 @@ static ssize_t tap_receive(struct net_backend *backend, unsigned queue, const st
     do
         n = readv(tap->fds[queue], iov, (int)count);
     while (n < 0 && errno == EINTR);
-    return tap_finish(tap, queue, n);
+    return tap_finish(tap, n);
 }
 
 static ssize_t tap_send(struct net_backend *backend, unsigned queue, const struct iovec *iov,
@@ -93,7 +103,7 @@ static ssize_t tap_send(struct net_backend *backend, unsigned queue, const struc
     do
         n = writev(tap->fds[queue], iov, (int)count);
     while (n < 0 && errno == EINTR);
-    return tap_finish(tap, queue, n);
+    return tap_finish(tap, n);
 }
 
 static const struct {
@@ -149,6 +159,7 @@ static const struct net_backend_ops tap_ops = {
     .send = tap_send,
     .set_receive_offloads = tap_set_receive_offloads,
     .enable_queue = tap_enable_queue,
+    .probe = tap_probe,
     .destroy = tap_destroy,
 };
 

@@ -365,7 +365,8 @@ static void ps2_reset(struct device *device)
     struct ps2_keyboard *k = ps2_from_device(device);
     pthread_mutex_lock(&k->lock);
     k->mode = MODE_INTERRUPT | MODE_TRANSLATE; // as a BIOS leaves it, for kernels without one
-    k->controller_command = k->keyboard_command = k->output = k->queued = 0;
+    k->controller_command = k->keyboard_command = k->output = k->answer = k->queued = 0;
+    memset(k->queue, 0, sizeof(k->queue));
     k->output_full = k->has_answer = k->has_driver = false;
     k->held = (struct key_set){0};
     k->scanning = true;
@@ -406,6 +407,7 @@ static int ps2_load(struct device *device, struct byte_reader *reader, struct er
         r = error_set(err, EBADMSG, "the keyboard has too many bytes, or unknown scancodes");
     if (r < 0)
         ps2_reset(device);
+    ps2_set_line(k);
     return r;
 }
 

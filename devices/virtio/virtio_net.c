@@ -539,7 +539,10 @@ static void net_announce(void *opaque)
 
 struct connection_state *virtio_net_connection(struct device *device)
 {
-    return virtio_net_from_device(device)->backend->connection;
+    struct net_backend *backend = virtio_net_from_device(device)->backend;
+    if (backend->ops->probe) // a guest without a driver, or a paused one, causes no transfers
+        backend->ops->probe(backend);
+    return backend->connection;
 }
 
 bool virtio_net_announce(struct device *device)
@@ -591,7 +594,8 @@ static void net_announce_for_guest(void *opaque)
     net_send_arp(net, ETH_P_RARP, 0, 0);
     // This host's bridge may have another MAC address than the guest remembers. The gateway's
     // answer corrects the guest's ARP cache. A `user` network has the same address on all hosts.
-    if (net_addressing_has_subnet(&net->addressing) && !net->backend->connection)
+    const bool is_tap = net->backend->ops->inject != NULL;
+    if (net_addressing_has_subnet(&net->addressing) && is_tap)
         net_send_arp(net, ETH_P_ARP, net->addressing.address, net->addressing.gateway);
 }
 

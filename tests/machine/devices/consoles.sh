@@ -21,6 +21,16 @@ receive b
 ferry migrate copy "$place" --downtime 5s >/dev/null 2>&1
 check "and after a migration" at b answers copy migrated
 
+# This guest ignores the power button, and powers off when it is told to.
+require "a guest is slow to shut down" run slow "input exit=s5"
+await has_printed slow ready
+ask slow '{"id": 1, "method": "reboot"}' >/dev/null
+receive b
+require "it migrates during a reboot" ferry migrate slow "$place" --downtime 5s
+echo quit | socat -u - "UNIX-CONNECT:$work/b/slow/console.sock"
+has_booted_again() { [ "$(ferry logs slow | grep -c ready)" = 2 ]; }
+check "and comes back after its power-off" at b await has_booted_again
+
 # ---- a reader that doesn't read ----
 is_blocked() { grep -qs pipe_write /proc/"$(ferry ps --format json | jq '.[] | select(.name == "stuck") | .pid')"/task/*/wchan; }
 mkfifo "$work/pipe"
@@ -49,4 +59,9 @@ await has_printed web ready
 ip link delete tap0
 check "its deletion is reported" await sh -c 'ferry device list web | grep "net0 .*not connected: its tap was deleted"'
 says "also by ferry why" 0 "*net0 isn't connected*" ferry why web
+ip tuntap add tap1 mode tap multi_queue
+require "a guest has no driver for its tap" run blind idle --net tap=tap1,queues=2
+says "which is there, although it is down" 1 "" sh -c 'ferry device list blind | grep "not connected"'
+ip link delete tap1
+says "its deletion is reported, too" 0 "*not connected: its tap was deleted*" ferry device list blind
 finish
