@@ -28,8 +28,9 @@
 
 enum { LOG_LIMIT = 4 * 1024 * 1024, LOG_CHECK_MS = 5000, LOCK_RETRY_MS = 100 };
 enum { CLIENT_CHECK_MS = 20, CLIENT_CHECKS = 1500 };
-enum { KILLED_READER_MS = 1000 }; // how long a killed machine waits for the reader of its output
-enum { SHUTDOWN_MS = 30000 };     // as long as `ferry stop` waits
+// How long a machine that was killed or has migrated waits for the reader of its output.
+enum { LAST_READER_MS = 1000 };
+enum { SHUTDOWN_MS = 30000 }; // as long as `ferry stop` waits
 
 // Prints a message next to the guest's console.
 static void notify(const struct process *p, const char *text)
@@ -99,11 +100,11 @@ static void process_give_up_reader(uv_timer_t *timer)
     foreground_drop_output(p->foreground);
 }
 
-static void on_killed(void *opaque)
+static void process_limit_reader(void *opaque)
 {
     struct process *p = opaque;
     if (p->foreground)
-        uv_timer_start(&p->reader_timer, process_give_up_reader, KILLED_READER_MS, 0);
+        uv_timer_start(&p->reader_timer, process_give_up_reader, LAST_READER_MS, 0);
 }
 
 static void process_on_time_limit(uv_timer_t *timer)
@@ -114,7 +115,7 @@ static void process_on_time_limit(uv_timer_t *timer)
     p->has_timed_out = timer == &p->timeout_timer;
     notify(p, p->has_timed_out ? "the timeout has expired" : "the guest hasn't shut down in time");
     machine_finish(p->machine);
-    on_killed(p);
+    process_limit_reader(p);
 }
 
 static void on_machine_event(void *opaque, enum machine_event event)
@@ -126,6 +127,8 @@ static void on_machine_event(void *opaque, enum machine_event event)
         machine_stop_reason(p->machine) == MACHINE_STOP_MIGRATED) {
         json_auto_t *status = migrate_control_status(p->migrate);
         machine_saving_record_outgoing(&p->saving, p->machine, json_field_text(status, "target"));
+        // `ferry migrate` waits for this process. The target's log has the output that waits here.
+        process_limit_reader(p);
     }
     if (p->control)
         control_machine_event(p->control, event);
@@ -716,7 +719,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         .cpu.run_queue_fd = -1,
         .listener = {.event = on_machine_event,
                      .device_event = on_device_event,
-                     .killed = on_killed,
+                     .killed = process_limit_reader,
                      .opaque = &p},
     };
     memset(&p.files, 0xff, sizeof(p.files));

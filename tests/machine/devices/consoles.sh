@@ -40,6 +40,10 @@ require "a machine waits for the reader of its output" await is_blocked
 says "ferry kill ends it without a signal" 0 "stuck: killed" ferry kill stuck
 wait $!
 check "and its process says so" grep -q killed "$work/errors"
+ferry run --kernel "$GUEST" --name stuck --memory 32M --append "test=console mode=bulk size=1M exit=none" >&8 2>"$work/errors" </dev/null &
+require "another machine waits for that reader" await is_blocked
+receive b
+check "which doesn't hold up its migration" timeout 100 ferry migrate stuck "$place" --downtime 5s
 exec 8>&-
 
 # ---- serial numbers ----
