@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/timerfd.h>
 #include <time.h>
 #include <unistd.h>
@@ -328,6 +329,7 @@ static void rtc_write_register(struct rtc *rtc, unsigned reg, uint8_t value)
         return;
     }
     // A time field while the clock runs.
+    count_events(rtc); // by the old time
     store_time(rtc);
     rtc->cmos[reg] = value;
     rtc_take_time(rtc);
@@ -424,6 +426,7 @@ static void rtc_quiesce(struct device *device)
     struct rtc *rtc = rtc_from_device(device);
     pthread_mutex_lock(&rtc->lock);
     rtc->quiesced = true;
+    count_events(rtc); // periodic ticks can't be counted on another host
     rtc_set_timer(rtc);
     pthread_mutex_unlock(&rtc->lock);
     // When this call returns, a callback that had started has ended.
@@ -444,6 +447,7 @@ static const struct state_field fields[] = {
     STATE_FIELD(STATE_U8, struct rtc, index),
     STATE_ARRAY(STATE_U8, struct rtc, cmos),
     STATE_FIELD(STATE_U64, struct rtc, saved_offset),
+    STATE_OPTIONAL(STATE_U64, struct rtc, seen_second),
     {0},
 };
 static const struct state_section section = {.name = "rtc", .version = 1, .fields = fields};
@@ -472,6 +476,7 @@ static int rtc_load(struct device *device, struct byte_reader *reader, struct er
     const int64_t limit = INT64_C(30000) * 366 * DAY_SECONDS;
     struct rtc *rtc = rtc_from_device(device);
     pthread_mutex_lock(&rtc->lock);
+    rtc->seen_second = INT64_MAX; // missing in states of older versions
     int r = state_section_load(&section, rtc, reader, err);
     clean_registers(rtc);
     int64_t offset = (int64_t)rtc->saved_offset;
@@ -480,7 +485,9 @@ static int rtc_load(struct device *device, struct byte_reader *reader, struct er
                       rtc->device.id, (long long)offset);
     if (r == 0)
         rtc->offset = offset;
-    rtc->seen_second = guest_second(rtc);
+    // An alarm that was due since the save rings when the machine continues.
+    const int64_t now = guest_second(rtc);
+    rtc->seen_second = MAX(MIN(rtc->seen_second, now), now - DAY_SECONDS);
     rtc->seen_tick = periodic_tick(rtc);
     rtc->line_level = rtc->cmos[REG_C] & rtc->cmos[REG_B] & B_ENABLES;
     rtc->cmos[REG_C] |= rtc->line_level ? C_REQUEST : 0;

@@ -48,8 +48,8 @@ struct virtio_serial {
     uint8_t *sink;        // during virtio_serial_receive(): where its next byte goes
     size_t sink_left;
     uint32_t note;
-    uint8_t input[INPUT_SIZE]; // for the guest: a ring of `input_length` bytes from `input_start`
-    uint32_t input_start, input_length;
+    uint8_t input[INPUT_SIZE]; // for the guest
+    uint32_t input_length;
     struct virtqueue_chain chain;
 };
 
@@ -81,9 +81,8 @@ static void drop_client(struct virtio_serial *s)
 static void read_client(struct virtio_serial *s)
 {
     while (s->client_fd >= 0 && s->input_length < INPUT_SIZE) {
-        uint32_t at = (s->input_start + s->input_length) % INPUT_SIZE;
-        uint32_t end = at < s->input_start ? s->input_start : INPUT_SIZE;
-        ssize_t n = recv(s->client_fd, s->input + at, end - at, MSG_DONTWAIT);
+        ssize_t n = recv(s->client_fd, s->input + s->input_length, INPUT_SIZE - s->input_length,
+                         MSG_DONTWAIT);
         if (n < 0 && errno == EINTR)
             continue;
         if (n < 0 && errno == EAGAIN)
@@ -117,12 +116,9 @@ static void virtio_serial_serve_receive(struct virtio_serial *s)
             virtqueue_break(&q->ring, "a receive buffer without capacity");
             break;
         }
-        uint32_t piece = INPUT_SIZE - s->input_start; // up to the end of the ring
-        if (piece > s->input_length)
-            piece = s->input_length;
-        piece = (uint32_t)virtqueue_chain_write(&s->chain, 0, s->input + s->input_start, piece);
-        s->input_start = (s->input_start + piece) % INPUT_SIZE;
+        uint32_t piece = (uint32_t)virtqueue_chain_write(&s->chain, 0, s->input, s->input_length);
         s->input_length -= piece;
+        memmove(s->input, s->input + piece, s->input_length); // Linux's buffers take everything
         virtqueue_push(&q->ring, &s->chain, piece);
         virtio_queue_count_bytes(q, piece);
         if (s->input_length == 0)
@@ -362,8 +358,8 @@ static void send_own(void *opaque)
         call->result = -EAGAIN;
         return;
     }
-    for (size_t i = 0; i < call->length; i++)
-        s->input[(s->input_start + s->input_length + i) % INPUT_SIZE] = call->bytes[i];
+    if (call->length)
+        memcpy(s->input + s->input_length, call->bytes, call->length);
     s->input_length += (uint32_t)call->length;
     if (s->virtio.started)
         virtio_serial_serve_receive(s);
@@ -453,7 +449,7 @@ static void serial_stop(struct virtio_device *d)
 static void virtio_serial_reset(struct virtio_device *d)
 {
     struct virtio_serial *s = virtio_serial_from_virtio(d);
-    s->due = s->note = s->input_start = s->input_length = 0;
+    s->due = s->note = s->input_length = 0;
     set_open(s, false);
 }
 
@@ -467,7 +463,7 @@ static void serial_reset_queue(struct virtio_device *d, unsigned queue)
 struct serial_state {
     uint32_t due, note, output_done, input_length;
     bool open;
-    uint8_t input[INPUT_SIZE]; // from the first byte on
+    uint8_t input[INPUT_SIZE];
 };
 
 static const struct state_field serial_fields[] = {
@@ -491,8 +487,7 @@ static void virtio_serial_save(struct virtio_device *d, struct byte_writer *writ
                                  .output_done = s->output_done,
                                  .input_length = s->input_length,
                                  .open = atomic_load(&s->open)};
-    for (uint32_t i = 0; i < s->input_length; i++)
-        state.input[i] = s->input[(s->input_start + i) % INPUT_SIZE];
+    memcpy(state.input, s->input, s->input_length);
     state_section_save(&serial_section, &state, writer);
 }
 
@@ -509,7 +504,6 @@ static int virtio_serial_load(struct virtio_device *d, struct byte_reader *reade
     s->due = state.due;
     s->note = state.note;
     s->output_done = state.output_done;
-    s->input_start = 0;
     s->input_length = state.input_length;
     memcpy(s->input, state.input, sizeof(s->input));
     atomic_store(&s->open, state.open);

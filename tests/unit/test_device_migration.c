@@ -156,7 +156,8 @@ int __wrap_timerfd_settime(int fd, int flags, const struct itimerspec *to, struc
 
 static void fire_timer(struct world *w)
 {
-    if (!w->timer_due_ns || w->timer_due_ns > simulated_ns)
+    // The clock rounds its waits up by a nanosecond.
+    if (!w->timer_due_ns || w->timer_due_ns > simulated_ns + 1)
         return;
     w->timer_due_ns = 0;
     eventfd_write(w->timer_fd, 1);
@@ -858,6 +859,33 @@ START_TEST(migrations_change_no_conversation)
 }
 END_TEST
 
+// A guest that sleeps until the alarm would otherwise never wake up.
+START_TEST(alarm_during_the_downtime_rings)
+{
+    enum { SECONDS_ALARM = 1, MINUTES_ALARM = 3, HOURS_ALARM = 5, B = 11, ANY = 0xff };
+    static const uint16_t registers[] = {SECONDS_ALARM | 2 << 8, MINUTES_ALARM | ANY << 8,
+                                         HOURS_ALARM | ANY << 8, B | 0x22 << 8};
+    simulated_ns = 60 * NSEC_PER_SEC;
+    world_init(&migrating, RIG_RTC);
+    for (size_t i = 0; i < COUNT(registers); i++)
+        port_write(&migrating, 0x70, 2, registers[i]);
+    struct device *rtc = migrating.rig.device;
+    struct byte_writer state;
+    struct byte_reader reader;
+    byte_writer_init(&state);
+    rtc->ops->quiesce(rtc);
+    rtc->ops->save(rtc, &state);
+    simulated_ns += 5 * NSEC_PER_SEC;
+    byte_reader_init(&reader, state.data, state.length);
+    ck_assert_int_eq(rtc->ops->load(rtc, &reader, NULL), 0);
+    rtc->ops->resume(rtc);
+    ck_assert_uint_eq(migrating.rig.lines, 1 << 8);
+    byte_writer_free(&state);
+    world_destroy(&migrating);
+    simulated_ns = 0;
+}
+END_TEST
+
 static void ignore_frame(struct net_backend *backend, const uint8_t *frame, size_t length)
 {
 }
@@ -919,6 +947,7 @@ int main(void)
     Suite *suite = suite_create("device-migration");
     TCase *tests = tcase_create("migration");
     tcase_add_loop_test(tests, migrations_change_no_conversation, 0, RIG_KINDS);
+    tcase_add_test(tests, alarm_during_the_downtime_rings);
     tcase_add_test(tests, gateway_behind_a_tap_is_asked);
     tcase_add_test(tests, each_device_has_a_conversation);
     suite_add_tcase(suite, tests);

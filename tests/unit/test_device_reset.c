@@ -37,6 +37,7 @@ static const struct {
     // A battery keeps the clock's time and memory, and ACPI's timer never stops.
     {"rtc.cmos", MACHINE_RESET},
     {"rtc.saved_offset", MACHINE_RESET},
+    {"rtc.seen_second", MACHINE_RESET},
     {"acpi-pm.saved_timer", MACHINE_RESET},
     // The next kernel is asked for removals that the last one has not answered.
     {"pci-hotplug.removal", MACHINE_RESET},
