@@ -206,6 +206,7 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
 // ---- a machine's directory ----
 
 #define START_ERROR "start-error"
+#define SET_ASIDE   ".aside" // a file of the run before the previous one, until a start has succeeded
 
 // All files that ferry creates in a machine's directory, and the same with RUNTIME_PREVIOUS. ferry
 // removes no other files, and keeps the directory if there are any.
@@ -239,9 +240,23 @@ static const char *runtime_dir_previous_name(int file, char out[FILE_NAME_SIZE])
     return out;
 }
 
+static const char *runtime_dir_aside_name(int file, char out[FILE_NAME_SIZE])
+{
+    snprintf(out, FILE_NAME_SIZE, "%s" SET_ASIDE, machine_files[file]);
+    return out;
+}
+
+static void runtime_dir_remove_aside(int machine_fd)
+{
+    char aside[FILE_NAME_SIZE];
+    for (int i = RUN_FILES_BEGIN; i < RUN_FILES_END; i++)
+        unlinkat(machine_fd, runtime_dir_aside_name(i, aside), 0);
+}
+
 static void runtime_dir_remove_files(int machine_fd, int count)
 {
     char previous[FILE_NAME_SIZE];
+    runtime_dir_remove_aside(machine_fd);
     for (int i = RUN_FILES_BEGIN; count == MACHINE_FILES && i < RUN_FILES_END; i++)
         unlinkat(machine_fd, runtime_dir_previous_name(i, previous), 0);
     for (int i = 0; i < count; i++)
@@ -261,13 +276,15 @@ static void runtime_dir_replace_file(int machine_fd, const char *from, const cha
 // Makes the files before `end` those of the previous run. Returns false if there was no run.
 static bool runtime_dir_keep_run(int machine_fd, int end)
 {
-    char previous[FILE_NAME_SIZE];
+    char previous[FILE_NAME_SIZE], aside[FILE_NAME_SIZE];
     bool has_run = false;
     for (int i = RUN_FILES_BEGIN; i < end && !has_run; i++)
         has_run = faccessat(machine_fd, machine_files[i], F_OK, AT_SYMLINK_NOFOLLOW) == 0;
-    for (int i = RUN_FILES_BEGIN; i < end && has_run; i++)
-        runtime_dir_replace_file(machine_fd, machine_files[i],
-                                 runtime_dir_previous_name(i, previous));
+    for (int i = RUN_FILES_BEGIN; i < end && has_run; i++) {
+        runtime_dir_previous_name(i, previous);
+        renameat(machine_fd, previous, machine_fd, runtime_dir_aside_name(i, aside));
+        runtime_dir_replace_file(machine_fd, machine_files[i], previous);
+    }
     return has_run;
 }
 
@@ -526,14 +543,22 @@ void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machi
     machine->fd = machine->lock_fd = -1;
 }
 
+void runtime_machine_keep_claim(const struct runtime_machine *machine)
+{
+    if (machine->kept_files_end)
+        runtime_dir_remove_aside(machine->fd);
+}
+
 void runtime_machine_undo_claim(const struct runtime_dir *dir, struct runtime_machine *machine)
 {
-    char previous[FILE_NAME_SIZE];
+    char previous[FILE_NAME_SIZE], aside[FILE_NAME_SIZE];
     if (machine->fd < 0)
         return;
-    for (int i = RUN_FILES_BEGIN; i < machine->kept_files_end; i++)
-        runtime_dir_replace_file(machine->fd, runtime_dir_previous_name(i, previous),
-                                 machine_files[i]);
+    for (int i = RUN_FILES_BEGIN; i < machine->kept_files_end; i++) {
+        runtime_dir_previous_name(i, previous);
+        runtime_dir_replace_file(machine->fd, previous, machine_files[i]);
+        renameat(machine->fd, runtime_dir_aside_name(i, aside), machine->fd, previous);
+    }
     unlinkat(machine->fd, "exit.json.new", 0);
     runtime_machine_release(dir, machine, !machine->kept_files_end);
 }

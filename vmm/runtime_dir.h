@@ -91,8 +91,10 @@ int runtime_machine_withdraw_exit(const struct runtime_machine *machine, struct 
 // sandbox, an empty directory remains, and the next command that finds it removes it.
 void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machine *machine,
                              bool forget);
-// Frees the name after a start or a removal that has failed. The files of the last run get their
-// names back. If there was no run, removes all files.
+// After a start has succeeded: removes the files that only runtime_machine_undo_claim() needs.
+void runtime_machine_keep_claim(const struct runtime_machine *machine);
+// Frees the name after a start or a removal that has failed. The files of the last two runs get
+// their names back. If there was no run, removes all files.
 void runtime_machine_undo_claim(const struct runtime_dir *dir, struct runtime_machine *machine);
 
 // ---- access to machines from outside ----

@@ -18,6 +18,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "cluster/agent/old_copies.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
@@ -86,9 +87,12 @@ static void agent_remove_files(struct agent_driver *driver, struct agent_slot *s
     struct error err = {0};
     if (slot->workers[WORKER_REMOVES].process.pid)
         return;
+    json_auto_t *users = preparation_read_users(driver);
+    if (!users)
+        return;
     log_info("machine %s (%s): removing its files, and releasing its disks", entry->tombstone.name,
              slot->uuid);
-    if (preparation_undo(&slot->workers[WORKER_REMOVES], &driver->local, entry, &err)) {
+    if (preparation_undo(&slot->workers[WORKER_REMOVES], &driver->local, entry, users, &err)) {
         log_warning("machine %s: its files weren't removed: %s", slot->uuid, err.message);
         slot->workers[WORKER_REMOVES].done = true;
     }
@@ -285,6 +289,9 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         preparation_stop(&slot->workers[WORKER_PREPARES]);
     if ((action == AGENT_SPAWN || action == AGENT_SPAWN_INCOMING) && driver->networks.is_pending &&
         entry && entry->machine.addresses)
+        return;
+    const bool needs_space = action == AGENT_PREPARE || action == AGENT_SPAWN_INCOMING;
+    if (!old_copies_make_space(driver, slot, needs_space ? entry : NULL) && needs_space)
         return;
     switch (action) {
     case AGENT_PREPARE:
@@ -747,6 +754,7 @@ static bool agent_poll(struct agent_driver *driver)
     host_report_prepare(driver);
     driver->busy =
         driver->pools.process.pid || driver->storage.is_busy || driver->networks.is_pending;
+    old_copies_poll(driver);
     // Report only after the networks are set up. Facts without this host's WireGuard key would make
     // the other hosts drop that key.
     if (driver->networks.verdicts)
@@ -826,6 +834,7 @@ static void end_thread(struct agent_driver *driver)
         slot->seen = slot->unread = false;
     forget_unseen(driver);
     host_storage_close(&driver->storage);
+    preparation_stop(&driver->reclaims);
     host_pools_close(&driver->pools);
     network_driver_close(&driver->networks);
     record_view_free(&driver->view);

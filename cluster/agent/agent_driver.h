@@ -12,6 +12,7 @@
 #include "cluster/agent/host_storage.h"
 #include "cluster/agent/local_machines.h"
 #include "cluster/agent/network_driver.h"
+#include "cluster/agent/preparation.h"
 #include "cluster/agent/restore_report.h"
 #include "cluster/records/shared_view.h"
 
@@ -51,6 +52,7 @@ struct agent_driver {
     struct agent_slot *slots;
     uint64_t facts_at; // when this host's facts were last refreshed
     struct host_pools pools;
+    struct preparation reclaims; // deletes old copies in pools that are nearly full
     struct host_storage storage;
     struct named_machines named;
     struct network_driver networks;

@@ -11,6 +11,7 @@ enum {
     WORKER_PREPARES, // creates the machine's disks
     WORKER_REMOVES,  // removes a deleted machine's disks
     WORKER_TIDIES,   // removes stale disk copies (stale_copies.h)
+    WORKER_RECLAIMS, // deletes old copies, to make space for the disks (old_copies.h)
     SLOT_WORKERS
 };
 
@@ -22,6 +23,7 @@ struct agent_slot {
     struct preparation workers[SLOT_WORKERS];
     uint64_t records; // sum of the revisions of its records in the last step
     int32_t priority; // of the machine; the list of slots is sorted by it, the highest first
+    bool has_space;   // WORKER_RECLAIMS has run for the present action
     bool seen;        // in this poll: a record names this host, or a process is alive here
     bool known;       // the machine had a record
     bool unread;      // the view is filtered and lacks this machine, so its records are unknown

@@ -12,6 +12,8 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/text/text_list.h"
+#include "cluster/records/disk_users.h"
+#include "cluster/worker/cluster_inventory.h"
 
 enum { OUTPUT_LIMIT = 1 << 20 };
 #define INTERVAL_NS (60 * NSEC_PER_SEC)
@@ -27,32 +29,42 @@ static json_int_t rounded(json_int_t free, json_int_t size)
     return step ? free / step * step : free;
 }
 
-static void host_pools_take_line(json_t *space, const char *text)
+static void host_pools_take_line(json_t *space, json_t *old_copies, const char *text)
 {
     json_auto_t *line = json_loads(text, 0, NULL);
     const char *name = json_string_value(json_object_get(line, "name"));
-    json_int_t size = json_integer_value(json_object_get(line, "size"));
-    if (json_object_get(line, "free"))
-        json_object_set_new(
-            line, "free",
-            json_integer(rounded(json_integer_value(json_object_get(line, "free")), size)));
+    json_object_update(old_copies, json_object_get(line, "old_copies"));
     if (name)
         json_object_set(space, name, line);
+}
+
+// Old copies count as free space. Returns whether some have to go, because the pool is nearly full.
+static bool host_pools_count_copies(json_t *line, uint64_t old_bytes)
+{
+    const uint64_t size = json_field_number(line, "size"), free = json_field_number(line, "free");
+    if (!json_object_get(line, "free"))
+        return false;
+    json_object_set_new(line, "free",
+                        json_integer(rounded((json_int_t)(free + old_bytes), (json_int_t)size)));
+    return old_bytes && free < cluster_inventory_reserve(size);
 }
 
 // Reads all lines that the process has written so far.
 static void host_pools_take_output(struct host_pools *pools, const json_t *facts)
 {
     json_t *space = json_object(), *pool;
+    json_auto_t *old_copies = json_object();
     char *text = NULL, *rest, *line;
     size_t i;
     if (bounded_read(pools->process.output, OUTPUT_LIMIT, &text, NULL) == 0)
         for (rest = text; (line = strsep(&rest, "\n"));)
-            host_pools_take_line(space, line);
+            host_pools_take_line(space, old_copies, line);
     free(text);
     json_array_foreach (json_object_get(facts, "pools"), i, pool) {
-        const char *name = json_string_value(json_object_get(pool, "name"));
-        if (name && !json_object_get(space, name))
+        const char *name = json_field_text(pool, "name");
+        json_t *measured = json_object_get(space, name);
+        pools->is_short |= host_pools_count_copies(measured, json_field_number(old_copies, name));
+        if (!measured)
             json_object_set_new(space, name, json_pack("{s:s}", "error", "it doesn't answer"));
     }
     json_decref(pools->space);
@@ -63,7 +75,7 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
     pools->has_failed = failed[0];
 }
 
-void host_pools_poll(struct host_pools *pools, struct local_machines *machines, const json_t *facts)
+void host_pools_poll(struct host_pools *pools, const struct record_view *view, const json_t *facts)
 {
     struct error err = {0};
     uint64_t now = clock_boottime_ns();
@@ -79,11 +91,13 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
     if (!json_array_size(json_object_get(facts, "pools")) ||
         (pools->started_at && !pools->is_stale && now - pools->started_at < interval))
         return;
-    json_auto_t *named =
-        json_pack("{s:s, s:O}", "host", pools->host, "pools", json_object_get(facts, "pools"));
+    // An estimate is enough, so other users of the old copies needn't be known.
+    json_auto_t *request = disk_users_describe(view, pools->host, facts, "");
+    json_object_update_new(request,
+                           json_pack("{s:s, s:s}", "host", pools->host, "action", "measure"));
     pools->started_at = now;
     pools->is_stale = false;
-    if (worker_start(&pools->process, "space", named, &err))
+    if (worker_start(&pools->process, "space", request, &err))
         log_warning("the free space of the pools isn't known: %s", err.message);
 }
 

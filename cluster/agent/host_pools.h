@@ -11,14 +11,15 @@ struct host_pools {
     uint64_t started_at; // CLOCK_BOOTTIME
     bool is_stale;       // much data has been written, so measure again at once
     bool has_failed;     // a pool has an error, or is full
+    bool is_short;       // a pool that has old copies is nearly full (old_copies.h)
     const char *host;    // this host's name
     json_t *space;       // the worker's results by pool name; NULL: none yet
 };
 
 // Starts the worker when it is due, and reads its output.
-void host_pools_poll(struct host_pools *pools, struct local_machines *machines,
-                     const json_t *facts);
-// Returns a new copy of the facts in which the pools have "size" and "free", or "error".
+void host_pools_poll(struct host_pools *pools, const struct record_view *view, const json_t *facts);
+// Returns a new copy of the facts in which the pools have "size" and "free", or "error". "free"
+// includes the old copies that ferry may delete.
 json_t *host_pools_add(const struct host_pools *pools, const json_t *facts);
 // Writes the names of the pools that have an error or less than 1 % of free space, separated by
 // spaces. `facts` are from host_pools_add().

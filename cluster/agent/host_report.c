@@ -90,7 +90,7 @@ void host_report_prepare(struct agent_driver *driver)
     uint64_t now = clock_boottime_ns();
     driver->pools.host = driver->host;
     bool measured = driver->pools.process.pid;
-    host_pools_poll(&driver->pools, &driver->local, driver->options->facts);
+    host_pools_poll(&driver->pools, &driver->view, driver->options->facts);
     if (measured && !driver->pools.process.pid)
         driver->facts_at = 0; // the free space has changed
     if (driver->storage.version != driver->storage.polled_version)

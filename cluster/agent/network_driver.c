@@ -135,7 +135,8 @@ static int network_driver_check_firewall(struct network_driver *driver,
     const json_t *last = json_object_get(driver->probes, network->name);
     if (is_set_up && (!last || json_string_length(last))) {
         json_auto_t *differences = json_array();
-        const int r = network_check(network->name, false, false, differences, &(struct error){0});
+        const int r =
+            network_check(network->name, NETWORK_LOCK_TRY, differences, &(struct error){0});
         if (r > 0)
             network_check_format(network_check_find_fault(differences), text, sizeof(text));
         if (r >= 0)

@@ -8,6 +8,8 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "cluster/agent/agent_driver.h"
+#include "cluster/records/disk_users.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
@@ -157,11 +159,12 @@ int preparation_remove(struct preparation *preparation, struct local_machines *m
 }
 
 int preparation_undo(struct preparation *preparation, struct local_machines *machines,
-                     const struct machine_entry *entry, struct error *err)
+                     const struct machine_entry *entry, json_t *users, struct error *err)
 {
     json_t *removal = describe_removal(machines, entry->tombstone.files);
     const struct disk_expectation expected = {.record = entry->tombstone.disks};
-    if (json_object_update_new(removal,
+    if (json_object_update_missing(removal, users) != 0 ||
+        json_object_update_new(removal,
                                json_pack("{s:s, s:o}", "keys", entry->tombstone.volumes, "expected",
                                          disk_expectation_to_json(&expected))) != 0) {
         json_decref(removal);
@@ -170,6 +173,21 @@ int preparation_undo(struct preparation *preparation, struct local_machines *mac
     if (strncmp(entry->tombstone.reason, TOMBSTONE_DEPARTED, strlen(TOMBSTONE_DEPARTED)) == 0)
         json_object_set_new(removal, "departed", json_true());
     return preparation_remove(preparation, machines, entry->uuid, removal, err);
+}
+
+json_t *preparation_read_users(struct agent_driver *driver)
+{
+    struct record_view all = driver->view;
+    struct error ignored = {0}; // the agent's next poll reports a store that doesn't answer
+    json_t *users = NULL;
+    shared_view_follow_all(driver->shared);
+    if (shared_view_begin_filtered(driver->shared, &driver->records, &all, &ignored) != 0)
+        return NULL;
+    if (!driver->shared->is_filtered)
+        users =
+            disk_users_describe(&all, driver->host, driver->local.facts, driver->local.dir.path);
+    shared_view_end(driver->shared);
+    return users;
 }
 
 // Collects the result of a worker that has exited.

@@ -15,8 +15,9 @@ struct preparation {
     bool had_proof;    // for stale_copies.h: the holder was using the disks when the last worker
                        // started
     unsigned failures; // for stale_copies.h
-    uint64_t again_ns; // when a worker that has failed may start again, on CLOCK_BOOTTIME
-    uint64_t mod;      // revision of the machine record for which the worker was started
+    // When a worker that has failed may start again, or old_copies.h ends its own; CLOCK_BOOTTIME.
+    uint64_t again_ns;
+    uint64_t mod;                // revision of the machine record for which the worker was started
     char text[RECORD_TEXT_SIZE]; // the worker's progress, or its error
 };
 
@@ -31,9 +32,14 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
 // Begins a removal as cluster_disk_remove() does it. Takes ownership of `removal`.
 int preparation_remove(struct preparation *preparation, struct local_machines *machines,
                        const char *uuid, json_t *removal, struct error *err);
-// Begins to remove the files and volumes of a deleted machine. Its tombstone names them.
+// Begins to remove the files and volumes of a deleted machine. Its tombstone names them. Those
+// that `users` (cluster/records/disk_users.h) need are kept.
 int preparation_undo(struct preparation *preparation, struct local_machines *machines,
-                     const struct machine_entry *entry, struct error *err);
+                     const struct machine_entry *entry, json_t *users, struct error *err);
+// Returns disk_users_describe() for all machines as of now, or NULL if the caller must try again
+// later: a client host has to read the other hosts' machines first.
+struct agent_driver;
+json_t *preparation_read_users(struct agent_driver *driver);
 // Updates `text` and `done`. Returns -EAGAIN while the worker runs, 0 if it doesn't, and -EIO if it
 // has failed since the last call.
 int preparation_poll(struct preparation *preparation);

@@ -56,10 +56,12 @@ void stale_copies_poll(struct preparation *worker, struct agent_driver *driver,
                        const struct machine_entry *entry, enum local_process process)
 {
     struct error err = {0};
-    if (worker->process.pid && preparation_poll(worker) == -EIO && entry)
+    const bool was_working = worker->process.pid;
+    if (preparation_poll(worker) == -EIO && entry)
         stale_copies_fail(worker, entry->uuid, worker->text);
     if (worker->process.pid)
         return;
+    driver->pools.is_stale |= was_working; // an old copy may count as free space now
     if (!entry || process != LOCAL_NONE ||
         !own_disks_may_be_left_on(&driver->view, entry, driver->host)) {
         worker->done = false;

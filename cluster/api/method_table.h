@@ -226,7 +226,9 @@ const struct api_method_entry api_methods[] = {
      .path = "/v1/hosts/{host}/disks",
      .summary = "Lists and checks the disks that a host can access, including old copies and "
                 "detached disks.",
-     PARAMS(HOST),
+     PARAMS(HOST, {"file", API_STRING,
+                   "only this file of the host, if a machine of the cluster names it by any path",
+                   OPTIONAL, .min = 1}),
      RESULT({"disks", API_OBJECTS, "", .fields = disk_file_fields},
             {"problems", API_STRINGS, "problems that affect whole pools"})},
     {"disk.remove", METHOD(api_disk_remove), API_OPERATOR, API_OWN_HOST, .slow = true,

@@ -9,6 +9,7 @@
 #include "cluster/api/methods.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/tombstones.h"
+#include "host/pools/pools.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/config/machine_slots.h"
 
@@ -138,6 +139,41 @@ static int record_rules_check_bases(struct api_call *call, const char *known,
     return 0;
 }
 
+// ---- disks of deleted machines ----
+
+static int record_rules_check_not_deleted(struct api_call *call, const char *path)
+{
+    struct record_view own;
+    int r = api_all_begin(call, &own);
+    for (size_t i = 0; i < call->view.machine_count && !r; i++) {
+        const struct tombstone_record *tombstone = &call->view.machines[i].tombstone;
+        if (tombstone->mod && tombstone_deletes_path(tombstone, path))
+            r = error_set(&call->err, EBUSY, "'%s' is being deleted with its machine", path);
+    }
+    api_all_end(call, &own);
+    return r;
+}
+
+// Refuses a disk or a base that is being deleted. If the deletion begins after this check, its
+// hosts either see the new record and keep the file, or have deleted the file before the change.
+static int record_rules_check_deletions(struct api_call *call, const char *known,
+                                        const struct machine_record *machine)
+{
+    auto_description struct cluster_description after = {0};
+    cluster_description_parse(&after, record_rules_next(machine), NULL);
+    for (unsigned i = 0; i < after.config.disk_count; i++) {
+        const char *const paths[] = {after.config.disks[i].path, after.config.disks[i].base};
+        for (unsigned k = 0; k < 2 && paths[k]; k++) {
+            const bool is_new = !known || !strstr(known, paths[k]);
+            if (is_new && pool_volume_key(paths[k]) &&
+                !tombstone_is_named_for(paths[k], machine->name) &&
+                record_rules_check_not_deleted(call, paths[k]))
+                return -call->err.code;
+        }
+    }
+    return 0;
+}
+
 // ---- one record ----
 
 // Whether the machine's next start needs more CPUs or memory than before.
@@ -206,6 +242,8 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
     if (!r && (is_edited || starts))
         r = record_rules_check_bases(call, starts ? NULL : record_rules_next(before), after);
+    if (!r && is_edited)
+        r = record_rules_check_deletions(call, record_rules_next(before), after);
     if (!r && is_edited)
         r = addressing_follow(call, before, put, change);
     const bool grows = after->desired == DESIRED_RUNNING && record_rules_enlarges(*before, *after);

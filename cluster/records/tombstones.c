@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "cluster/worker/cluster_copy.h"
 #include "host/pools/pools.h"
 
@@ -113,18 +114,19 @@ bool tombstone_is_named_for(const char *path, const char *name)
 }
 
 // Whether the description `text` uses a file that would be removed with `deleted`. This goes by the
-// file's name, because only the pool knows for which machine a volume was made. Another machine's
-// writable disks don't count: their epoch files name that machine, so they are never removed.
-static bool tombstone_deletes_disk_in(const char *text, const struct machine_record *deleted,
-                                      bool is_own)
+// file's name, and only serves to refuse early: each host compares the files before it deletes one.
+// Another machine may take over a detached volume for writing, because such a volume stays.
+static bool tombstone_deletes_disk_in(const char *text, const struct machine_record *deleted)
 {
     if (!text || !strstr(text, deleted->name))
         return false;
-    auto_description struct cluster_description description = {0};
+    auto_description struct cluster_description description = {0}, own = {0};
     cluster_description_parse(&description, text, NULL);
+    cluster_description_parse(&own, deleted->next ? deleted->next : deleted->description, NULL);
     for (unsigned i = 0; i < description.config.disk_count; i++) {
         const struct disk_config *disk = &description.config.disks[i];
-        if (((is_own || disk->read_only) && tombstone_is_named_for(disk->path, deleted->name)) ||
+        const bool counts = disk->read_only || machine_config_find_path(&own.config, disk->path);
+        if ((counts && tombstone_is_named_for(disk->path, deleted->name)) ||
             (disk->base && tombstone_is_named_for(disk->base, deleted->name)))
             return true;
     }
@@ -133,9 +135,19 @@ static bool tombstone_deletes_disk_in(const char *text, const struct machine_rec
 
 bool tombstone_deletes_disk_of(const struct machine_entry *entry, const struct machine_record *user)
 {
-    const bool is_own = user == &entry->machine;
-    if (!is_own && strcmp(user->name, entry->machine.name) == 0)
+    if (user != &entry->machine && strcmp(user->name, entry->machine.name) == 0)
         return false; // another tenant's machine may use the same names for its own files
-    return tombstone_deletes_disk_in(user->description, &entry->machine, is_own) ||
-           tombstone_deletes_disk_in(user->next, &entry->machine, is_own);
+    return tombstone_deletes_disk_in(user->description, &entry->machine) ||
+           tombstone_deletes_disk_in(user->next, &entry->machine);
+}
+
+bool tombstone_deletes_path(const struct tombstone_record *tombstone, const char *path)
+{
+    const char *key = pool_volume_key(path);
+    // The lines of the files to remove come before those of the disks to release.
+    const bool deletes_files =
+        tombstone->files[0] && strncmp(tombstone->files, TOMBSTONE_DISK, strlen(TOMBSTONE_DISK));
+    if (!deletes_files || !key || !tombstone_is_named_for(path, tombstone->name))
+        return false;
+    return !tombstone->volumes[0] || text_list_has(tombstone->volumes, ' ', key);
 }

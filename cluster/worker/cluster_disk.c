@@ -16,6 +16,7 @@
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "cluster/worker/host_users.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
@@ -311,8 +312,37 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
 struct machine_removal {
     struct pool_removal volumes;
     struct disk_expectation expected;
+    const json_t *uses, *machines; // of the cluster, as in cluster_inventory.h
+    const struct host_users *host;
     bool has_departed; // the machine wasn't deleted, but has migrated to another cluster
 };
+
+// Whether a use of the request means the file or the volume at `path`.
+static bool cluster_disk_is_meant(const json_t *use, const char *path)
+{
+    const char *file = json_field_text(use, "file"), *name = basename(path);
+    struct stat st;
+    // Each path or URL of a volume on a server or in a volume group has the volume's name.
+    if (stat(path, &st) != 0 || !S_ISREG(st.st_mode))
+        return pool_volume_is_generated(name) && strstr(file, name);
+    // A path in a pool has no symbolic links. Other pools may hang, so don't touch them in vain.
+    if (pool_name_length(json_field_text(use, "path")) && strcmp(basename(file), name) != 0)
+        return false;
+    return inventory_is_same_file(path, file);
+}
+
+static bool cluster_disk_is_needed(const struct pool_removal *volumes, const char *path)
+{
+    const struct machine_removal *removal = volumes->opaque;
+    const json_t *use;
+    size_t i;
+    json_array_foreach (removal->uses, i, use) {
+        const json_t *user = json_object_get(removal->machines, json_field_text(use, "machine"));
+        if (!json_is_true(json_object_get(user, "deleted")) && cluster_disk_is_meant(use, path))
+            return true;
+    }
+    return host_users_find(removal->host, path);
+}
 
 // Fails if deleting the file could lose data: it may have diverged from the machine's disk, or may
 // not have been copied to the other cluster.
@@ -378,9 +408,14 @@ int cluster_disk_remove(json_t *made, struct error *err)
     const char *machine = json_field_text(made, "uuid"),
                *directory = json_field_text(made, "directory");
     const json_t *disks = json_object_get(made, "disks");
+    auto_host_users struct host_users host = {0};
     struct machine_removal removal = {.volumes = {.keys = json_field_text(made, "keys"),
+                                                  .is_needed = cluster_disk_is_needed,
                                                   .check = cluster_disk_check_removal,
                                                   .opaque = &removal},
+                                      .uses = json_object_get(made, "uses"),
+                                      .machines = json_object_get(made, "machines"),
+                                      .host = &host,
                                       .has_departed =
                                           json_is_true(json_object_get(made, "departed"))};
     if (uuid_parse(machine, &removal.volumes.machine))
@@ -388,6 +423,8 @@ int cluster_disk_remove(json_t *made, struct error *err)
     disk_expectation_from_json(&removal.expected, json_object_get(made, "expected"));
     removal.expected.machine = removal.volumes.machine;
     int failed = cluster_disk_remove_snapshots(&removal, disks, err);
+    if (host_users_open(&host, json_field_text(made, "runtime_dir"), INVENTORY_LOCK, err) != 0)
+        return -err->code;
     if (directory[0])
         failed |= pool_remove_directory(directory, &removal.volumes, err);
     failed |= volumes_remove(json_object_get(made, "pools"), &removal.volumes, err);

@@ -2,14 +2,18 @@
 
 #include <fcntl.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
+#include "base/files/free_space.h"
 #include "base/json_fields.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "cluster/worker/host_users.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
@@ -19,6 +23,7 @@
 
 struct survey {
     const json_t *request, *machines;
+    const struct host_users *host;
     // Indexed by inode, because machines can have several names for a file. Each has "path",
     // "file", "local" and "uses" as in the request. If a pool has marker files for it: "marked",
     // and perhaps "made_for". A directory of "snapshots" is listed like a file. An unused volume in
@@ -173,16 +178,27 @@ static void survey_scan_volumes(struct survey *survey, const json_t *object)
                               json_sprintf("the pool '%s' can't be read: %s", name, why.message));
 }
 
+static bool survey_is_for(const struct survey *survey, const char *action)
+{
+    return strcmp(json_field_text(survey->request, "action"), action) == 0;
+}
+
+// Old copies are only in local pools. Shared storage may hang, so it is only touched if necessary.
 static int survey_collect(struct survey *survey, struct error *err)
 {
+    const bool measures = survey_is_for(survey, "measure");
     json_t *use, *pool;
     size_t i;
     json_array_foreach (json_object_get(survey->request, "uses"), i, use) {
+        if (measures && !survey_flag(use, "local"))
+            continue;
         json_t *entry = survey_add(survey, json_field_text(use, "path"),
                                    json_field_text(use, "file"), survey_flag(use, "local"));
         if (json_array_append(json_object_get(entry, "uses"), use) != 0)
             return error_set(err, ENOMEM, "out of memory");
     }
+    if (measures || survey_is_for(survey, "reclaim") || json_object_get(survey->request, "file"))
+        return 0;
     json_array_foreach (json_object_get(survey->request, "pools"), i, pool) {
         if (json_object_get(pool, "type"))
             survey_scan_volumes(survey, pool);
@@ -255,6 +271,9 @@ static json_t *finding_list_users(const struct finding *f, const struct survey *
             !json_list_has(users, json_field_text(machine, "name")))
             json_array_append(users, json_object_get(machine, "name"));
     }
+    const char *on_host = host_users_find(survey->host, f->file);
+    if (on_host)
+        json_array_append_new(users, json_string(on_host));
     return users;
 }
 
@@ -447,12 +466,14 @@ static json_t *finding_describe(const struct finding *f, const struct survey *su
 static int survey_list(const struct survey *survey, json_t **result, struct error *err)
 {
     json_auto_t *disks = json_array();
-    const char *key;
+    const char *key, *only = json_string_value(json_object_get(survey->request, "file"));
     json_t *entry;
     json_object_foreach (survey->files, key, entry) {
         struct finding f;
+        if (only && !inventory_is_same_file(only, json_field_text(entry, "file")))
+            continue;
         finding_make(&f, survey, entry, NULL, err);
-        if (finding_is_listed(&f) &&
+        if ((only || finding_is_listed(&f)) &&
             json_array_append_new(disks, finding_describe(&f, survey)) != 0)
             return error_set(err, ENOMEM, "out of memory");
     }
@@ -577,44 +598,157 @@ static bool finding_may_be_pruned(struct finding *f, const struct survey *survey
     return finding_is_listed(f) && !disk_rules_refuse_deletion(&f->facts);
 }
 
+// Deletes the file if the rules allow that. Returns whether it has done so.
+static bool survey_prune_file(const struct survey *survey, const json_t *entry)
+{
+    struct finding f;
+    struct error why = {0};
+    auto_close int lock = -1;
+    // Check without a lock first, so that only candidates get locked.
+    finding_make(&f, survey, entry, NULL, &why);
+    const bool is_deleted = finding_may_be_pruned(&f, survey) &&
+                            finding_make(&f, survey, entry, &lock, &why) == 0 &&
+                            finding_may_be_pruned(&f, survey) && finding_delete(&f, &why) == 0;
+    if (why.code)
+        json_array_append_new(survey->problems, json_string(why.message));
+    return is_deleted;
+}
+
 static int survey_prune(const struct survey *survey, json_t **result, struct error *err)
 {
     json_auto_t *deleted = json_array();
     const char *key;
     json_t *entry;
-    json_object_foreach (survey->files, key, entry) {
-        struct finding f;
-        struct error why = {0};
-        auto_close int lock = -1;
-        // Check without a lock first, so that only candidates get locked.
-        finding_make(&f, survey, entry, NULL, &why);
-        if (finding_may_be_pruned(&f, survey) &&
-            finding_make(&f, survey, entry, &lock, &why) == 0 &&
-            finding_may_be_pruned(&f, survey) && finding_delete(&f, &why) == 0)
+    json_object_foreach (survey->files, key, entry)
+        if (survey_prune_file(survey, entry))
             json_array_append(deleted, json_object_get(entry, "path"));
-        if (why.code)
-            json_array_append_new(survey->problems, json_string(why.message));
+    *result = json_pack("{s:O, s:O}", "deleted", deleted, "problems", survey->problems);
+    return 0;
+}
+
+// ---- old copies as free space ----
+
+struct old_copy {
+    const json_t *entry; // NULL ends a list
+    uint64_t bytes;
+    time_t left_at;
+    bool returns; // its machine is arriving, and would reuse the copy's data
+};
+
+static int old_copy_compare(const void *first, const void *second)
+{
+    const struct old_copy *a = first, *b = second;
+    if (a->returns != b->returns)
+        return a->returns - b->returns;
+    return (a->left_at > b->left_at) - (a->left_at < b->left_at);
+}
+
+// Returns a new list of the pool's old copies whose deletion is allowed and frees space, the least
+// useful first. Returns NULL if out of memory.
+static struct old_copy *survey_list_old_copies(const struct survey *survey, const char *pool)
+{
+    struct old_copy *copies = calloc(json_object_size(survey->files) + 1, sizeof(*copies));
+    size_t count = 0;
+    const char *key;
+    json_t *entry;
+    if (!copies)
+        return NULL;
+    json_object_foreach (survey->files, key, entry) {
+        const char *path = json_field_text(entry, "path");
+        struct finding f;
+        if (!survey_flag(entry, "local") || pool_name_length(path) != strlen(pool) ||
+            strncmp(path, pool, strlen(pool)) != 0)
+            continue;
+        finding_make(&f, survey, entry, NULL, NULL);
+        if (f.evidence.copy == DISK_COPY_OLD && f.status.st_nlink == 1 &&
+            finding_may_be_pruned(&f, survey))
+            copies[count++] = (struct old_copy){.entry = entry,
+                                                .bytes = (uint64_t)f.status.st_blocks * 512,
+                                                .left_at = f.status.st_ctime,
+                                                .returns = survey_flag(f.machine, "returns")};
     }
+    qsort(copies, count, sizeof(*copies), old_copy_compare);
+    return copies;
+}
+
+static int survey_measure(const struct survey *survey, json_t **result, struct error *err)
+{
+    const json_t *pool;
+    size_t i;
+    *result = json_object();
+    json_array_foreach (json_object_get(survey->request, "pools"), i, pool) {
+        const char *name = json_field_text(pool, "name");
+        auto_free struct old_copy *copies = survey_list_old_copies(survey, name);
+        uint64_t bytes = 0;
+        for (const struct old_copy *copy = copies; copy && copy->entry; copy++)
+            bytes += copy->bytes;
+        if (bytes)
+            json_object_set_new(*result, name, json_integer((json_int_t)bytes));
+    }
+    return 0;
+}
+
+uint64_t cluster_inventory_reserve(uint64_t pool_size)
+{
+    return MIN(pool_size / 20, UINT64_C(8) << 30);
+}
+
+static void survey_reclaim_pool(const struct survey *survey, const json_t *pool, json_t *deleted)
+{
+    const char *name = json_field_text(pool, "name");
+    const uint64_t wanted = json_field_number(json_object_get(survey->request, "wanted"), name);
+    auto_free struct old_copy *copies = survey_list_old_copies(survey, name);
+    struct free_space space;
+    if (!copies || !copies->entry ||
+        free_space_measure(-1, json_field_text(pool, "path"), &space) != 0)
+        return;
+    // Some file systems free the blocks later, so count them instead of measuring again.
+    for (const struct old_copy *copy = copies; copy->entry; copy++) {
+        if (space.available >= wanted + (copy->returns ? 0 : cluster_inventory_reserve(space.size)))
+            return;
+        if (!survey_prune_file(survey, copy->entry))
+            continue;
+        space.available += copy->bytes;
+        json_array_append(deleted, json_object_get(copy->entry, "path"));
+    }
+}
+
+static int survey_reclaim(const struct survey *survey, json_t **result, struct error *err)
+{
+    json_auto_t *deleted = json_array();
+    const json_t *pool;
+    size_t i;
+    json_array_foreach (json_object_get(survey->request, "pools"), i, pool)
+        survey_reclaim_pool(survey, pool, deleted);
     *result = json_pack("{s:O, s:O}", "deleted", deleted, "problems", survey->problems);
     return 0;
 }
 
 int cluster_inventory_ask(json_t *request, json_t **result, struct error *err)
 {
+    static const struct {
+        const char *name;
+        int (*run)(const struct survey *survey, json_t **result, struct error *err);
+        unsigned flags; // for the inventory of the host's own machines
+    } actions[] = {{"list", survey_list, 0},
+                   {"measure", survey_measure, 0},
+                   {"outdate", survey_outdate, 0},
+                   {"remove", survey_remove, INVENTORY_LOCK},
+                   {"prune", survey_prune, INVENTORY_LOCK},
+                   {"reclaim", survey_reclaim, INVENTORY_LOCK}};
     json_auto_t *files = json_object(), *problems = json_array();
+    auto_host_users struct host_users host = {0};
     struct survey survey = {.request = request,
                             .machines = json_object_get(request, "machines"),
+                            .host = &host,
                             .files = files,
                             .problems = problems};
-    const char *action = json_field_text(request, "action");
     int r = survey_collect(&survey, err);
-    if (r)
-        return r;
-    if (strcmp(action, "remove") == 0)
-        return survey_remove(&survey, result, err);
-    if (strcmp(action, "outdate") == 0)
-        return survey_outdate(&survey, result, err);
-    if (strcmp(action, "prune") == 0)
-        return survey_prune(&survey, result, err);
-    return survey_list(&survey, result, err);
+    for (size_t i = 0; i < sizeof(actions) / sizeof(actions[0]) && !r; i++) {
+        if (!survey_is_for(&survey, actions[i].name))
+            continue;
+        r = host_users_open(&host, json_field_text(request, "runtime_dir"), actions[i].flags, err);
+        return r ? r : actions[i].run(&survey, result, err);
+    }
+    return r ? r : error_set(err, EINVAL, "the request has no valid action");
 }

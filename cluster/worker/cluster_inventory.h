@@ -4,18 +4,25 @@
 #pragma once
 
 #include <jansson.h>
+#include <stdint.h>
 
 #include "base/error.h"
 
 // The worker's task "disks". `request` has:
 //
-//   action     list, remove, outdate or prune, with that method's parameters and result
+//   action     list, remove, outdate or prune, with that method's parameters and result.
+//              "measure" returns the bytes of the old copies that may be deleted, by pool.
+//              "reclaim" is a prune that stops when each pool has the bytes in "wanted", and a
+//              reserve
 //   pools      this host's pools, as listed in its facts
 //   machines   by UUID: "name", "epoch", "expected" (host/disks/disk_evidence.h), and the flags
 //              "home" (this host is its home), "alive" (its holder is alive) and "busy" (it is in
-//              use here, or migrates)
+//              use here, or migrates), "deleted" and "returns" (its receiver is about to start)
 //   uses       each file that a machine names: "machine", "path" as in the description, "file" on
 //              this host and "local". Its present disks also have "number", "writes", "new", "base"
+//   runtime_dir   that of ferryd, for finding the host's own machines; optional
 //
 // Returns 0, or -errno with a message.
 int cluster_inventory_ask(json_t *request, json_t **result, struct error *err);
+// Returns the bytes that old copies must leave free in a pool of this size, for growing disks.
+uint64_t cluster_inventory_reserve(uint64_t pool_size);

@@ -148,10 +148,17 @@ static int worker_find_version(json_t *params, json_t **result, struct error *er
 
 // ---- the tasks ----
 
-static int worker_print_space(json_t *facts, struct error *err)
+// With the action "measure" (cluster_inventory.h), the last line has its result as "old_copies".
+static int worker_print_space(json_t *request, struct error *err)
 {
-    volumes_print_space(facts);
-    return 0;
+    json_auto_t *old_copies = NULL;
+    volumes_print_space(request);
+    if (!json_object_get(request, "action"))
+        return 0;
+    int r = cluster_inventory_ask(request, &old_copies, err);
+    json_auto_t *line = json_pack("{s:O*}", "old_copies", old_copies);
+    json_dumpf(line, stdout, JSON_COMPACT);
+    return r;
 }
 
 static int worker_try_start(json_t *request, json_t **result, struct error *err)

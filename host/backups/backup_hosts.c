@@ -125,13 +125,28 @@ static json_t *backup_host_find_lasts(const json_t *list, const char *at)
     return lasts;
 }
 
+json_t *backup_host_list_seen(struct repository *repository)
+{
+    json_auto_t *list = NULL;
+    json_t *seen = json_object(), *summary;
+    size_t i;
+    repository_list(repository, NULL, &list, &(struct error){0}); // an omission proves nothing
+    json_array_foreach (list, i, summary)
+        json_object_set(seen, json_field_text(summary, "host"),
+                        json_object_get(summary, "time_ns"));
+    return seen;
+}
+
 // What a repository knows about its hosts.
 struct host_survey {
     struct backup backup; // has the list of all backups
     json_t *heads;        // the newest backup of each machine, by its UUID
     json_t *lasts;        // the last backup of each host, by its label
     json_t *machines;     // the "host_machines" in those, by the label; hostile
-    json_t *owners;       // the last backup of the host that has a machine, by its UUID
+    json_t *seen;         // the "seen_backups" of backups, by their IDs; hostile
+    // By a machine's UUID: the backups that list it, and that no other such backup is known to
+    // follow. If there is only one, its host has the machine.
+    json_t *claims;
 };
 
 static void backup_host_end_survey(struct host_survey *survey)
@@ -140,7 +155,8 @@ static void backup_host_end_survey(struct host_survey *survey)
     json_decref(survey->heads);
     json_decref(survey->lasts);
     json_decref(survey->machines);
-    json_decref(survey->owners);
+    json_decref(survey->seen);
+    json_decref(survey->claims);
 }
 
 // Returns the machines that a host had at one backup, or NULL if that can't be read. The result is
@@ -153,27 +169,68 @@ static json_t *backup_host_read_machines(struct host_survey *survey, json_t *sum
     return json_is_object(machines) ? machines : NULL;
 }
 
+// Whether the backup `later` is known to be made after `earlier`. Times are only compared with
+// other times of the same host.
+static bool backup_host_follows(struct host_survey *survey, json_t *later, const json_t *earlier)
+{
+    const char *id = json_field_text(later, "id"), *host = json_field_text(earlier, "host");
+    const uint64_t time_ns = json_field_number(earlier, "time_ns");
+    if (strcmp(json_field_text(later, "host"), host) == 0)
+        return json_field_number(later, "time_ns") >= time_ns;
+    if (!json_object_get(survey->seen, id) &&
+        backup_select(&survey->backup, later, &(struct error){0}) == 0)
+        json_object_set(survey->seen, id, json_object_get(survey->backup.record, "seen_backups"));
+    return json_field_number(json_object_get(survey->seen, id), host) >= time_ns;
+}
+
+static void backup_host_add_claim(struct host_survey *survey, const char *uuid, json_t *summary)
+{
+    json_t *claims = json_object_get(survey->claims, uuid);
+    for (size_t i = json_array_size(claims); i-- > 0;) {
+        if (backup_host_follows(survey, summary, json_array_get(claims, i)))
+            json_array_remove(claims, i);
+        else if (backup_host_follows(survey, json_array_get(claims, i), summary))
+            return;
+    }
+    json_array_append(claims, summary);
+}
+
 // A machine may have migrated since its newest backup. It belongs to the host that has reported it
 // last, unless that host only has a stale copy.
-static void backup_host_find_owners(struct host_survey *survey)
+static void backup_host_find_claims(struct host_survey *survey)
 {
     const char *label, *uuid;
     json_t *last, *machine;
-    json_object_update(survey->owners, survey->heads);
+    json_object_foreach (survey->heads, uuid, last)
+        json_object_set_new(survey->claims, uuid, json_pack("[O]", last));
     json_object_foreach (survey->lasts, label, last) {
-        json_t *machines = backup_host_read_machines(survey, last);
-        if (machines)
-            json_object_set(survey->machines, label, machines);
-        json_object_foreach (machines, uuid, machine) {
+        json_object_set(survey->machines, label, backup_host_read_machines(survey, last));
+        json_object_foreach (json_object_get(survey->machines, label), uuid, machine) {
             struct machine_lineage lineage = {0};
             machine_lineage_from_json(&lineage, json_object_get(machine, "lineage"),
                                       &(struct error){0});
-            if (!backup_shows_successor(json_object_get(survey->heads, uuid), &lineage) &&
-                json_field_number(last, "time_ns") >
-                    json_field_number(json_object_get(survey->owners, uuid), "time_ns"))
-                json_object_set(survey->owners, uuid, last);
+            if (!backup_shows_successor(json_object_get(survey->heads, uuid), &lineage))
+                backup_host_add_claim(survey, uuid, last);
         }
     }
+}
+
+// Says which backups claim a machine, so that the user can choose.
+static void backup_host_note_rivals(const struct host_survey *survey, const char *name,
+                                    const char *uuid)
+{
+    char rivals[400] = "";
+    const json_t *claim;
+    size_t i;
+    json_array_foreach (json_object_get(survey->claims, uuid), i, claim)
+        text_list_add(rivals, sizeof(rivals), " and ", "%.8s of %s", json_field_text(claim, "id"),
+                      *json_field_text(claim, "host") ? json_field_text(claim, "host")
+                                                      : "a cluster");
+    backup_observer_note(&survey->backup.observer,
+                         "'%s' is left out, because nothing says which host had it last: the "
+                         "backups %s list it. If it was on the lost host, restore it by itself "
+                         "(ferry backup restore %s)",
+                         name, rivals, uuid);
 }
 
 // Returns the label of the only host that matches, or NULL with a message. Without a name, a host
@@ -186,9 +243,11 @@ static const char *backup_host_choose(const struct host_survey *survey, const ch
     const char *key, *chosen = NULL;
     json_t *summary;
     unsigned count = 0;
-    json_object_foreach (survey->heads, key, summary)
-        json_object_set(examples, json_field_text(json_object_get(survey->owners, key), "host"),
-                        summary);
+    json_object_foreach (survey->heads, key, summary) {
+        const json_t *claims = json_object_get(survey->claims, key);
+        for (size_t i = 0; i < json_array_size(claims); i++)
+            json_object_set(examples, json_field_text(json_array_get(claims, i), "host"), summary);
+    }
     json_object_foreach (survey->lasts, key, summary) {
         const json_t *example = json_object_get(examples, key);
         if (!example)
@@ -210,20 +269,23 @@ static const char *backup_host_choose(const struct host_survey *survey, const ch
     return NULL;
 }
 
-// Appends the newest backup of each machine of the host, and says why it leaves out others.
-static void backup_host_collect(struct host_survey *survey, const char *label, const char *at,
-                                json_t *summaries)
+// Appends the newest backup of each machine of the host, and says why it leaves out others. Returns
+// the number of machines whose host is uncertain.
+static int backup_host_collect(struct host_survey *survey, const char *label, const char *at,
+                               json_t *summaries)
 {
     const struct backup_observer *observer = &survey->backup.observer;
     json_auto_t *lasts_then = backup_host_find_lasts(survey->backup.list, at);
     json_t *now = json_object_get(survey->machines, label), *entry;
     const json_t *then = backup_host_read_machines(survey, json_object_get(lasts_then, label));
     const char *uuid;
+    int uncertain = 0;
     json_object_foreach (survey->heads, uuid, entry) {
         const char *name = json_field_text(entry, "machine");
-        const char *owner = json_field_text(json_object_get(survey->owners, uuid), "host");
+        const json_t *claims = json_object_get(survey->claims, uuid);
+        const char *owner = json_field_text(json_array_get(claims, 0), "host");
         const bool is_listed = json_object_get(now, uuid) || json_object_get(then, uuid);
-        if (strcmp(owner, label) != 0) {
+        if (!json_list_find(claims, "host", label)) {
             if (is_listed || strcmp(json_field_text(entry, "host"), label) == 0)
                 backup_observer_note(observer, "'%s' (%s) is left out, because it has moved to %s",
                                      name, uuid, *owner ? owner : "a cluster");
@@ -231,6 +293,9 @@ static void backup_host_collect(struct host_survey *survey, const char *label, c
             backup_observer_note(
                 observer, "'%s' (%s) is left out, because the host no longer had that machine",
                 name, uuid);
+        } else if (json_array_size(claims) > 1) {
+            backup_host_note_rivals(survey, name, uuid);
+            uncertain++;
         } else if (!backup_choose(survey->backup.list, at, uuid)) {
             backup_observer_note(observer,
                                  "'%s' (%s) is left out, because it has no backup up to %s", name,
@@ -245,6 +310,7 @@ static void backup_host_collect(struct host_survey *survey, const char *label, c
             backup_observer_note(
                 observer, "the host also had '%s', which has no backup in this repository", name);
     }
+    return uncertain;
 }
 
 int backup_host_find_machines(const struct backup_target *target, const char *host, const char *at,
@@ -252,7 +318,10 @@ int backup_host_find_machines(const struct backup_target *target, const char *ho
                               struct error *err)
 {
     __attribute__((cleanup(backup_host_end_survey))) struct host_survey survey = {
-        .backup.observer = *observer, .machines = json_object(), .owners = json_object()};
+        .backup.observer = *observer,
+        .machines = json_object(),
+        .seen = json_object(),
+        .claims = json_object()};
     struct error why = {0};
     int r = repository_open(&survey.backup.repository, target, REPOSITORY_READ, observer, err);
     if (r)
@@ -265,13 +334,13 @@ int backup_host_find_machines(const struct backup_target *target, const char *ho
                                        : "");
     survey.heads = backup_host_find_heads(survey.backup.list);
     survey.lasts = backup_host_find_lasts(survey.backup.list, NULL);
-    backup_host_find_owners(&survey);
+    backup_host_find_claims(&survey);
     const char *label = backup_host_choose(&survey, host, err);
     if (!label)
         return -err->code;
     *summaries = json_array();
-    backup_host_collect(&survey, label, at, *summaries);
-    return json_array_size(*summaries)
-               ? 0
+    const int uncertain = backup_host_collect(&survey, label, at, *summaries);
+    return uncertain || json_array_size(*summaries)
+               ? uncertain
                : error_set(err, ENOENT, "%s has no machine to restore", label);
 }

@@ -17,6 +17,10 @@ json_t *backup_host_list_machines(const char *runtime_dir);
 void backup_host_note_machine(json_t *machines, const char *name,
                               const struct machine_config *config);
 
+// Returns a new object with the time of each host's last backup in the repository, by its label. A
+// backup records this, which proves that it was made after those, whatever the clocks say.
+json_t *backup_host_list_seen(struct repository *repository);
+
 // Reads the description of this host's machine with a UUID into `config`, which may be zeroed.
 // Returns 1, 0 if there is no such machine, or -errno with a message.
 int backup_host_find_copy(const char *runtime_dir, const struct uuid *uuid,
@@ -25,7 +29,8 @@ int backup_host_find_copy(const char *runtime_dir, const struct uuid *uuid,
 // Finds the machines that a host had at its last backup, or at its last one up to `at`, which may
 // be NULL. Those that have moved to another host since, or have no backup, are only noted. `host`
 // is a label, or the name in it; NULL means the repository's only host. The caller owns *summaries,
-// which has the newest backup of each. Returns 0, or -errno with a message.
+// which has the newest backup of each. Returns the number of machines that are left out because
+// their host is uncertain, or -errno with a message.
 int backup_host_find_machines(const struct backup_target *target, const char *host, const char *at,
                               const struct backup_observer *observer, json_t **summaries,
                               struct error *err);

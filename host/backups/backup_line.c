@@ -123,6 +123,10 @@ bool backup_original_is_gone(const json_t *newest, const struct backup_removal *
 struct machine_lineage backup_next_lineage(const json_t *newest,
                                            const struct machine_lineage *known, uint64_t now_ms)
 {
-    const uint64_t latest = MAX(backup_line_of(newest).rank.restores, known->restores);
-    return (struct machine_lineage){MIN(latest + 1, LINEAGE_NUMBER_LIMIT), now_ms};
+    // Only what a repository shows raises the count. A restore on another host can't see restores
+    // that have made no backup, and must still outrank them.
+    const uint64_t restores = MAX(backup_line_of(newest).rank.restores + 1, known->restores);
+    const uint64_t restored_ms = MAX(now_ms, known->restored_ms + 1);
+    return (struct machine_lineage){MIN(restores, LINEAGE_NUMBER_LIMIT),
+                                    MIN(restored_ms, LINEAGE_NUMBER_LIMIT)};
 }

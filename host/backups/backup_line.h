@@ -50,6 +50,6 @@ bool backup_shows_successor(const json_t *newest, const struct machine_lineage *
 // declaration: the removed machine was the real one, and nothing has made a backup since.
 bool backup_original_is_gone(const json_t *newest, const struct backup_removal *removal);
 // Returns the lineage of a restored machine that gets the original's identity. `known` is the
-// latest lineage that the caller has seen elsewhere.
+// latest lineage that the caller has seen elsewhere, which the result outranks.
 struct machine_lineage backup_next_lineage(const json_t *newest,
                                            const struct machine_lineage *known, uint64_t now_ms);

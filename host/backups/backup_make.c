@@ -39,6 +39,7 @@ struct making {
     struct backup_line line;
     char host[BACKUP_HOST_SIZE];
     json_t *omitted;
+    json_t *seen;    // from backup_host_list_seen(); NULL in a cluster
     uint64_t number; // counts the machine's backups in the repository
     uint64_t time_ns, bytes, checked_bytes;
 };
@@ -295,6 +296,7 @@ static int making_store_record(struct making *m, struct error *err)
         json_t *machines = backup_host_list_machines(home->runtime_dir);
         backup_host_note_machine(machines, m->request->name, config); // it may not be saved
         json_object_set_new(record, "host_machines", machines);
+        json_object_set(record, "seen_backups", m->seen);
     }
     for (unsigned i = 0; i < config->disk_count; i++) {
         if (m->source.disks[i].why_omitted)
@@ -410,6 +412,8 @@ int backup_make(const struct backup_request *request, json_t **summary, struct e
                                     &request->observer, err);
     if (!r)
         r = making_find_last(&m, err);
+    if (!r && !request->home->config)
+        m.seen = backup_host_list_seen(m.last.repository);
     if (!r)
         r = making_store_boot_file(&m, "kernel", next->kernel, config->kernel, err);
     if (!r)
@@ -420,6 +424,7 @@ int backup_make(const struct backup_request *request, json_t **summary, struct e
         r = making_store_machine(&m, summary, err);
     if (!r && *request->descriptions->note)
         backup_observer_note(&request->observer, "%s", request->descriptions->note);
+    json_decref(m.seen);
     backup_close(&m.last);
     return r;
 }

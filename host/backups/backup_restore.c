@@ -217,9 +217,9 @@ static int restoring_choose_identity(struct restoring *s, struct error *err)
         !r && !restore->is_trial &&
         (restore->is_original_dead || backup_original_is_gone(newest, &removal));
     if (restore->keeps_identity) {
-        const struct machine_lineage known = {
-            .restores =
-                MAX(removal.lineage.restores, claimed_settings_lineage(&s->claims).restores)};
+        struct machine_lineage known = claimed_settings_lineage(&s->claims);
+        if (machine_lineage_compare(&removal.lineage, &known) > 0)
+            known = removal.lineage;
         s->config.lineage =
             backup_next_lineage(newest, &known, clock_realtime_ns() / NSEC_PER_MSEC);
         return 0;

@@ -22,6 +22,13 @@
 
 #define INVENTORY_FILE "disks.json"
 
+// Tells a file from a later one at its path, also after writes, a rename or a boot. All zero:
+// unknown.
+struct inventory_file_id {
+    uint64_t inode;
+    uint64_t born_ns; // since 1970, because inodes are reused; 0: the file system doesn't say
+};
+
 // One copy of a disk.
 struct inventory_disk {
     struct disk_identity identity;
@@ -34,7 +41,8 @@ struct inventory_disk {
     uint32_t former_number; // 1 + the number that it has or had; 0: unknown
     uint32_t slot;          // the PCI slot that it has or had; 0: unknown
     enum disk_state state;
-    struct disk_stamp stamp; // taken when the machine left, or detached the disk
+    struct disk_stamp stamp;       // taken when the machine left, or detached the disk
+    struct inventory_file_id file; // the file that the machine has last had at `path`
     bool made_by_ferry, read_only;
     uint32_t next_state; // the history state of an incoming migration's copy; 0: none
     bool is_missing;
@@ -114,6 +122,11 @@ bool inventory_is_inside(const struct inventory_machine *machine, const char *pa
 const char *inventory_staging_path(const char *path, const struct disk_identity *identity,
                                    char out[PATH_MAX]);
 
+// Keeps deletions out while `config` replaces the saved description, if it adds disks: locks the
+// inventory, which the caller closes afterwards. Fails with -ENOENT if a deletion has come first.
+int inventory_hold_added(struct inventory *inventory, const char *root,
+                         const struct machine_config *config, struct error *err);
+
 // ---- questions; they need INVENTORY_EVERYTHING (inventory_report.c) ----
 
 enum { INVENTORY_NAME_SIZE = NAME_LIMIT + NAME_MAX + 2 };
@@ -169,11 +182,19 @@ int inventory_check_bases(const char *root, const struct machine_config *config,
 // Sets `mount` of the machine's disks, and returns whether one has changed. A disk whose storage
 // isn't mounted keeps its mount point.
 bool inventory_update_mounts(const struct inventory_machine *machine);
-// Records the mount points of a saved machine's disks.
-int inventory_note_mounts(const char *root, const char *name, struct error *err);
 // Fails with -ENODEV if a new file at `path` would be in the empty mount point of any machine's
 // disk.
 int inventory_check_mounted(const char *root, const char *path, struct error *err);
+
+// ---- which file is the disk (inventory_files.c) ----
+
+struct inventory_file_id inventory_read_file_id(const char *path);
+// Records the mount points of a saved machine's disks. If the machine has snapshots, also records
+// that the files which are at the disks' paths now are these disks.
+int inventory_note_files(const char *root, const char *name, struct error *err);
+// Whether the file at the disk's path isn't known to be that disk. A missing file is no other one.
+bool inventory_is_other_file(const struct inventory_machine *machine,
+                             const struct inventory_disk *disk);
 
 // ---- changes (inventory_changes.c) ----
 

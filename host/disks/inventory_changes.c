@@ -203,6 +203,7 @@ int inventory_attach(const char *root, const char *name, const struct machine_co
         disk->identity = config->identity;
         disk->state = DISK_STATE_CURRENT;
         disk->stamp = disk_stamp_read(disk->path);
+        disk->file = inventory_read_file_id(disk->path);
         disk->is_forgotten = disk->is_outdated = false;
     }
     return inventory_save(&inventory, machine, err);
@@ -229,6 +230,7 @@ int inventory_note_move(const char *root, const char *name, const struct invento
     moved->identity = disk->identity;
     moved->state = disk->state;
     moved->stamp = disk_stamp_read(to);
+    moved->file = inventory_read_file_id(to);
     moved->made_by_ferry = disk->made_by_ferry;
     moved->former_number = disk->former_number;
     moved->is_forgotten = false;
@@ -272,6 +274,35 @@ int inventory_detach_others(const char *root, const struct machine_config *confi
 }
 
 // ---- deletions ----
+
+// Returns the entry of a disk that inventory_attach() has recorded and no description has, or NULL.
+static const struct inventory_disk *inventory_find_added(const struct inventory *inventory,
+                                                         const char *name, const char *path)
+{
+    const struct inventory_disk *disk =
+        inventory_find_file(inventory_find_machine(inventory, name), path);
+    return disk && disk->number < 0 ? disk : NULL;
+}
+
+int inventory_hold_added(struct inventory *inventory, const char *root,
+                         const struct machine_config *config, struct error *err)
+{
+    int r = inventory_open(inventory, root, config->name, 0, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (disk->path[0] != '/' || !inventory_find_added(inventory, config->name, disk->path))
+            continue;
+        if (!inventory->lock) {
+            inventory_close(inventory);
+            r = inventory_open(inventory, root, config->name, INVENTORY_LOCK, err);
+        }
+        if (!r && access(disk->path, F_OK) != 0)
+            r = error_set_errno(err, errno, "the disk '%s'", disk->path);
+        if (!r && inventory_needs_base(disk->path, disk->base) && access(disk->base, F_OK) != 0)
+            r = error_set_errno(err, errno, "the base '%s'", disk->base);
+    }
+    return r;
+}
 
 // A user's overlay still needs its base after it is removed from the inventory, so register the
 // overlay with the image store as a user of that base.

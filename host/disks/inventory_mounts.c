@@ -62,20 +62,6 @@ bool inventory_update_mounts(const struct inventory_machine *machine)
     return has_changed;
 }
 
-int inventory_note_mounts(const char *root, const char *name, struct error *err)
-{
-    auto_inventory struct inventory inventory = {0};
-    // Usually there is nothing to do, so check without the lock first.
-    int r = inventory_open(&inventory, root, name, 0, err);
-    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
-    if (r || !machine || machine->damage.code || !inventory_update_mounts(machine))
-        return r;
-    inventory_close(&inventory);
-    r = inventory_open(&inventory, root, name, INVENTORY_LOCK, err);
-    machine = inventory_find_machine(&inventory, name);
-    return r || !machine ? r : inventory_save(&inventory, machine, err);
-}
-
 int inventory_check_mounted(const char *root, const char *path, struct error *err)
 {
     if (path[0] != '/' || access(path, F_OK) == 0)

@@ -27,6 +27,7 @@ struct preview {
     struct migrate_description description;
     struct machine_config source; // the machine as the source has recorded it
     bool runs_here;               // the source's process uses this host's ports
+    bool will_migrate;            // this is no dry run
     const json_t *addressing;     // of each card on the source, or NULL
     const json_t *mtus;           // likewise
     json_t *obstacles, *notes;
@@ -325,14 +326,27 @@ static void preview_note_mtus(const struct preview *p)
     }
 }
 
-// Sets the network up as the machine's arrival would, and sends packets the way of the guest's.
+// Sends packets the way of the guest's. Before a real migration, the network is first set up as the
+// machine's arrival would do it.
 static int preview_try_network(const struct preview *p, const struct net_config *net,
                                struct error *err)
 {
     json_auto_t *differences = json_array();
     char text[sizeof(err->message)];
-    const int r =
-        p->request->offline ? 0 : network_check(net->interface, true, true, differences, err);
+    if (p->request->offline)
+        return 0;
+    int r = p->will_migrate ? network_repair(net->interface, err) : 0;
+    if (!r)
+        r = network_check(net->interface, NETWORK_LOCK_WAIT, differences, err);
+    if (r == NETWORK_DOWN && !p->will_migrate) {
+        json_array_append_new(
+            p->notes,
+            json_sprintf("network '%s' isn't up on the target, so its traffic and its MTU "
+                         "weren't tried. The migration brings it up, and so does `ferry "
+                         "net up %s` there",
+                         net->interface, net->interface));
+        return 0;
+    }
     if (r < 0)
         return error_prefix(err, "network '%s'", net->interface);
     if (r)
@@ -429,6 +443,7 @@ json_t *incoming_check_preview(struct start_request *request, const json_t *desc
     struct preview p = {.request = request,
                         .runs_here = !request->offline &&
                                      json_equal(stack, json_object_get(preview, "network_stack")),
+                        .will_migrate = json_is_true(json_object_get(preview, "will_migrate")),
                         .addressing = json_object_get(preview, "addressing"),
                         .mtus = json_object_get(preview, "mtus"),
                         .obstacles = json_array(),

@@ -15,6 +15,7 @@
 #include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
+#include "base/log.h"
 #include "host/disks/inventory_templates.h"
 #include "host/disks/relocation.h"
 #include "host/machines/host_path.h"
@@ -81,6 +82,16 @@ int saved_machine_path(const char *runtime_dir, const char *name, const char *fi
     if (!r)
         r = data_dir_check_owner(out, err);
     return r ? r : make_path(runtime_dir, name, file, out, err);
+}
+
+void saved_machine_note_files(const char *runtime_dir, const char *name)
+{
+    char root[PATH_MAX];
+    struct error why = {0};
+    if (saved_machine_root(runtime_dir, root, NULL) == 0 &&
+        inventory_note_files(root, name, &why) != 0)
+        log_warning("the files of the disks and their mount points aren't recorded: %s",
+                    why.message);
 }
 
 // Whether a failed look-up proves that this user has no such file. An I/O error doesn't.
@@ -265,6 +276,10 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
     machine_slots_sort_disks(&sorted);
     if (!r)
         r = saved_machine_print(runtime_dir, &sorted, file.stream, err);
+    auto_inventory struct inventory held = {0};
+    char root[PATH_MAX];
+    if (!r)
+        r = find_dir(runtime_dir, root, err) ?: inventory_hold_added(&held, root, config, err);
     return whole_file_end(&file, r, err);
 }
 

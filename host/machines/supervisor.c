@@ -353,6 +353,8 @@ static void supervisor_run(int socket, const void *opaque)
             undo_start(&task);
         return;
     }
+    if (task.incoming_files && !task.incoming_files->lease)
+        saved_machine_note_files(task.runtime_dir, task.config->name);
     bool temporary = task.config->temporary;
     if (!temporary && !(task.restarts && restart_policy_follows_end(task.config->restart)))
         return;

@@ -44,21 +44,27 @@ const char *network_check_format(const json_t *difference, char *out, size_t siz
     return out;
 }
 
-int network_check(const char *name, bool repairs, bool waits, json_t *differences,
+int network_repair(const char *name, struct error *err)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    auto_close int lock = network_open(name, true, &network, directory, err);
+    return lock < 0 ? lock : network_apply(&network, directory, 0, err);
+}
+
+int network_check(const char *name, enum network_locking locking, json_t *differences,
                   struct error *err)
 {
     char directory[PATH_MAX];
     struct network network;
-    auto_close int lock = network_open(name, waits, &network, directory, err);
-    int r = lock < 0 ? lock : 0;
-    if (!r && repairs)
-        r = network_apply(&network, directory, 0, err);
-    if (r)
-        return r;
+    auto_close int lock =
+        network_open(name, locking == NETWORK_LOCK_WAIT, &network, directory, err);
+    if (lock < 0)
+        return lock;
     json_auto_t *compared = json_array(), *probed = json_array();
     const unsigned parts = network_compare(&network, directory, compared);
     const bool can_probe = !(parts & NETWORK_LINKS) && !network_rules_are_lost(&network);
-    r = can_probe ? network_probe(&network, probed, err) : 1;
+    const int r = can_probe ? network_probe(&network, probed, err) : NETWORK_DOWN;
     // What the probe has seen replaces the guesses about foreign firewalls.
     const bool has_probed = can_probe && r >= 0;
     for (size_t i = 0; i < json_array_size(compared); i++)

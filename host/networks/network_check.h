@@ -11,12 +11,20 @@
 
 #include "host/networks/network.h"
 
+enum network_health {
+    NETWORK_WORKS,
+    NETWORK_BLOCKED, // guests wouldn't reach each other or DHCP
+    NETWORK_DOWN,    // its links or rules are missing, so nothing was tried
+};
+enum network_locking { NETWORK_LOCK_TRY, NETWORK_LOCK_WAIT };
+
 // Compares the network with its wanted state. If it is up, also sends packets the way of a guest's
-// (network_probe.h). With `repairs`, first sets the network up as a machine's start would. Returns
-// 1 if guests wouldn't reach each other or DHCP, otherwise 0, or -errno with a message: -EAGAIN if
-// `waits` isn't set, and another process changes a network.
-int network_check(const char *name, bool repairs, bool waits, json_t *differences,
+// (network_probe.h). Changes nothing. Returns an enum network_health, or -errno with a message:
+// -EAGAIN with NETWORK_LOCK_TRY, if another process changes a network.
+int network_check(const char *name, enum network_locking locking, json_t *differences,
                   struct error *err);
+// Sets the network up as a machine's start would. Returns 0 or -errno with a message.
+int network_repair(const char *name, struct error *err);
 // Whether a firewall that ferry doesn't open may drop the network's packets. The network needn't
 // exist on this host. Starts no program.
 bool network_check_has_foreign_firewall(const struct network *network);

@@ -252,7 +252,7 @@ int network_cluster_probe(const char *name, const char *sender, char **heard, st
         !network_links_are_up(&network))
         return error_refuse(err, "wrong-state", EBUSY, "the host hasn't set up the network");
     json_auto_t *differences = json_array();
-    int r = network_check(name, false, true, differences, err);
+    int r = network_check(name, NETWORK_LOCK_WAIT, differences, err);
     if (r < 0)
         return r;
     const json_t *fault = network_check_find_fault(differences);

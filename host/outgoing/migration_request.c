@@ -262,10 +262,11 @@ static json_t *request_make_preview(struct migration_request *q)
         request_report(q->notes, "only the migration itself checks that the guest's memory fits");
     if (q->dry_run && !processor)
         request_report(q->notes, "only the migration itself compares the hosts' processors");
-    return json_pack("{s:o, s:o, s:o, s:o*, s:O*, s:O*, s:O*}", "disks", disks, "addressing",
-                     request_list_addressing(q), "mtus", request_list_mtus(q), "network_stack",
-                     incoming_check_network_stack(), "cpuid", json_object_get(processor, "cpuid"),
-                     "processor", json_object_get(processor, "processor"), "used_memory",
+    return json_pack("{s:b, s:o, s:o, s:o, s:o*, s:O*, s:O*, s:O*}", "will_migrate", !q->dry_run,
+                     "disks", disks, "addressing", request_list_addressing(q), "mtus",
+                     request_list_mtus(q), "network_stack", incoming_check_network_stack(), "cpuid",
+                     json_object_get(processor, "cpuid"), "processor",
+                     json_object_get(processor, "processor"), "used_memory",
                      json_object_get(memory, "used_bytes"));
 }
 

@@ -177,8 +177,8 @@ static int pool_dir_remove_volume(const char *directory, const char *volume,
     char path[PATH_MAX];
     if (snprintf(path, sizeof(path), "%s/%s", directory, volume) >= (int)sizeof(path))
         return error_set(err, ENAMETOOLONG, "'%s/%s'", directory, volume);
-    // A detached volume stays, and another machine may use it. The volume's marker file keeps it
-    // listed.
+    // A volume that is detached or needed stays, and another machine may use it. The volume's
+    // marker file keeps it listed.
     if (!pool_removal_includes(removal, path) && pool_dir_has(path, ""))
         return pool_was_made_for(path, &removal->machine)
                    ? volumes_give_up(path, &removal->machine, err)
@@ -287,9 +287,21 @@ static int pool_dir_remove_disks(const char *directory, const struct pool_remova
     return r;
 }
 
+// Removes a file that is no writable disk. `name` begins with '/'.
+static int pool_dir_remove_file(const char *directory, const char *name,
+                                const struct pool_removal *removal, struct error *err)
+{
+    char path[PATH_MAX];
+    snprintf(path, sizeof(path), "%s%s", directory, name);
+    if (removal->is_needed && removal->is_needed(removal, path))
+        return 0;
+    return disk_files_delete_side_file(directory, name, err);
+}
+
 // Removes the read-only files of a clone or a restored machine, and files that were never
 // completed.
-static int pool_dir_remove_copied(const char *directory, struct error *err)
+static int pool_dir_remove_copied(const char *directory, const struct pool_removal *removal,
+                                  struct error *err)
 {
     static const char *const patterns[] = {POOL_COPIED_PREFIX "*", "disk*.*.new", "seed.iso.*.new",
                                            "uefi-variables.*.new"};
@@ -300,7 +312,7 @@ static int pool_dir_remove_copied(const char *directory, struct error *err)
         snprintf(suffix, sizeof(suffix), "/%s", *name);
         for (size_t i = 0; i < sizeof(patterns) / sizeof(patterns[0]) && !r; i++)
             if (fnmatch(patterns[i], *name, 0) == 0)
-                r = disk_files_delete_side_file(directory, suffix, err);
+                r = pool_dir_remove_file(directory, suffix, removal, err);
     }
     return r;
 }
@@ -323,12 +335,12 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     if (!pool_dir_has(opened, mark))
         return error_set(err, EPERM, "'%s' wasn't made for this machine", directory);
     int r = pool_dir_remove_disks(opened, removal, err);
-    if (!r && !pool_removal_includes(removal, "disk") && pool_dir_has(opened, "/disk"))
+    if (!r && pool_dir_has(opened, "/disk"))
         return 0; // the other files belong to the first disk
     if (!r)
-        r = pool_dir_remove_copied(opened, err);
+        r = pool_dir_remove_copied(opened, removal, err);
     for (size_t i = 0; i < sizeof(others) / sizeof(others[0]) && !r; i++)
-        r = disk_files_delete_side_file(opened, others[i], err);
+        r = pool_dir_remove_file(opened, others[i], removal, err);
     if (r)
         return error_prefix(err, "'%s'", directory);
     // Files that users have put there are kept.

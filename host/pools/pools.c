@@ -112,6 +112,8 @@ const char *pool_volume_key(const char *path)
 bool pool_removal_includes(const struct pool_removal *removal, const char *path)
 {
     const char *key = pool_volume_key(path);
+    if (removal->is_needed && removal->is_needed(removal, path))
+        return false;
     for (const char *at = removal->keys; key && *at; at += strspn(at, " ")) {
         size_t length = strcspn(at, " ");
         if (length == strlen(key) && memcmp(at, key, length) == 0)

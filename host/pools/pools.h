@@ -40,7 +40,9 @@ struct pool_removal {
     const char *keys; // volume keys (pool_volume_key()), separated by spaces; "": all volumes
     // Checks that the volume at `path` can be removed. Returns 0 or -errno with a message.
     int (*check)(const struct pool_removal *removal, const char *path, struct error *err);
-    const void *opaque; // for check()
+    // Optional. Whether another machine needs the file or the volume, which then stays.
+    bool (*is_needed)(const struct pool_removal *removal, const char *path);
+    const void *opaque; // for these two
 };
 
 // A volume that create() has made for a machine.
@@ -133,6 +135,7 @@ size_t pool_storage_length(const char *path);
 // Returns the end of a path, which tells the volumes of one machine apart: the random number of a
 // generated name, or the name of a disk in the machine's directory. NULL for other paths.
 const char *pool_volume_key(const char *path);
+// Whether the removal selects the volume, and no other machine needs it.
 bool pool_removal_includes(const struct pool_removal *removal, const char *path);
 // Whether the name is a generated one, and the visitor wants that volume.
 bool pool_visitor_wants(const struct pool_visitor *visitor, const char *name);

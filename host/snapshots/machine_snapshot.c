@@ -36,6 +36,8 @@ static int machine_snapshot_copy(const struct machine_snapshot *request,
                 ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze, err)
                 : snapshot_copy_stopped(&copy, err);
     r = snapshot_copy_end(&copy, r, err);
+    if (!r)
+        saved_machine_note_files(request->runtime_dir, request->machine);
     if (!r && *descriptions.note && request->note)
         request->note(descriptions.note);
     return r;
@@ -191,7 +193,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
                                        .is_running = is_running,
                                        .running = is_known ? &running : NULL,
                                        .without_memory = request->disks_only,
-                                       .with_hardware = request->with_hardware};
+                                       .with_hardware = request->with_hardware,
+                                       .force = request->force};
     struct snapshot_restore restore;
     int r = machine_snapshot_check_at_home(&home, err);
     // The restore would overwrite a file that the machine has never used.

@@ -12,6 +12,7 @@ struct machine_snapshot {
     const char *machine, *name;
     bool disks_only;
     bool with_hardware; // for a restore, as in struct snapshot_home
+    bool force;         // likewise
     bool stays_paused;  // after a restore, even if the guest ran when the snapshot was taken
     bool will_boot;     // after a restore without memory, the caller starts the machine
     struct machine_freeze *freeze;  // for a new snapshot; may be NULL

@@ -91,6 +91,57 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
     return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 
+// Refuses to overwrite a file that has taken the place of a disk. The caller has checked the files
+// of a running machine by their locks.
+static int describe_check_same_file(const struct snapshot_home *home,
+                                    const struct disk_config *disk, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    if (home->force || (home->running && machine_config_find_path(home->running, disk->path)))
+        return 0;
+    int r = saved_machine_inventory(home->runtime_dir, home->machine, 0, &inventory, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, home->machine);
+    const struct inventory_disk *known = inventory_find_file(machine, disk->path);
+    if (r || !known || !inventory_is_other_file(machine, known))
+        return r;
+    return error_set(err, EEXIST,
+                     "'%s' is another file than the one that the machine has had as disk%u: move "
+                     "it away, or overwrite it with --force",
+                     disk->path, disk->number);
+}
+
+// Gives a disk that the machine no longer has its former file, as clients of libvirt expect. The
+// inventory names that file, because the snapshot may come from another host.
+static int describe_former_file(const struct snapshot_home *home, struct disk_config *disk,
+                                struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    const struct inventory_disk *former = NULL;
+    int r = saved_machine_inventory(home->runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err);
+    if (r)
+        return r;
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, home->machine);
+    for (size_t i = 0; machine && i < machine->disk_count; i++) {
+        const struct inventory_disk *each = &machine->disks[i];
+        if (each->state == DISK_STATE_DETACHED && !each->is_missing && !each->is_forgotten &&
+            !each->read_only && disk_identity_same_disk(&each->identity, &disk->identity))
+            former = each;
+    }
+    if (!former)
+        return error_set(err, ENOENT,
+                         "the snapshot's disk '%s' is no longer a writable file of the machine: "
+                         "`ferry restore %s` restores such a disk to a new file",
+                         disk->path, home->machine);
+    const struct disk_config files = inventory_files_of(former);
+    disk->identity = former->identity;
+    r = inventory_check_unneeded(&inventory, former->path, machine, err);
+    if (!r)
+        r = disk_config_take_format(disk, &files, err);
+    if (!r)
+        r = machine_config_set_text(&disk->base, former->base, err);
+    return r ? r : machine_config_set_text(&disk->path, former->path, err);
+}
+
 static int describe_writable_disk(struct restore_plan *plan, const struct snapshot_source *source,
                                   const struct disk_config *then, json_t *notes, struct error *err)
 {
@@ -100,8 +151,12 @@ static int describe_writable_disk(struct restore_plan *plan, const struct snapsh
     int r = snapshot_describe_disk(&plan->config, is_kept ? now : then, then->number, err);
     if (r)
         return r;
+    struct disk_config *disk = &plan->config.disks[index];
     plan->from[index] = then;
-    return is_kept ? 0 : describe_new_disk(source, &plan->config.disks[index], notes, err);
+    if (!is_kept && !source->home.with_hardware)
+        return describe_new_disk(source, disk, notes, err);
+    r = is_kept ? 0 : describe_former_file(&source->home, disk, err);
+    return r ? r : describe_check_same_file(&source->home, disk, err);
 }
 
 // Devices that the machine has now stay in their slots. A disk that comes back gets its former slot
@@ -394,7 +449,10 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
     if (machine_config_copy(&plan->config, &source->present, err) ||
         machine_config_reset(&plan->config, CONFIG_DISKS, err))
         return -ENOMEM;
-    if (memory && describe_with_memory(plan, source, notes, &why))
+    const int refused = memory ? describe_with_memory(plan, source, notes, &why) : 0;
+    if (refused == -EEXIST) // --disks-only is no way out
+        return error_set(err, EEXIST, "%s", why.message);
+    if (refused)
         return error_set(err, why.code,
                          "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
                          "use --disks-only",

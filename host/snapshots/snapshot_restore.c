@@ -232,6 +232,8 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
     }
     if (!r)
         r = restore_save_description(home, record, err);
+    if (!r && !home->config)
+        saved_machine_note_files(home->runtime_dir, home->machine);
     auto_close int snapshots = r ? -1 : snapshots_open(home, false, NULL);
     const char *name = json_string_value(json_object_get(record, "snapshot"));
     if (snapshots >= 0 && name)

@@ -42,6 +42,7 @@ struct snapshot_home {
     // Only for the restore of a single host's machine.
     bool is_running, without_memory;
     bool with_hardware; // even without its memory, the machine gets the hardware of that time
+    bool force;         // overwrite a file that has taken the place of a disk
     const struct machine_config *running; // the description of its process, if that is known
 };
 // The snapshot_home for a machine of this host.

@@ -230,6 +230,7 @@ static void on_incoming_started(void *opaque)
     runtime_machine_set_arriving(&p->runtime, false);
     log_info("the machine was migrated to this host");
     machine_saving_try_record(&p->saving, SAVED_AT_HOME);
+    runtime_machine_keep_claim(&p->runtime);
     supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (p->request->started)
         p->request->started(p->request->opaque, p->config->name);
@@ -597,6 +598,7 @@ static int process_start(struct process *p, struct error *err)
     if (p->request->awaits_client)
         uv_timer_start(&p->client_timer, process_check_client, CLIENT_CHECK_MS, CLIENT_CHECK_MS);
     p->started = time(NULL);
+    runtime_machine_keep_claim(&p->runtime);
     supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (p->request->started)
         p->request->started(p->request->opaque, p->config->name);
@@ -650,7 +652,7 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
     else if (p->request->record) // the command needs this lock to remove the files it created
         close(p->request->record);
     supervisor_notify(p->supervisor, end);
-    if (end == SUPERVISOR_NOT_STARTED || is_temporary)
+    if (end == SUPERVISOR_NOT_STARTED || is_temporary || has_arrived_offline)
         supervisor_await(p->supervisor);
     // A new machine that failed to start leaves no description. Once the process is sandboxed, and
     // the runtime directory closed, it can't remove files: then the description stays until `ferry

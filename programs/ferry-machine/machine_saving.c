@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/units.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
@@ -63,6 +64,23 @@ static bool machine_saving_has_same_disks(const struct machine_config *old,
     return same;
 }
 
+// The images have a limit of their own, which is as large as that of the disks.
+static int machine_saving_check_images(const struct machine_saving *saving, struct error *err)
+{
+    enum { LIMIT_WITHOUT_DISKS = 128 << 20 };
+    const struct start_request *request = saving->request;
+    const struct incoming_files *files = &request->incoming_files;
+    const uint64_t *sizes = migration_target_description(request->incoming)->image_size;
+    const uint64_t limit = files->may_bring_disks ? files->size_limit : LIMIT_WITHOUT_DISKS;
+    char text[32];
+    if (request->own_images || !saving->config->kernel || !limit || sizes[0] + sizes[1] <= limit)
+        return 0;
+    return error_set(err, EFBIG,
+                     "the machine's kernel and initrd are larger than the %s that this host stores "
+                     "(ferry receive --new-disks DIR,size=SIZE)",
+                     units_format_size(limit, text, sizeof(text)));
+}
+
 // Writes an image that came with the machine to its data directory.
 static int keep_image(const struct machine_saving *saving, unsigned which, const char *file,
                       char **member, struct error *err)
@@ -88,7 +106,9 @@ static int take_images(const struct machine_saving *saving, const struct machine
         int r = machine_config_set_text(&config->kernel, old->kernel, err);
         return r || !old->initrd ? r : machine_config_set_text(&config->initrd, old->initrd, err);
     }
-    int r = keep_image(saving, 0, "kernel", &config->kernel, err);
+    int r = machine_saving_check_images(saving, err);
+    if (!r)
+        r = keep_image(saving, 0, "kernel", &config->kernel, err);
     return r || !config->initrd ? r : keep_image(saving, 1, "initrd", &config->initrd, err);
 }
 
@@ -131,6 +151,8 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
         r = take_images(saving, old, err);
     if (!r)
         r = take_login(saving, err);
+    if (!r) // a restore on the other host may have replaced a shared file
+        saved_machine_note_files(runtime_dir, name);
     bool has_same_disks = machine_saving_has_same_disks(old, saving->config);
     saving->is_next = !r && (incoming_files->new_disks || !has_same_disks);
     if (saving->is_next)
@@ -258,9 +280,12 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
     if (request->incoming_files.new_disks || request->incoming_files.login || request->offline ||
         request->next_start)
         return save_incoming(saving, err);
-    if (!request->foreground && !saving->config->temporary && save_incoming(saving, &why))
+    if (request->foreground || saving->config->temporary)
+        return 0;
+    const int r = machine_saving_check_images(saving, err);
+    if (!r && save_incoming(saving, &why))
         log_warning("the machine can't start again on this host: %s", why.message);
-    return 0;
+    return r;
 }
 
 static int machine_saving_write_new(struct machine_saving *saving, struct error *err)
@@ -272,17 +297,6 @@ static int machine_saving_write_new(struct machine_saving *saving, struct error 
     saving->is_new = true;
     r = saved_machine_write(runtime_dir, saving->config, err);
     return r ? r : migration_record_write(saving->migration_fd, SAVED_AT_HOME, NULL, err);
-}
-
-// A machine also starts on a full file system, without this record.
-static void machine_saving_note_mounts(const struct machine_saving *saving)
-{
-    char root[PATH_MAX];
-    struct error why = {0};
-    if (saving->config->disk_count &&
-        saved_machine_root(saving->request->runtime_dir, root, NULL) == 0 &&
-        inventory_note_mounts(root, saving->config->name, &why) != 0)
-        log_warning("the mount points of the disks aren't recorded: %s", why.message);
 }
 
 // Saves the description. The machine has its name now, and no other process can start it.
@@ -301,8 +315,8 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
     if (saving->migration_fd < 0)
         return saving->migration_fd;
     r = request->again ? prepare_again(saving, err) : machine_saving_write_new(saving, err);
-    if (!r)
-        machine_saving_note_mounts(saving);
+    if (!r && saving->config->disk_count)
+        saved_machine_note_files(request->runtime_dir, name);
     return r;
 }
 

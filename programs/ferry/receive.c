@@ -60,7 +60,8 @@ static const struct option_spec options[] = {
     CALL_OPTION(
         "new-disks", "DIR[,size=SIZE]|off", receive_set_new_disks,
         "where to create the disks that are copied from the source, and their maximum total size "
-        "per machine (the machine's data directory, no limit; off with --insecure)",
+        "per machine, which also limits its kernel and initrd (the machine's data directory, no "
+        "limit; off with --insecure)",
         .excludes = "config"),
     FLAG_OPTION("allow-images", struct receive_options, receiver.allow_images,
                 "build new disks from this host's images and from old copies of the machine's "

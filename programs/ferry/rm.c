@@ -16,6 +16,7 @@
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/backups/backups.h"
+#include "programs/ferry/cluster/cluster_disks.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
@@ -151,6 +152,9 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
     // Two damaged machines must not keep each other from being removed.
     if (!r && has_disks && !machine->has_unknown_needs)
         r = inventory_check_readable(&inventory, machine, err);
+    for (size_t i = 0; i < machine->disk_count && !r; i++)
+        if (machine->disks[i].made_by_ferry && !machine->disks[i].is_missing)
+            r = cluster_disks_check_unneeded(&o->vm.common, machine->disks[i].path, err);
     if (r)
         return r;
     bool can_ask = !o->yes && isatty(STDIN_FILENO);

@@ -271,6 +271,20 @@ class World:
     def delete(self, dice):
         self.erase(self.pick(dice), all_disks=dice.chance(0.3))
 
+    @operation(1)
+    def delete_lender(self, dice):
+        """Another machine names one of the deleted machine's volumes by a plain path."""
+        machine = self.pick(dice)
+        name = dice.pick(name for name, disk in machine.disks.items() if disk.path not in FILES)
+        disk = machine.disks[name]
+        file = self.file_of(disk.path, machine.host)
+        self.ferry("vm", "create", "reader", "--stopped", "--kernel", f"{BUILD}/guest/testguest.elf", "--disk", f"{file},ro,format=raw")
+        self.erase(machine)
+        wait_until("the hosts have cleaned up", lambda: machine.uuid not in self.hosts.ferry(1, "vm", "ls", "--all", "--wide"))
+        self.ferry("vm", "delete", "reader", "--wait")
+        self.detached[file] = disk
+        self.abandoned.add(file)
+
     def delete_file(self, file):
         """The named disks of a deleted machine are the user's files."""
         if file.is_dir() or any(file.parent.glob(f"{file.name}.*")):

@@ -53,6 +53,22 @@ START_TEST(a_restore_replaces_the_original_until_a_person_says_otherwise)
 }
 END_TEST
 
+START_TEST(restores_without_a_backup_do_not_outrank_a_later_one)
+{
+    const struct machine_lineage original = {0};
+    json_auto_t *list = json_array();
+    struct backup_line line;
+    json_t *first = add(list, "db", ONE, 0, (struct backup_line){0});
+    const struct machine_lineage once = backup_next_lineage(first, &original, HOURS(2));
+    const struct machine_lineage twice = backup_next_lineage(first, &once, HOURS(1));
+    const struct machine_lineage heir = backup_next_lineage(first, &original, HOURS(3));
+    ck_assert_int_gt(machine_lineage_compare(&twice, &once), 0);
+    ck_assert(may_add(list, heir, &line));
+    add(list, "db", ONE, 4, line);
+    ck_assert(!may_add(list, twice, &line));
+}
+END_TEST
+
 static bool disk_may_add(struct disk_identity disk, struct disk_identity backed_up)
 {
     auto_config struct machine_config config = {0};
@@ -187,6 +203,7 @@ int main(void)
     Suite *suite = suite_create("the history in a repository");
     TCase *tcase = tcase_create("history");
     tcase_add_test(tcase, a_restore_replaces_the_original_until_a_person_says_otherwise);
+    tcase_add_test(tcase, restores_without_a_backup_do_not_outrank_a_later_one);
     tcase_add_test(tcase, an_old_copy_of_a_disk_is_stale_and_a_migrated_one_is_not);
     tcase_add_test(tcase, a_name_means_one_machine);
     tcase_add_test(tcase, rules_count_local_days);

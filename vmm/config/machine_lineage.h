@@ -13,7 +13,7 @@
 
 // All zero for a machine that has never been restored.
 struct machine_lineage {
-    uint64_t restores;    // larger than that of each earlier machine that the restore could see
+    uint64_t restores;    // larger than that of each line in the restore's repository
     uint64_t restored_ms; // since 1970; tells apart two restores of the same backup
 };
 

@@ -442,8 +442,10 @@ static int restore_plan_identity(const struct restoring *restoring, struct copy_
 static struct machine_lineage restore_next_lineage(const struct restoring *restoring,
                                                    const struct machine_config *config)
 {
-    const struct machine_lineage known = {
-        .restores = MAX(config->lineage.restores, restoring->proof.value.backup.restores)};
+    const struct backup_record *proof = &restoring->proof.value.backup;
+    struct machine_lineage known = {proof->restores, proof->restored_ms};
+    if (machine_lineage_compare(&config->lineage, &known) > 0)
+        known = config->lineage;
     return backup_next_lineage(restoring->newest, &known,
                                record_client_time_ms(&restoring->call->records));
 }

@@ -141,6 +141,9 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))
             status = command_fail(command, err);
+    if (r > 0)
+        return error_set(err, EAGAIN, "%d machine%s left out, whose host is uncertain", r,
+                         r == 1 ? " is" : "s are");
     return r ? r : status;
 }
 

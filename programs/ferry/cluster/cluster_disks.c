@@ -79,6 +79,30 @@ int cluster_disks_read(const struct common_options *common, const char *only,
     return answers ? 0 : -err->code;
 }
 
+int cluster_disks_check_unneeded(const struct common_options *common, const char *path,
+                                 struct error *err)
+{
+    struct common_options here = *common;
+    json_auto_t *answer = NULL;
+    struct error why = {0};
+    here.cluster = NULL;
+    json_auto_t *status = daemon_call_briefly(&here, "cluster.status");
+    if (!status)
+        return 0;
+    json_t *params = json_pack("{s:s, s:s}", "host", json_field_text(status, "host"), "file", path);
+    if (daemon_call_for(&here, CALL_MS, "disk.list", params, &answer, &why) != 0)
+        fprintf(stderr, "warning: the cluster can't say whether its machines need '%s': %s\n", path,
+                why.message);
+    const json_t *disk = json_array_get(json_object_get(answer, "disks"), 0);
+    const json_t *user = json_array_get(json_object_get(disk, "used_by"), 0);
+    if (!user)
+        return 0;
+    return error_set(err, EBUSY,
+                     "the cluster's machine '%s' needs '%s': remove the disk from that machine "
+                     "first",
+                     output_text(user), path);
+}
+
 int cluster_disks_report(const struct subcommand *command, const struct cluster_disks *all)
 {
     const json_t *problem;

@@ -32,3 +32,7 @@ int cluster_disks_prune(const struct subcommand *command, const struct common_op
 // Returns a new array of all problems, each with "name" and "problem", or NULL with a message.
 json_t *cluster_disks_check(const struct common_options *common, const char *host,
                             struct error *err);
+// Before a file of one of this host's own machines is deleted: fails with -EBUSY if this host's
+// ferryd knows a machine of the cluster that needs the file.
+int cluster_disks_check_unneeded(const struct common_options *common, const char *path,
+                                 struct error *err);

@@ -280,8 +280,10 @@ static int disk_delete(const struct common_options *common, const struct invento
 {
     char name[INVENTORY_NAME_SIZE];
     bool stays = !disk->made_by_ferry;
-    int r =
-        saved_machine_delete_disk(common->runtime_dir, inventory, machine, disk, is_requested, err);
+    int r = is_requested && !stays ? cluster_disks_check_unneeded(common, disk->path, err) : 0;
+    if (!r)
+        r = saved_machine_delete_disk(common->runtime_dir, inventory, machine, disk, is_requested,
+                                      err);
     if (r)
         return r;
     output_name(inventory_name_disk(machine, disk, name), stays ? "forgotten" : "removed",

@@ -90,7 +90,7 @@ static void net_print_differences(FILE *out, const char *name, const json_t *dif
 static void net_warn(const char *name)
 {
     json_auto_t *differences = json_array();
-    network_check(name, false, true, differences, &(struct error){0});
+    network_check(name, NETWORK_LOCK_WAIT, differences, &(struct error){0});
     net_print_differences(stderr, name, differences);
 }
 
@@ -375,7 +375,7 @@ static int cli_net_check(const struct subcommand *command, void *values, struct 
         if (r >= 0 || !net_has_no_cluster(common, err))
             return r;
     }
-    if (network_check(name, false, true, differences, err) < 0)
+    if (network_check(name, NETWORK_LOCK_WAIT, differences, err) < 0)
         return net_fail(command, err);
     output_answer(json_pack("{s:s, s:O}", "name", name, "differences", differences), common->format,
                   net_print_check);

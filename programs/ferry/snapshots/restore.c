@@ -47,7 +47,8 @@ static const struct option_spec options[] = {
     FLAG_OPTION(
         "force", struct restore_options, force,
         "restore even if a disk has changed since the snapshot, or if the machine or a disk "
-        "belongs to a cluster. In a cluster, also if some disks of SNAPSHOT are gone"),
+        "belongs to a cluster. With SNAPSHOT: even if another file has taken a disk's place, or in "
+        "a cluster, if some disks are gone"),
     OPTIONS_NO_WAIT(struct restore_options, wait, no_wait),
     TIMEOUT_OPTION("timeout", "TIME", struct restore_options, timeout, "how long to wait (a day)",
                    .excludes = "no-wait", .scope = OPTION_IN_CLUSTER),
@@ -137,16 +138,17 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
             ? options_check_form(command, common->given, "on a machine of a cluster",
                                  "file force no-wait timeout use-room " RESTORE_MACHINE_OPTIONS)
             : options_check_form(command, common->given, "without --file",
-                                 "ram-margin " RESTORE_MACHINE_OPTIONS);
+                                 "force ram-margin " RESTORE_MACHINE_OPTIONS);
     if (status != OPTIONS_GO)
         return status;
     if (common->in_cluster)
         return restore_in_cluster(o, arguments[0], arguments[1], &err) ? command_fail(command, &err)
                                                                        : STATUS_OK;
+    const struct restore_choices choices = {
+        .yes = o->yes, .force = o->force, .disks_only = o->disks_only};
     return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name,
                                      o->disks_only)
-                   : snapshots_restore(command, common, arguments[0], arguments[1], o->yes,
-                                       o->disks_only);
+                   : snapshots_restore(command, common, arguments[0], arguments[1], &choices);
 }
 
 static int restore_file(const struct subcommand *command, struct restore_options *o)

@@ -91,19 +91,20 @@ void snapshots_report_restore(const struct common_options *common, const char *m
 }
 
 static int cli_snapshots_restore(const struct common_options *common, const struct runtime_dir *dir,
-                                 const char *machine, const char *name, bool yes, bool disks_only,
-                                 struct error *err)
+                                 const char *machine, const char *name,
+                                 const struct restore_choices *choices, struct error *err)
 {
     const struct machine_snapshot request = {.dir = dir,
                                              .runtime_dir = common->runtime_dir,
                                              .machine = machine,
                                              .name = name,
-                                             .disks_only = disks_only};
+                                             .disks_only = choices->disks_only,
+                                             .force = choices->force};
     json_auto_t *notes = json_array();
     if (!snapshot_is_saved(SNAPSHOTS_OF(common->runtime_dir, machine), name))
         return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
                          name, machine);
-    int r = snapshots_make_sure(machine, name, yes, err);
+    int r = snapshots_make_sure(machine, name, choices->yes, err);
     if (r)
         return r;
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, machine);
@@ -119,13 +120,13 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
 }
 
 int snapshots_restore(const struct subcommand *command, const struct common_options *common,
-                      const char *machine, const char *name, bool yes, bool disks_only)
+                      const char *machine, const char *name, const struct restore_choices *choices)
 {
     struct runtime_dir dir;
     struct error err = {0};
     int r = runtime_dir_open(&dir, common->runtime_dir, &err);
     if (!r) {
-        r = cli_snapshots_restore(common, &dir, machine, name, yes, disks_only, &err);
+        r = cli_snapshots_restore(common, &dir, machine, name, choices, &err);
         runtime_dir_close(&dir);
     }
     return r ? command_fail(command, &err) : STATUS_OK;

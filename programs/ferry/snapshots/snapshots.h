@@ -17,10 +17,14 @@ int snapshots_clone(const struct subcommand *command, const struct common_option
                     const char *machine, const char *snapshot, const char *name, bool disks_only);
 // Without `yes`, asks whether all that came after the snapshot may be lost.
 int snapshots_make_sure(const char *machine, const char *name, bool yes, struct error *err);
-// Brings a machine of this host back to a snapshot. Without `yes`, asks before it throws away what
-// came later.
+struct restore_choices {
+    bool yes;   // don't ask before what came later is thrown away
+    bool force; // overwrite a file that has taken the place of a disk
+    bool disks_only;
+};
+// Brings a machine of this host back to a snapshot.
 int snapshots_restore(const struct subcommand *command, const struct common_options *common,
-                      const char *machine, const char *name, bool yes, bool disks_only);
+                      const char *machine, const char *name, const struct restore_choices *choices);
 // Whether an argument begins with "/", "./" or "../". No name does, so such a path needs no --file.
 bool snapshots_is_path(const char *argument);
 // For commands with the arguments MACHINE [SNAPSHOT] and the option --file, whose value is *file.

@@ -431,6 +431,7 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
         r = domain_call(call, &domain, "pause", NULL, NULL);
     if (!r && domain.saved) {
         snprintf(domain.name, sizeof(domain.name), "%s", name);
+        vnc_port_admit_labels(migration->labels);
         json_object_update(domain.labels, migration->labels);
         transient_set(&domain, migration->is_transient && domain.is_persistent);
         r = domain_save_labels(call, &domain, NULL);

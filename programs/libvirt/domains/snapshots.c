@@ -318,6 +318,7 @@ static int domain_snapshots_restore(struct libvirt_call *call, struct domain *do
                                              .machine = domain->machine,
                                              .name = json_field_text(snapshot, "name"),
                                              .with_hardware = true,
+                                             .force = call->flags & REVERT_FORCE,
                                              .stays_paused = call->flags & REVERT_PAUSED,
                                              .will_boot =
                                                  call->flags & (REVERT_RUNNING | REVERT_PAUSED)};

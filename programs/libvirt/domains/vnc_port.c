@@ -132,8 +132,7 @@ static int vnc_port_open(const json_t *vnc, unsigned limit_ms, struct error *err
     const uint64_t fixed = json_field_number(vnc, "port");
     struct channel_address address;
     char text[64];
-    if (fixed &&
-        (fixed < VNC_FIRST_PORT || fixed > UINT16_MAX)) // labels also come from other hosts
+    if (fixed && (fixed < VNC_FIRST_PORT || fixed > UINT16_MAX))
         return error_set(err, EINVAL, "VNC's ports begin at %d", VNC_FIRST_PORT);
     snprintf(text, sizeof(text), "tcp://127.0.0.1:%u-%u", fixed ? (unsigned)fixed : VNC_FIRST_PORT,
              fixed ? (unsigned)fixed : LAST_FREE_PORT);
@@ -150,6 +149,18 @@ static int vnc_port_open(const json_t *vnc, unsigned limit_ms, struct error *err
                sizeof(int)); // the server speaks first
     fcntl(fd, F_SETFL, O_NONBLOCK);
     return fd;
+}
+
+void vnc_port_admit_labels(json_t *labels)
+{
+    json_t *vnc = json_object_get(labels, "vnc");
+    const uint64_t wanted = json_field_number(vnc, "port");
+    if (!wanted)
+        return;
+    auto_close int trial =
+        wanted <= LAST_FREE_PORT ? vnc_port_open(vnc, LISTEN_MS, &(struct error){0}) : -EPERM;
+    if (trial < 0)
+        json_object_set_new(vnc, "port", json_integer(0));
 }
 
 int vnc_port_listen(struct libvirt_call *call, const json_t *labels, int *listener)

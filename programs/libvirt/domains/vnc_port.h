@@ -18,3 +18,6 @@ void vnc_port_serve(struct libvirt_call *call, const char *machine, const json_t
 unsigned vnc_port_provide(struct libvirt_call *call, const struct domain *domain);
 // The same for a machine that has just got a new process.
 void vnc_port_renew(struct libvirt_call *call, const char *machine);
+// For the labels from another host: replaces their port by "any", unless it is a free one of the
+// range from which this host chooses ports.
+void vnc_port_admit_labels(json_t *labels);

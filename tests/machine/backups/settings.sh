@@ -84,4 +84,14 @@ check "it is restored with its new host" has_restored '["moves", "own"]'
 ferry rm goes >/dev/null && ferry backup late --to "$repository" >/dev/null
 says "--at leaves out a later machine" 0 "*'late'*no backup up to*" restore --all --host "$(host_of stays)" --at "$(date -d "@$before" +%FT%T)"
 check "and brings back one that was removed since" has_restored '["goes", "stays"]'
+
+# ---- no clock decides: neither host has seen the other's backup ----
+repository=$work/unaware
+tests/lib/restic_repository.py "$repository" "$RESTIC_PASSWORD"
+require "the first host backs up a machine" ferry backup stays --to "$repository"
+mv "$machines/stays" "$work/other/.machines"
+mv "$repository/snapshots" "$work/first" && mkdir "$repository/snapshots"
+other backup own --to "$repository" >/dev/null && mv "$work"/first/* "$repository/snapshots"
+says "if nothing decides, the user does" 1 "*'stays' is left out*backups * of * and * of * list it*" restore --all --host "$(host_of own)"
+check "and the other machines are restored" has_restored '["own"]'
 finish

@@ -3,6 +3,7 @@
 # test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2,migrate_by_virsh:1
 # test[virsh-overlay]: check kvm namespaces -- --replay run:1,clone:1,stop:1,stop:2,virsh_disk:3,start:1,start:2
 # test[deleted]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,delete_running_disk:1,start:1,snapshot:2,restore:1
+# test[other-file]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,stop:1,restore_over_another_file:1,restore:1
 # test[qcow2]: soak kvm namespaces cpu limit=1800 -- --seed 6000 --runs 20 --qcow2 100
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
 # test[clone-steps]: check kvm namespaces -- --replay run:1,write:1,each_step_of_running:1
@@ -53,6 +54,7 @@ class MachineOperations(Qcow2Operations, Hosts):
         super().__init__(options)
         self.qcow2_percent = options.qcow2
         self.qcow2_lineages = set()
+        self.rescued = set()  # disks whose file the user has replaced
 
     def pick_host(self, dice):
         """Prefers two of the hosts, so that machines meet each other and their old copies."""
@@ -171,6 +173,7 @@ class MachineOperations(Qcow2Operations, Hosts):
         machine.end()
         self.note(machine.host, f"mv {disk.path}.rescued {disk.path}")
         pathlib.Path(f"{path}.rescued").rename(path)
+        self.rescued.add(disk)
         machine.host.sync()
 
     @operation(20, essential=True)
@@ -330,6 +333,8 @@ class SnapshotOperations(MachineOperations):
     def restore_obstacle(self, machine, snapshot):
         if not lineages(snapshot.disks) == lineages(machine.saved) == lineages(machine.disks):
             return "the machine has other disks by now"
+        if not machine.runs and self.rescued & machine.attached():
+            return "another file has taken a disk's place"
         if any(self.others_with(disk, machine) for disk, read_only in machine.saved.values() if not read_only):
             return "another machine has the disk, too"
         if snapshot.has_memory and any(read_only and disk.lineage in self.qcow2_lineages and disk is not machine.saved[disk_id].disk
@@ -412,6 +417,24 @@ class SnapshotOperations(MachineOperations):
         hidden.rename(path)
         for file in self.files[machine.host].values():
             file.diverged |= bool(file.away) and path.samefile(machine.host.outside(file.path))
+        machine.host.sync()
+
+    @operation(2)
+    def restore_over_another_file(self, dice):
+        machine, name, snapshot = self.pick_snapshot(dice)
+        if machine.runs or self.restore_obstacle(machine, snapshot):
+            raise Inapplicable
+        disks = {key: disk for key, (disk, read_only) in machine.saved.items() if not read_only and key in snapshot.contents}
+        disk = disks[dice.pick(key for key, disk in disks.items() if not getattr(disk, "links", ()))]
+        path = machine.host.outside(disk.path)
+        self.note(machine.host, f"put a copy in the place of {disk.path} during the next command")
+        hidden = path.rename(f"{path}.hidden")
+        path.write_bytes(hidden.read_bytes())
+        stranger = path.stat().st_ino
+        self.ferry(machine.host, "restore", machine.name, name, "--yes", must_refuse="another file has taken a disk's place")
+        if path.stat().st_ino != stranger or path.read_bytes() != hidden.read_bytes():
+            raise Wrong(f"a refused restore has changed {disk.path}")
+        hidden.rename(path)
         machine.host.sync()
 
     @operation(3)

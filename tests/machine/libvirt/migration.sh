@@ -74,4 +74,10 @@ touch "$work/data-b/machines/short/notes"
 says "a source that can't be undefined" 1 "*has migrated, but stays defined*notes*" \
     virsh -c "$b" migrate --live short "$a" $to --undefinesource
 check "doesn't harm the domain" domain_is short running
+
+virsh create "$(domain_xml shown idle "<graphics type='vnc' port='8080'/>")" >/dev/null
+check "a domain with a VNC port outside of the target's range" virsh migrate --live shown "$b" $to
+says "gets a port that the target chooses" 0 "localhost:[0-9]" virsh -q -c "$b" vncdisplay shown
+check "also for later starts" not eval "virsh -c '$b' dumpxml --inactive shown | grep 8080"
+virsh -c "$b" destroy shown >/dev/null
 finish

@@ -114,4 +114,20 @@ check "but not --nvram" not variables_of new
 # ---- the read-only socket ----
 says "it only lets clients read" 1 "*Shop*forbidden*" virsh -c "$LIBVIRT_DEFAULT_URI-ro" "list --all; start Shop"
 check "no password is logged" not grep s3cret "$work/libvirt.log"
+
+# ---- a revert, and a disk that isn't in the saved definition ----
+truncate -s 1M d && echo before 1<>d
+define brief idle >/dev/null
+require "a running domain gets a disk" virsh "start brief; attach-disk brief $work/d vdb"
+virsh snapshot-create-as brief plugged >/dev/null
+echo behind 1<>d
+check "a revert" virsh snapshot-revert brief plugged
+says "keeps that file" 0 "*vdb*$work/d" virsh -q domblklist brief
+check "and gives it the snapshot's contents" grep -q before d
+virsh "destroy brief; detach-disk brief vdb --config" >/dev/null
+mv d aside && echo precious >d
+says "another file there is no disk" 1 "*another file*" virsh snapshot-revert brief plugged
+check "and stays as it is" grep -q precious d
+rm d
+says "a revert without the file is refused" 1 "*no longer a writable file*" virsh snapshot-revert brief plugged
 finish

@@ -47,6 +47,10 @@ check "and the link stays up" not log_has 2 "link is down"
 
 says "the plan names another subnet" 0 "*net0 changes from $address/24 (gateway 10.5.0.1) to 10.6.0.*/24 (gateway 10.6.0.1)*" \
     on 2 migrate web 3 --dry-run
+ip -n "$net-3" link del br-lan 2>/dev/null
+says "a dry run says what it can't try" 0 "*network 'lan' isn't up on the target*" on 2 migrate web 3 --dry-run
+check "and brings no network up" not ip -n "$net-3" link show br-lan
+on 3 net up lan >/dev/null
 ip -n "$net-3" link set br-lan mtu 1400
 says "and a smaller MTU" 0 "*the MTU of net0 falls from 1500 to 1400*" on 2 migrate web 3 --dry-run
 ip -n "$net-3" link set br-lan mtu 1500

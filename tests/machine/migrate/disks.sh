@@ -252,4 +252,30 @@ take c
 require "it goes on to a host that shares host b's file" move b trip
 at c ferry kill trip >/dev/null
 says "host b keeps that file" 1 "*still uses the file*" at b ferry rm -y trip
+
+# ---- the kernel and the initrd ----
+head -c 3M /dev/urandom >"$work/initrd"
+at a run heavy idle --initrd "$work/initrd" --disk "$work/own/heavy,size=1M" >/dev/null
+take b --new-disks "$work/b,size=2M"
+says "the limit also holds for a kernel and an initrd" 1 "*kernel and initrd are larger than the 2 MiB*" move a heavy
+check "which aren't stored" [ ! -e "$work/b/.machines/heavy" ]
+truncate -s 130M "$work/initrd"
+at a run huge idle --initrd "$work/initrd" --memory 256M >/dev/null
+take b --new-disks off --detach
+says "a target that takes no disks has a limit of its own" 1 "*larger than the 128 MiB*" move a huge
+
+# ---- a return that fails ----
+logs_of() { (cd "$work/$1/$2" && cksum -- *log*); }
+head -c 8M /dev/urandom >"$work/own/twice"
+at a run twice idle --disk "$work/own/twice" >/dev/null && end_machine a twice && at a ferry start twice >/dev/null
+take b
+require "a machine that has run twice leaves" move a twice
+await is_at a twice ended
+logs_of a twice >"$work/logs"
+take a
+move b twice --bandwidth 64K --downtime 1ms --detach
+await test -S "$work/a/twice/console.sock"
+at b ferry migrate twice --cancel >/dev/null
+await gone "$receiver"
+check "its failed return leaves the logs of both runs" eval "logs_of a twice | diff $work/logs -"
 finish

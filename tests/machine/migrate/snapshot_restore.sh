@@ -235,4 +235,15 @@ if with_mount true 2>/dev/null; then
     check "with the mount, the machine starts" with_mount ferry start mounted
 fi
 says "a restore tells that it has made a missing file" 0 "*away.img' was missing*" ferry restore away one --yes
+
+# ---- another file at a disk's path ----
+noise "$work/mine" 1M
+run owner idle --disk "$work/mine" >/dev/null && ferry snapshot owner first >/dev/null && stop owner
+cp "$work/mine" "$work/expected"
+rm "$work/mine" && echo precious >"$work/mine"
+says "a restore leaves a file that has taken a disk's place" 1 "*mine' is another file*--force" ferry restore owner first --yes
+check "as it is" grep -q precious "$work/mine"
+check "unless it is forced" ferry restore owner first --yes --force --disks-only
+check "then the file is the disk" cmp "$work/mine" "$work/expected"
+check "also for the next restore" ferry restore owner first --yes --disks-only
 finish

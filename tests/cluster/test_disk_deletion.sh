@@ -1,0 +1,64 @@
+#!/bin/sh
+# test: check kvm namespaces
+# A deletion keeps each file that another machine needs, by whatever path. Old copies go when their space is needed.
+security=
+. tests/lib/hosts.sh
+
+export FERRY_DATA_DIR="$work/ferry1" FERRY_IMAGE_DIR="$work/images1" # as for the ferryd of h1
+mkdir "$work/all" "$work/own1" "$work/own2"
+for i in 1 2; do
+    mount -t tmpfs -o size=24m pool "$work/own$i" || skip_all "the whole script" "no right to mount"
+    facts "$i" --host-pool "all=$work/all" --host-pool "own=$work/own$i,local"
+done
+at_exit "umount -l $work/own1 $work/own2"
+require "two hosts form a cluster" hosts_start 2 1
+create() { quiet on 1 vm create "$@" --kernel "$guest" --append test=idle --memory 32M; }
+volume() { machine_field "$1" "description.disks[$2].path" | sed 's/.*://'; } # NAME INDEX
+is_gone() { [ ! -e "$1" ]; }
+
+# ---- who needs a file ----
+require "a machine has five volumes" create old --host h1 --wait --disk all:1M --disk all:1M --disk all:1M --disk all:1M --disk all:1M
+quiet on 1 kill old
+written=$(volume old 0) linked=$(volume old 1) base=$(volume old 2) lent=$(volume old 3) unused=$(volume old 4)
+create new --stopped --disk "all:$written"
+check "it isn't deleted with a disk that another machine has got" refuses "'new' needs a disk" on 1 vm delete old
+quiet on 1 vm delete new --wait
+ln -s "all/$linked" "$work/link"
+require "other machines name its volumes by other paths" create new --host h1 --stopped --disk "$work/all/$written"
+create reader --stopped --disk "$work/link,ro" --disk "$work/overlay,base=$work/all/$base"
+require "and so does one of the host's own" quiet on 1 run "$guest" --name local -d --memory 32M --append test=idle --disk "$work/all/$lent,ro"
+quiet on 1 kill local
+check "it is deleted" quiet on 1 vm delete old --wait
+check "with the volume that no other machine needs" await is_gone "$work/all/$unused"
+check "the others stay" ls "$work/all/$written" "$work/all/$linked" "$work/all/$base" "$work/all/$lent"
+check "and the successor starts" quiet on 1 start new
+check "disk rm knows the host's own machines, too" refuses "'local' needs" on 1 disk rm "all:$lent" --host h1
+
+truncate -s 1M "$work/image" && printf '\125\252' | dd of="$work/image" bs=1 seek=510 conv=notrunc status=none
+quiet "$ferry" image import "$work/image" --name plain --quiet
+require "a machine of the host has a disk that ferry has made" quiet on 1 run plain --name maker -d --no-wait --net none \
+    --kernel "$guest" --append test=idle --memory 32M --disk-size 1M
+quiet on 1 kill maker
+quiet on 1 vm set reader --disk "$(on 1 inspect maker | jq -r '.disks[0].path'),ro,format=raw"
+check "ferry rm asks the cluster" refuses "the cluster's machine 'reader' needs" on 1 rm maker --yes
+quiet on 1 vm delete reader new --wait
+check "and goes on when no machine needs the disk" quiet on 1 rm maker local --yes
+
+# ---- old copies ----
+filled() { # NAME HOST SIZE
+    create "$1" --host "h$2" --wait --disk "own:$3" && quiet on 1 vm set "$1" --any-host &&
+        head -c "$3" /dev/urandom 1<>"$work/own$2/$(volume "$1" 0)"
+}
+migrate() { quiet on 1 vm migrate "$1" --to "$2" --wait; }
+has_free() { on 1 cluster hosts --format json | jq -e "any(.name == \"$1\" and any(.pools[]; .name == \"own\" and .free > $2 * 1048576))"; }
+require "a machine fills more than half of a pool" filled large 1 14M
+check "it migrates" migrate large h2
+check "its old copy stays" test -e "$work/own1/$(volume large 0)"
+check "but counts as free space" await has_free h1 20
+check "so the machine can return, although both copies don't fit" migrate large h1
+await has_free h2 20
+require "a small machine" filled small 2 2M
+check "leaves the old copy alone" test -e "$work/own2/$(volume large 0)"
+require "another large one" filled second 2 14M
+check "has taken its space" is_gone "$work/own2/$(volume large 0)"
+finish
