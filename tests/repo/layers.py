@@ -104,6 +104,7 @@ NETWORK = "changes the host's network as root, and reads only what ferry, the ke
 UNCONFINED = {
     "programs/ferry/access/ssh_target.c": SSH,
     "programs/ferry/bench.c": "runs the user's own commands",
+    "programs/ferry/guest/login_check.c": SSH,
     "programs/ferry/host/cpu_model.c": SSH,
     "programs/ferry/host/disk_server.c": "nbdkit inherits the filter of its connection, and serves only hosts with a certificate",
     "programs/ferry/screen.c": "the viewer needs the user's desktop; it speaks with ferry's own VNC server",

@@ -39,7 +39,7 @@ options_of() { ferry "$1" --help | grep -oE '^ +(-[a-z], )?--[a-z-]+' | grep -oE
 options_of run >"$work/of-run"
 options_of set >"$work/of-set"
 says "only the options of a first start and of a command are missing" 0 \
-    "--config --detach --disk-cache --disk-size --env --env-file --in --interactive --name --no-cache --no-wait --out --report --rm --sandbox --setup --ssh-key --timeout --tty --user --user-data --workdir" \
+    "--config --detach --disk-cache --disk-size --env --env-file --in --interactive --name --no-cache --no-wait --out --ram-margin --report --rm --sandbox --setup --ssh-key --timeout --tty --user --user-data --workdir" \
     sh -c "LC_ALL=C comm -23 '$work/of-run' '$work/of-set' | xargs"
 mkdir "$work/site" "$work/other"
 check "settings" ferry set web --vsock "cid=3,socket=$work/vsock" --on-panic pause --append test=idle --agent on --io-affinity 0
