@@ -40,9 +40,9 @@ check "which the run's counters say, too" jq -e '.combinations[0].runs[0].totals
 check "and there is no warning" not grep cache none.out
 echo "# the lab's disk has delivered $(cat writeback.read) and $(cat none.read) MiB"
 
-oops='echo "<4>WARNING: CPU: 0 PID: 1 at planted.c:1 planted+0x1/0x2" >/dev/kmsg; echo f >/proc/sysrq-trigger; sleep 2'
+oops='echo f >/proc/sysrq-trigger; sleep 2' # calls the OOM killer
 says "the kernel's report marks a run" 0 "*in run 1, the guest's kernel has reported*" \
     ferry bench small --net none --disk-size 32M --runs 1 --out marked --prepare 'sleep 1000 >/dev/null 2>&1 &' "$oops"
-says "or fails it" 1 "*all runs failed*" \
+says "or fails it" 1 "*run 1 of small has failed: the guest's kernel has reported*" \
     ferry bench small --net none --disk-size 32M --runs 1 --out failed --fail-on-kernel-event --prepare 'sleep 1000 >/dev/null 2>&1 &' "$oops"
 finish

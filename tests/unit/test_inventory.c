@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/path_links.h"
 #include "devices/block/block_create.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/incoming_disks.h"
@@ -567,6 +568,8 @@ START_TEST(a_link_stays_and_its_target_is_replaced)
 {
     leave("far/user.img");
     scene_put("link", SCENE_LINK);
+    setenv("FERRY_DATA_DIR", scene_path("links"), 1);
+    ck_assert_int_eq(path_links_record_stable(scene_path("link")), 0); // as when a user names it
     scene_put(WEB, DISKS("'path': '~/link', " STATES("1")));
     char path[PATH_MAX], staged[PATH_MAX];
     describe(&arriving, "web", DESCENDANT);
