@@ -121,7 +121,7 @@ static const struct option_spec options[] = {
     FLAG_OPTION("no-snapshots", struct migrate_options, no_snapshots,
                 "leave the machine's snapshots on its present host"),
     FLAG_OPTION("detach", struct migrate_options, detach,
-                "return at once; --status shows the progress", .excludes = "timeout",
+                "return at once; --status shows the progress", .excludes = "wait",
                 .scope = OPTION_HERE),
     FLAG_OPTION("cancel", struct vm_options, cancel,
                 "cancel the running migration, unless the machine has switched already"),
