@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 from errors import Failure
+from tables import label_of
 
 SNAPSHOT = "ready"
 BOOT_TIMEOUT = "30m"
@@ -42,13 +43,18 @@ class Machines:
         return subprocess.Popen([self.program, *words], stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True,
                                 errors="replace", pass_fds=pass_fds, env={**os.environ, "FERRY_CLUSTER": "none"})
 
-    def call(self, *words, what=None, check=True):
-        """Returns the standard output of a ferry command."""
+    def call(self, *words, what=None, check=True, shows_errors=False):
+        """Returns the standard output of a ferry command. With `shows_errors`, the user sees all of its standard error."""
         with self.start(words, subprocess.PIPE, subprocess.PIPE) as process:
             try:
                 output, errors = process.communicate()
             finally:
                 end_process(process)
+        if shows_errors:
+            lines = errors.splitlines()
+            errors = lines.pop() if process.returncode and lines else ""
+            for line in lines:
+                self.announce(line, stays=True)
         if process.returncode and check:
             raise Failure(f"{what or f'`ferry {words[0]}`'} has failed with status {process.returncode}: "
                           + (last_words(errors or output) or "it has printed nothing"))
@@ -83,9 +89,9 @@ class Machines:
             self.call("exec", *combination["environment"], *timeout, name, "--", "sh", "-c", script, what=f"--{kind}")
 
     def boot(self, name, image, combination, inputs):
-        """Returns the path of the image's disk."""
+        """Returns the path of the image's disk. The user sees cloud-init's warnings, and the console of a boot that fails."""
         self.call("run", f"--name={name}", "--detach", "--no-wait", *combination["machine_options"], image)
-        self.call("wait", "--ready", "--timeout", BOOT_TIMEOUT, name, what="the boot")
+        self.call("wait", "--ready", "--timeout", BOOT_TIMEOUT, name, what=f"the boot of {label_of(combination)}", shows_errors=True)
         user = [word for word in combination["environment"] if word.startswith("--user=")]
         for option, _, directory in (word.partition("=") for word in combination["environment"]):
             if option == "--workdir":

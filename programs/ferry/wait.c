@@ -65,8 +65,13 @@ static int wait_until_ready(const struct runtime_dir *dir, const char *name, str
 {
     struct guest_access access;
     int r = guest_access_open(&access, &o->common, name, err);
-    if (!r)
+    const bool has_ended = r == -ESRCH || r == -ECONNRESET || r == -EPIPE;
+    if (!r) {
         r = guest_boot_await(access.client, dir, name, wait_first_phase(o, name), err);
+    } else if (has_ended && dir && !machine_client_has_migrated(dir, name, err)) {
+        auto_close int console = start_phases_open_console(dir, name);
+        start_phases_print_crash(console);
+    }
     guest_access_close(&access);
     if (r == -EINTR)
         return stop_signals_status() == STATUS_TIMEOUT ? wait_give_up(o, name, err)

@@ -19,6 +19,8 @@ says "so is one without values" 2 "*-L needs NAME VALUES*" bench -L cpus -- true
 says "and a broken filter" 2 "*--metric n*" bench --metric 'n=.[' -- true
 says "a failed set-up says why" 125 "*--setup has failed with status 3: no luck*" bench --out one --setup 'echo no luck; exit 3' -- true
 says "--user applies to the commands" 125 "*no user 'anna'*" bench --out one --user anna -- true
+says "a failed boot shows the console" 125 "*start boot=*unknown result=fail*the boot of cpus=1 has failed*" \
+    ferry bench tiny --kernel "$root/$GUEST" --append test=none --memory 32M --disk-size 1M --net none --out one -L cpus 1,2 -- true
 check "failures leave nothing" is_clean
 
 echo 'echo "$1" >>log; echo "{\"n\": $1, \"points\": [[0, 1], [0.1, 5]]}"; echo "took 7.5 ms" >&2' >job
