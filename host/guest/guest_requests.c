@@ -146,6 +146,7 @@ int guest_command_start(struct guest_client *client, const struct guest_command 
     for (int i = 0; i < 2 && command->is_measured; i++)
         byte_writer_u32(&body, command->held_bytes[i]);
     byte_writer_u8(&body, command->purpose);
+    byte_writer_u8(&body, command->ignores_hangup);
     return request_begin(client, GUEST_MESSAGE_RUN, &body, -1, session, err);
 }
 

@@ -45,6 +45,7 @@ struct guest_command {
     bool is_measured;
     uint32_t held_bytes[2];
     enum guest_purpose purpose; // the program of 0.3.0 ignores this
+    bool ignores_hangup;        // and this
 };
 // Starts a command. The caller exchanges the further messages on *session.
 int guest_command_start(struct guest_client *client, const struct guest_command *command,

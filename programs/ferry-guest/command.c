@@ -30,7 +30,7 @@ struct command {
     char **arguments, **environment;
     enum guest_purpose purpose;
     int kernel_log; // -1: none
-    bool has_input, has_terminal, is_detached, was_signalled;
+    bool has_input, has_terminal, is_detached, ignores_hangup, was_signalled;
     bool is_executed; // the child has become the program; only known if the client needs that
     struct winsize size;
     pid_t pid;
@@ -85,6 +85,7 @@ static int command_read_request(struct command *c, struct error *err)
             return error_set(err, ENOMEM, "there is no memory for the command's output");
     }
     c->purpose = byte_reader_left(body) ? byte_reader_u8(body) : GUEST_FOR_FERRY;
+    c->ignores_hangup = byte_reader_left(body) && byte_reader_u8(body);
     if (!has_user || !has_directory || body->failed)
         return guest_message_refuse(err);
     return c->arguments && *c->arguments && c->environment ? 0 : guest_message_refuse(err);
@@ -136,7 +137,7 @@ static void command_execute(const struct command *c, int failure)
     setsid();
     request_protect_from_oom_killer(false);
     for (int number = 1; number < NSIG; number++)
-        signal(number, SIG_DFL);
+        signal(number, number == SIGHUP && c->ignores_hangup ? SIG_IGN : SIG_DFL);
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
     for (int i = 0; i < 3; i++)
@@ -148,6 +149,17 @@ static void command_execute(const struct command *c, int failure)
     (void)!write(failure, "", 1);
     fprintf(stderr, "ferry: the guest can't run '%s': %s\n", c->arguments[0], strerror(code));
     _exit(code == ENOENT ? 127 : 126);
+}
+
+// A shutdown signals this process and the command together. This process must outlive the command,
+// which would otherwise die of SIGPIPE at its next line. `how` is SIG_BLOCK or SIG_UNBLOCK.
+static void command_mask_end_signals(int how)
+{
+    sigset_t signals;
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGTERM);
+    sigaddset(&signals, SIGHUP);
+    sigprocmask(how, &signals, NULL);
 }
 
 static int command_start(struct command *c, struct error *err)
@@ -162,6 +174,7 @@ static int command_start(struct command *c, struct error *err)
         return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
     if (c->is_measured)
         prctl(PR_SET_CHILD_SUBREAPER, 1);
+    command_mask_end_signals(SIG_BLOCK);
     c->pid = fork();
     if (c->pid < 0)
         return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
@@ -304,8 +317,6 @@ static int command_await_exit(struct command *c, int *status, struct rusage *usa
         if (!r && fds[3].revents)
             r = command_take_message(c, err);
     }
-    command_signal(c, SIGKILL);
-    waitpid(c->pid, NULL, 0);
     return r;
 }
 
@@ -373,6 +384,19 @@ static void command_discard_output(struct command *c)
     _exit(0);
 }
 
+// The client has gone. In a shutdown, the command has got SIGTERM, and may finish its own end.
+static void command_abandon(struct command *c)
+{
+    sigset_t pending;
+    sigpending(&pending);
+    if (sigismember(&pending, SIGTERM) && !c->has_terminal) {
+        command_discard_output(c);
+    } else {
+        command_signal(c, SIGKILL);
+        waitpid(c->pid, NULL, 0);
+    }
+}
+
 static int command_run(struct command *c, struct error *err)
 {
     struct byte_writer body = {0};
@@ -381,11 +405,15 @@ static int command_run(struct command *c, struct error *err)
     const uint64_t begin = clock_monotonic_ns();
     if (!r)
         r = command_start(c, err);
-    const bool runs_on = c->is_detached && c->is_executed;
-    if (!r && !runs_on)
-        r = command_await_exit(c, &status, &usage, err);
     if (r)
         return r;
+    const bool runs_on = c->is_detached && c->is_executed;
+    if (!runs_on)
+        r = command_await_exit(c, &status, &usage, err);
+    if (r) {
+        command_abandon(c);
+        return r;
+    }
     byte_writer_u8(&body, WIFSIGNALED(status) ? 128 + WTERMSIG(status) : WEXITSTATUS(status));
     byte_writer_u64(&body, clock_monotonic_ns() - begin);
     byte_writer_u64(&body, command_ns_of(usage.ru_utime));
@@ -404,6 +432,8 @@ static int command_run(struct command *c, struct error *err)
         r = held_output_send(&c->held[i], c->channel, command_output_type(i), err);
     command_pass_kernel_log(c, KERNEL_LAST_CHUNKS);
     command_discard_output(c);
+    // In a shutdown, this process ends here: `ferry run` would kill the machine after the status.
+    command_mask_end_signals(SIG_UNBLOCK);
     byte_writer_u8(&body, WIFSIGNALED(status) ? WTERMSIG(status) : 0);
     for (int i = STDOUT_FILENO; i <= STDERR_FILENO; i++)
         byte_writer_u8(&body, c->held[i].total > c->held[i].size);

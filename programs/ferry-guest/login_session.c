@@ -22,6 +22,12 @@ int login_session_serve(const char *shell)
     struct error err = {0};
     for (int fd = CLIENT_FD; fd < FD_COUNT; fd++)
         fcntl(fd, F_SETFD, FD_CLOEXEC);
+    // su kills its child two seconds after a SIGTERM, but a command may need longer for its end.
+    if (fork() > 0) {
+        for (int fd = CLIENT_FD; fd < FD_COUNT; fd++)
+            close(fd);
+        return wait(NULL) < 0;
+    }
     guest_channel_open(&client, CLIENT_FD);
     guest_channel_open(&link, LINK_FD);
     request_answer(&link, 0, NULL);

@@ -23,6 +23,7 @@ IgnoreOnIsolate=yes
 [Service]
 ExecStart=$program $1
 Restart=on-failure
+RestartForceExitStatus=SIGHUP SIGINT SIGTERM
 RestartSec=1
 KillMode=process
 OOMPolicy=continue

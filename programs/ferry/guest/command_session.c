@@ -335,6 +335,9 @@ int command_session_run(struct guest_client *client, const struct command_option
         .directory = options->directory,
         .has_input = s.has_input || keeps_input,
         .is_detached = options->is_detached,
+        // In a shutdown, systemd sends a session SIGHUP right after SIGTERM. That would cut a
+        // server's own shutdown short. A shell at a terminal needs the signal.
+        .ignores_hangup = options->is_in_background && !options->terminal,
         .has_terminal = options->terminal,
         .rows = size.ws_row,
         .columns = size.ws_col,

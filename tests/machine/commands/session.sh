@@ -65,6 +65,29 @@ says "and reported with its lines" 0 "warning 3?oops 2?oops 1?out-of-memory 1?oo
 says "a flood is counted" 0 "*has reported 900 more events" ferry exec web sh -c 'seq -f "4,1,1,-;WARNING: %g" 1000 >log; dd if=log of=/dev/kmsg bs=64K status=none'
 ferry exec web rm /dev/kmsg # systemd would wait for a reader
 
+# ---- signals ----
+ferry exec --timeout 2m web pkill -f '^/usr/local/sbin/ferry-guest anna' >/dev/null 2>&1
+says "ferry-guest returns after SIGTERM" 0 "" ferry exec --timeout 2m web true
+# The server needs longer than su waits.
+cat >"$work/server" <<'END'
+import pathlib, signal, sys, time
+def end(*_):
+    time.sleep(3)
+    print("saving", flush=True)
+    pathlib.Path(sys.argv[1] + ".saved").touch()
+    sys.exit()
+signal.signal(signal.SIGTERM, end)
+pathlib.Path(sys.argv[1] + ".runs").touch()
+time.sleep(1000)
+END
+require "a server runs" ferry run $debian_image --name job --user root --net none --no-cache -d --in "$work/server" python3 server first
+check "and a second one" ferry exec -d job python3 server second
+await test -e "$work/guests/job/root/first.runs" -a -e "$work/guests/job/root/second.runs"
+ferry exec --timeout 2m job poweroff >/dev/null 2>&1
+ferry wait --timeout 2m job >/dev/null 2>&1
+check "both finish their work in a shutdown" ls "$work/guests/job/root/first.saved" "$work/guests/job/root/second.saved"
+says "and the log has the last line" 0 "saving*" ferry logs job
+
 # ---- without cloud-init ----
 has_rebooted() { ferry exec --timeout 10s web test ! -e /run/old; }
 ferry exec --timeout 2m web sh -c 'touch /run/old /etc/cloud/cloud-init.disabled; systemctl reboot' >/dev/null 2>&1
