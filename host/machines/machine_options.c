@@ -26,7 +26,8 @@ int machine_option_set_initrd(void *config, const char *text, struct error *err)
 
 int machine_option_set_append(void *config, const char *text, struct error *err)
 {
-    if (text_list_has("stdin stdout stderr STDIN STDOUT STDERR", ' ', text))
+    const char *space = strrchr(text, ' '); // repeated options arrive joined
+    if (text_list_has("stdin stdout stderr STDIN STDOUT STDERR", ' ', space ? space + 1 : text))
         return error_set(err, EINVAL,
                          "this is the kernel's command line, not docker's -a: -i passes input on");
     return machine_config_set_text(&((struct machine_config *)config)->append, text, err);
