@@ -240,11 +240,11 @@ uint64_t host_memory_figure(const char *key)
 static int host_memory_take_huge_page(struct host_memory *host, struct error *err)
 {
     const int64_t bytes = HUGE_PAGE_SIZE;
-    if (atomic_fetch_sub(&host->unchecked, bytes) >= bytes)
+    if (atomic_fetch_sub(&host->allowance, bytes) >= bytes)
         return 0;
     const struct memory_pool pool = host_memory_find_tightest(host);
     const int64_t spare = pool.available - pool.margin - bytes;
-    atomic_store(&host->unchecked, MIN(spare / 32, UNCHECKED_LIMIT));
+    atomic_store(&host->allowance, MIN(spare / 32, UNCHECKED_LIMIT));
     return spare < 0 ? host_memory_refuse(&pool, err) : 0;
 }
 

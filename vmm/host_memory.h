@@ -30,7 +30,7 @@ struct host_memory {
     int meminfo_fd, node_fd;
     struct host_memory_group groups[HOST_MEMORY_GROUPS]; // the innermost first
     int64_t margin;                                      // bytes; -1: by the size of the memory
-    _Atomic int64_t unchecked; // bytes that may be filled before the next measurement
+    _Atomic int64_t allowance; // bytes that may be filled before the next measurement
 };
 
 // Parses a margin: -1 for NULL, -2 for "off". Returns 0, or -EINVAL with a message.

@@ -69,7 +69,7 @@ def state(contents, flags):
             break
         part_flags = contents[at]
         blob, at = take_blob(contents, at + 1)
-        if name not in (b"console-log", b"counters"):  # text, not a section
+        if not part_flags & OPTIONAL:  # the optional parts are no sections
             blob = one_field_more(blob, flags)
         out += string(name.decode()) + bytes([part_flags]) + struct.pack("<I", len(blob)) + blob
     if flags:
