@@ -319,7 +319,8 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     }
     if (rc < 0) {
         control_request_fail_error(request, &err);
-        if (mc->listener.ended)
+        // An earlier migration that is still under way reports its own end.
+        if (!mc->busy && mc->listener.ended)
             mc->listener.ended(mc->listener.opaque);
         return;
     }

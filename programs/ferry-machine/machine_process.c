@@ -219,6 +219,7 @@ static int on_incoming_runs(void *opaque, struct error *err)
     if (p->ending)
         return error_set(err, ECANCELED, "the process is ending");
     p->may_have_run = true;
+    p->saving.is_at_source = false;
     return p->is_undecided ? runtime_machine_withdraw_exit(&p->runtime, err) : 0;
 }
 
@@ -229,7 +230,8 @@ static void on_incoming_started(void *opaque)
     machine_memory_end_filling(p->machine, false);
     runtime_machine_set_arriving(&p->runtime, false);
     log_info("the machine was migrated to this host");
-    machine_saving_try_record(&p->saving, SAVED_AT_HOME);
+    if (!migrate_control_is_busy(p->migrate)) // the machine may be on its way to the next host
+        record_migration(p);
     runtime_machine_keep_claim(&p->runtime);
     supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (p->request->started)

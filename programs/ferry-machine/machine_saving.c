@@ -266,6 +266,7 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
     const char *runtime_dir = request->runtime_dir, *name = saving->config->name;
     struct machine_config old;
     struct error why = {0};
+    saving->is_at_source = true;
     if (saved_machine_read_same(runtime_dir, saving->config, &old)) {
         saving->migration_fd = saved_migration_open(runtime_dir, name, false, err);
         int r = saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, &old, err);
@@ -323,6 +324,9 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
 int machine_saving_record(const struct machine_saving *saving, enum saved_migration migration,
                           struct error *err)
 {
+    // Nothing that users do to an incomplete copy may let the machine start on this host, too.
+    if (saving->is_at_source && migration != SAVED_MIGRATED)
+        return 0;
     if (migration == SAVED_AT_HOME && saving->request->offline)
         migration = SAVED_STOPPED; // no restart policy may start it
     return saving->migration_fd < 0

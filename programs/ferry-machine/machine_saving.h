@@ -13,6 +13,7 @@ struct machine_saving {
     bool is_new;              // this process wrote the description in the data directory
     bool is_next;             // the description replaces the old copy's once the machine runs here
     bool is_arriving;         // the record says that the disks are incomplete
+    bool is_at_source;        // an incoming machine hasn't started here yet
     uint16_t former_ssh_port; // that this host still forwards to a returning machine, or 0
 };
 
@@ -20,7 +21,7 @@ struct machine_saving {
 int machine_saving_begin(struct machine_saving *saving, struct error *err);
 
 // Records where the machine is, for its next start. Does nothing for a machine without a migration
-// record.
+// record. While the machine is at its source, only SAVED_MIGRATED is recorded.
 int machine_saving_record(const struct machine_saving *saving, enum saved_migration migration,
                           struct error *err);
 // Like machine_saving_record(), but only logs a failure, for cases in which the machine can

@@ -153,6 +153,22 @@ check "a disk is copied to where both hosts reach it" move a back
 take a
 check "the machine comes back" move b back
 check "and finds all that it has written" works_on a back
+arrives_slowly() {
+    take b --new-disks "$work/both"
+    move a back --disks copy --bandwidth 4K >/dev/null &
+    await is_at b back created
+}
+require "it sets out again" arrives_slowly
+says "it can't go onward before it has arrived" 1 "*can't migrate*" at b ferry migrate back tcp://127.0.0.1:1 --token secret
+says "a second migration is refused" 1 "*under way*" at a ferry migrate back tcp://127.0.0.1:1 --token secret
+check "and the source still records the first one" grep -q '^migrating' "$work/a/.machines/back/migration"
+at a ferry migrate back --cancel >/dev/null
+wait $! "$receiver"
+says "and doesn't start there after that attempt" 1 "*migrated to another host*" at b ferry start back
+require "it sets out once more" arrives_slowly
+at b ferry kill back >/dev/null
+wait $! "$receiver"
+says "nor after a kill of the incomplete copy" 1 "*migrated to another host*" at b ferry start back
 at a ferry kill back >/dev/null
 check "the file that the user has named is its disk again" [ "$(disk_of a back)" = "$work/own/back" ]
 
