@@ -3,11 +3,12 @@
 #include <errno.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/files/file_range.h"
 
-enum { HELD_LIMIT = 64 << 20 }; // bytes
+enum { HELD_LIMIT = 64 << 20, HELD_RESERVE = 2 << 20 }; // bytes
 
 struct record {
     uint64_t offset;
@@ -37,13 +38,14 @@ int snapshot_output_write(struct snapshot_output *o, int fd, const void *bytes, 
     return 0;
 }
 
-int snapshot_output_hold(struct snapshot_output *o)
+int snapshot_output_hold(struct snapshot_output *o, uint64_t expected)
 {
-    // Populated, because the kernel clears each page before its first use.
-    void *held = mmap(NULL, HELD_LIMIT, PROT_READ | PROT_WRITE,
-                      MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
+    void *held = mmap(NULL, HELD_LIMIT, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (held == MAP_FAILED)
         return -errno;
+    // The kernel clears each page before its first use, which shouldn't lengthen the pause. But the
+    // whole buffer may be more than the host has to spare.
+    memset(held, 0, MIN(expected + HELD_RESERVE, HELD_LIMIT));
     o->held = held;
     return 0;
 }

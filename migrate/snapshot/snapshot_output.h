@@ -19,7 +19,8 @@ struct snapshot_output {
 // Writes all bytes. Returns 0 or -errno.
 int snapshot_output_write(struct snapshot_output *output, int fd, const void *bytes, size_t length,
                           uint64_t offset);
-// Holds back what is written from now on, as far as there is memory. 0 or -ENOMEM.
-int snapshot_output_hold(struct snapshot_output *output);
+// Holds back what is written from now on, as far as there is memory. Allocates memory for
+// `expected` bytes in advance. Returns 0 or -ENOMEM.
+int snapshot_output_hold(struct snapshot_output *output, uint64_t expected);
 // Writes what was held back. Returns 0 or -errno.
 int snapshot_output_release(struct snapshot_output *output);

@@ -265,6 +265,12 @@ static int write_pages(struct snapshot_writer *s, struct error *err)
 
 // ---- rounds, while the machine runs ----
 
+// Returns the bytes that the next round has to write.
+static uint64_t snapshot_writer_left(const struct snapshot_writer *s)
+{
+    return page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE + snapshot_disks_left(&s->disks);
+}
+
 // Decides whether the rest is small enough for the pause, and slows a guest that writes too fast.
 static int decide(struct snapshot_writer *s, struct convergence_sample *sample, bool *enough,
                   struct error *err)
@@ -279,7 +285,7 @@ static int decide(struct snapshot_writer *s, struct convergence_sample *sample, 
     if (rc < 0)
         return rc;
     sample->disks = snapshot_disks_left(&s->disks);
-    sample->remaining = page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE + sample->disks;
+    sample->remaining = snapshot_writer_left(s);
     struct convergence before = s->convergence;
     *enough = convergence_decide(&s->convergence, sample) != CONVERGENCE_ROUND;
     if (s->convergence.throttle != before.throttle)
@@ -397,7 +403,7 @@ void snapshot_explain_lack_of_space(struct error *err)
 
 static int write_rest(struct snapshot_writer *s, struct error *err)
 {
-    int rc = snapshot_output_hold(&s->output);
+    int rc = snapshot_output_hold(&s->output, snapshot_writer_left(s));
     if (rc < 0)
         return error_set_errno(err, -rc, "writing the snapshot");
     loop_call(s->main, snapshot_writer_freeze_on_main, s);

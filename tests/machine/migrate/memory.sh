@@ -48,6 +48,7 @@ check "and has the usual score" [ "$(score "$receiver")" = "$(score $$)" ]
 require "a clone" at c ferry clone web --name copy
 check "its snapshot" at c ferry snapshot copy --file "$work/copy.snap"
 check "reads only the used pages" takes_less 150 c copy
+check "and needs little memory for its pause" [ $(($(mib c copy VmHWM) - $(mib c copy VmRSS))) -lt 40 ]
 check "and the clone still shares its template's" not logs c copy "memory is loaded"
 at c ferry kill copy >/dev/null
 require "a snapshot" at c ferry snapshot web --file "$work/web.snap"
