@@ -432,12 +432,10 @@ static int read_files(struct control_request *request, const json_t *files,
 
 static int snapshot_check(const struct migrate_control *mc, struct error *err)
 {
-    enum machine_state state = machine_state(mc->machine);
     if (machine_is_held(mc->machine))
         return error_set(err, EBUSY, "a migration or snapshot of this machine is under way");
-    if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
-        return error_set(err, EBUSY, "can't take a snapshot: the machine is %s",
-                         machine_state_name(state));
+    if (change_control_check(mc->machine, err) != 0)
+        return error_prefix(err, "can't take a snapshot");
     return machine_config_check_no_shares(machine_config(mc->machine),
                                           "the machine can't have snapshots", err);
 }

@@ -222,6 +222,11 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
         channel_address_set_port(&s->params.target, port);
     for (unsigned i = 0; i < s->params.streams; i++) {
         int rc = source_open(s, &s->data[i], &s->params.target, MIGRATE_ROLE_DATA, i, err);
+        if (rc < 0 && rc != -ECANCELED && i > 0)
+            return error_prefix(err,
+                                "only %u of %u connections for data could be opened (if a firewall "
+                                "limits their number, choose fewer with --streams)",
+                                i, s->params.streams);
         if (rc < 0 && rc != -ECANCELED && has_second_port)
             return error_prefix(
                 err, "the target wants the data at port %u, which must be open under that number",

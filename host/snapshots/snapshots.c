@@ -21,6 +21,7 @@
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_map.h"
+#include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
 #include "host/disks/qcow2_contents.h"
@@ -135,6 +136,16 @@ int snapshots_lock(const struct snapshot_home *home, struct error *err)
 
 // ---- what a machine writes to ----
 
+static int snapshots_refuse_non_file(const struct snapshot_copy *copy, const char *path,
+                                     const char *what, struct error *err)
+{
+    return error_set(
+        err, EINVAL,
+        "%s '%s' is not a file, so ferry can't copy it. Let its storage make a snapshot while "
+        "the machine is paused, and save the memory to a file (ferry snapshot %s ./FILE)",
+        what, path, copy->home.machine);
+}
+
 static int snapshots_add_file(struct snapshot_copy *copy, const char *path, const char *what,
                               bool is_disk, struct error *err)
 {
@@ -145,11 +156,7 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
     if (fd < 0 || fstat(fd, &st) != 0)
         return error_set_errno(err, fd < 0 ? -fd : errno, "%s '%s'", what, path);
     if (!S_ISREG(st.st_mode))
-        return error_set(
-            err, EINVAL,
-            "%s '%s' is not a file, so ferry can't copy it. Let its storage make a snapshot while "
-            "the machine is paused, and save the memory to a file (ferry snapshot %s ./FILE)",
-            what, path, copy->home.machine);
+        return snapshots_refuse_non_file(copy, path, what, err);
     json_array_append_new(copy->files, json_pack("{s:s, s:b}", "path", path, "disk", is_disk));
     return 0;
 }
@@ -166,6 +173,8 @@ static int snapshots_add_disk(struct snapshot_copy *copy, struct disk_config *di
                               struct error *err)
 {
     char map[PATH_MAX];
+    if (block_nbd_is_address(disk->path))
+        return snapshots_refuse_non_file(copy, disk->path, "disk", err);
     int r = snapshots_add_file(copy, disk->path, "disk", true, err);
     if (r || disk->is_qcow2)
         return r;

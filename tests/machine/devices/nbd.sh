@@ -43,6 +43,7 @@ connected_is() { ferry device list "$1" --format json | jq -e '.[] | select(.id 
 check "and shown" connected_is remote
 ferry reset remote >/dev/null
 check "then the disk works as before" await passed remote 2
+says "ferry can't copy such a disk" 1 "*is not a file*" ferry snapshot remote named
 check "a snapshot with such a disk" ferry snapshot remote "$work/snapshot"
 ferry kill remote >/dev/null
 ferry rm remote >/dev/null 2>&1

@@ -60,6 +60,10 @@ in_doubt() {
     *"may be running"*) ;;
     *) echo "a machine in doubt can be migrated"; return 1 ;;
     esac
+    case $(at a ferry snapshot "$name" --file "$work/$name.snap" 2>&1) in
+    *"may be running"*) ;;
+    *) echo "the memory of a machine in doubt can be saved"; return 1 ;;
+    esac
     at a ferry resume --force "$name" >/dev/null || { echo "ferry resume --force failed"; return 1; }
 }
 
