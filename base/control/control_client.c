@@ -172,10 +172,15 @@ static bool control_method_suits_outdated(const char *method)
 }
 
 // Only its features tell ferryd from a machine at a local socket.
+static bool control_server_is_daemon(const struct control_client *client)
+{
+    return control_client_has_feature(client, "cluster") ||
+           control_client_has_feature(client, "waiting");
+}
+
 static int control_client_refuse_outdated(const struct control_client *client, struct error *err)
 {
-    if (control_client_has_feature(client, "cluster") ||
-        control_client_has_feature(client, "waiting"))
+    if (control_server_is_daemon(client))
         return error_set(err, EPROTONOSUPPORT,
                          "the daemon is older than " OLDEST_SERVER
                          ": install that version on its host first, and restart ferryd");
@@ -211,6 +216,8 @@ static int control_client_take_hello(struct control_client *client, uint64_t lim
                       client->peer, protocol, CONTROL_PROTOCOL);
     const json_t *hello = json_object_get(message, "hello");
     client->features = json_incref(json_object_get(hello, "features"));
+    if (!client->stream && control_server_is_daemon(client))
+        client->peer = "the daemon";
     client->is_outdated =
         control_server_is_outdated(json_string_value(json_object_get(hello, "server")));
     json_decref(message);
@@ -243,7 +250,7 @@ static int begin(struct control_client **out, struct control_client *client, int
 int control_client_connect(struct control_client **out, const char *path, int timeout_ms,
                            struct error *err)
 {
-    int fd = local_socket_connect(path, err);
+    int fd = local_socket_connect(path, timeout_ms, err);
     return fd < 0 ? fd : control_client_adopt(out, fd, timeout_ms, err);
 }
 

@@ -150,7 +150,16 @@ int local_socket_listen(const char *path, struct error *err)
     return fd;
 }
 
-int local_socket_connect(const char *path, struct error *err)
+// Linux applies this limit to connect(), too. -1 removes it.
+static void local_socket_limit_sending(int fd, int timeout_ms)
+{
+    struct timeval limit = {0};
+    if (timeout_ms >= 0) // a limit of zero would mean no limit
+        limit = (struct timeval){timeout_ms / 1000, timeout_ms % 1000 * 1000 + 1};
+    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof(limit));
+}
+
+int local_socket_connect(const char *path, int timeout_ms, struct error *err)
 {
     struct sockaddr_un address;
     int r = fill_address(&address, path, err);
@@ -159,13 +168,18 @@ int local_socket_connect(const char *path, struct error *err)
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return error_set_errno(err, errno, "creating a socket");
+    if (timeout_ms >= 0)
+        local_socket_limit_sending(fd, timeout_ms);
     while (connect(fd, (struct sockaddr *)&address, sizeof(address)) != 0) {
         if (errno == EINTR)
             continue;
-        r = error_set_errno(err, errno, "connecting to '%s'", path);
+        r = errno == EAGAIN ? error_set(err, ETIMEDOUT, "the process at '%s' doesn't answer", path)
+                            : error_set_errno(err, errno, "connecting to '%s'", path);
         close(fd);
         return r;
     }
+    if (timeout_ms >= 0)
+        local_socket_limit_sending(fd, -1);
     return fd;
 }
 

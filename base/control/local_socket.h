@@ -24,8 +24,10 @@ int local_socket_check_path(const char *path, struct error *err);
 // Like local_socket_listen(), but clients are refused until the caller calls listen(). For
 // processes that must create their sockets before they can serve.
 int local_socket_bind(const char *path, struct error *err);
-// Connects a blocking socket. Returns the descriptor or -errno with a message.
-int local_socket_connect(const char *path, struct error *err);
+// Connects a blocking socket. A listener that hangs gets no more connections once its backlog is
+// full, so this waits for `timeout_ms` at most (-1: no limit). Returns the descriptor or -errno
+// with a message.
+int local_socket_connect(const char *path, int timeout_ms, struct error *err);
 // Connects a non-blocking socket without waiting. Returns the descriptor or -errno, which is
 // -EAGAIN if the listener has too many connections that it hasn't accepted.
 int local_socket_connect_now(const char *path);

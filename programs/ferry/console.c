@@ -128,7 +128,7 @@ int console_connect(const struct runtime_dir *dir, const char *name, struct erro
         machine_client_call(dir, name, "touch", NULL, &(struct error){0});
     if (runtime_dir_path(dir, name, "console.sock", path) != 0)
         return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
-    return local_socket_connect(path, err);
+    return local_socket_connect(path, ACCESS_TIMEOUT_MS, err);
 }
 
 static int console_one(const struct runtime_dir *dir, const char *name, void *opaque,

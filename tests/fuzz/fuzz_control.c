@@ -86,7 +86,7 @@ static void send_piece(int fd, const uint8_t *bytes, size_t length, int passed_f
 static void talk(uv_loop_t *loop, const char *path, const uint8_t *data, size_t size, int null_fd)
 {
     struct error err = {0};
-    int fd = local_socket_connect(path, &err);
+    int fd = local_socket_connect(path, -1, &err);
     if (fd < 0)
         abort();
     turn(loop);
@@ -108,7 +108,7 @@ static void check_alive(uv_loop_t *loop, const char *path)
     static const char question[] = "{\"id\": 1, \"method\": \"hello\"}\n";
     char answer[4096];
     struct error err = {0};
-    int fd = local_socket_connect(path, &err);
+    int fd = local_socket_connect(path, -1, &err);
     if (fd < 0 || write(fd, question, sizeof(question) - 1) < 0)
         abort();
     turn(loop);

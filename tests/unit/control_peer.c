@@ -38,7 +38,7 @@ void leave_place(void)
 
 int join(void)
 {
-    int fd = local_socket_connect(control_place.path, &control_place.err);
+    int fd = local_socket_connect(control_place.path, -1, &control_place.err);
     ck_assert_int_ge(fd, 0);
     fcntl(fd, F_SETFL, O_NONBLOCK);
     run_loop();

@@ -102,7 +102,7 @@ static void tear_down(void)
 
 static int join(void)
 {
-    int fd = local_socket_connect(path, &err);
+    int fd = local_socket_connect(path, -1, &err);
     ck_assert_int_ge(fd, 0);
     fcntl(fd, F_SETFL, O_NONBLOCK);
     run_loop();

@@ -32,7 +32,7 @@ START_TEST(an_abandoned_socket_is_replaced)
     close(first);
     int second = local_socket_listen(path, &err);
     ck_assert_msg(second >= 0, "%s", err.message);
-    int client = local_socket_connect(path, &err);
+    int client = local_socket_connect(path, -1, &err);
     ck_assert_int_ge(client, 0);
     close(client);
     close(second);
@@ -46,11 +46,23 @@ START_TEST(a_served_socket_stays)
     ck_assert_int_ge(first, 0);
     ck_assert_int_eq(local_socket_listen(path, &err), -EADDRINUSE);
     ck_assert_ptr_nonnull(strstr(err.message, "another process listens there"));
-    int client = local_socket_connect(path, &err);
+    int client = local_socket_connect(path, -1, &err);
     ck_assert_int_ge(client, 0);
     ck_assert_int_ge(local_socket_accept(first), 0);
     close(client);
     close(first);
+}
+END_TEST
+
+START_TEST(a_listener_that_hangs_blocks_no_client)
+{
+    name_it("socket");
+    int listener = local_socket_listen(path, &err), client;
+    ck_assert_int_ge(listener, 0);
+    while ((client = local_socket_connect_now(path)) >= 0)
+        close(client);
+    ck_assert_int_eq(local_socket_connect(path, 0, &err), -ETIMEDOUT);
+    close(listener);
 }
 END_TEST
 
@@ -89,6 +101,7 @@ int main(void)
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, an_abandoned_socket_is_replaced);
     tcase_add_test(tests, a_served_socket_stays);
+    tcase_add_test(tests, a_listener_that_hangs_blocks_no_client);
     tcase_add_test(tests, other_files_stay);
     suite_add_tcase(suite, tests);
     return run_suite(suite);

@@ -754,7 +754,7 @@ START_TEST(root_is_let_in)
     if (child == 0)
         serve_as_user(path);
     AWAIT_WHILE (fd < 0 && waitpid(child, &status, WNOHANG) == 0)
-        fd = local_socket_connect(path, &err);
+        fd = local_socket_connect(path, -1, &err);
     ck_assert_int_ge(fd, 0);
     ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     ck_assert_msg(WIFEXITED(status) && WEXITSTATUS(status) == 0, "step %d", WEXITSTATUS(status));
