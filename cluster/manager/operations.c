@@ -35,12 +35,19 @@ static struct operation_status done(void)
     return (struct operation_status){.state = OPERATION_DONE, .percent = 100};
 }
 
-static bool runs(const struct record_view *view, const struct machine_entry *entry)
+// Whether the machine's present host reports this state of its process.
+static bool has_state(const struct record_view *view, const struct machine_entry *entry,
+                      const char *name)
 {
     const struct state_record *state = &entry->state;
     return entry->owner.stage == OWNER_STARTED && !record_view_owner_is_over(view, &entry->owner) &&
            state->mod && strcmp(state->host, entry->owner.host) == 0 &&
-           (strcmp(state->state, "running") == 0 || strcmp(state->state, "paused") == 0);
+           strcmp(state->state, name) == 0;
+}
+
+static bool runs(const struct record_view *view, const struct machine_entry *entry)
+{
+    return has_state(view, entry, "running") || has_state(view, entry, "paused");
 }
 
 // What the machine's host or the manager has reported last.
@@ -104,7 +111,10 @@ static struct operation_status operations_check_power(const struct record_view *
     const bool is_killed = machine->end.has_grace && !machine->end.grace_ns;
     if (machine->desired_version != operation->desired_version)
         return operations_check_superseded(entry, operation);
-    if (runs(view, entry) && entry->state.keeps_deleted_disk && !is_killed)
+    // Only a kill ends such a process, as on a single host.
+    const bool needs_kill = (runs(view, entry) && entry->state.keeps_deleted_disk) ||
+                            (machine_record_ends_guest(machine) && has_state(view, entry, "hung"));
+    if (needs_kill && !is_killed)
         return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
     struct operation_status status = machine->desired == DESIRED_RUNNING
                                          ? operations_check_start(view, entry)

@@ -71,12 +71,21 @@ check "and doesn't boot" not grep -q " ready" "$work/run2/$(machine_field db uui
 quiet on 1 kill db && quiet on 1 set db --host h2 && quiet on 1 cluster drain h2
 restore=$(begin vm.restore name=db snapshot=good)
 says "a restore that waits keeps its snapshot" 1 "*restore of 'db' still needs*" on 1 snapshot rm db good
+quiet on 1 api vm.restore name=db snapshot=good disks_only=true
+says "a start doesn't join a restore that ends with a stop" 1 "*being restored*" on 1 start db
 quiet on 1 stop db && quiet on 1 cluster undrain h2 && quiet on 1 start db
 check "after a stop and a start, it doesn't count as done" operation_is "$restore" '.state == "cancelled"'
 
 # ---- a process that hangs ----
 pid=$(pgrep -f "ferry-machine $(machine_field db uuid) " | head -n 1)
 kill -STOP "$pid"
+# The agent's own questions would fill the backlog within a minute.
+python3 -c 'import socket, sys
+for _ in range(100):
+    client = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    client.connect_ex(sys.argv[1])' "$work/run2/$(machine_field db uuid)/control.sock"
+says "a stop can't end a process that hangs, and says so" 1 "*doesn't answer*ferry kill*" on 1 stop db
+says "the host's list doesn't hang with it" 0 "*" on 2 ps
 says "another host kills a machine whose process hangs" 0 "db: killed" on 1 kill db
 check "the process is gone" await not test -s "/proc/$pid/cmdline"
 

@@ -66,6 +66,11 @@ int api_vm_start(struct api_call *call, struct change *change)
     const struct machine_entry *entry = api_power_find(call);
     if (!entry || api_power_force_start(call, entry, api_power_flag(call, "force"), change))
         return -call->err.code;
+    // Such a restore ends with a stop, which would undo this start.
+    if (entry->machine.desired == DESIRED_RUNNING &&
+        entry->machine.restore_mode == RESTORE_AND_STOP)
+        return error_set(&call->err, EBUSY, "'%s' is being restored: try again afterwards",
+                         entry->machine.name);
     if (entry->machine.desired == DESIRED_RUNNING)
         return 1;
     machine_record_set_desired(api_vm_edit(entry, change), DESIRED_RUNNING);
