@@ -468,7 +468,9 @@ static int start_or_wait(struct process *p, struct error *err)
 
 static int process_take_lease(struct process *p, struct error *err)
 {
-    int r = machine_manage(p->machine, p->request->lease, p->trace, err);
+    struct machine_lease_params lease = *p->request->lease;
+    lease_listener_take_waiting(p->lease_fd, &lease);
+    int r = machine_manage(p->machine, &lease, p->trace, err);
     if (r)
         return r;
     r = lease_listener_start(&p->lease_listener, p->lease_fd, p->machine, err);

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -14,6 +15,7 @@ enum { LINE_LIMIT = 1024 };
 
 struct lease_listener {
     struct machine *machine;
+    struct machine_lease_params *first; // takes the renewals while there is no machine
     struct io_thread *thread;
     // On that thread.
     int listen_fd, client_fd; // the client's is -1 if there is none
@@ -30,8 +32,13 @@ static void lease_listener_take_line(struct lease_listener *l, const char *line,
     struct machine_lease_name name;
     struct error ignored = {0};
     uint64_t deadline_ns = 0;
-    if (control_read_lease(json_object_get(message, "params"), &name, &deadline_ns, &ignored) == 0)
+    if (control_read_lease(json_object_get(message, "params"), &name, &deadline_ns, &ignored) != 0)
+        return;
+    if (l->machine)
         machine_lease_extend(l->machine, &name, deadline_ns, &ignored);
+    else if (uuid_equal(&name.uuid, &l->first->uuid) && name.epoch == l->first->epoch &&
+             strcmp(name.boot_id, l->first->boot_id) == 0)
+        l->first->deadline_ns = MAX(l->first->deadline_ns, deadline_ns);
 }
 
 static void lease_listener_drop_client(struct lease_listener *l)
@@ -44,16 +51,16 @@ static void lease_listener_drop_client(struct lease_listener *l)
     l->length = 0;
 }
 
-static void lease_listener_read(void *opaque)
+// Returns whether more input may be waiting.
+static bool lease_listener_receive(struct lease_listener *l)
 {
-    struct lease_listener *l = opaque;
     // A line that fills the buffer reads as the end of the connection.
     ssize_t n = recv(l->client_fd, l->input + l->length, LINE_LIMIT - l->length, MSG_DONTWAIT);
     if (n < 0 && (errno == EAGAIN || errno == EINTR))
-        return;
+        return false;
     if (n <= 0) {
         lease_listener_drop_client(l);
-        return;
+        return false;
     }
     l->length += (size_t)n;
     for (const char *end; (end = memchr(l->input, '\n', l->length));) {
@@ -61,6 +68,22 @@ static void lease_listener_read(void *opaque)
         lease_listener_take_line(l, l->input, size);
         l->length -= size;
         memmove(l->input, l->input + size, l->length);
+    }
+    return true;
+}
+
+static void lease_listener_read(void *opaque)
+{
+    lease_listener_receive(opaque);
+}
+
+void lease_listener_take_waiting(int listen_fd, struct machine_lease_params *lease)
+{
+    struct lease_listener l = {.first = lease};
+    while ((l.client_fd = accept4(listen_fd, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK)) >= 0) {
+        while (lease_listener_receive(&l))
+            continue;
+        lease_listener_drop_client(&l);
     }
 }
 

@@ -12,7 +12,11 @@
 
 struct lease_listener;
 struct machine;
+struct machine_lease_params;
 
+// Raises the first deadline in `lease` by the renewals that are waiting at the non-blocking socket
+// `listen_fd`. So a start may take longer than one deadline. The sender has to connect again.
+void lease_listener_take_waiting(int listen_fd, struct machine_lease_params *lease);
 // Takes ownership of the listening socket `listen_fd`, also on failure. `machine` is managed, and
 // must outlive the listener. Returns 0, or -errno with a message.
 int lease_listener_start(struct lease_listener **listener, int listen_fd, struct machine *machine,

@@ -62,6 +62,30 @@ answers "and takes renewals, which change nothing" '*"state":"running"*' renew n
 answers "its moves are the cluster's" '*"not-allowed"*' ask never '{"method":"resume","params":{"force":true}}'
 ferry kill never >/dev/null
 
+# ---- a start that takes longer than its first deadline ----
+# slow_start EPOCH: the disk's server hangs until that deadline has passed, and a renewal with this epoch has arrived.
+slow_start() (
+    FERRY_RUNTIME_DIR=$work/slow.$1
+    first=$(in_ms 3000)
+    kill -STOP "$server"
+    run slow idle --disk "nbd+unix:///?socket=$work/nbd,ro" --lease "uuid=$uuid,epoch=5,deadline=$first" &
+    await test -S "$FERRY_RUNTIME_DIR/slow/lease.sock"
+    await past "$first"
+    echo "{\"params\":{\"uuid\":\"$uuid\",\"epoch\":$1,\"boot_id\":\"$boot\",\"deadline_ns\":$(in_ms 60000)}}" |
+        socat -u - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/slow/lease.sock"
+    kill -CONT "$server"
+    wait $! && ferry kill slow
+)
+if command -v qemu-nbd >/dev/null; then # the lab has none
+    truncate -s 1M "$work/served"
+    qemu-nbd --format raw --persistent --read-only --socket "$work/nbd" "$work/served" 2>/dev/null &
+    server=$!
+    at_exit "kill $server"
+    await test -S "$work/nbd"
+    says "a slow start takes the renewals that have arrived meanwhile" 0 "*slow: killed" slow_start 5
+    says "but not those of another epoch" 1 "*lease has run out*" slow_start 6
+fi
+
 # ---- renewing ----
 deadline=$(in_ms 90000)
 answers "a renewal" "*\"state\":\"running\"*now_ns*\"deadline_ns\":$deadline*" renew m 5 "$deadline"
