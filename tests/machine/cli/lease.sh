@@ -80,10 +80,10 @@ if command -v qemu-nbd >/dev/null; then # the lab has none
     truncate -s 1M "$work/served"
     qemu-nbd --format raw --persistent --read-only --socket "$work/nbd" "$work/served" 2>/dev/null &
     server=$!
-    at_exit "kill $server"
     await test -S "$work/nbd"
     says "a slow start takes the renewals that have arrived meanwhile" 0 "*slow: killed" slow_start 5
     says "but not those of another epoch" 1 "*lease has run out*" slow_start 6
+    kill "$server"
 fi
 
 # ---- renewing ----
