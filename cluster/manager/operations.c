@@ -111,11 +111,13 @@ static struct operation_status operations_check_power(const struct record_view *
     const bool is_killed = machine->end.has_grace && !machine->end.grace_ns;
     if (machine->desired_version != operation->desired_version)
         return operations_check_superseded(entry, operation);
-    // Only a kill ends such a process, as on a single host.
-    const bool needs_kill = (runs(view, entry) && entry->state.keeps_deleted_disk) ||
-                            (machine_record_ends_guest(machine) && has_state(view, entry, "hung"));
-    if (needs_kill && !is_killed)
+    // Only a kill ends these processes, as on a single host.
+    if (!is_killed && runs(view, entry) && entry->state.keeps_deleted_disk)
         return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
+    if (!is_killed && machine_record_ends_guest(machine) && has_state(view, entry, "hung"))
+        return operations_say(OPERATION_FAILED,
+                              "%.130s. The request still applies if the process answers again",
+                              entry->state.reason);
     struct operation_status status = machine->desired == DESIRED_RUNNING
                                          ? operations_check_start(view, entry)
                                          : check_stop(entry);
