@@ -63,9 +63,9 @@ def read_device(contents):
 def read_state(reader):
     values = {}
     while name := reader.string():
-        reader.number(1)
+        is_optional = reader.number(1) & 1
         contents = reader.blob()
-        if name in ("console-log", "counters"):
+        if is_optional:  # such parts are no sections
             continue
         fields = read_vcpu(contents) if name.startswith("vcpu") else read_device(contents)
         for field, value in fields.items():
