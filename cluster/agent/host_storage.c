@@ -15,6 +15,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/worker/cluster_storage.h"
+#include "host/disks/storage_marker.h"
 #include "host/pools/pools.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/config/path_rules.h"
@@ -300,6 +301,12 @@ static json_t *host_storage_new_proof(void)
                         number >> 28);
 }
 
+static bool host_storage_sees_copy(const json_t *entry, const json_t *line)
+{
+    return json_equal(json_object_get(entry, "marker"), json_object_get(line, "marker")) &&
+           storage_marker_is_copy(json_field_text(line, "stamp"), json_field_text(entry, "stamp"));
+}
+
 // Whether the directory is the storage that this host, or the cluster, knows.
 static bool host_storage_is_known(const json_t *entry, const json_t *one, const json_t *line,
                                   const json_t *summary)
@@ -308,7 +315,8 @@ static bool host_storage_is_known(const json_t *entry, const json_t *one, const 
     if (json_object_get(line, "proof"))
         return true;
     if (json_object_get(entry, "marker"))
-        return strcmp(json_field_text(entry, "marker"), marker) == 0;
+        return strcmp(json_field_text(entry, "marker"), marker) == 0 &&
+               !host_storage_sees_copy(entry, line);
     if (!host_storage_flag(one, "is_taken"))
         return true;
     return marker[0] && (json_array_size(json_object_get(one, "create")) ||
@@ -338,10 +346,11 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
         return;
     json_set_change(storage->tried, key, true);
     json_t *entry = json_object_get(directories, key);
-    const bool has_moved =
-        json_object_get(entry, "marker") && strcmp(json_field_text(entry, "marker"), marker) != 0 &&
-        (is_reinstalled ||
-         !json_equal(json_object_get(entry, "directory"), json_object_get(one, "directory")));
+    const bool has_moved = json_object_get(entry, "marker") &&
+                           (strcmp(json_field_text(entry, "marker"), marker) != 0 ||
+                            host_storage_sees_copy(entry, line)) &&
+                           (is_reinstalled || !json_equal(json_object_get(entry, "directory"),
+                                                          json_object_get(one, "directory")));
     if (!entry || has_moved) {
         json_object_set_new(directories, key, json_object());
         entry = json_object_get(directories, key);
@@ -356,6 +365,8 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
         json_object_set_new(entry, "error",
                             json_string(json_object_get(line, "error")
                                             ? json_field_text(line, "error")
+                                        : host_storage_sees_copy(entry, line)
+                                            ? STORAGE_IS_COPY
                                             : "it lacks the marker of the cluster's storage: mount "
                                               "the storage, or run `ferry cluster adopt-storage`"));
     } else if (marker[0]) {

@@ -288,6 +288,7 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
     json_auto_t *proofs = storage_proofs_of_host(host);
     struct storage_needs needs = storage_needs_of(view, entry);
     const bool must_prove = !is_incoming && needs.last_host && strcmp(needs.last_host, name) != 0;
+    const bool is_exempt = is_incoming || entry->owner.disks.is_forced;
     // The host's proofs may have changed since placement has chosen it.
     const bool has_proofs =
         storage_has_all(proofs, needs.recorded) || storage_has_all(proofs, needs.present);
@@ -305,12 +306,14 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
         const bool is_known = json_object_get(own, "marker") || json_object_get(own, "error");
         const bool needs_stamp = must_prove && !is_new && !storage_flag(own, "local");
         const char *stamp = has_proofs ? json_field_text(own, "stamp") : "";
-        if (needs_stamp || (is_new && is_known))
-            json_array_append_new(list, json_pack("{s:i, s:s, s:s, s:s*}", "number",
+        const bool needs_marker = is_new ? is_known : !is_exempt && json_object_get(own, "marker");
+        if (needs_stamp || needs_marker)
+            json_array_append_new(list, json_pack("{s:i, s:s, s:s, s:s, s:s*}", "number",
                                                   (int)disk->number, "directory",
                                                   is_known ? json_field_text(own, "directory") : "",
-                                                  "marker", json_field_text(own, "marker"), "stamp",
-                                                  needs_stamp ? stamp : NULL));
+                                                  "marker", json_field_text(own, "marker"),
+                                                  "accepted", json_field_text(own, "stamp"),
+                                                  "stamp", needs_stamp ? stamp : NULL));
     }
     return list;
 }

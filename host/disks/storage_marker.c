@@ -2,9 +2,11 @@
 
 #include <fcntl.h>
 #include <inttypes.h>
+#include <linux/magic.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -19,6 +21,21 @@ static int storage_marker_stat(int fd, struct statx *st)
 {
     const unsigned wanted = STATX_BASIC_STATS | STATX_MNT_ID;
     return statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, wanted, st) == 0 ? 0 : -errno;
+}
+
+// Some file systems may number their files anew at each mount.
+static bool storage_marker_keeps_inode(int fd)
+{
+    static const unsigned long types[] = {FUSE_SUPER_MAGIC,  V9FS_MAGIC,
+                                          MSDOS_SUPER_MAGIC, 0x2011bab0,
+                                          0xff534d42,        0xfe534d42}; // exFAT, CIFS, SMB2
+    struct statfs fs;
+    if (fstatfs(fd, &fs) != 0)
+        return false;
+    for (size_t i = 0; i < sizeof(types) / sizeof(types[0]); i++)
+        if ((unsigned long)fs.f_type == types[i])
+            return false;
+    return true;
 }
 
 int storage_marker_open(int directory, int flags, struct storage_marker *marker)
@@ -42,12 +59,20 @@ int storage_marker_open(int directory, int flags, struct storage_marker *marker)
         return -errno;
     if (strspn(found.id, "0123456789abcdef") != ID_LENGTH)
         return -ENOENT;
-    snprintf(found.stamp, sizeof(found.stamp), "%" PRIu64 " %" PRId64 ".%09u", (uint64_t)st.stx_ino,
+    snprintf(found.stamp, sizeof(found.stamp), "%s%" PRIu64 " %" PRId64 ".%09u",
+             storage_marker_keeps_inode(fd) ? "" : "~", (uint64_t)st.stx_ino,
              (int64_t)st.stx_ctime.tv_sec, st.stx_ctime.tv_nsec);
     *marker = found;
     r = fd;
     fd = -1;
     return r;
+}
+
+bool storage_marker_is_copy(const char *stamp, const char *accepted)
+{
+    if (!stamp[0] || !accepted[0] || (stamp[0] == '~' && accepted[0] == '~'))
+        return false;
+    return strncmp(stamp, accepted, strcspn(accepted, " ") + 1) != 0;
 }
 
 // An empty file is completed, so a crash or a full disk leaves nothing that needs a repair.
@@ -102,6 +127,8 @@ static int storage_marker_check(const struct disk_config *disk, const json_t *ex
                          "'%.70s' lacks the marker of the cluster's storage: mount the storage, or "
                          "run `ferry cluster adopt-storage`",
                          path);
+    if (storage_marker_is_copy(found.stamp, json_field_text(expected, "accepted")))
+        return error_set(err, ESTALE, "'%.60s': " STORAGE_IS_COPY, path);
     if (!json_object_get(expected, "stamp"))
         return 0;
     if (fd < 0 || strcmp(found.stamp, json_field_text(expected, "stamp")) != 0 ||

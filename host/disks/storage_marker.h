@@ -12,15 +12,21 @@
 #include "vmm/config/machine_config.h"
 
 #define STORAGE_MARKER_NAME ".ferry-storage"
+#define STORAGE_IS_COPY                                                                            \
+    "it is a copy of the cluster's storage, and may be older: mount the storage, or run `ferry "   \
+    "cluster adopt-storage`"
 
 struct storage_marker {
     char id[17];    // hexadecimal digits
-    char stamp[56]; // the file's inode and ctime
+    char stamp[56]; // the file's inode and ctime, after a "~" if a mount may change the inode
 };
 
 // Opens and reads the marker of an open directory, with O_RDONLY or O_RDWR. Returns the descriptor,
 // -ENOENT if there is no valid marker, or another -errno.
 int storage_marker_open(int directory, int flags, struct storage_marker *marker);
+// Whether a stamp is that of another file than the one that this host has accepted. A new owner or
+// mode doesn't count. Either stamp may be empty, which gives false.
+bool storage_marker_is_copy(const char *stamp, const char *accepted);
 // Creates the marker durably, unless there is one. Another host may do the same concurrently.
 // Returns 0 or -errno.
 int storage_marker_create(int directory);
@@ -31,6 +37,7 @@ int storage_marker_create(int directory);
 //   number      of a disk, as in "disk0"
 //   directory   which must have the marker
 //   marker      its ID
+//   accepted    the stamp that this host knows. The directory must not be a copy of that one
 //   stamp       only if the machine ran on another host last: the stamp that this host has proved
 //
 // Returns 0, or -ESTALE with a message. Changes nothing.

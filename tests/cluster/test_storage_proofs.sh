@@ -89,6 +89,17 @@ check "an unknown storage can't be adopted" refuses "has no storage" on 1 cluste
 check "an operator adopts the copy" on 1 cluster adopt-storage h1 data
 check "then the machine starts there, without a deadline" await runs_on db h1 false
 
+# ---- a copy takes the place of the storage, on the machine's last host ----
+cp -a "$work/copy" "$work/older"
+quiet on 1 vm stop db --wait
+mv "$work/copy" "$work/newer" && mv "$work/older" "$work/copy"
+says "the machine doesn't start from it" 1 "*is a copy of the cluster's storage*" on 1 vm start db --timeout 5s
+restart_ferryd 1
+check "the host reports the storage as missing" await eval 'states data: | grep -q ^missing'
+invariant "and the machine still waits" eval '! runs_on db h1 false'
+mv "$work/copy" "$work/older" && mv "$work/newer" "$work/copy"
+check "with the storage, it starts" await runs_on db h1 false
+
 check "no machine ran twice" check_traces
 passing || on 1 cluster storage | cat - "$work/output" | sed 's/^/# /'
 finish
