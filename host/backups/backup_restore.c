@@ -292,7 +292,7 @@ static int restoring_name_file(const struct restoring *s, const char *file, char
 static int restoring_name_disk(const struct restoring *s, const struct guest_disk *disk,
                                char **path, struct error *err)
 {
-    char file[PATH_MAX];
+    char file[PATH_MAX], directory[PATH_MAX], root[PATH_MAX];
     uint32_t number;
     if (restoring_is_seed(s, disk))
         return restoring_name_file(s, "seed.iso", path, err);
@@ -300,14 +300,18 @@ static int restoring_name_disk(const struct restoring *s, const struct guest_dis
         snprintf(file, sizeof(file), "disk%.0u", disk->number);
         return restoring_name_file(s, file, path, err);
     }
-    auto_free char *directory = realpath(s->restore->disk_dir, NULL);
-    if (!directory || access(directory, W_OK | X_OK) != 0)
+    if (host_path_resolve(s->restore->disk_dir, NULL, directory, err) != 0)
+        return error_prefix(err, "--disk-dir");
+    if (access(directory, W_OK | X_OK) != 0)
         return error_set_errno(err, errno, "--disk-dir '%s'", s->restore->disk_dir);
     if (random_bytes(&number, sizeof(number)))
         return error_set(err, EIO, "getrandom() failed");
     if (snprintf(file, sizeof(file), "%s/%s-disk%u-%08x.raw", directory, s->restore->name,
                  disk->number, number) >= (int)sizeof(file))
         return error_set(err, ENAMETOOLONG, "--disk-dir is too long");
+    if (saved_machine_root(s->restore->runtime_dir, root, err) != 0 ||
+        inventory_check_mounted(root, file, err) != 0 || pool_check_mounted(file, err) != 0)
+        return -err->code;
     return machine_config_set_text(path, file, err);
 }
 

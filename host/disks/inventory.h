@@ -182,6 +182,13 @@ int inventory_check_bases(const char *root, const struct machine_config *config,
 // Sets `mount` of the machine's disks, and returns whether one has changed. A disk whose storage
 // isn't mounted keeps its mount point.
 bool inventory_update_mounts(const struct inventory_machine *machine);
+// After a forced start: takes the files that lie in the mount points for the machine's disks.
+int inventory_forget_mounts(const char *root, const char *name, struct error *err);
+// Fails with -ENODEV if the disk's storage isn't mounted, even if a file has the disk's path.
+int inventory_check_storage(const struct inventory_disk *disk, struct error *err);
+// The same for those disks of a saved machine that `config` has.
+int inventory_check_storages(const char *root, const struct machine_config *config,
+                             struct error *err);
 // Fails with -ENODEV if a new file at `path` would be in the empty mount point of any machine's
 // disk.
 int inventory_check_mounted(const char *root, const char *path, struct error *err);

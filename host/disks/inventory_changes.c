@@ -54,6 +54,8 @@ int inventory_check_usable(const char *root, const struct machine_config *config
     int r = has_others ? inventory_open(&inventory, root, NULL, INVENTORY_AWAY, err) : 0;
     for (unsigned i = 0; i < config->disk_count && has_others && !r; i++)
         r = inventory_check_mounted(root, config->disks[i].path, err);
+    if (!r && has_others && !force && config->name[0])
+        r = inventory_check_storages(root, config, err);
     for (size_t m = 0; m < inventory.machine_count; m++) {
         const struct inventory_machine *machine = &inventory.machines[m];
         for (unsigned i = 0; i < config->disk_count && !r; i++)

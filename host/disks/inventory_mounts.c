@@ -1,6 +1,7 @@
 // The mount points of disks. An empty mount point looks like storage whose disks were deleted, and
-// a disk that is made there is hidden after the mount. Device numbers are no proof of a mount,
-// because they change at a boot.
+// a disk that is made there is hidden after the mount. One that isn't empty often has the older
+// copy from before a move to that storage. Device numbers are no proof of a mount, because they
+// change at a boot.
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
@@ -45,6 +46,16 @@ static char *inventory_find_mount(const struct inventory_machine *machine, const
     return NULL;
 }
 
+// Whether the file at the disk's path lies in the mount point, instead of on the disk's storage.
+static bool inventory_is_uncovered(const struct inventory_disk *disk)
+{
+    if (!disk->mount || disk->is_missing || disk->read_only ||
+        inventory_is_mount_point(disk->mount))
+        return false;
+    auto_free char *file = realpath(disk->path, NULL);
+    return inventory_is_below(file, disk->mount);
+}
+
 bool inventory_update_mounts(const struct inventory_machine *machine)
 {
     bool has_changed = false;
@@ -52,7 +63,7 @@ bool inventory_update_mounts(const struct inventory_machine *machine)
         struct inventory_disk *disk = &machine->disks[i];
         if (disk->path[0] != '/' ||
             (disk->mount && !inventory_is_mount_point(disk->mount) && disk->is_missing) ||
-            inventory_is_below(disk->path, machine->directory))
+            inventory_is_uncovered(disk) || inventory_is_below(disk->path, machine->directory))
             continue;
         char *mount = inventory_find_mount(machine, disk->path);
         has_changed |= strcmp(mount ? mount : "", disk->mount ? disk->mount : "") != 0;
@@ -60,6 +71,48 @@ bool inventory_update_mounts(const struct inventory_machine *machine)
         disk->mount = mount;
     }
     return has_changed;
+}
+
+int inventory_forget_mounts(const char *root, const char *name, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    const int r = inventory_open(&inventory, root, name, INVENTORY_LOCK, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    bool has_changed = false;
+    for (size_t i = 0; !r && machine && i < machine->disk_count; i++) {
+        struct inventory_disk *disk = &machine->disks[i];
+        if (disk->number < 0 || !inventory_is_uncovered(disk))
+            continue;
+        free(disk->mount);
+        disk->mount = NULL;
+        has_changed = true;
+    }
+    return has_changed ? inventory_save(&inventory, machine, err) : r;
+}
+
+int inventory_check_storage(const struct inventory_disk *disk, struct error *err)
+{
+    if (inventory_is_uncovered(disk))
+        return error_set(err, ENODEV,
+                         "the storage '%s' isn't mounted, so '%s' may be an older copy: mount it. "
+                         "If you have moved the disk there, say `ferry start --force` once",
+                         disk->mount, disk->path);
+    if (disk->mount && disk->is_missing && !inventory_is_mount_point(disk->mount))
+        return error_set(err, ENODEV, "the storage '%s' isn't mounted, so '%s' is missing",
+                         disk->mount, disk->path);
+    return 0;
+}
+
+int inventory_check_storages(const char *root, const struct machine_config *config,
+                             struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = inventory_open(&inventory, root, config->name, 0, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    for (size_t i = 0; machine && i < machine->disk_count && !r; i++)
+        if (machine_config_find_path(config, machine->disks[i].path))
+            r = inventory_check_storage(&machine->disks[i], err);
+    return r;
 }
 
 int inventory_check_mounted(const char *root, const char *path, struct error *err)

@@ -322,6 +322,8 @@ static int inventory_check_disk(const struct inventory_machine *machine,
     if (disk->is_forgotten || block_nbd_is_address(disk->path) ||
         (disk->is_missing && !inventory_is_attached(machine, disk)))
         return 0;
+    if (inventory_check_storage(disk, err) != 0)
+        return -err->code;
     if (disk->state == DISK_STATE_DIVERGED)
         return error_set(err, ESTALE,
                          "'%s' has diverged: it was changed after a migration had copied it",

@@ -189,6 +189,8 @@ static int machine_saving_take_disks(const struct machine_saving *saving, struct
     int r = saved_machine_root(runtime_dir, root, err);
     if (!r)
         r = inventory_take(root, config, err);
+    if (!r && saving->request->force && inventory_forget_mounts(root, config->name, &why) != 0)
+        log_warning("the next start may need --force again: %s", why.message);
     int identified = r ? r : machine_saving_identify(config, err);
     if (identified <= 0 || saved_machine_write(runtime_dir, config, &why) == 0)
         return identified < 0 ? identified : 0;

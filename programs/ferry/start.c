@@ -27,8 +27,8 @@ static const struct option_spec options[] = {
                 .scope = OPTION_HERE),
     FLAG_OPTION("force", struct start_options, force,
                 "start the machine even if it was migrated to another host; make sure that it is "
-                "gone there. In a cluster: even if its disks are older than, or different from, "
-                "those it last used"),
+                "gone there. Also if its disks may be older than, or different from, those it "
+                "last used"),
     FLAG_OPTION("at-boot", struct start_options, at_boot,
                 "start all machines whose --restart policy says so, and keep trying for an hour in "
                 "the background: for a service that runs at boot",

@@ -233,6 +233,14 @@ if with_mount true 2>/dev/null; then
     says "and another machine" 1 "*isn't mounted*" run other idle --disk "$work/point/other,size=1M"
     check "the mount point stays empty" test -z "$(ls -A "$work/point")"
     check "with the mount, the machine starts" with_mount ferry start mounted
+    ferry kill mounted >/dev/null && cp -a "$work/volume/disk" "$work/point"
+    says "a copy in the mount point is no substitute" 1 "*may be an older copy*" ferry start mounted
+    says "which a check of the disks reports" 1 "*mounted/disk0*may be an older copy*" ferry disk check
+    ferry set mounted --disk "$work/second,size=1M" >/dev/null 2>&1
+    says "also after a change of the machine" 1 "*may be an older copy*" ferry start mounted
+    check "unless the user says so" ferry start mounted --force
+    ferry kill mounted >/dev/null
+    check "once" ferry start mounted
 fi
 says "a restore tells that it has made a missing file" 0 "*away.img' was missing*" ferry restore away one --yes
 
