@@ -14,12 +14,14 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/files/json_file.h"
 #include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
 
-// {"links": {LOCATION: TARGET}, "shared": {DIRECTORY: true}, "upgrade": {"time": SECONDS}}
+// {"links": {LOCATION: TARGET}, "upgrade": {"time": SECONDS},
+//  "shared": {DIRECTORY: {"inode": NUMBER, "since": NANOSECONDS}}}
 #define RECORD_FILE "links.json"
 #define RECORD_LOCK "links.lock"
 
@@ -156,16 +158,48 @@ static int path_links_add(const char *member, json_t *additions)
 
 // ---- the rules ----
 
+// Doesn't ask a file server, which may hang.
+static bool path_links_look_at(const char *path, struct statx *st)
+{
+    const int flags = AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT | AT_SYMLINK_NOFOLLOW;
+    return statx(AT_FDCWD, path, flags, STATX_TYPE | STATX_INO | STATX_CTIME, st) == 0;
+}
+
+// Returns the entry of a shared directory, or NULL. A mount can show that directory at any path.
+static const json_t *path_links_find_shared(const json_t *record, const char *directory)
+{
+    json_t *shared = json_object_get(record, "shared"), *entry = json_object_get(shared, directory);
+    struct statx here, there;
+    const char *path;
+    if (entry || !shared || !path_links_look_at(directory, &here))
+        return entry;
+    json_object_foreach (shared, path, entry)
+        if ((uint64_t)json_integer_value(json_object_get(entry, "inode")) == here.stx_ino &&
+            path_links_look_at(path, &there) && there.stx_ino == here.stx_ino &&
+            there.stx_dev_major == here.stx_dev_major && there.stx_dev_minor == here.stx_dev_minor)
+            return entry;
+    return NULL;
+}
+
+// Returns the length of the innermost directory above `location` that was shared by the time
+// `until`, or 0.
+static size_t path_links_measure_shared(const json_t *record, const char *location,
+                                        json_int_t until)
+{
+    char directory[PATH_MAX];
+    snprintf(directory, sizeof(directory), "%s", location);
+    for (char *slash; (slash = strrchr(directory, '/')) && slash > directory;) {
+        *slash = 0;
+        const json_t *entry = path_links_find_shared(record, directory);
+        if (entry && json_integer_value(json_object_get(entry, "since")) <= until)
+            return strlen(directory);
+    }
+    return 0;
+}
+
 static bool path_links_is_below_shared(const json_t *record, const char *location)
 {
-    const char *directory;
-    json_t *value;
-    json_object_foreach (json_object_get(record, "shared"), directory, value) {
-        const size_t length = strlen(directory);
-        if (strncmp(location, directory, length) == 0 && location[length] == '/')
-            return true;
-    }
-    return false;
+    return path_links_measure_shared(record, location, INT64_MAX) != 0;
 }
 
 static bool path_links_is_local(const char *directory)
@@ -210,12 +244,16 @@ static bool path_links_is_stable(const json_t *record, const char *location)
 static bool path_links_leads_to_own(const json_t *link)
 {
     static const char *const entries[] = {"machines", "images"};
-    const char *images = getenv("FERRY_IMAGE_DIR");
+    const char *images = getenv("FERRY_IMAGE_DIR"), *location = path_links_location(link);
     char path[PATH_MAX], resolved[PATH_MAX];
     json_auto_t *own = json_copy(permitted_links) ?: json_array();
     for (size_t i = 0; i < sizeof(entries) / sizeof(entries[0]); i++)
         if (data_dir_path(entries[i], path, NULL) == 0)
             path_links_trace(path, resolved, own);
+    if (data_dir_path("machines", path, NULL) == 0 && realpath(path, resolved) &&
+        snprintf(path, sizeof(path), "%s/%s", resolved, basename(location)) < PATH_MAX &&
+        strcmp(path, location) == 0)
+        return true; // the directory of one machine
     if (images && *images)
         path_links_trace(images, resolved, own);
     for (size_t i = 0; i < json_array_size(own); i++)
@@ -256,6 +294,44 @@ bool path_links_are_stable(const json_t *links)
             return false;
     }
     return true;
+}
+
+// A link that is older than the sharing is the user's. Only a file server sets a ctime, and its
+// clock may be late.
+static json_int_t path_links_estimate_change(const char *location)
+{
+    char directory[PATH_MAX];
+    struct statx st;
+    snprintf(directory, sizeof(directory), "%.*s", (int)(basename(location) - location), location);
+    if (!path_links_is_local(directory) || !path_links_look_at(location, &st))
+        return INT64_MAX;
+    return st.stx_ctime.tv_sec * (json_int_t)NSEC_PER_SEC + st.stx_ctime.tv_nsec;
+}
+
+static const char *path_links_find_escape(const json_t *links, const char *resolved)
+{
+    json_auto_t *record = json_array_size(links) ? path_links_load() : NULL;
+    for (size_t i = 0; json_object_get(record, "shared") && i < json_array_size(links); i++) {
+        const json_t *link = json_array_get(links, i);
+        const char *location = path_links_location(link);
+        const size_t length =
+            path_links_measure_shared(record, location, path_links_estimate_change(location));
+        const bool stays_inside = strncmp(resolved, location, length) == 0 &&
+                                  (resolved[length] == '/' || !resolved[length]);
+        if (length && !stays_inside && !path_links_is_followed(record, link))
+            return location;
+    }
+    return NULL;
+}
+
+int path_links_resolve(const char *path, char resolved[PATH_MAX], json_t *links, struct error *err)
+{
+    json_auto_t *found = links ? json_incref(links) : json_array();
+    const int r = path_links_trace(path, resolved, found);
+    if (r)
+        return error_set_errno(err, -r, "'%s'", path);
+    const char *escape = path_links_find_escape(found, resolved);
+    return escape ? error_set(err, ELOOP, "'%s': " GUESTS_LINK, path, basename(escape)) : 0;
 }
 
 // ---- additions ----
@@ -327,9 +403,15 @@ int path_links_record_shared(const char *directory)
     if (r)
         return r;
     json_auto_t *record = path_links_load(), *additions = json_object();
-    if (json_object_get(json_object_get(record, "shared"), resolved))
+    const json_t *known = json_object_get(json_object_get(record, "shared"), resolved);
+    struct statx st;
+    const json_int_t inode = path_links_look_at(resolved, &st) ? (json_int_t)st.stx_ino : 0;
+    if (known && json_integer_value(json_object_get(known, "inode")) == inode)
         return 0;
-    if (json_object_set(additions, resolved, json_true()) != 0)
+    const json_int_t since = known ? json_integer_value(json_object_get(known, "since"))
+                                   : (json_int_t)clock_realtime_ns();
+    if (json_object_set_new(additions, resolved,
+                            json_pack("{s:I, s:I}", "inode", inode, "since", since)) != 0)
         return -EILSEQ;
     return path_links_add("shared", additions);
 }

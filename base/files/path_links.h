@@ -6,9 +6,8 @@
 // - The system's links, in / itself and below /boot, /dev, /etc, /proc and /usr.
 // - The links that lead to ferry's data directory, its machines and its images.
 // - The links in DIR/links.json (data_dir.h), which were there when a user named a path. Such a
-// link
-//   may get another target only if it is stable: its directory is on a local file system, only root
-//   or this user can write to it, and it was never in a shared folder, a pool or an offered
+//   link may get another target only if it is stable: its directory is on a local file system, only
+//   root or this user can write to it, and it was never in a shared folder, a pool or an offered
 //   directory. The same file lists those.
 //
 // `links` is a JSON array with a pair [LOCATION, TARGET] for each link, in the order in which a
@@ -20,11 +19,20 @@
 #include <stdbool.h>
 #include <stddef.h>
 
+#include "base/error.h"
+
+#define GUESTS_LINK                                                                                \
+    "'%s' is a symbolic link in a shared folder, where the guest may have made it: name the "      \
+    "link's target instead"
+
 // Resolves all links of a path, whoever has made them, and appends them to `links`. The result is
 // absolute, and needn't exist. Returns 0 or -errno.
 int path_links_trace(const char *path, char resolved[PATH_MAX], json_t *links);
 // The same, but fails with -ELOOP at a link that ferry doesn't follow.
 int path_links_follow(const char *path, char resolved[PATH_MAX]);
+// Resolves a path that a user names. Fails with -ELOOP at a link that a guest or another host may
+// have made, if the path ends outside that shared directory. `links` may be NULL.
+int path_links_resolve(const char *path, char resolved[PATH_MAX], json_t *links, struct error *err);
 // A resolved path may begin with a link of the kernel, such as /proc/12/fd/3, which stands for an
 // open file. Returns the length of that part, or 0.
 size_t path_links_measure_anchor(const char *resolved);

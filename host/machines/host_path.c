@@ -16,10 +16,6 @@
 #include "host/machines/saved_machine.h"
 #include "vmm/runtime_dir.h"
 
-#define GUESTS_LINK                                                                                \
-    "'%s' is a symbolic link in a shared folder, where the guest may have made it: name the "      \
-    "link's target instead"
-
 enum { FILES_LIMIT = 3 + MACHINE_SHARES_LIMIT + MACHINE_DISKS_LIMIT * (2 + DISK_BACKING_LIMIT) };
 
 // Returns how much of a resolved path names the folder, or 0 if the path isn't in it. Folders are
@@ -68,9 +64,8 @@ static int host_path_refuse_shared(const char *path, const json_t *links,
 static int host_path_trace(const char *path, const struct machine_config *config,
                            char resolved[PATH_MAX], json_t *links, struct error *err)
 {
-    const int traced = path_links_trace(path, resolved, links);
-    const int r = host_path_refuse_shared(path, links, config, err);
-    return r || !traced ? r : error_set_errno(err, -traced, "'%s'", path);
+    return path_links_resolve(path, resolved, links, err)
+               ?: host_path_refuse_shared(path, links, config, err);
 }
 
 int host_path_resolve(const char *path, const struct machine_config *config,
@@ -246,8 +241,10 @@ static bool host_path_is_shared(const char *path, const struct machine_config *c
             writable.shares[writable.share_count++] = config->shares[i];
     if (!path || !writable.share_count)
         return false;
-    const int r = host_path_resolve(path, &writable, resolved, NULL);
-    return r == -ELOOP || (!r && host_path_find_share(resolved, &writable));
+    json_auto_t *links = json_array();
+    const int r = path_links_trace(path, resolved, links);
+    return r == -ELOOP || host_path_refuse_shared(path, links, &writable, NULL) != 0 ||
+           (!r && host_path_find_share(resolved, &writable));
 }
 
 static int host_path_refuse_socket(const char *path, struct error *err)

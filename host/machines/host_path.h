@@ -1,7 +1,7 @@
 // The paths that a user names for a machine. They are resolved once, here, and later opened through
 // base/files/confined_path.h. In a shared folder, the guest can replace each name by a symbolic
-// link at any time. So links below the machine's shared folders are refused, while the user's own
-// links elsewhere work as usual.
+// link at any time. So links below the machine's shared folders are refused, and so are those that
+// lead out of other machines' folders. The user's own links elsewhere work as usual.
 //
 // Functions return 0, or a descriptor, or -errno with a message.
 #pragma once

@@ -12,6 +12,7 @@
 #include "base/cleanup.h"
 #include "base/files/data_dir.h"
 #include "base/files/directory_names.h"
+#include "base/files/path_links.h"
 #include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
@@ -146,9 +147,26 @@ static int saved_machine_load(const char *runtime_dir, const char *name,
                               struct machine_config *config, struct error *err);
 
 struct link_recording {
-    const char *runtime_dir;
+    const char *runtime_dir, *root;
     bool is_complete;
 };
+
+// Snapshots need such disks, and a running machine may have them. The inventory doesn't say whether
+// a migration's source has named them, so only stable links count.
+static void saved_machine_record_detached(const char *root, const char *name)
+{
+    auto_inventory struct inventory inventory = {0};
+    if (inventory_open(&inventory, root, name, 0, NULL) != 0)
+        return;
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    for (size_t i = 0; machine && i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        if (disk->number < 0 && disk->path[0] == '/')
+            path_links_record_stable(disk->path);
+        if (disk->number < 0 && disk->base)
+            path_links_record_stable(disk->base);
+    }
+}
 
 static int saved_machine_record_links_of(const char *name, void *opaque)
 {
@@ -161,6 +179,7 @@ static int saved_machine_record_links_of(const char *name, void *opaque)
     const int r = host_path_record_machine(&config, NULL, NULL);
     recording->is_complete &= r == 0 || r == -ELOOP;
     host_path_admit_shares(&config, NULL); // the guest may be running
+    saved_machine_record_detached(recording->root, name);
     return 0;
 }
 
@@ -169,7 +188,8 @@ static int saved_machine_record_links_of(const char *name, void *opaque)
 static void saved_machine_record_links(const char *runtime_dir)
 {
     char done[PATH_MAX], root[PATH_MAX];
-    struct link_recording recording = {.runtime_dir = runtime_dir, .is_complete = true};
+    struct link_recording recording = {
+        .runtime_dir = runtime_dir, .root = root, .is_complete = true};
     if (find_dir(runtime_dir, root, NULL) != 0 ||
         snprintf(done, sizeof(done), "%s" LINKS_RECORDED, root) >= PATH_MAX ||
         access(done, F_OK) == 0 || errno != ENOENT || access(root, F_OK) != 0)

@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
+#include "base/files/path_links.h"
 #include "base/text/text_list.h"
 #include "host/images/catalogue.h"
 #include "host/images/convert.h"
@@ -285,8 +286,10 @@ int image_store_import(const struct image_store *store, const char *file, const 
     const char *resolved = options ? options->resolved : NULL;
     if (resolved)
         snprintf(path, sizeof(path), "%s", resolved);
-    int r = resolved || realpath(file, path) ? import_describe(whole_name, &target.record, err)
-                                             : error_set_errno(err, errno, "'%s'", file);
+    else if (path_links_resolve(file, path, NULL, err) != 0)
+        return -err->code;
+    int r = resolved || access(path, F_OK) == 0 ? import_describe(whole_name, &target.record, err)
+                                                : error_set_errno(err, errno, "'%s'", file);
     if (r)
         return r;
     json_auto_t *added = store->added ? json_incref(store->added) : json_array();

@@ -29,7 +29,7 @@ says "sharing ferry's own directory gets a warning" 0 "*warning:*contains ferry'
 ferry rm --force wide >/dev/null
 
 # ---- the folder of another machine ----
-ln -s ../real/data.img "$work/common/current.img"
+ln -s ../real/data.img "$work/common/current.img" && ln -s ../real "$work/common/early"
 require "a machine uses a link" run reader idle --disk "$work/common/current.img,ro"
 require "another machine gets that link's folder" run sharer idle --share "$work/common"
 ends reader
@@ -37,6 +37,19 @@ check "the link still works" ferry start reader
 ends reader
 ln -sf ../private/data.img "$work/common/current.img"
 says "but that guest can't give it another target" 1 "$refused" ferry start reader
+says "nor can a user name its link, which leads out" 2 "*link in a shared folder*" run next idle --disk "$work/common/current.img"
+ln -s ../private "$work/common/out"
+says "also not for an export" 1 "*link in a shared folder*" ferry disk export own/disk0 "$work/common/out/own.raw"
+says "or an import" 1 "*link in a shared folder*" ferry image import "$work/common/current.img" --name stolen
+truncate -s 1M "$work/common/inside.img" && ln -s inside.img "$work/common/latest.img"
+check "a link within the folder works" run inside idle --disk "$work/common/latest.img"
+check "so does one that is older than the sharing" run early idle --disk "$work/common/early/data.img,ro"
+ends inside && ends early
+mkdir "$work/alias"
+with_alias() { unshare --mount sh -c 'mount --bind "$0/common" "$0/alias" && exec "$@"' "$work" "$@"; }
+if with_alias true 2>/dev/null; then
+    says "a bind mount doesn't hide the folder" 1 "*link in a shared folder*" with_alias ferry disk export own/disk0 "$work/alias/out/own.raw"
+fi
 ends sharer
 
 # ---- the data directory ----
@@ -45,6 +58,11 @@ ends inner
 mv "$FERRY_DATA_DIR" "$work/public/data" && ln -s public/data "$FERRY_DATA_DIR"
 check "the data directory can move, and leave a link" ferry start inner
 ends inner
+ferry disk move inner/disk0 "$work/real/" >/dev/null
+require "a clone has a disk in its own directory" ferry clone inner --name twin --no-start
+mv "$FERRY_DATA_DIR/machines/twin" "$work/twin" && ln -s "$work/twin" "$FERRY_DATA_DIR/machines/twin"
+check "which can move, too" ferry start twin
+ends twin
 
 # ---- descriptions of ferry 0.3.0 ----
 old_machine() {
@@ -55,10 +73,14 @@ old_machine() {
 ln -s ../real "$work/public/sent"
 old_machine old "{path: \"$work/public/disks/data.img\", read_only: true}"
 old_machine sent "{path: \"$work/public/sent/data.img\", read_only: true, no_links: true}"
+mkdir -m 755 "$work/stable" && ln -s ../real "$work/stable/disks" && truncate -s 1M "$work/real/spare.img"
+ferry set own --disk "$work/real/spare.img" >/dev/null && ferry set own --remove disk1 >/dev/null
+sed -i 's,real/spare,stable/disks/spare,' "$FERRY_DATA_DIR/machines/own/disks.json"
 rmdir "$FERRY_DATA_DIR/machines.resolved" && chmod 755 "$FERRY_DATA_DIR/machines"
 check "a stored path is resolved" ferry start old
 says "and the old directory of all machines becomes private" 0 700 stat -c %a "$FERRY_DATA_DIR/machines"
 ends old
+check "a detached disk keeps its link" ferry disk export own/spare.img "$work/spare.raw"
 ln -sfn ../private "$work/public/disks"
 says "but only once" 1 "$refused" ferry start old
 says "and not if a migration's source has named it" 1 "$refused" ferry start sent
