@@ -237,7 +237,9 @@ static int template_fill(struct clone_template *t, const struct snapshot_source 
 {
     struct restore_plan plan = {0};
     struct machine_config *config = &plan.config;
-    int r = snapshot_describe_restored(&plan, source, t->has_memory, NULL, err);
+    struct snapshot_source reader = *source; // shares all that it points to
+    reader.home.force = true;                // a template overwrites none of the machine's files
+    int r = snapshot_describe_restored(&plan, &reader, t->has_memory, NULL, err);
     if (!r)
         r = clone_identity_check(config, err);
     if (!r && t->has_memory)
@@ -432,7 +434,7 @@ static int template_of_stopped(struct clone_template *t, const struct template_r
                    ?: error_set(err, EAGAIN, "'%s' is just being created: try again", name);
     // The lock of the record proves that the machine is stopped, and keeps it stopped.
     auto_close int record = saved_migration_open(t->runtime_dir, name, false, err);
-    int r = record < 0 ? record : saved_migration_check(t->runtime_dir, name, err);
+    int r = record < 0 ? record : saved_machine_check_current(t->runtime_dir, name, err);
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(t->runtime_dir, name), err);
     if (!r)

@@ -186,9 +186,10 @@ bool inventory_update_mounts(const struct inventory_machine *machine);
 int inventory_forget_mounts(const char *root, const char *name, struct error *err);
 // Fails with -ENODEV if the disk's storage isn't mounted, even if a file has the disk's path.
 int inventory_check_storage(const struct inventory_disk *disk, struct error *err);
-// The same for those disks of a saved machine that `config` has.
-int inventory_check_storages(const char *root, const struct machine_config *config,
-                             struct error *err);
+// The same for those disks of a saved machine whose files exist, and which `config` has. NULL
+// stands for the machine's description.
+int inventory_check_storages(const char *root, const char *name,
+                             const struct machine_config *config, struct error *err);
 // Fails with -ENODEV if a new file at `path` would be in the empty mount point of any machine's
 // disk.
 int inventory_check_mounted(const char *root, const char *path, struct error *err);

@@ -55,7 +55,7 @@ int inventory_check_usable(const char *root, const struct machine_config *config
     for (unsigned i = 0; i < config->disk_count && has_others && !r; i++)
         r = inventory_check_mounted(root, config->disks[i].path, err);
     if (!r && has_others && !force && config->name[0])
-        r = inventory_check_storages(root, config, err);
+        r = inventory_check_storages(root, config->name, config, err);
     for (size_t m = 0; m < inventory.machine_count; m++) {
         const struct inventory_machine *machine = &inventory.machines[m];
         for (unsigned i = 0; i < config->disk_count && !r; i++)

@@ -103,15 +103,19 @@ int inventory_check_storage(const struct inventory_disk *disk, struct error *err
     return 0;
 }
 
-int inventory_check_storages(const char *root, const struct machine_config *config,
-                             struct error *err)
+int inventory_check_storages(const char *root, const char *name,
+                             const struct machine_config *config, struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
-    int r = inventory_open(&inventory, root, config->name, 0, err);
-    const struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
-    for (size_t i = 0; machine && i < machine->disk_count && !r; i++)
-        if (machine_config_find_path(config, machine->disks[i].path))
-            r = inventory_check_storage(&machine->disks[i], err);
+    int r = inventory_open(&inventory, root, name, 0, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    for (size_t i = 0; machine && i < machine->disk_count && !r; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        const bool is_used =
+            config ? !!machine_config_find_path(config, disk->path) : disk->number >= 0;
+        if (is_used && !disk->is_missing)
+            r = inventory_check_storage(disk, err);
+    }
     return r;
 }
 

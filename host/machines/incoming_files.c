@@ -251,6 +251,9 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
     if (!r && copy && copy->is_missing)
         r = inventory_check_mounted(c->inventory->root, copy->path, err)
                 ?: pool_check_mounted(path, err);
+    char root[PATH_MAX];
+    if (!r && incoming->directory && saved_machine_root(c->runtime_dir, root, NULL) == 0)
+        r = inventory_check_mounted(root, path, err) ?: pool_check_mounted(path, err);
     if (!r)
         r = incoming_files_choose_base(c, index, path, copy, err);
     incoming->new_disks |= r ? 0 : 1u << index;

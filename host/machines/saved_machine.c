@@ -535,6 +535,12 @@ int saved_machine_delete_disk(const char *runtime_dir, const struct inventory *i
     return record < 0 ? record : inventory_delete(inventory, machine, disk, is_requested, err);
 }
 
+int saved_machine_check_current(const char *runtime_dir, const char *name, struct error *err)
+{
+    char root[PATH_MAX];
+    return saved_migration_check(runtime_dir, name, err) ?: find_dir(runtime_dir, root, err) ?: inventory_check_storages(root, name, NULL, err);
+}
+
 int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,
                              struct error *err)
 {

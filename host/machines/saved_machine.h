@@ -113,6 +113,9 @@ int saved_machine_protect_images(const char *runtime_dir, struct inventory *inve
 int saved_machine_delete_disk(const char *runtime_dir, const struct inventory *inventory,
                               struct inventory_machine *machine, struct inventory_disk *disk,
                               bool is_requested, struct error *err);
+// Fails if a stopped machine's files may be older copies: it has migrated away, or their storage
+// isn't mounted.
+int saved_machine_check_current(const char *runtime_dir, const char *name, struct error *err);
 // Refuses to replace a file that another machine may use, even a stopped machine: -EBUSY with a
 // message. `name` is the machine that replaces it. Needs no claim.
 int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,

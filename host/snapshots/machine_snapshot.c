@@ -65,7 +65,7 @@ int machine_snapshot_take(const struct machine_snapshot *request, struct error *
     if (r == -ESRCH || r == -ENOENT) {
         *err = (struct error){0};
         record = saved_migration_open(request->runtime_dir, machine, false, err);
-        r = record < 0 ? record : saved_migration_check(request->runtime_dir, machine, err);
+        r = record < 0 ? record : saved_machine_check_current(request->runtime_dir, machine, err);
         if (!r)
             r = snapshot_restore_finish(SNAPSHOTS_OF(request->runtime_dir, machine), err);
     }

@@ -111,8 +111,10 @@ static int ssh_receiver_trust_request(struct receiver *receiver, struct ssh_rece
     const json_t *devices = json_object_get(request, "devices");
     const char *directory = json_field_text(request, "new_disks");
     struct machine_config *granted = &receiver->request.grants->devices;
+    if (*directory && host_path_resolve(directory, NULL, o->new_disks, err) != 0)
+        return -err->code;
     if (*directory) // the plan reports a directory that is missing
-        receiver->new_disks = realpath(directory, o->new_disks) ? o->new_disks : directory;
+        receiver->new_disks = o->new_disks;
     if ((description &&
          machine_config_read(&o->descriptions.requested, description, ORIGIN_SSH, err)) ||
         (next_start &&

@@ -103,8 +103,11 @@ static int receive_resolve_paths(struct receive_options *o, struct error *err)
 {
     const char *directory = o->receiver.new_disks;
     // The plan reports a directory that is missing.
-    if (directory && strcmp(directory, "off") != 0 && realpath(directory, o->new_disks))
+    if (directory && *directory && strcmp(directory, "off") != 0) {
+        if (host_path_resolve(directory, NULL, o->new_disks, err) != 0)
+            return -err->code;
         o->receiver.new_disks = o->new_disks;
+    }
     return host_path_resolve_machine(&o->granted.grants.devices, NULL, err);
 }
 

@@ -49,8 +49,9 @@ static int backups_hold_stopped(const struct snapshot_home *home, struct backups
                                 struct error *err)
 {
     machine->record = saved_migration_open(home->runtime_dir, home->machine, false, err);
-    int r = machine->record < 0 ? machine->record
-                                : saved_migration_check(home->runtime_dir, home->machine, err);
+    int r = machine->record < 0
+                ? machine->record
+                : saved_machine_check_current(home->runtime_dir, home->machine, err);
     return r ? r : snapshot_restore_finish(home, err);
 }
 

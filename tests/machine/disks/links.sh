@@ -40,6 +40,7 @@ says "but that guest can't give it another target" 1 "$refused" ferry start read
 says "nor can a user name its link, which leads out" 2 "*link in a shared folder*" run next idle --disk "$work/common/current.img"
 ln -s ../private "$work/common/out"
 says "also not for an export" 1 "*link in a shared folder*" ferry disk export own/disk0 "$work/common/out/own.raw"
+says "or for arriving disks" 2 "*link in a shared folder*" timeout 60 ferry receive --listen tcp://127.0.0.1:0 --token auto --new-disks "$work/common/out"
 says "or an import" 1 "*link in a shared folder*" ferry image import "$work/common/current.img" --name stolen
 truncate -s 1M "$work/common/inside.img" && ln -s inside.img "$work/common/latest.img"
 check "a link within the folder works" run inside idle --disk "$work/common/latest.img"

@@ -231,16 +231,28 @@ if with_mount true 2>/dev/null; then
         ferry restore mounted one --yes
     says "so does a start" 1 "*isn't mounted*" ferry start mounted
     says "and another machine" 1 "*isn't mounted*" run other idle --disk "$work/point/other,size=1M"
+    cat >"$work/ssh" <<END
+#!/bin/sh
+while [ "\$1" != -- ]; do shift; done
+SSH_CONNECTION='127.0.0.1 1 127.0.0.1 22' FERRY_RUNTIME_DIR=$FERRY_RUNTIME_DIR exec sh -c "\$3"
+END
+    chmod +x "$work/ssh"
+    run visitor idle --disk "$work/visitor,size=1M" >/dev/null
+    says "and a migration" 1 "*isn't mounted*" \
+        env PATH="$work:$PATH" ferry migrate visitor here --name arrival --disks copy --new-disks "$work/point"
     check "the mount point stays empty" test -z "$(ls -A "$work/point")"
     check "with the mount, the machine starts" with_mount ferry start mounted
     ferry kill mounted >/dev/null && cp -a "$work/volume/disk" "$work/point"
     says "a copy in the mount point is no substitute" 1 "*may be an older copy*" ferry start mounted
     says "which a check of the disks reports" 1 "*mounted/disk0*may be an older copy*" ferry disk check
+    says "it gets into no snapshot" 1 "*may be an older copy*" ferry snapshot mounted two
     ferry set mounted --disk "$work/second,size=1M" >/dev/null 2>&1
     says "also after a change of the machine" 1 "*may be an older copy*" ferry start mounted
     check "unless the user says so" ferry start mounted --force
     ferry kill mounted >/dev/null
     check "once" ferry start mounted
+    ferry kill mounted >/dev/null && cp -a "$work/point/disk" "$work/point/synced" && mv "$work/point/synced" "$work/point/disk"
+    check "a machine whose disk was copied to its place can be cloned" ferry clone mounted --name synced --no-start
 fi
 says "a restore tells that it has made a missing file" 0 "*away.img' was missing*" ferry restore away one --yes
 
