@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <linux/magic.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/vfs.h>
@@ -19,7 +20,7 @@ enum { ID_LENGTH = 16, OPEN_FLAGS = O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEX
 // NFS would answer from its cache for up to a minute.
 static int storage_marker_stat(int fd, struct statx *st)
 {
-    const unsigned wanted = STATX_BASIC_STATS | STATX_MNT_ID;
+    const unsigned wanted = STATX_BASIC_STATS | STATX_BTIME | STATX_MNT_ID;
     return statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, wanted, st) == 0 ? 0 : -errno;
 }
 
@@ -59,9 +60,10 @@ int storage_marker_open(int directory, int flags, struct storage_marker *marker)
         return -errno;
     if (strspn(found.id, "0123456789abcdef") != ID_LENGTH)
         return -ENOENT;
-    snprintf(found.stamp, sizeof(found.stamp), "%s%" PRIu64 " %" PRId64 ".%09u",
+    snprintf(found.stamp, sizeof(found.stamp), "%s%" PRIu64 " %u %" PRId64 ".%09u",
              storage_marker_keeps_inode(fd) ? "" : "~", (uint64_t)st.stx_ino,
-             (int64_t)st.stx_ctime.tv_sec, st.stx_ctime.tv_nsec);
+             st.stx_mask & STATX_BTIME ? st.stx_btime.tv_nsec : 0, (int64_t)st.stx_ctime.tv_sec,
+             st.stx_ctime.tv_nsec);
     *marker = found;
     r = fd;
     fd = -1;
@@ -72,7 +74,13 @@ bool storage_marker_is_copy(const char *stamp, const char *accepted)
 {
     if (!stamp[0] || !accepted[0] || (stamp[0] == '~' && accepted[0] == '~'))
         return false;
-    return strncmp(stamp, accepted, strcspn(accepted, " ") + 1) != 0;
+    const size_t length = strcspn(accepted, " ");
+    if (!accepted[length] || strncmp(stamp, accepted, length + 1) != 0)
+        return true;
+    // The first files of two new file systems have the same inode. Not all know a time of birth.
+    const unsigned long born = strtoul(stamp + length, NULL, 10);
+    const unsigned long accepted_born = strtoul(accepted + length, NULL, 10);
+    return born && accepted_born && born != accepted_born;
 }
 
 // An empty file is completed, so a crash or a full disk leaves nothing that needs a repair.

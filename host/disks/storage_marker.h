@@ -17,8 +17,10 @@
     "cluster adopt-storage`"
 
 struct storage_marker {
-    char id[17];    // hexadecimal digits
-    char stamp[56]; // the file's inode and ctime, after a "~" if a mount may change the inode
+    char id[17]; // hexadecimal digits
+    // The file's inode, the nanoseconds of its birth or 0, and its ctime. A "~" comes first if a
+    // mount may change the inode.
+    char stamp[72];
 };
 
 // Opens and reads the marker of an open directory, with O_RDONLY or O_RDWR. Returns the descriptor,
