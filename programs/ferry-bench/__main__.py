@@ -38,6 +38,8 @@ def check_needs(request, compares, draws, directory=None):
         raise Failure("the plots need gnuplot (Debian: apt-get install gnuplot-nox)")
     for option in (key for key in request if key.startswith("export-")):
         path = Path(plan.last(request, option))
+        if str(path) == "-":
+            continue
         if path.is_dir() or not (path.parent == directory or os.access(path if path.exists() else path.parent, os.W_OK)):
             raise UsageError(f"--{option}: '{path}' can't be written")
 
@@ -45,7 +47,10 @@ def check_needs(request, compares, draws, directory=None):
 def publish(request, document, exports):
     """`exports` has a function for each option --export-NAME."""
     for name, make in {"markdown": tables.markdown, **exports}.items():
-        if path := plan.last(request, f"export-{name}"):
+        path = plan.last(request, f"export-{name}")
+        if path == "-":  # as in hyperfine
+            print(make(document))
+        elif path:
             Path(path).write_text(make(document))
     print(json.dumps(document) if request["format"] == "json" else tables.text(document), flush=True)
 

@@ -86,10 +86,11 @@ def decide(comparison, limit):
             worse.append(f"{row['metric']} of {row['label']} is worse by more than {limit * 100:g}%")
         elif tail and tail.p <= worse_alpha / 2:
             worse.append(describe_bad_runs(row, tail))
-        elif tail:
-            undecided.append(f"{describe_bad_runs(row, tail)}: more runs would tell whether that is chance")
-        elif not possible or possible[1] > limit:
-            undecided.append(explain_undecided(row, limit, alpha, worse_alpha))
+        else:
+            if tail:
+                undecided.append(f"{describe_bad_runs(row, tail)}: more runs would tell whether that is chance")
+            if not possible or possible[1] > limit:
+                undecided.append(explain_undecided(row, limit, alpha, worse_alpha))
     if worse:
         return {"answer": WORSE, "reasons": worse}
     if not comparison["is_complete"]:

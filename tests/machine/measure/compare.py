@@ -109,7 +109,7 @@ def slowed(document, factor):
     return document
 
 
-for (name, noise), runs, factor in itertools.product(TAIL_SHAPES.items(), (10, 50), (1, 2, 10)):
+for (name, noise), runs, factor in itertools.product(TAIL_SHAPES.items(), (10, 50) if TRIALS > 100 else (10,), (1, 2, 10)):
     comparisons = (results.compare(benchmark(noise, runs=runs), slowed(benchmark(noise, runs=runs), factor), [], 0.05) for _ in range(TRIALS))
     answers = collections.Counter(regression.decide(each, 0.03)["answer"] for each in comparisons)
     print(f"# {name}, {runs} runs, each fifth one times {factor}: {dict(answers)}")
@@ -149,6 +149,7 @@ check_command("errors where there were none are worse", benchmark(lambda: 0), be
 check_command("and none are not", benchmark(lambda: 0), benchmark(lambda: 0), 0, "nothing is worse")
 check_command("a regression fails", same, benchmark(factor=1.2), 1, "worse by more than 3%")
 check_command("unless it is tolerated", same, benchmark(factor=1.2), 0, "worse", "30%")
+check_command("an export to - is printed", same, same, 0, "| --- |", "10%", options=["--export-markdown", "-"])
 check_command("exactly the limit is not more", benchmark(lambda: 100), benchmark(lambda: 103), 0, "nothing is worse")
 check_command("more can be better", benchmark(better="higher"), benchmark(factor=1.2, better="higher"), 0, "  better")
 check_command("noise is named", same, benchmark(lambda: chance.gauss(100, 30), runs=50), 0, "is larger than the difference", "50%")
