@@ -434,9 +434,15 @@ int inventory_check_removal(const struct inventory *inventory,
             r = error_set(
                 err, EBUSY,
                 "'%s' has migrated away, but still uses the file '%s' of this host: move the disk "
-                "on its "
-                "present host first (ferry disk move), or delete it here (ferry disk rm %s)",
+                "on its present host first (ferry disk move), or delete it here (ferry disk rm %s)",
                 machine->name, disk->path, inventory_name_disk(machine, disk, name));
+        else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
+                 !inventory_is_inside(machine, disk->path) &&
+                 inventory_is_other_file(machine, disk))
+            r = error_set(err, EPERM,
+                          "another file has taken the path '%s' since the machine has used it: "
+                          "move that file away, or delete it",
+                          disk->path);
         else if (disk->made_by_ferry)
             r = disk_files_check_deletion(disk->path, &facts, err);
         else if (inventory_is_inside(machine, disk->path))

@@ -33,10 +33,12 @@ static bool inventory_update_files(const struct inventory_machine *machine)
     char snapshots[PATH_MAX];
     bool has_changed = false;
     snprintf(snapshots, sizeof(snapshots), "%s/snapshots", machine->directory);
-    if (access(snapshots, F_OK) != 0)
-        return false; // only a restore needs this record
+    const bool has_snapshots = access(snapshots, F_OK) == 0;
     for (size_t i = 0; i < machine->disk_count; i++) {
         struct inventory_disk *disk = &machine->disks[i];
+        // Only a restore needs this record, and the deletion of a disk among the user's files.
+        if (!has_snapshots && !disk->file.inode)
+            continue;
         if (disk->read_only ||
             (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_SHARED))
             continue;

@@ -366,4 +366,16 @@ take b
 require "migrates without an option for disks" at a ferry migrate imaged "$place" --token secret --downtime 5s
 check "it has its own copy of the seed" cmp "$a/imaged/seed.iso" "$b/imaged/disk1-ro"
 check "so the old machine can be removed" at a ferry rm --yes imaged
+
+# ---- another file in the place of a moved disk ----
+new moved
+require "a machine's disk is ferry's" move a moved
+ends b moved
+require "and moves among the user's files" at b ferry disk move moved/disk0 "$work/taken.img"
+random "$work/foreign.img" && mv "$work/taken.img" "$work/aside.img" && cp "$work/foreign.img" "$work/taken.img"
+says "ferry rm doesn't take another file for that disk" 1 "*another file has taken*" at b ferry rm moved --yes
+check "which stays" cmp "$work/foreign.img" "$work/taken.img"
+mv "$work/aside.img" "$work/taken.img"
+check "the disk itself goes" at b ferry rm moved --yes
+check "with its file" [ ! -e "$work/taken.img" ]
 finish
