@@ -274,7 +274,7 @@ head -c 3M /dev/urandom >"$work/initrd"
 at a run heavy idle --initrd "$work/initrd" --disk "$work/own/heavy,size=1M" >/dev/null
 take b --new-disks "$work/b,size=2M"
 says "the limit also holds for a kernel and an initrd" 1 "*kernel and initrd are larger than the 2 MiB*" move a heavy
-check "which aren't stored" [ ! -e "$work/b/.machines/heavy" ]
+check "which aren't stored" await nothing_new heavy
 truncate -s 130M "$work/initrd"
 at a run huge idle --initrd "$work/initrd" --memory 256M >/dev/null
 take b --new-disks off --detach
