@@ -197,8 +197,8 @@ int inventory_check_mounted(const char *root, const char *path, struct error *er
 // ---- which file is the disk (inventory_files.c) ----
 
 struct inventory_file_id inventory_read_file_id(const char *path);
-// Records the mount points of a saved machine's disks. If the machine has snapshots, also records
-// that the files which are at the disks' paths now are these disks.
+// Records the mount points of a saved machine's disks. If the machine has snapshots, or a disk has
+// moved, also records that the files which are at the disks' paths now are these disks.
 int inventory_note_files(const char *root, const char *name, struct error *err);
 // Whether the file at the disk's path isn't known to be that disk. A missing file is no other one.
 bool inventory_is_other_file(const struct inventory_machine *machine,

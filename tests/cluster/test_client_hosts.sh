@@ -144,7 +144,7 @@ check "but as an operator" quiet host4 put "$spy" "$(own_record ',"origins":{}')
 quiet host4 del "$spy"
 for kind in owners tombstones; do
     check "pads no $kind" refuses "not allowed" host4 put "ferry/$kind/${spy##*/}" \
-        "$(printf '{"v":1,"name":"spy","stage":"none","host":"","incarnation":0,"epoch":1%17000s}' '')"
+        "$(printf '{"v":1,"name":"spy","stage":"none","host":"","incarnation":0,"epoch":1%21000s}' '')"
 done
 for key in "owners/${spy##*/}" "states/${spy##*/}" "tombstones/${spy##*/}" requests/x lives/h4 renewals/h4; do
     check "claims no newer format in ${key%/*}" refuses "not allowed" host4 put "ferry/$key" '{"v":99}'
