@@ -33,6 +33,16 @@ bool options_has(const struct subcommand *command, const struct option_spec *opt
     return !command->cluster_only || option->scope != OPTION_HERE;
 }
 
+static const struct option_spec *options_find_name(const struct subcommand *command,
+                                                   const char *name)
+{
+    for (const struct option_spec *o = command->options; o->name; o++) {
+        if (strcmp(o->name, name) == 0)
+            return o;
+    }
+    return NULL;
+}
+
 static void print_option(const struct subcommand *command, const struct option_spec *option)
 {
     char left[200], help[1000];
@@ -49,7 +59,9 @@ static void print_option(const struct subcommand *command, const struct option_s
         text_list_add(help, sizeof(help), "; ", "can be repeated");
     if (option->needs)
         text_list_add(help, sizeof(help), "; ", "needs --%s", option->needs);
-    if (option->excludes)
+    const struct option_spec *excluded =
+        option->excludes ? options_find_name(command, option->excludes) : NULL;
+    if (option->excludes && (!excluded || excluded->help)) // users don't know of hidden options
         text_list_add(help, sizeof(help), "; ", "not with --%s", option->excludes);
     if (option->implies)
         text_list_add(help, sizeof(help), "; ", "implies --%s", option->implies);
@@ -83,16 +95,6 @@ void options_print_examples(const char *lines)
     printf("\nExamples:\n");
     for (const char *end; (end = strchr(lines, '\n')); lines = end + 1)
         printf("  %.*s\n", (int)(end - lines), lines);
-}
-
-static const struct option_spec *options_find_name(const struct subcommand *command,
-                                                   const char *name)
-{
-    for (const struct option_spec *o = command->options; o->name; o++) {
-        if (strcmp(o->name, name) == 0)
-            return o;
-    }
-    return NULL;
 }
 
 static void options_print_groups(const struct subcommand *command)
