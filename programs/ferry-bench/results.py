@@ -118,7 +118,7 @@ def warnings_about_disks(combination):
         return
     # Another process reads a served disk, so the machine's counter says nothing about it.
     if storage_bytes < read_bytes / 2 and not any(disk["is_served"] and disk["cache"] == "none" for disk in disks):
-        is_direct = all(disk["cache"] == "none" for disk in disks if not disk["read_only"])
+        is_direct = all(disk["cache"] == "none" for disk in disks)
         advice = ("the blocks were never written, or the file system has a cache of its own" if is_direct else
                   "to measure the storage, add --disk-cache none, or cache=none to a --disk")
         yield f"the host's cache has answered {percent(1 - storage_bytes / read_bytes)} of the guest's disk reads: {advice}"
