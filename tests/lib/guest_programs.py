@@ -15,7 +15,7 @@ import time
 
 BEGIN, END = b"\xf5", b"\xf6"
 READY = BEGIN + bytes([16]) + bytes(16) + END
-NO_CLIENT_RETURNS = BEGIN + bytes([18]) + bytes(16) + END  # the first frame for a restored guest
+NO_CLIENT_RETURNS = BEGIN + bytes([18]) + bytes(16) + END  # for a restored guest, after what it was still sending
 CONTAINER = """
 mkdir -p etc/ssh usr dev proc root run tmp var
 if [ ! -e etc/passwd ]; then
@@ -98,7 +98,7 @@ def follow(machine, guests):
                 guest.container.wait()
                 guest = None
             with open(f"{machine}/console.log", "rb") as log:
-                if guest and guest.machine_pid != summary["pid"] and log.read(len(NO_CLIENT_RETURNS)) == NO_CLIENT_RETURNS:
+                if guest and guest.machine_pid != summary["pid"] and NO_CLIENT_RETURNS in log.read():
                     guest.port.sendall(NO_CLIENT_RETURNS)
             guest = guests[summary["uuid"]] = guest or Guest(summary["uuid"])
             guest.machine_pid = summary["pid"]
