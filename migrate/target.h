@@ -39,7 +39,7 @@ struct migration_target_params {
 };
 
 struct migration_target_listener {
-    // RAM and state are complete, and the source is about to be told, so that it can give the
+    // RAM and state are complete, and the source gets that message next, so that it can give the
     // machine up. Returns -errno with a message if it must not. On the main thread. May be NULL.
     int (*loaded)(void *opaque, struct error *err);
     // From now on the copies of disks here may be the current ones: the machine is about to run its

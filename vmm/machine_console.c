@@ -8,7 +8,7 @@
 #include "vmm/machine_internal.h"
 
 // A terminal echoes the end of a line at once, or its program does. After this time without an
-// answer, nobody reads that port any more.
+// answer, no program reads that port any more.
 #define ANSWER_NS (2 * NSEC_PER_SEC)
 
 // ---- output ----

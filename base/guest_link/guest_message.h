@@ -45,7 +45,8 @@ enum {
     GUEST_MESSAGE_LIMIT = 2 << 20, // as much as the arguments of a program can have
     GUEST_CHUNK_SIZE = 64 << 10,   // of input, output and contents in one message
     GUEST_ENTROPY_SIZE = 64,
-    GUEST_LEFTOVERS_SIZE = 200, // of the names of the processes that a command has left, with a NUL
+    GUEST_LEFT_RUNNING_SIZE =
+        200, // of the names of the processes that a command has left, with a NUL
 };
 
 struct guest_channel {

@@ -22,7 +22,7 @@ int program_check_installed(const char *name, const char *package, struct error 
 // standard error if it failed.
 int run_program(const char *const *arguments, const char *package, struct error *err);
 // The same, with these descriptors as its standard input and output. A program that takes only
-// paths gets PROGRAM_INPUT and PROGRAM_OUTPUT, which nobody can replace by other files.
+// paths gets PROGRAM_INPUT and PROGRAM_OUTPUT, which no other process can replace.
 #define PROGRAM_INPUT  "/proc/self/fd/0"
 #define PROGRAM_OUTPUT "/proc/self/fd/1"
 int run_program_on_files(const char *const *arguments, const char *package, int input, int output,

@@ -228,7 +228,7 @@ struct placement_verdict {
 int placement_explain(struct placement *placement, const char *id,
                       int (*visit)(void *opaque, const struct placement_verdict *verdict),
                       void *opaque);
-// Does the same for one host, as the target that somebody has named. For a live migration, that
+// Does the same for one host, as the target that a user has named. For a live migration, that
 // host needs no proof of its storage. Returns 0, or -ENOENT if there is no such machine or host.
 int placement_explain_host(struct placement *placement, const char *id, const char *host,
                            struct placement_verdict *verdict);

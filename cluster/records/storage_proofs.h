@@ -15,7 +15,7 @@
 //   knows       without `marker`: the survey's "markers" when the host found none
 //   local       the directory is a `local` pool, whose disks migrations copy
 //   exempt      the pool isn't a directory, and its volumes have identities of their own
-//   adopt       an operator has told the host to accept what it finds
+//   adopt       the host accepts what it finds, at an operator's request
 //   inherits    proofs of lost hosts, whose machines an operator has allowed to start here
 //
 // This code is pure.

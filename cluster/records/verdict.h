@@ -12,7 +12,7 @@ enum verdict_kind {
     VERDICT_FINE,
     VERDICT_IN_PROGRESS, // the cluster is on its way, and needs no help
     VERDICT_UNKNOWN,     // there is no present observation
-    VERDICT_STUCK,       // nothing will improve until somebody acts
+    VERDICT_STUCK,       // nothing will improve until an operator acts
     VERDICT_KINDS
 };
 
@@ -41,6 +41,6 @@ static inline bool verdict_is_bad(enum verdict_kind kind)
 // holder do, or when a host joins or is removed. So nothing else may decide whether it is fine.
 struct verdict verdict_of_machine(const struct record_view *view,
                                   const struct machine_entry *entry);
-// Whether the agent has stopped the machine after a failure, and nobody has started or stopped it
+// Whether the agent has stopped the machine after a failure, and no user has started or stopped it
 // since.
 bool machine_is_given_up(const struct machine_entry *entry);

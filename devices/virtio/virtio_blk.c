@@ -97,7 +97,7 @@ struct virtio_blk {
     struct rate_limiter changes;  // how fast the guest may change a disk that is being copied
     struct change_map *map;       // NULL: none
     struct rate_limiter backup;   // how fast the guest may add to the map's present generation
-    struct block_changes *cached; // what is to be written back; NULL: nobody wants to know
+    struct block_changes *cached; // what is to be written back; NULL: it isn't tracked
     struct rate_limiter cache;    // how fast the guest may add to that
     _Atomic uint64_t errors;      // requests that failed on the host
     atomic_uint waiting;          // requests that the backend has; only the I/O thread writes it

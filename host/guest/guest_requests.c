@@ -162,7 +162,7 @@ int guest_exit_read(struct guest_channel *session, struct guest_exit *end, struc
         end->signal = byte_reader_u8(body);
         for (int i = 0; i < 2; i++)
             end->is_cut[i] = byte_reader_u8(body);
-        if (!byte_reader_string(body, end->leftovers, sizeof(end->leftovers)))
+        if (!byte_reader_string(body, end->left_running, sizeof(end->left_running)))
             return guest_message_refuse(err);
     }
     return body->failed ? guest_message_refuse(err) : 0;

@@ -57,8 +57,9 @@ struct guest_exit {
     uint64_t elapsed_ns, user_ns, system_ns, max_rss_bytes;
     int signal; // that has ended the command; 0: none, or the program of 0.3.0 doesn't say
     // Of a measured command:
-    bool is_cut[2];                       // the stream had more than its `held_bytes`
-    char leftovers[GUEST_LEFTOVERS_SIZE]; // the names of the processes that it has left behind
+    bool is_cut[2]; // the stream had more than its `held_bytes`
+    char
+        left_running[GUEST_LEFT_RUNNING_SIZE]; // the names of the processes that it has left behind
 };
 // Decodes GUEST_MESSAGE_EXIT.
 int guest_exit_read(struct guest_channel *session, struct guest_exit *end, struct error *err);

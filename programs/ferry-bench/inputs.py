@@ -1,5 +1,6 @@
 """What a benchmark takes from the host without a copy in its plan: the values of variables, and the files and storage of disks."""
 
+import functools
 import hashlib
 import json
 import os
@@ -30,6 +31,7 @@ def named_disks(combination):
         yield re.sub("^(path|file)=", "", path), options
 
 
+@functools.cache
 def storage_of(path):
     """A text that names the storage on which a disk lies, or on which it would be created."""
     if SERVED.match(path):

@@ -101,7 +101,7 @@ def describe_kernel_event(event):
     return f"the guest's kernel has reported: {next(iter(event['lines']), event['kind'])}"
 
 
-def leftovers_of(combination):
+def left_running_of(combination):
     """The names of the processes that were left running, for each run that has left some."""
     return [run["left_running"] for run in good_runs(combination) if run.get("left_running")]
 
@@ -133,9 +133,9 @@ def warnings_about(results, prefix=""):
         if ignored := [run["exit_status"] for run in runs if run.get("exit_status")]:
             yield (f"{prefix}{label_of(combination)}: {len(ignored)} of {len(combination['runs'])} runs have exited with "
                    f"{' or '.join(map(str, sorted(set(ignored))))}, and count because of --ignore-failure")
-        if leftovers := leftovers_of(combination):
-            yield (f"{prefix}{label_of(combination)}: {len(leftovers)} of {len(combination['runs'])} runs have left processes in the "
-                   f"background ({leftovers[0]}), whose work isn't measured: `wait` for them. In sh, `&>FILE` also starts one")
+        if left_running := left_running_of(combination):
+            yield (f"{prefix}{label_of(combination)}: {len(left_running)} of {len(combination['runs'])} runs have left processes in the "
+                   f"background ({left_running[0]}), whose work isn't measured: `wait` for them. In sh, `&>FILE` also starts one")
         for run in combination["runs"]:
             yield from (f"{prefix}{label_of(combination)}: in run {run['round']}, {describe_kernel_event(event)}"
                         for event in run.get("kernel_events", [])[:1])
@@ -233,6 +233,6 @@ def compare(before, after, choices, alpha):
                 *warnings_about(before, "before: "), *warnings_about(after, "after: "), *judge(rows, alpha)]
     is_complete = not missing and not any("error" in run for pair in pairs for side in pair for run in side["runs"])
     # A command is fast if it gives up early, or leaves its work to the background.
-    is_complete &= all(statuses_of(old) == statuses_of(new) and (leftovers_of(old) or not leftovers_of(new)) for old, new in pairs)
+    is_complete &= all(statuses_of(old) == statuses_of(new) and (left_running_of(old) or not left_running_of(new)) for old, new in pairs)
     return {"kind": "comparison", "format": FORMAT, "alpha": alpha, "metrics": [metric for _, metric in metrics], "rows": rows,
             "warnings": warnings, "is_complete": is_complete}

@@ -419,9 +419,9 @@ static int command_run(struct command *c, struct error *err)
     byte_writer_u64(&body, command_ns_of(usage.ru_utime));
     byte_writer_u64(&body, command_ns_of(usage.ru_stime));
     byte_writer_u64(&body, (uint64_t)usage.ru_maxrss * 1024);
-    char leftovers[GUEST_LEFTOVERS_SIZE] = "";
+    char left_running[GUEST_LEFT_RUNNING_SIZE] = "";
     if (c->is_measured)
-        leftovers_list(leftovers);
+        list_living_children(left_running);
     if (c->was_signalled)
         kill(-c->pid, SIGKILL);
     if (runs_on)
@@ -437,7 +437,7 @@ static int command_run(struct command *c, struct error *err)
     byte_writer_u8(&body, WIFSIGNALED(status) ? WTERMSIG(status) : 0);
     for (int i = STDOUT_FILENO; i <= STDERR_FILENO; i++)
         byte_writer_u8(&body, c->held[i].total > c->held[i].size);
-    byte_writer_string(&body, leftovers);
+    byte_writer_string(&body, left_running);
     return r ? r : guest_message_send_writer(c->channel, GUEST_MESSAGE_EXIT, &body, err);
 }
 

@@ -90,7 +90,7 @@ static bool login_session_pass_request(const struct guest_channel *client,
         return false;
     }
     if (fds[1].revents)
-        _exit(0); // nobody wants the command any more
+        _exit(0); // the command has no client any more
     return guest_message_expect(link, GUEST_MESSAGE_DONE, &err) == 0 &&
            guest_message_send(link, GUEST_MESSAGE_RUN, client->body.data, client->body.length,
                               &err) == 0;

@@ -32,7 +32,7 @@ int held_output_send(const struct held_output *held, struct guest_channel *chann
 
 // Returns the name of a living child of this process, which points into `line`. NULL for other
 // processes.
-static const char *leftover_name(const char *pid, char *line, int size)
+static const char *living_child_name(const char *pid, char *line, int size)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof(path), "/proc/%s/stat", pid);
@@ -48,7 +48,7 @@ static const char *leftover_name(const char *pid, char *line, int size)
     return begin + 1;
 }
 
-void leftovers_list(char names[GUEST_LEFTOVERS_SIZE])
+void list_living_children(char names[GUEST_LEFT_RUNNING_SIZE])
 {
     pid_t ended;
     *names = 0;
@@ -59,11 +59,11 @@ void leftovers_list(char names[GUEST_LEFTOVERS_SIZE])
     auto_free char **entries = directory_names(AT_FDCWD, "/proc");
     for (char **entry = entries; entry && *entry; entry++) {
         char line[128];
-        const char *name = isdigit(**entry) ? leftover_name(*entry, line, sizeof(line)) : NULL;
+        const char *name = isdigit(**entry) ? living_child_name(*entry, line, sizeof(line)) : NULL;
         const size_t used = strlen(names);
         if (name)
-            snprintf(names + used, GUEST_LEFTOVERS_SIZE - used, "%s%s", used ? ", " : "", name);
+            snprintf(names + used, GUEST_LEFT_RUNNING_SIZE - used, "%s%s", used ? ", " : "", name);
     }
     if (!*names) // the guest has no /proc, or the last child has just ended
-        snprintf(names, GUEST_LEFTOVERS_SIZE, "names unknown");
+        snprintf(names, GUEST_LEFT_RUNNING_SIZE, "names unknown");
 }

@@ -20,4 +20,4 @@ int held_output_send(const struct held_output *held, struct guest_channel *chann
 
 // Writes the names of this process's living children, with commas between them. A subreaper's
 // children are the processes that its command has left behind.
-void leftovers_list(char names[GUEST_LEFTOVERS_SIZE]);
+void list_living_children(char names[GUEST_LEFT_RUNNING_SIZE]);

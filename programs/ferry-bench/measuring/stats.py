@@ -132,7 +132,8 @@ def tail(before, after, is_lower_better):
     old, new = list(map(loss, before)), list(map(loss, after))
     # Only the runs before show what is usual. The spread of those after would excuse their own worst runs.
     chance = 2 * statistics.pstdev(old) * math.sqrt(1 / len(old) + 1 / len(new))
-    unseen = statistics.fmean(each - max(old) if each - max(old) > MUCH_WORSE else 0 for each in new)
+    worst = max(old)
+    unseen = statistics.fmean(each - worst if each - worst > MUCH_WORSE else 0 for each in new)
     indexes = sorted((index for index, each in enumerate(new) if each), key=lambda index: -new[index])
     bad = len(indexes) + sum(map(bool, old))
     ways = sum(math.comb(len(new), count) * math.comb(len(old), bad - count) for count in range(len(indexes), bad + 1))

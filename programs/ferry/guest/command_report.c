@@ -74,7 +74,7 @@ static json_t *command_report_describe_exit(const struct guest_exit *end)
         {"max_rss_bytes", json_integer((json_int_t)end->max_rss_bytes)},
         {"stdout_is_cut", json_boolean(end->is_cut[0])},
         {"stderr_is_cut", json_boolean(end->is_cut[1])},
-        {"left_running", json_string(end->leftovers) ?: json_string("?")},
+        {"left_running", json_string(end->left_running) ?: json_string("?")},
         {0},
     });
 }
