@@ -126,8 +126,12 @@ static void check_network(struct libvirt_call *call, const struct xml_node *root
 {
     json_auto_t *reserved = json_array();
     struct network network;
-    int r = network_xml_read(call, root, &network, reserved, json_object_get(report, "dropped"));
-    check_note(call, report, r);
+    const struct xml_notes notes = {.dropped = json_object_get(report, "dropped"),
+                                    .changed = json_object_get(report, "changed"),
+                                    .refused = json_object_get(report, "refused")};
+    const int r = network_xml_read(call, root, &network, reserved, &notes);
+    if (!json_array_size(notes.refused))
+        check_note(call, report, r);
     if (!r && network.dhcp && !xml_find(root, "ip/dhcp/range"))
         check_dhcp_range(&network.subnet, report);
 }

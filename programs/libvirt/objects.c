@@ -130,7 +130,7 @@ struct xml_node *object_parse(struct libvirt_call *call, const char *text, const
     int r = strlen(text) > OBJECT_XML_LIMIT
                 ? error_set(call->err, EINVAL, "the document is longer than 1 MiB")
                 : xml_tree_parse(text, strlen(text), &root, call->err);
-    const char *name = r ? "" : xml_text(root, "name");
+    const char *name = r ? "" : xml_take_text(root, "name");
     if (!r && (strcmp(root->name, element) != 0 || !*name || strpbrk(name, "/\r\n") ||
                strlen(name) > OBJECT_NAME_LIMIT))
         r = error_set(call->err, EINVAL,
@@ -143,31 +143,6 @@ struct xml_node *object_parse(struct libvirt_call *call, const char *text, const
     return NULL;
 }
 
-static bool object_is_listed(const struct xml_node *node, const char *const *patterns)
-{
-    while (*patterns && !xml_is_at(node, *patterns))
-        patterns++;
-    return *patterns != NULL;
-}
-
-// Only mapped elements are entered, so the recursion is shallow.
-int object_check_xml(struct libvirt_call *call, const struct object_schema *schema,
-                     const struct xml_node *parent, json_t *dropped)
-{
-    int r = 0;
-    for (const struct xml_node *node = parent->children; node && !r; node = node->next) {
-        const char *name = node->name + (*node->name == '@');
-        if (object_is_listed(node, schema->harmless))
-            json_array_append_new(dropped, json_sprintf("%s in <%s>", name, parent->name));
-        else if (object_is_listed(node, schema->mapped))
-            r = object_check_xml(call, schema, node, dropped);
-        else
-            r = libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "ferry's %s have no %s in <%s>",
-                             schema->plural, name, parent->name);
-    }
-    return r;
-}
-
 void object_free_xml(struct xml_node **root)
 {
     xml_tree_free(*root);
@@ -176,7 +151,7 @@ void object_free_xml(struct xml_node **root)
 json_t *objects_define(struct libvirt_call *call, const struct object_kind *kind, const json_t *all,
                        const struct xml_node *root)
 {
-    const char *name = xml_text(root, "name"), *given = xml_text(root, "uuid");
+    const char *name = xml_text(root, "name"), *given = xml_take_text(root, "uuid");
     char text[UUID_TEXT_SIZE];
     struct uuid uuid;
     if (*given ? uuid_parse(given, &uuid) : uuid_generate_random(&uuid)) {

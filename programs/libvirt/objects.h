@@ -3,8 +3,7 @@
 #pragma once
 
 #include "base/json_fields.h"
-#include "host/images/import/xml_tree.h"
-#include "programs/libvirt/rpc/call.h"
+#include "programs/libvirt/xml_take.h"
 
 struct object_kind {
     const char *noun;
@@ -53,16 +52,5 @@ int object_reply(struct libvirt_call *call, const json_t *object);
 // Parses a document whose root is `element`, with a <name> that could be that of a file. Returns
 // NULL with a message.
 struct xml_node *object_parse(struct libvirt_call *call, const char *text, const char *element);
-// The elements and attributes of a kind of document, as lists of patterns for xml_is_at() that end
-// with NULL.
-struct object_schema {
-    const char *plural;
-    const char *const *mapped;   // what is inside them must be listed, too
-    const char *const *harmless; // these are ignored with all that is inside them
-};
-// Refuses all that is inside `parent` and that the schema lacks. Appends what is harmless to the
-// array `dropped`, which may be NULL.
-int object_check_xml(struct libvirt_call *call, const struct object_schema *schema,
-                     const struct xml_node *parent, json_t *dropped);
 void object_free_xml(struct xml_node **root);
 #define auto_object_xml __attribute__((cleanup(object_free_xml)))

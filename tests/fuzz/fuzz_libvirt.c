@@ -43,7 +43,7 @@ static void fuzz_network(const char *text)
     json_auto_t *reserved = json_array();
     struct network network;
     json_decref(storage_read_permissions(&call, root));
-    if (root && network_xml_read(&call, root, &network, reserved, NULL) == 0 &&
+    if (root && network_xml_read(&call, root, &network, reserved, &(struct xml_notes){0}) == 0 &&
         !network_name_is_valid(network.name))
         abort();
 }

@@ -21,7 +21,7 @@ static int appliance_parse_xml(const char *text, size_t length, struct appliance
     if (!r && xml_is_at(root, "Envelope"))
         r = ovf_read(a, root, err);
     else if (!r && xml_is_at(root, "domain"))
-        r = libvirt_domain_read(a, NULL, root, err);
+        r = libvirt_domain_read(a, root, err);
     else if (!r)
         r = error_set(err, EINVAL, "the file is XML, but neither OVF nor a libvirt domain");
     xml_tree_free(root);

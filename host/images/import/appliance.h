@@ -47,7 +47,6 @@ struct appliance {
     // Lists for users, in which each line ends with a newline.
     char dropped[APPLIANCE_LIST_SIZE];  // omitted settings that guests don't need
     char reported[APPLIANCE_LIST_SIZE]; // changes that the guest or its user may notice
-    char refused[APPLIANCE_LIST_SIZE];  // only for a machine that runs in place
 };
 
 // Parses an untrusted description in this process, and opens none of its files. Returns 0, -ENOTSUP

@@ -38,27 +38,12 @@ void appliance_report(struct appliance *appliance, const char *format, ...)
     appliance_list_add(appliance->reported, line);
 }
 
-// Writes a node so that users find it in their file: "<driver queues='4'> in <disk>".
-static void appliance_quote(const struct xml_node *node, char out[LINE_SIZE])
-{
-    const struct xml_node *element = *node->name == '@' ? node->parent : node;
-    unsigned shown = 0;
-    snprintf(out, LINE_SIZE, "<%.40s", element->name);
-    for (const struct xml_node *at = element->children; at && *at->name == '@'; at = at->next)
-        if (at == node || (element == node && !xml_is_at(at, "@required") && shown++ < 2))
-            text_list_add(out, LINE_SIZE, " ", "%.30s='%.50s'", at->name + 1,
-                          xml_is_at(at, "@passwd") ? "..." : at->text);
-    text_list_add(out, LINE_SIZE, "", ">%.50s", element == node ? node->text : "");
-    if (element->parent && element->parent->parent)
-        text_list_add(out, LINE_SIZE, " ", "in <%.40s>", element->parent->name);
-}
-
 // ---- rules ----
 
 static const struct appliance_rule *appliance_find_rule(const struct appliance_rule *rule,
                                                         const struct xml_node *node)
 {
-    for (; rule && rule->path; rule++)
+    for (; rule->path; rule++)
         if (xml_is_at(node, rule->path) &&
             (!rule->when[0] || xml_is(node, rule->when[0], rule->when[1])))
             return rule;
@@ -68,8 +53,8 @@ static const struct appliance_rule *appliance_find_rule(const struct appliance_r
 static int appliance_leave_out(struct appliance *a, const struct appliance_rule *rule,
                                const struct xml_node *node, struct error *err)
 {
-    char quote[LINE_SIZE];
-    appliance_quote(node, quote);
+    char quote[XML_QUOTE_SIZE];
+    xml_quote(node, quote);
     if (rule->class == RULE_REFUSED)
         return error_set(err, ENOTSUP, "%s: %s", quote, rule->text);
     if (rule->class == RULE_DROPPED)
@@ -81,52 +66,16 @@ static int appliance_leave_out(struct appliance *a, const struct appliance_rule 
     return 0;
 }
 
-// `is_override`: the rule is one for a machine that runs in place.
-static int appliance_report_in_place(struct appliance *a, const struct appliance_rule *rule,
-                                     bool is_override, const struct xml_node *node,
-                                     struct error *err)
-{
-    char quote[LINE_SIZE];
-    appliance_quote(node, quote);
-    if (is_override) {
-        appliance_report(a, "%s: %s", quote, rule->text);
-        return 0;
-    }
-    return error_set(
-        err, ENOTSUP,
-        "%s: ferry has no counterpart of %s: remove the %s if the guest can do without", quote,
-        rule->text ?: "that", *node->name == '@' ? "attribute" : "element");
-}
-
-// Returns as a rule's take() does.
-static int appliance_apply_rule(struct appliance *a, const struct appliance_rule *overrides,
-                                const struct appliance_rule *rules, const struct xml_node *node,
-                                struct error *err)
+int appliance_apply_rules(struct appliance *a, const struct appliance_rule *rules,
+                          const struct xml_node *node, struct error *err)
 {
     static const struct appliance_rule unknown = {.class = RULE_REPORTED};
-    const struct appliance_rule *override = appliance_find_rule(overrides, node);
-    const struct appliance_rule *rule = override ?: appliance_find_rule(rules, node);
-    if (!rule)
-        rule = &unknown;
-    if (rule->class == RULE_MAPPED)
-        return rule->take ? rule->take(a, node, err) : 0;
-    const int r = overrides && rule->class == RULE_REPORTED
-                      ? appliance_report_in_place(a, rule, override != NULL, node, err)
-                      : appliance_leave_out(a, rule, node, err);
-    return r ? r : RULE_SKIP_CHILDREN;
-}
-
-int appliance_apply_rules(struct appliance *a, const struct appliance_rule *overrides,
-                          const struct appliance_rule *rules, const struct xml_node *node,
-                          struct error *err)
-{
-    int r = appliance_apply_rule(a, overrides, rules, node, err);
-    if (r == -ENOTSUP && overrides) {
-        appliance_list_add(a->refused, err->message);
-        return 0;
-    }
+    const struct appliance_rule *rule = appliance_find_rule(rules, node) ?: &unknown;
+    if (rule->class != RULE_MAPPED)
+        return appliance_leave_out(a, rule, node, err);
+    int r = rule->take ? rule->take(a, node, err) : 0;
     for (const struct xml_node *child = node->children; child && !r; child = child->next)
-        r = appliance_apply_rules(a, overrides, rules, child, err);
+        r = appliance_apply_rules(a, rules, child, err);
     return r < 0 ? r : 0;
 }
 

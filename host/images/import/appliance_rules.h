@@ -28,13 +28,9 @@ struct appliance_rule {
 
 // Functions with `err` return 0, or -errno with a message.
 
-// Applies the rules to a node and to all that is inside it. `overrides` is NULL for an import.
-// Otherwise the machine will run in place, and these rules come first. Only they may report a node:
-// what `rules` would report, or what no rule knows, is refused. Refusals are then no error, and
-// a->refused lists all of them.
-int appliance_apply_rules(struct appliance *a, const struct appliance_rule *overrides,
-                          const struct appliance_rule *rules, const struct xml_node *node,
-                          struct error *err);
+// Applies the rules to a node and to all that is inside it.
+int appliance_apply_rules(struct appliance *a, const struct appliance_rule *rules,
+                          const struct xml_node *node, struct error *err);
 // Parses a decimal number, and multiplies it by `unit`. Returns false if the text is something
 // else, if `unit` is 0, or if the product has more than 63 bits.
 bool appliance_parse_number(const char *text, uint64_t unit, uint64_t *number);
@@ -54,7 +50,6 @@ void appliance_add_card(struct appliance *a, const char *model, const char *mac)
 uint64_t libvirt_unit_of(const struct xml_node *node);
 // Returns the address of a <disk>, as in struct appliance_disk.
 uint64_t libvirt_address_of(const struct xml_node *disk);
-int libvirt_domain_read(struct appliance *a, const struct appliance_rule *overrides,
-                        const struct xml_node *root, struct error *err);
+int libvirt_domain_read(struct appliance *a, const struct xml_node *root, struct error *err);
 int ovf_read(struct appliance *a, const struct xml_node *root, struct error *err);
 int vagrant_box_read(struct appliance *a, const char *text, size_t length, struct error *err);

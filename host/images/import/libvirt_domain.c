@@ -259,9 +259,8 @@ static const struct appliance_rule libvirt_rules[] = {
     {0},
 };
 
-int libvirt_domain_read(struct appliance *a, const struct appliance_rule *overrides,
-                        const struct xml_node *root, struct error *err)
+int libvirt_domain_read(struct appliance *a, const struct xml_node *root, struct error *err)
 {
     a->firmware = FIRMWARE_BIOS;
-    return appliance_apply_rules(a, overrides, libvirt_rules, root, err);
+    return appliance_apply_rules(a, libvirt_rules, root, err);
 }

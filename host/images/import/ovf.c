@@ -444,7 +444,7 @@ int ovf_read(struct appliance *a, const struct xml_node *root, struct error *err
     a->firmware = FIRMWARE_BIOS;
     int r = appliance_copy_text(a->settings, sizeof(a->settings), xml_text(own, "Settings"), err);
     if (!r)
-        r = appliance_apply_rules(a, NULL, ovf_rules, root, err);
+        r = appliance_apply_rules(a, ovf_rules, root, err);
     ovf_report_unclear_boot(a);
     return r;
 }

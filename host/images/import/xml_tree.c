@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/library.h"
+#include "base/text/text_list.h"
 
 // Entities let a small document expand to many nodes and much text.
 enum { DEPTH_LIMIT = 64, NODES_LIMIT = 500000, BYTES_LIMIT = 64 << 20 };
@@ -223,4 +224,18 @@ const struct xml_node *xml_next(const struct xml_node *node, const char *pattern
         node = child ? child : node->next;
     } while (node && !xml_is_at(node, patterns));
     return node;
+}
+
+void xml_quote(const struct xml_node *node, char out[XML_QUOTE_SIZE])
+{
+    const struct xml_node *element = *node->name == '@' ? node->parent : node;
+    unsigned shown = 0;
+    snprintf(out, XML_QUOTE_SIZE, "<%.40s", element->name);
+    for (const struct xml_node *at = element->children; at && *at->name == '@'; at = at->next)
+        if (at == node || (element == node && !xml_is_at(at, "@required") && shown++ < 2))
+            text_list_add(out, XML_QUOTE_SIZE, " ", "%.30s='%.50s'", at->name + 1,
+                          xml_is_at(at, "@passwd") ? "..." : at->text);
+    text_list_add(out, XML_QUOTE_SIZE, "", ">%.50s", element == node ? node->text : "");
+    if (element->parent && element->parent->parent)
+        text_list_add(out, XML_QUOTE_SIZE, " ", "in <%.40s>", element->parent->name);
 }

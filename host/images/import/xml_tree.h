@@ -13,6 +13,7 @@ struct xml_node {
     char *text; // without white space around it; never NULL
     size_t length;
     size_t begin, end; // of an element with its tags: offsets into a document without a DTD
+    bool is_taken;     // a reader has carried out what the node says
     char name[];
 };
 
@@ -37,3 +38,7 @@ bool xml_is(const struct xml_node *node, const char *path, const char *patterns)
 bool xml_is_at(const struct xml_node *node, const char *patterns);
 // Returns the next node of the document after `node` for which xml_is_at() holds, or NULL.
 const struct xml_node *xml_next(const struct xml_node *node, const char *patterns);
+
+enum { XML_QUOTE_SIZE = 400 };
+// Writes a node so that users find it in their file: "<driver queues='4'> in <disk>".
+void xml_quote(const struct xml_node *node, char out[XML_QUOTE_SIZE]);

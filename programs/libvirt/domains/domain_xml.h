@@ -1,10 +1,10 @@
 // Converts between a domain's XML and ferry's description.
 #pragma once
 
-#include "host/images/import/xml_tree.h"
 #include "programs/libvirt/domains/domain.h"
 #include "programs/libvirt/rpc/xml_writer.h"
 #include "programs/libvirt/storage/volume.h"
+#include "programs/libvirt/xml_take.h"
 
 // The members of a description that XML always has.
 #define DOMAIN_XML_MEMBERS                                                                         \
@@ -42,8 +42,8 @@ int domain_xml_read(struct libvirt_call *call, const char *text, struct domain_x
 // The same for one disk, CD-ROM drive or card, which becomes the only device of the description.
 int domain_xml_read_device(struct libvirt_call *call, const char *text, struct domain_xml *xml);
 // Adds a sentence to the label "messages".
-void domain_xml_add_message(struct domain_xml *xml, const char *format, ...)
-    __attribute__((format(printf, 2, 3)));
+#define domain_xml_add_message(xml, ...)                                                           \
+    xml_note(json_object_get((xml)->labels, "messages"), __VA_ARGS__)
 // Writes one of the domain's descriptions, or that of a snapshot.
 void domain_xml_write(struct xml_writer *xml, const struct domain *domain,
                       const struct domain_config *described);

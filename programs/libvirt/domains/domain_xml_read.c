@@ -1,8 +1,6 @@
-// The reader of `ferry image import`, with further rules for a machine that runs in place: it keeps
-// its identity, its files and its networks.
+// Reads a domain's XML. xml_take.h explains why nodes are taken.
 #include <ctype.h>
 #include <errno.h>
-#include <stdarg.h>
 
 #include "base/cleanup.h"
 #include "base/text/hex.h"
@@ -13,43 +11,32 @@
 #include "programs/libvirt/domains/vnc_port.h"
 #include "vmm/config/card_changes.h"
 
-enum { TEXT_LIMIT = 1 << 20 };
+enum { TEXT_LIMIT = 1 << 20, MIB = 1 << 20 };
 
 #define NETWORK_DISK "*://*|rbd:*"
-#define VEPA_CHANGE                                                                                \
-    "the macvtap has the mode bridge, so guests on one card reach each other directly"
 
 struct reading {
-    struct appliance appliance; // first, because the rules only get this member
     struct domain_xml *xml;
+    struct machine_config *config; // that of xml->described
+    struct error *err;
     uint64_t addresses[MACHINE_DISKS_LIMIT];     // from the targets, in the order of the disks
     uint64_t pci_addresses[MACHINE_DISKS_LIMIT]; // by the numbers of the disks; 0: none
 };
 
-static struct domain_xml *reading_result(struct appliance *a)
-{
-    return ((struct reading *)a)->xml;
-}
-
 static const char *reading_optional(const struct xml_node *node, const char *path)
 {
-    return *xml_text(node, path) ? xml_text(node, path) : NULL;
-}
-
-static int reading_skip(struct appliance *a, const struct xml_node *node, struct error *err)
-{
-    return RULE_SKIP_CHILDREN;
+    return *xml_take_text(node, path) ? xml_text(node, path) : NULL;
 }
 
 // The server's working directory means nothing to a client.
-static int reading_check_path(struct appliance *a, const struct xml_node *node, struct error *err)
+static int reading_check_path(const char *path, struct error *err)
 {
-    return !*node->text || *node->text == '/'
+    return !*path || *path == '/'
                ? 0
-               : error_set(err, EINVAL, "the path '%.200s' must be absolute", node->text);
+               : error_set(err, EINVAL, "the path '%.200s' must be absolute", path);
 }
 
-// ---- devices ----
+// ---- disks ----
 
 static uint64_t reading_boot_order(const struct xml_node *disk)
 {
@@ -57,7 +44,7 @@ static uint64_t reading_boot_order(const struct xml_node *disk)
     const char *kind = xml_is(disk, "@device", "cdrom") ? "cdrom" : "hd";
     uint64_t order = 0, position = 0;
     bool has_cdrom = false;
-    if (appliance_parse_number(xml_text(disk, "boot/@order"), 1, &order))
+    if (appliance_parse_number(xml_take_text(disk, "boot/@order"), 1, &order))
         return order;
     for (const struct xml_node *boot = os ? os->children : NULL; boot; boot = boot->next) {
         position++;
@@ -82,7 +69,35 @@ static uint64_t reading_pci_address(const struct xml_node *device)
 
 static const char *reading_file_of(const struct xml_node *node)
 {
-    return reading_optional(node, "source/@file") ?: xml_text(node, "source/@dev");
+    return reading_optional(node, "source/@file") ?: xml_take_text(node, "source/@dev");
+}
+
+// Reads the chain of <backingStore> below a qcow2 disk. The headers of the files have the formats.
+static int reading_backing_files(struct disk_config *disk, const struct xml_node *node,
+                                 struct error *err)
+{
+    int r = 0;
+    while (!r && (node = xml_find(node, "backingStore")) && xml_find(node, "source")) {
+        xml_take_if(node, "@type", "file|block");
+        xml_take_if(node, "format/@type", "raw|qcow2");
+        const char *path = reading_file_of(node);
+        r = reading_check_path(path, err) ?: disk_config_allow_backing(disk, path, err);
+    }
+    return r;
+}
+
+// `virsh detach-disk` leaves an overlay's base out. The inventory knows it, as for a disk called
+// raw.
+static int reading_base(struct disk_config *disk, const struct xml_node *node, struct error *err)
+{
+    const char *base = reading_file_of(node);
+    if (!*base)
+        return 0;
+    disk->base = (char *)base;
+    disk->is_raw = xml_take_if(node, "format/@type", "raw");
+    xml_take_if(node, "format/@type", "qcow2"); // the check of the base's contents refuses that
+    xml_take_if(node, "@type", "file|block");
+    return reading_check_path(base, err);
 }
 
 // Appends the disk to the description.
@@ -92,84 +107,98 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
     const unsigned number = config->disk_count;
     struct disk_source *source = &xml->sources[number];
     const char *path = reading_file_of(node);
-    if (!*path && xml_is(node, "source/@name", NETWORK_DISK))
+    int r = reading_check_path(path, err);
+    if (!*path && xml_take_if(node, "source/@name", NETWORK_DISK)) {
         path = xml_text(node, "source/@name");
-    xml->is_cdrom[number] = xml_is(node, "@device", "cdrom");
+        xml_take(node, "source/@protocol"); // the name repeats it
+    }
+    xml->is_cdrom[number] = xml_take_if(node, "@device", "cdrom");
     xml->boot_orders[number] = reading_boot_order(node);
     source->is_untyped = !*xml_text(node, "driver/@type");
+    xml_take_if(node, "driver/@type", "raw");
     strcpy(xml->described.targets[number], xml_text(node, "target/@dev"));
-    struct disk_config disk = {.path = (char *)path,
-                               .read_only = xml->is_cdrom[number] || xml_find(node, "readonly"),
-                               .is_qcow2 = xml_is(node, "driver/@type", "qcow2"),
-                               .sector_size =
-                                   xml_is(node, "blockio/@logical_block_size", "4096") ? 4096 : 0};
-    if (xml_is(node, "driver/@cache", "none|directsync"))
+    struct disk_config disk = {
+        .path = (char *)path,
+        .read_only = xml_take(node, "readonly") || xml->is_cdrom[number],
+        .is_qcow2 = xml_take_if(node, "driver/@type", "qcow2"),
+    };
+    if (xml_take_if(node, "blockio/@logical_block_size", "512|4096"))
+        disk.sector_size = xml_is(node, "blockio/@logical_block_size", "512") ? 512 : 4096;
+    if (disk.read_only)
+        xml_take(node, "@snapshot"); // no snapshot has such a disk
+    if (xml_take_if(node, "driver/@cache", "none"))
         disk.cache = BLOCK_CACHE_NONE;
-    else if (xml_is(node, "driver/@cache", "unsafe"))
+    else if (xml_take_if(node, "driver/@cache", "unsafe"))
         disk.cache = BLOCK_CACHE_UNSAFE;
-    // `virsh detach-disk` leaves the base out. The inventory knows it, as for a disk called raw.
-    const char *base = reading_file_of(xml_find(node, "backingStore"));
-    if (xml_is(node, "driver/@type", DOMAIN_OVERLAY_FORMAT) && *base) {
-        disk.base = (char *)base;
-        disk.is_raw = xml_is(node, "backingStore/format/@type", "raw");
-    }
-    int r = disk_config_set_serial(&disk, xml_text(node, "serial"), err)
+    if (!r && xml_take_if(node, "driver/@type", DOMAIN_OVERLAY_FORMAT))
+        r = reading_base(&disk, xml_find(node, "backingStore"), err);
+    if (!r)
+        r = disk_config_set_serial(&disk, xml_take_text(node, "serial"), err)
                 ?: machine_config_append_disk(config, &disk, number, err);
     if (!r && *disk.serial)
         r = machine_config_refuse_equal_serials(config, config->disk_count - 1, err);
     if (!r && xml_is(node, "@type", "volume"))
-        r = machine_config_set_text(&source->pool, xml_text(node, "source/@pool"), err)
-                ?: machine_config_set_text(&source->volume, xml_text(node, "source/@volume"), err);
-    for (node = xml_find(node, "backingStore");
-         !r && disk.is_qcow2 && node && xml_find(node, "source");
-         node = xml_find(node, "backingStore"))
-        r = disk_config_allow_backing(&config->disks[number], reading_file_of(node), err);
-    return r;
+        r = machine_config_set_text(&source->pool, xml_take_text(node, "source/@pool"), err)
+                ?: machine_config_set_text(&source->volume, xml_take_text(node, "source/@volume"),
+                                           err);
+    return !r && disk.is_qcow2 ? reading_backing_files(&config->disks[number], node, err) : r;
 }
 
-static int reading_take_disk(struct appliance *a, const struct xml_node *node, struct error *err)
+// Moves the last disk to its place in the order of the targets.
+static void reading_place_disk(struct reading *reading, const struct xml_node *node)
 {
-    uint64_t *addresses = ((struct reading *)a)->addresses;
-    struct domain_config *described = &reading_result(a)->described;
-    struct disk_config *disks = described->config.disks;
-    const char *target = xml_text(node, "target/@dev");
-    size_t at = described->config.disk_count;
-    json_t *drives = json_object_get(reading_result(a)->labels, "drives");
-    const bool is_empty = !*reading_file_of(node) && !reading_optional(node, "source/@volume") &&
-                          !xml_is(node, "@type", "network");
-    if (is_empty && xml_is(node, "@device", "floppy")) {
-        appliance_report(a, "the empty floppy drive is left out");
-        return RULE_SKIP_CHILDREN;
-    }
-    if (!*target || strlen(target) >= DOMAIN_TARGET_SIZE || domain_find_target(described, target) ||
-        json_object_get(drives, target))
-        return error_set(err, EINVAL, "each disk needs a <target dev> of its own, such as vda");
-    if (xml_is(node, "@device", "cdrom")) {
-        json_object_set(drives, target, json_boolean(reading_boot_order(node) == 1));
-        if (is_empty)
-            return RULE_SKIP_CHILDREN;
-    }
-    if (at == MACHINE_DISKS_LIMIT)
-        return error_set(err, ENOTSUP, "a machine has at most %d disks", MACHINE_DISKS_LIMIT);
-    if (!xml_is(node, "target/@bus", "|virtio"))
-        appliance_report(a, "%s (bus %.20s) becomes a %svirtio disk, which needs that driver",
-                         target, xml_text(node, "target/@bus"),
-                         xml_is(node, "@device", "cdrom") ? "read-only " : "");
-    const uint64_t address =
-        xml_is(node, "@device", "cdrom") ? UINT64_MAX : libvirt_address_of(node);
-    int r = reading_add_disk(reading_result(a), node, err);
-    if (r)
-        return r;
+    struct disk_config *disks = reading->config->disks;
+    size_t at = reading->config->disk_count - 1;
     const struct disk_config added = disks[at];
-    if (address != UINT64_MAX)
-        ((struct reading *)a)->pci_addresses[added.number] = reading_pci_address(node);
-    for (; at && addresses[at - 1] > address; at--) {
-        addresses[at] = addresses[at - 1];
+    const bool is_cdrom = reading->xml->is_cdrom[added.number];
+    const uint64_t address = is_cdrom ? UINT64_MAX : libvirt_address_of(node);
+    if (!is_cdrom)
+        reading->pci_addresses[added.number] = reading_pci_address(node);
+    for (; at && reading->addresses[at - 1] > address; at--) {
+        reading->addresses[at] = reading->addresses[at - 1];
         disks[at] = disks[at - 1];
     }
-    addresses[at] = address;
+    reading->addresses[at] = address;
     disks[at] = added;
-    return 0;
+}
+
+static int reading_disk(struct reading *reading, const struct xml_node *node)
+{
+    struct domain_xml *xml = reading->xml;
+    if (!xml_is(node, "@type", "|file|block|volume") && !xml_is(node, "source/@name", NETWORK_DISK))
+        return 0;
+    xml_take(node, "@type");
+    const char *target = xml_take_text(node, "target/@dev");
+    json_t *drives = json_object_get(xml->labels, "drives");
+    const bool is_cdrom = xml_is(node, "@device", "cdrom");
+    const bool is_empty = !*reading_file_of(node) && !*xml_text(node, "source/@volume") &&
+                          !xml_is(node, "@type", "network");
+    if (is_empty && xml_is(node, "@device", "floppy")) {
+        domain_xml_add_message(xml, "the empty floppy drive is left out");
+        xml_take_whole(node);
+        return 0;
+    }
+    if (!*target || strlen(target) >= DOMAIN_TARGET_SIZE ||
+        domain_find_target(&xml->described, target) || json_object_get(drives, target))
+        return error_set(reading->err, EINVAL,
+                         "each disk needs a <target dev> of its own, such as vda");
+    if (is_cdrom)
+        json_object_set(drives, target, json_boolean(reading_boot_order(node) == 1));
+    if (is_cdrom && is_empty) {
+        xml_take_whole(node); // the guest has no device until a medium brings its own settings
+        return 0;
+    }
+    if (reading->config->disk_count == MACHINE_DISKS_LIMIT)
+        return error_set(reading->err, ENOTSUP, "a machine has at most %d disks",
+                         MACHINE_DISKS_LIMIT);
+    if (!xml_take_if(node, "target/@bus", "|virtio"))
+        domain_xml_add_message(
+            xml, "%s (bus %.20s) becomes a %svirtio disk, which needs that driver", target,
+            xml_take_text(node, "target/@bus"), is_cdrom ? "read-only " : "");
+    const int r = reading_add_disk(xml, node, reading->err);
+    if (!r)
+        reading_place_disk(reading, node);
+    return r;
 }
 
 // As with QEMU, PCI addresses decide the guest's order of disks, and targets only where there are
@@ -188,111 +217,134 @@ static void reading_order_disks(const struct reading *reading)
             }
 }
 
-// A revert would overwrite a disk that its user has excluded from snapshots.
-static int reading_check_snapshot(struct appliance *a, const struct xml_node *node,
-                                  struct error *err)
+// ---- network cards ----
+
+static int reading_filter(struct reading *reading, const struct xml_node *filter,
+                          struct net_config *card)
 {
-    const struct xml_node *disk = node->parent;
-    if (xml_find(disk, "readonly") || xml_is(disk, "@device", "cdrom") ||
-        xml_is(node, "", "default|internal"))
+    if (!xml_take_if(filter, "@filter",
+                     "clean-traffic|no-mac-spoofing|no-ip-spoofing|no-arp-spoofing"))
         return 0;
-    return error_set(
-        err, ENOTSUP,
-        "<disk snapshot='%.20s'> of %.20s: ferry's snapshots are internal, and a revert "
-        "restores all writable disks: remove the attribute if that may include this "
-        "disk",
-        node->text, xml_text(disk, "target/@dev"));
+    reading->xml->has_filter[card->number] = true;
+    if (!xml_is(filter, "@filter", "clean-traffic"))
+        domain_xml_add_message(reading->xml,
+                               "<filterref filter='%s'>: the card gets clean-traffic, which checks "
+                               "both its MAC and its IP address",
+                               xml_text(filter, "@filter"));
+    int r = 0;
+    for (const struct xml_node *node = filter->children; node && !r; node = node->next) {
+        if (!xml_is_at(node, "parameter") || !xml_take_if(node, "@name", "IP"))
+            continue;
+        if (card->rules.address)
+            return error_set(reading->err, ENOTSUP,
+                             "<filterref>: a card with a filter has one IP address");
+        r = card_rules_set_option(&card->rules, "ip", xml_take_text(node, "@value"), reading->err);
+    }
+    return r;
 }
 
-static int reading_take_card(struct appliance *a, const struct xml_node *node, struct error *err)
+static int reading_card(struct reading *reading, const struct xml_node *node)
 {
-    static const struct {
+    static const struct card_kind {
         const char *type;
         enum net_kind kind;
         const char *source;
     } kinds[] = {
-        {"network", NET_NAMED, "source/@network"}, {"bridge", NET_NAMED, "source/@bridge"},
-        {"ethernet", NET_TAP, "target/@dev"},      {"direct", NET_MACVTAP, "source/@dev"},
-        {"client", NET_SOCKET, "source/@path"},    {"user", NET_USER, NULL},
+        {"network", NET_NAMED, "source/@network"},
+        {"bridge", NET_NAMED, "source/@bridge"},
+        {"ethernet", NET_TAP, "target/@dev"},
+        {"direct", NET_MACVTAP, "source/@dev"},
+        {"client", NET_SOCKET, "source/@path"},
+        {"user", NET_USER, NULL},
+        {0},
     };
-    struct domain_xml *xml = reading_result(a);
-    struct machine_config *config = &xml->described.config;
-    const char *mac = xml_text(node, "mac/@address");
-    size_t i = 0;
-    if (config->net_count == MACHINE_NETS_LIMIT)
-        return error_set(err, ENOTSUP, "a machine has at most %d network cards",
-                         MACHINE_NETS_LIMIT);
-    while (kinds[i].source && !xml_is(node, "@type", kinds[i].type))
-        i++;
-    struct net_config card = {.kind = kinds[i].kind,
-                              .interface =
-                                  kinds[i].source ? (char *)xml_text(node, kinds[i].source) : NULL};
-    xml->is_bridge[config->net_count] = xml_is(node, "@type", "bridge");
-    if (card.kind == NET_MACVTAP && !xml_find(node, "source/@mode")) // libvirt's default is vepa
-        appliance_report(a, VEPA_CHANGE);
-    xml->has_filter[config->net_count] = xml_find(node, "filterref") != NULL;
-    if (*mac && net_config_parse_mac(mac, card.mac, err) != 0)
+    struct machine_config *config = reading->config;
+    const struct card_kind *kind = kinds;
+    while (kind->type && !xml_take_if(node, "@type", kind->type))
+        kind++;
+    if (!kind->type)
+        return 0;
+    const unsigned number = config->net_count;
+    struct net_config card = {.kind = kind->kind};
+    if (kind->source)
+        card.interface = (char *)xml_take_text(node, kind->source);
+    reading->xml->is_bridge[number] = xml_is(node, "@type", "bridge");
+    xml_take_if(node, "source/@mode", "bridge");
+    if (card.kind == NET_MACVTAP && xml_take_if(node, "source/@mode", "|vepa"))
+        domain_xml_add_message(
+            reading->xml,
+            "the macvtap has the mode bridge, so guests on one card reach each other directly");
+    const char *mac = xml_take_text(node, "mac/@address");
+    if (*mac && net_config_parse_mac(mac, card.mac, reading->err) != 0)
         return -EINVAL;
-    return machine_config_append_net(config, &card, config->net_count, err);
+    const int r = machine_config_append_net(config, &card, number, reading->err);
+    if (r || card.kind != NET_NAMED)
+        return r;
+    return reading_filter(reading, xml_find(node, "filterref"), &config->nets[number]);
 }
 
-// These two belong to the last card.
-static int reading_take_filter(struct appliance *a, const struct xml_node *node, struct error *err)
+// As with QEMU, PCI addresses decide the guest's order of cards, and so which one is eth0.
+static void reading_order_cards(const struct xml_node **cards, size_t count)
 {
-    if (!xml_is(node->parent, "@type", "network|bridge") ||
-        !xml_is(node, "@filter", "clean-traffic|no-mac-spoofing|no-ip-spoofing|no-arp-spoofing"))
-        return error_set(err, ENOTSUP,
-                         "<filterref filter='%.40s'>: ferry only has clean-traffic, for cards in a "
-                         "network or on a bridge",
-                         xml_text(node, "@filter"));
-    return 0;
+    for (size_t first = 0; first < count; first++)
+        for (size_t second = first + 1; second < count; second++) {
+            const struct xml_node *card = cards[second];
+            const uint64_t address = reading_pci_address(card);
+            if (address && address < reading_pci_address(cards[first])) {
+                cards[second] = cards[first];
+                cards[first] = card;
+            }
+        }
 }
 
-static int reading_take_address(struct appliance *a, const struct xml_node *node, struct error *err)
-{
-    struct machine_config *config = &reading_result(a)->described.config;
-    struct card_rules *rules = &config->nets[config->net_count - 1].rules;
-    if (rules->address)
-        return error_set(err, ENOTSUP, "<filterref>: a card with a filter has one IP address");
-    return card_rules_set_option(rules, "ip", xml_text(node, "@value"), err) ?: RULE_SKIP_CHILDREN;
-}
+// ---- other devices ----
 
 // Returns the VNC port that a <graphics> asks for: 0 for any, or -1 for none.
-static int reading_port_of(struct appliance *a, const struct xml_node *node)
+static int reading_port_of(struct domain_xml *xml, const struct xml_node *node)
 {
-    const char *address = reading_optional(node, "listen/@address") ?: xml_text(node, "@listen");
+    const struct xml_node *listen = xml_find(node, "listen");
+    const char *attribute = xml_take_text(node, "@listen"), *fixed = xml_take_text(node, "@port");
+    const char *address = reading_optional(listen, "@address") ?: attribute;
+    const bool has_socket = xml_take(node, "@socket") || xml_is(listen, "@type", "socket");
     uint64_t port = 0;
-    if (xml_find(node, "@socket") || xml_is(node, "listen/@type", "socket"))
-        appliance_report(a, "the screen has no socket: `ferry screen --socket` makes one");
-    if (xml_find(node, "@socket") || xml_is(node, "listen/@type", "socket|none") ||
+    xml_take_whole(listen); // each address but loopback gets a message
+    if (!xml_take_if(node, "@autoport", "yes"))
+        units_parse_number(fixed, UINT16_MAX, &port);
+    const bool has_port = !xml_take_if(node, "@autoport", "no") || port;
+    if (has_socket)
+        domain_xml_add_message(xml, "the screen has no socket: `ferry screen --socket` makes one");
+    if (has_socket || xml_is(listen, "@type", "none") ||
         (xml_find(node, "@passwd") && !*xml_text(node, "@passwd"))) // which admits no user
         return -1;
-    if (xml_is(node, "listen/@type", "network") ||
+    if (xml_is(listen, "@type", "network") ||
         (*address && strcmp(address, "localhost") != 0 && strcmp(address, "127.0.0.1") != 0))
-        appliance_report(a, "the screen's port is only open at 127.0.0.1: use an SSH tunnel");
-    if (!xml_is(node, "@autoport", "yes"))
-        units_parse_number(xml_text(node, "@port"), UINT16_MAX, &port);
-    return port || !xml_is(node, "@autoport", "no") ? (int)port : -1;
+        domain_xml_add_message(xml,
+                               "the screen's port is only open at 127.0.0.1: use an SSH tunnel");
+    return has_port ? (int)port : -1;
 }
 
-static int reading_take_graphics(struct appliance *a, const struct xml_node *node,
-                                 struct error *err)
+static int reading_graphics(struct reading *reading, const struct xml_node *node)
 {
-    json_t *labels = reading_result(a)->labels;
-    const char *password = xml_text(node, "@passwd");
+    json_t *labels = reading->xml->labels;
+    const char *password = xml_take_text(node, "@passwd"), *type = xml_take_text(node, "@type");
     const bool is_vnc = xml_is(node, "@type", "|vnc");
-    a->screen = true;
+    xml_take(node, "");
+    reading->config->screen = true;
     if (!is_vnc)
-        appliance_report(a, "viewers reach the screen by VNC instead of %.20s",
-                         xml_text(node, "@type"));
+        domain_xml_add_message(reading->xml, "viewers reach the screen by VNC instead of %.20s",
+                               type);
     if (!is_vnc &&
-        (!xml_is(node, "@type", "spice") || json_is_object(json_object_get(labels, "vnc"))))
-        return RULE_SKIP_CHILDREN;
-    const int port = reading_port_of(a, node);
+        (!xml_is(node, "@type", "spice") || json_is_object(json_object_get(labels, "vnc")))) {
+        xml_take_whole(node);
+        return 0;
+    }
+    const int port = reading_port_of(reading->xml, node);
     if (port > 0 && port < VNC_FIRST_PORT)
-        return error_set(err, ENOTSUP, "<graphics port>: VNC's ports begin at %d", VNC_FIRST_PORT);
+        return error_set(reading->err, ENOTSUP, "<graphics port>: VNC's ports begin at %d",
+                         VNC_FIRST_PORT);
     if (port >= 0 && strlen(password) > VNC_PASSWORD_LENGTH)
-        return error_set(err, ENOTSUP, "<graphics passwd>: a password for VNC has up to %d bytes",
+        return error_set(reading->err, ENOTSUP,
+                         "<graphics passwd>: a password for VNC has up to %d bytes",
                          VNC_PASSWORD_LENGTH);
     if (port >= 0)
         json_object_set_new(labels, "vnc",
@@ -300,176 +352,178 @@ static int reading_take_graphics(struct appliance *a, const struct xml_node *nod
     return 0;
 }
 
-static int reading_take_share(struct appliance *a, const struct xml_node *node, struct error *err)
+static int reading_share(struct reading *reading, const struct xml_node *node)
 {
-    const struct share_config share = {.path = (char *)xml_text(node, "source/@dir"),
-                                       .tag = (char *)xml_text(node, "target/@dir"),
-                                       .read_only = xml_find(node, "readonly")};
-    return machine_config_append_share(&reading_result(a)->described.config, &share, err);
+    if (!xml_take_if(node, "driver/@type", "virtiofs"))
+        return 0;
+    const struct share_config share = {.path = (char *)xml_take_text(node, "source/@dir"),
+                                       .tag = (char *)xml_take_text(node, "target/@dir"),
+                                       .read_only = xml_take(node, "readonly")};
+    return reading_check_path(share.path, reading->err)
+               ?: machine_config_append_share(reading->config, &share, reading->err);
 }
 
-static int reading_check_boot(struct appliance *a, const struct xml_node *node, struct error *err)
+static int reading_device(struct reading *reading, const struct xml_node *node)
 {
-    return node == xml_find(node->parent, "boot") && !xml_is(node, "@dev", "hd|cdrom")
-               ? error_set(err, ENOTSUP,
-                           "<boot dev='%.20s'>: ferry only boots from disks and ISO images",
-                           xml_text(node, "@dev"))
-               : RULE_SKIP_CHILDREN;
+    if (xml_is_at(node, "disk"))
+        return reading_disk(reading, node);
+    if (xml_is_at(node, "graphics"))
+        return reading_graphics(reading, node);
+    if (xml_is_at(node, "filesystem"))
+        return reading_share(reading, node);
+    if (xml_is_at(node, "channel") && xml_take_if(node, "target/@name", "org.qemu.guest_agent.0"))
+        reading->config->guest_agent = true;
+    return 0;
 }
 
-static const struct appliance_rule in_place_rules[] = {
-    // reading_add_settings() and reading_labels() take these.
-    {RULE_MAPPED, "domain/@type|@id|name|uuid|title|description|metadata", .take = reading_skip},
-    {RULE_MAPPED, "domain/on_reboot", .when = {"", "restart|destroy"}},
-    {RULE_MAPPED, "domain/on_crash", .when = {"", "restart|destroy|preserve"}},
-    {RULE_MAPPED, "devices/rng|memballoon|panic", .take = reading_skip},
-    {RULE_MAPPED, "cpu/model", .when = {"", "x86-64-v*|host,*"}, .take = reading_skip},
-    {RULE_MAPPED, "os/boot", .take = reading_check_boot},
-    {RULE_MAPPED, "os/kernel|initrd|nvram", .take = reading_check_path},
-    {RULE_MAPPED, "disk|backingStore|filesystem/source/@file|@dev|@dir",
-     .take = reading_check_path},
+// Reads the devices of which a machine has one at most.
+static void reading_single_devices(struct machine_config *config, const struct xml_node *devices)
+{
+    config->rng = xml_take(devices, "rng");
+    config->balloon = !xml_take_if(xml_take(devices, "memballoon"), "@model", "none");
+    if (!xml_is(devices, "video/model/@type", "none") && xml_take(devices, "video"))
+        config->screen = true;
+    if (xml_take_if(devices, "serial/@type", "|pty|stdio|vc|null"))
+        xml_take(devices, "serial");
+}
 
-    // What the guest or its user may notice
-    {RULE_REPORTED, "domain/sysinfo", .text = "the guest gets ferry's SMBIOS data instead"},
-    {RULE_MAPPED, "clock/@offset", .when = {"", "utc"}},
-    {RULE_REPORTED, "clock/@offset", .text = "the guest's clock starts in UTC"},
-    {RULE_REPORTED, "devices/serial|console", .when = {"@type", "file"},
-     .text = "the guest's output is in `ferry logs` instead"},
-    {RULE_REPORTED, "serial|console/log", .text = "the guest's output is in `ferry logs` instead"},
-    {RULE_REPORTED, "interface/mtu", .text = "the card has the MTU of its network"},
-    {RULE_REPORTED, "disk/driver/@cache", .when = {"", "writethrough|directsync"},
-     .text = "the disk has a write cache, so only what the guest flushes outlasts a host's crash"},
-    {RULE_REPORTED, "filterref/@filter", .when = {"", "no-*-spoofing"},
-     .text = "the card gets clean-traffic, which checks both its MAC and its IP address"},
-    {RULE_REPORTED, "disk/driver/@error_policy|@rerror_policy",
-     .text = "the guest waits while the host has no space, and gets all other errors"},
+// Notes a refusal, so that the reading goes on and finds the others, too. Returns other errors.
+static int reading_note_refusal(struct reading *reading, const struct xml_node *node, int result)
+{
+    if (result != -ENOTSUP)
+        return result;
+    xml_note(reading->xml->refused, "%s", reading->err->message);
+    xml_take_whole(node);
+    return 0;
+}
 
-    // What is harmless: tuning, and what clients add by default
-    {RULE_DROPPED, .path = "domain/genid|maxMemory|memoryBacking|*tune|on_crash|on_lockfailure|pm"},
-    {RULE_DROPPED, .path = "domain/cpu|features|clock/[!@]*"},
-    {RULE_DROPPED, .path = "domain/vcpu|cpu/@cpuset|@deprecated_features"},
-    {RULE_DROPPED, .path = "clock/@adjustment|@basis|@timezone"},
-    {RULE_DROPPED, .path = "os/smbios"},
-    {RULE_DROPPED, "os/type/@machine", .when = {"", "rhel*|ubuntu*|microvm|isapc"}},
-    {RULE_DROPPED, .path = "os/nvram|loader/@template|@templateFormat|@stateless"},
-    {RULE_DROPPED, "os/nvram/@format", .when = {"", "raw"}},
-    {RULE_DROPPED, .path = "devices/sound|audio"},
-    {RULE_DROPPED, "devices/redirdev|channel", .when = {"@type", "spice*|qemu-vdagent"}},
-    {RULE_DROPPED, "devices/watchdog", .when = {"@model", "itco"}},
-    {RULE_DROPPED, .path = "video/*"},
-    {RULE_DROPPED, .path = "serial|console/target/@port"},
-    {RULE_DROPPED, .path = "disk/@model"},
-    {RULE_DROPPED, .path = "disk/target/@tray|@removable|@rotation_rate"},
-    {RULE_DROPPED, .path = "disk/source/@mode"},
-    {RULE_DROPPED,
-     .path = "disk/driver/@iommu|@ats|@packed|@page_per_vq|@discard_no_unref|iothreads"},
-    {RULE_DROPPED, .path = "blockio/@physical_block_size|@discard_granularity"},
-    {RULE_DROPPED, .path = "interface/@trustGuestRxFilters"},
-    {RULE_DROPPED, .path = "interface/mac|source/@check|@portid"},
-    {RULE_DROPPED, "filterref/parameter", .when = {"@name", "CTRL_IP_LEARNING"}},
-    {RULE_DROPPED, "filesystem/@accessmode", .when = {"", "passthrough"}},
-    {RULE_DROPPED, .path = "graphics/@keymap|@sharePolicy|@websocket|@connected|@powerControl|"
-                           "@tlsPort|image|jpeg|zlib|playback|streaming|mouse|gl|audio"},
-    {RULE_DROPPED, "graphics/@defaultMode", .when = {"", "any|insecure"}},
-    {RULE_DROPPED, "graphics/clipboard", .when = {"@copypaste", "yes"}},
-    {RULE_DROPPED, .path = "graphics/filetransfer"},
-
-    {RULE_MAPPED, "devices/graphics", .take = reading_take_graphics},
-    {RULE_MAPPED, "graphics/@type|@port|@autoport|@listen|@socket|@passwd|listen",
-     .take = reading_skip},
-    {RULE_REFUSED, "graphics/*", .text = "ferry's screen only has a port and a password"},
-
-    {RULE_REFUSED, "devices/hostdev", .text = "ferry can't pass devices of the host to a guest"},
-    {RULE_REFUSED, "devices/tpm", .text = "ferry has no TPM"},
-    {RULE_REFUSED, "os/nvram/@format", .when = {"", "qcow2"},
-     .text = "the UEFI variables must be in a raw file"},
-
-    {RULE_MAPPED, "domain/devices/disk", .when = {"@type", "|file|block|volume"},
-     .take = reading_take_disk},
-    {RULE_MAPPED, "domain/devices/disk", .when = {"source/@name", NETWORK_DISK},
-     .take = reading_take_disk},
-    {RULE_REFUSED, "devices/disk",
-     .text = "use a file, a block device or a volume, or add the disk with `ferry set`"},
-    {RULE_MAPPED, "disk/@device", .when = {"", "disk|cdrom"}},
-    {RULE_REFUSED, "disk/@device", .text = "ferry has neither floppy drives nor SCSI passthrough"},
-    {RULE_MAPPED, "disk/@snapshot", .take = reading_check_snapshot},
-    {RULE_MAPPED, "disk/serial|address", .take = reading_skip},
-    {RULE_MAPPED, .path = "disk/source|driver/@pool|@volume|@name|@protocol|@cache"},
-    {RULE_MAPPED, "disk/driver/@type", .when = {"", "raw|qcow2|" DOMAIN_OVERLAY_FORMAT}},
-    {RULE_REFUSED, "disk/driver/@type",
-     .text = "convert this disk to raw or qcow2 first (qemu-img convert)"},
-    {RULE_MAPPED, .path = "disk|backingStore/backingStore"},
-    {RULE_MAPPED, .path = "backingStore/@type|@index|source"},
-    {RULE_MAPPED, "backingStore/format", .take = reading_skip},
-
-    {RULE_MAPPED, "devices/interface", .when = {"@type", "network|bridge|ethernet|user"},
-     .take = reading_take_card},
-    {RULE_MAPPED, "devices/interface", .when = {"@type", "direct|client"},
-     .take = reading_take_card},
-    {RULE_REFUSED, "devices/interface",
-     .text = "use the type network, bridge, direct, ethernet or user"},
-    {RULE_MAPPED, .path = "interface/source|target|mac"},
-    {RULE_MAPPED, .path = "interface/source|target/@network|@bridge|@path|@dev|@managed"},
-    {RULE_MAPPED, "interface/source/@mode", .when = {"", "bridge"}},
-    {RULE_REPORTED, "interface/source/@mode", .when = {"", "vepa"}, .text = VEPA_CHANGE},
-    {RULE_REFUSED, "interface/source/@mode", .text = "ferry's macvtaps have the mode bridge"},
-    {RULE_MAPPED, "interface/model", .when = {"@type", "virtio*"}},
-    {RULE_REPORTED, "interface/model", .text = "the card becomes a virtio card"},
-    {RULE_MAPPED, "domain/devices/interface/filterref", .take = reading_take_filter},
-    {RULE_MAPPED, .path = "filterref/@filter"},
-    {RULE_MAPPED, "interface/filterref/parameter", .when = {"@name", "IP"},
-     .take = reading_take_address},
-
-    {RULE_MAPPED, "devices/filesystem", .when = {"driver/@type", "virtiofs"},
-     .take = reading_take_share},
-    {RULE_REFUSED, "devices/filesystem", .text = "shared folders need <driver type='virtiofs'/>"},
-    {RULE_MAPPED, .path = "filesystem/source"},
-    {RULE_MAPPED, "filesystem/@type|driver|target|readonly|binary", .take = reading_skip},
-    {0},
-};
+static int reading_devices(struct reading *reading, const struct xml_node *devices)
+{
+    const struct xml_node *cards[MACHINE_NETS_LIMIT], *node = devices ? devices->children : NULL;
+    size_t card_count = 0;
+    int r = 0;
+    for (; node && !r; node = node->next) {
+        if (!xml_is_at(node, "interface"))
+            r = reading_device(reading, node);
+        else if (card_count < MACHINE_NETS_LIMIT)
+            cards[card_count++] = node;
+        else
+            r = error_set(reading->err, ENOTSUP, "a machine has at most %d network cards",
+                          MACHINE_NETS_LIMIT);
+        r = reading_note_refusal(reading, node, r);
+    }
+    reading_order_cards(cards, card_count);
+    for (size_t i = 0; i < card_count && !r; i++)
+        r = reading_note_refusal(reading, cards[i], reading_card(reading, cards[i]));
+    reading_single_devices(reading->config, devices);
+    reading_order_disks(reading);
+    return r;
+}
 
 // ---- the domain ----
 
-static int reading_set_path(char **member, const char *text, struct error *err)
+// Sets *bytes to 0 if the element is missing.
+static int reading_size(const struct xml_node *node, uint64_t *bytes, struct error *err)
 {
-    return machine_config_set_text(member, *text ? text : NULL, err);
-}
-
-static enum on_panic reading_on_panic(const struct xml_node *root)
-{
-    if (!xml_find(root, "devices/panic"))
-        return ON_PANIC_IGNORE;
-    if (xml_is(root, "on_crash", "*restart"))
-        return ON_PANIC_RESET;
-    return xml_is(root, "on_crash", "preserve") ? ON_PANIC_PAUSE : ON_PANIC_CRASH;
-}
-
-static int reading_add_settings(const struct reading *reading, const struct xml_node *root,
-                                struct error *err)
-{
-    const struct appliance *a = &reading->appliance;
-    struct machine_config *config = &reading->xml->described.config;
-    const char *model =
-        xml_is(root, "cpu/model", "x86-64-v*|host,*") ? xml_text(root, "cpu/model") : "host";
-    config->firmware = *a->files[APPLIANCE_KERNEL] ? FIRMWARE_NONE : a->firmware;
-    config->cpus = a->cpus ?: 1;
-    config->memory = a->memory;
-    config->screen = a->screen;
-    config->guest_agent = a->guest_agent;
-    config->rng = xml_find(root, "devices/rng");
-    config->balloon = !xml_is(root, "devices/memballoon/@model", "none");
-    config->on_reboot = xml_is(root, "on_reboot", "destroy") ? ON_REBOOT_EXIT : ON_REBOOT_RESTART;
-    config->on_panic = reading_on_panic(root);
-    reading->xml->leaves_secure_boot_open =
-        xml_is(root, "os/@firmware", "efi") && !xml_find(root, "os/firmware/feature");
-    const char *variables = config->firmware == FIRMWARE_UEFI ? xml_text(root, "os/nvram") : "";
-    if (machine_config_set_text(&config->cpu_model, model, err) ||
-        machine_config_set_text(&config->append, a->append, err) ||
-        reading_set_path(&config->kernel, a->files[APPLIANCE_KERNEL], err) ||
-        reading_set_path(&config->initrd, a->files[APPLIANCE_INITRD], err) ||
-        reading_set_path(&config->firmware_vars, variables, err))
-        return -ENOMEM;
+    *bytes = 0;
+    xml_take(node, "@unit");
+    if (node && !appliance_parse_number(xml_take_text(node, ""), libvirt_unit_of(node), bytes))
+        return error_set(err, EINVAL, "the memory size '%.40s' or its unit is not valid",
+                         node->text);
     return 0;
+}
+
+static int reading_memory(struct reading *reading, const struct xml_node *root)
+{
+    uint64_t all, current;
+    if (reading_size(xml_find(root, "memory"), &all, reading->err) ||
+        reading_size(xml_find(root, "currentMemory"), &current, reading->err))
+        return -EINVAL;
+    if (current && current + MIB <= all)
+        domain_xml_add_message(reading->xml,
+                               "the guest starts with all of its memory, not with the %llu MiB of "
+                               "<currentMemory>: `ferry balloon` takes memory back",
+                               (unsigned long long)current / MIB);
+    reading->config->memory = ((all ?: current) + MIB - 1) / MIB * MIB;
+    return 0;
+}
+
+static int reading_cpus(struct reading *reading, const struct xml_node *root)
+{
+    const char *all = reading_optional(root, "vcpu") ?: "1";
+    const char *current = reading_optional(root, "vcpu/@current") ?: all;
+    uint64_t count;
+    if (!appliance_parse_number(current, 1, &count) || !count)
+        return error_set(reading->err, EINVAL, "'%.40s' is not a number of CPUs", current);
+    if (count > MACHINE_CPUS_LIMIT)
+        xml_note(reading->xml->refused, "<vcpu>: a machine has at most %d CPUs",
+                 MACHINE_CPUS_LIMIT);
+    else
+        reading->config->cpus = (unsigned)count;
+    if (strcmp(current, all) != 0)
+        domain_xml_add_message(reading->xml,
+                               "<vcpu current>: the guest has no spare CPUs for hot plug");
+    const bool is_own = xml_take_if(root, "cpu/model", "x86-64-v*|host,*");
+    return machine_config_set_text(&reading->config->cpu_model,
+                                   is_own ? xml_text(root, "cpu/model") : "host", reading->err);
+}
+
+static int reading_set_path(char **member, const struct xml_node *os, const char *name,
+                            struct error *err)
+{
+    return reading_check_path(xml_text(os, name), err)
+               ?: machine_config_set_text(member, reading_optional(os, name), err);
+}
+
+static bool reading_wants_uefi(const struct xml_node *os)
+{
+    const struct xml_node *loader = xml_find(os, "loader");
+    if (!xml_is(loader, "", "*secboot*|*.ms.*"))
+        xml_take_if(loader, "", "|*ovmf*|*edk2*|*seabios*");
+    return xml_take_if(os, "@firmware", "efi") || xml_is(loader, "@type", "pflash") ||
+           xml_is(loader, "", "*ovmf*|*edk2*");
+}
+
+static int reading_os(struct reading *reading, const struct xml_node *os)
+{
+    struct machine_config *config = reading->config;
+    const bool wants_uefi = reading_wants_uefi(os);
+    int r = reading_set_path(&config->kernel, os, "kernel", reading->err)
+                ?: reading_set_path(&config->initrd, os, "initrd", reading->err)
+                ?: machine_config_set_text(&config->append, xml_take_text(os, "cmdline"), reading->err);
+    if (config->kernel && wants_uefi) {
+        domain_xml_add_message(reading->xml, "the <kernel> starts without UEFI firmware");
+        xml_take_whole(xml_find(os, "nvram"));
+    }
+    if (config->kernel)
+        config->firmware = FIRMWARE_NONE;
+    else
+        config->firmware = wants_uefi ? FIRMWARE_UEFI : FIRMWARE_BIOS;
+    if (!r && config->firmware == FIRMWARE_UEFI)
+        r = reading_set_path(&config->firmware_vars, os, "nvram", reading->err);
+    reading->xml->leaves_secure_boot_open =
+        xml_is(os, "@firmware", "efi") && !xml_find(os, "firmware/feature");
+    // reading_boot_order() gives the disks their order.
+    for (const struct xml_node *node = os ? os->children : NULL; node; node = node->next)
+        if (xml_is_at(node, "boot") && !xml_take_if(node, "@dev", "hd|cdrom") &&
+            node == xml_find(os, "boot"))
+            xml_note(reading->xml->refused,
+                     "<boot dev='%.20s'>: ferry only boots from disks and ISO images",
+                     xml_take_text(node, "@dev"));
+    return r;
+}
+
+static void reading_actions(struct machine_config *config, const struct xml_node *root)
+{
+    xml_take_if(root, "on_reboot", "restart|destroy");
+    xml_take_if(root, "on_crash", "restart|destroy|preserve");
+    config->on_reboot = xml_is(root, "on_reboot", "destroy") ? ON_REBOOT_EXIT : ON_REBOOT_RESTART;
+    if (!xml_take(root, "devices/panic"))
+        config->on_panic = ON_PANIC_IGNORE;
+    else if (xml_is(root, "on_crash", "*restart"))
+        config->on_panic = ON_PANIC_RESET;
+    else
+        config->on_panic = xml_is(root, "on_crash", "preserve") ? ON_PANIC_PAUSE : ON_PANIC_CRASH;
 }
 
 // libvirt's UUIDs needn't have hyphens.
@@ -489,6 +543,7 @@ static json_t *reading_metadata(const char *text, const struct xml_node *root)
     const struct xml_node *node = xml_find(root, "metadata");
     if (!node)
         return json_string("");
+    xml_take_whole(node);
     const char *element = text + node->begin, *root_end = strchr(text + root->begin, '>');
     const size_t head = strcspn(element, " \t\r\n/>");
     struct byte_writer out = {0};
@@ -513,62 +568,42 @@ static json_t *reading_metadata(const char *text, const struct xml_node *root)
 static json_t *reading_labels(const char *text, const struct xml_node *root)
 {
     return json_from_fields(
-        (struct json_field[]){{"name", json_string(xml_text(root, "name"))},
-                              {"title", json_string(xml_text(root, "title"))},
-                              {"description", json_string(xml_text(root, "description"))},
+        (struct json_field[]){{"name", json_string(xml_take_text(root, "name"))},
+                              {"title", json_string(xml_take_text(root, "title"))},
+                              {"description", json_string(xml_take_text(root, "description"))},
                               {"metadata", reading_metadata(text, root)},
                               {"drives", json_object()},
                               {"filters", json_object()},
                               {"vnc", json_null()},
+                              {"messages", json_array()},
                               {0}});
 }
 
-static json_t *reading_split_lines(const char *text)
+static int reading_convert(struct libvirt_call *call, const char *text, const struct xml_node *root,
+                           struct domain_xml *xml)
 {
-    json_t *lines = json_array();
-    for (const char *end; (end = strchr(text, '\n')); text = end + 1) {
-        json_t *line = json_stringn(text, (size_t)(end - text));
-        json_array_append_new(lines, line ?: json_string("(a text that isn't UTF-8)"));
-    }
-    return lines;
-}
-
-void domain_xml_add_message(struct domain_xml *xml, const char *format, ...)
-{
-    va_list arguments;
-    va_start(arguments, format);
-    json_array_append_new(json_object_get(xml->labels, "messages"),
-                          json_vsprintf(format, arguments));
-    va_end(arguments);
-}
-
-static int reading_convert(const char *text, const struct xml_node *root, struct domain_xml *xml,
-                           struct error *err)
-{
+    struct error *err = call->err;
+    struct reading reading = {.xml = xml, .config = &xml->described.config, .err = err};
     if (!xml_is_at(root, "domain") || memmem(text, root->begin, "<!DOCTYPE", 9))
         return error_set(err, EINVAL, "the document must be a <domain>, without a DTD");
     xml->labels = reading_labels(text, root);
     if (!xml->labels)
         return error_set(err, EINVAL,
                          "<metadata> is not well-formed by itself: declare its namespaces there");
-    auto_free struct reading *reading = calloc(1, sizeof(*reading));
-    if (!reading || machine_config_init(&xml->described.config) != 0)
+    xml->dropped = json_array();
+    xml->refused = json_array();
+    if (!xml->refused || machine_config_init(reading.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    reading->xml = xml;
-    int r = libvirt_domain_read(&reading->appliance, in_place_rules, root, err);
-    const char *refused = reading->appliance.refused;
-    xml->dropped = reading_split_lines(reading->appliance.dropped);
-    xml->refused = reading_split_lines(refused);
-    json_object_set_new(xml->labels, "messages", reading_split_lines(reading->appliance.reported));
-    if (*refused)
-        return error_set(err, ENOTSUP, "%.*s%s", (int)strcspn(refused, "\n"), refused,
-                         json_array_size(xml->refused) > 1
-                             ? " (`ferry libvirt check FILE` lists the other obstacles)"
-                             : "");
-    reading_order_disks(reading);
-    if (!r)
-        r = reading_add_uuid(xml, xml_text(root, "uuid"), err);
-    return r ? r : reading_add_settings(reading, root, err);
+    const struct xml_notes notes = {.dropped = xml->dropped,
+                                    .changed = json_object_get(xml->labels, "messages"),
+                                    .refused = xml->refused};
+    reading_actions(reading.config, root);
+    return reading_add_uuid(xml, xml_take_text(root, "uuid"), err)
+               ?: reading_memory(&reading, root)
+               ?: reading_cpus(&reading, root)
+               ?: reading_os(&reading, xml_find(root, "os"))
+               ?: reading_devices(&reading, xml_find(root, "devices"))
+               ?: xml_check_rest(call, root, &notes);
 }
 
 int domain_xml_read(struct libvirt_call *call, const char *text, struct domain_xml *xml)
@@ -579,7 +614,7 @@ int domain_xml_read(struct libvirt_call *call, const char *text, struct domain_x
                 ? error_set(call->err, EINVAL, "the document is longer than 1 MiB")
                 : xml_tree_parse(text, strlen(text), &root, call->err);
     if (!r)
-        r = reading_convert(text, root, xml, call->err);
+        r = reading_convert(call, text, root, xml);
     xml_tree_free(root);
     if (r)
         call->code = r == -ENOTSUP ? LIBVIRT_UNSUPPORTED_XML : LIBVIRT_INVALID_XML;

@@ -216,22 +216,6 @@ static int domain_snapshots_get_xml(struct libvirt_call *call, struct domain *do
 
 // ---- changes ----
 
-static const char *const snapshot_mapped[] = {
-    "domainsnapshot/name|description|memory|disks",
-    "memory/@snapshot|@file",
-    "disks/disk",
-    "disk/@name|@snapshot|@type",
-    NULL,
-};
-// What a dump has besides, and the details of external snapshots, which have their own refusal.
-static const char *const snapshot_harmless[] = {
-    "domainsnapshot/state|parent|creationTime|active|domain|inactiveDomain|cookie",
-    "disk/source|driver",
-    NULL,
-};
-static const struct object_schema snapshot_schema = {"snapshots", snapshot_mapped,
-                                                     snapshot_harmless};
-
 // A client that asks for an external snapshot goes on to copy the disk's file, which it believes to
 // be at rest.
 static int domain_snapshots_check(struct libvirt_call *call, const struct domain *domain,
@@ -242,9 +226,7 @@ static int domain_snapshots_check(struct libvirt_call *call, const struct domain
                        xml_find(root, "memory/@file");
     if (!xml_is_at(root, "domainsnapshot"))
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "the document must be a <domainsnapshot>");
-    if (object_check_xml(call, &snapshot_schema, root, NULL))
-        return -ENOTSUP;
-    if (!xml_is(root, "memory/@snapshot", "|default|no|internal|external"))
+    if (!xml_take_if(root, "memory/@snapshot", "|default|no|internal|external"))
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "<memory snapshot> must be internal or no");
     if (xml_is(root, "memory/@snapshot", "internal") && !domain->running)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
@@ -252,12 +234,12 @@ static int domain_snapshots_check(struct libvirt_call *call, const struct domain
     for (const struct xml_node *node = root;
          (node = xml_next(node, "domainsnapshot/disks/disk"));) {
         const struct disk_config *disk =
-            domain_find_disk(call, domain_description(domain, false), xml_text(node, "@name"));
+            domain_find_disk(call, domain_description(domain, false), xml_take_text(node, "@name"));
         if (!disk)
             return -EINVAL;
         if (xml_is(node, "@snapshot", "no") && !disk->read_only)
             return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "a snapshot has all writable disks");
-        is_external |= !xml_is(node, "@snapshot", "|no|internal") || xml_find(node, "source");
+        is_external |= !xml_take_if(node, "@snapshot", "|no|internal") || xml_find(node, "source");
     }
     return is_external
                ? libvirt_fail(
@@ -272,7 +254,10 @@ static int domain_snapshots_take(struct libvirt_call *call, struct domain *domai
 {
     char now[24], name[NAME_LIMIT + 1];
     snprintf(now, sizeof(now), "%lld", (long long)time(NULL));
-    const char *label = *xml_text(root, "name") ? xml_text(root, "name") : now;
+    const char *label = *xml_take_text(root, "name") ? xml_text(root, "name") : now;
+    const char *description = xml_take_text(root, "description");
+    if (xml_check_rest(call, root, NULL))
+        return -ENOTSUP;
     domain_derive_name(label, false, name);
     struct machine_freeze freeze = {.choice = call->flags & CREATE_QUIESCE ? FREEZE_ON : FREEZE_OFF,
                                     .runtime_dir = call->runtime_dir,
@@ -289,7 +274,7 @@ static int domain_snapshots_take(struct libvirt_call *call, struct domain *domai
     const json_t *made = json_list_find(domain_snapshots_read(call, domain), "name", name);
     json_auto_t *labels =
         json_pack("{s:{s:{s:s, s:s, s:O}}}", "snapshots", name, "label", label, "description",
-                  xml_text(root, "description"), "created", json_object_get(made, "created"));
+                  description, "created", json_object_get(made, "created"));
     if (json_object_update_recursive(domain->labels, labels) ||
         domain_save_labels(call, domain, NULL)) {
         snapshot_remove(HOME_OF(call, domain), name, &(struct error){0});

@@ -23,40 +23,17 @@ const char *network_xml_derive_name(const char *name, char out[NETWORK_NAME_LIMI
 
 // ---- reading ----
 
-static const char *const network_mapped[] = {
-    "network/name|uuid|forward|bridge|ip|dns",
-    "ip/dhcp|@address|@netmask|@prefix|@family",
-    "dhcp/host|range",
-    "host/@mac|@ip|@name",
-    "range/@start|@end",
-    "forward/nat|@mode",
-    "nat/@ipv6",
-    "bridge/@name",
-    NULL,
-};
-static const char *const network_harmless[] = {
-    "network/mac|domain|mtu|metadata|title|description",
-    "network/@connections|@ipv6|@trustGuestRxFilters",
-    "bridge/@stp|@delay|@macTableManager",
-    "ip/@localPtr",
-    "dns/@enable|@forwardPlainNames",
-    "nat/port",
-    "host|range/lease",
-    NULL,
-};
-static const struct object_schema network_schema = {"networks", network_mapped, network_harmless};
-
 static int network_xml_read_subnet(struct libvirt_call *call, const struct xml_node *ip,
                                    struct subnet *subnet)
 {
-    const uint32_t address = subnet_parse_address(xml_text(ip, "@address")),
-                   mask = subnet_parse_address(xml_text(ip, "@netmask"));
+    const uint32_t address = subnet_parse_address(xml_take_text(ip, "@address")),
+                   mask = subnet_parse_address(xml_take_text(ip, "@netmask"));
     uint64_t prefix = (uint64_t)__builtin_popcount(mask);
     char text[SUBNET_TEXT_SIZE];
-    if (!address || xml_next(ip, "network/ip"))
+    if (!address)
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "<ip>: ferry's networks have one IPv4 subnet, and no IPv6");
-    if ((!mask && units_parse_number(xml_text(ip, "@prefix"), 32, &prefix)) || !prefix ||
+    if ((!mask && units_parse_number(xml_take_text(ip, "@prefix"), 32, &prefix)) || !prefix ||
         (~mask & (~mask + 1)))
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "<ip> needs a valid netmask or prefix");
     subnet->prefix = (unsigned)prefix;
@@ -72,12 +49,10 @@ static int network_xml_read_subnet(struct libvirt_call *call, const struct xml_n
 int network_xml_read_host(struct libvirt_call *call, const struct xml_node *host,
                           const struct network *network, json_t *reserved)
 {
-    const char *ip = xml_text(host, "@ip"), *name = xml_text(host, "@name");
+    const char *ip = xml_take_text(host, "@ip"), *name = xml_text(host, "@name");
     char mac[NET_MAC_TEXT_SIZE];
     struct ether_addr bytes;
-    if (object_check_xml(call, &network_schema, host, NULL))
-        return -ENOTSUP;
-    if (!network->dhcp || !ether_aton_r(xml_text(host, "@mac"), &bytes) ||
+    if (!network->dhcp || !ether_aton_r(xml_take_text(host, "@mac"), &bytes) ||
         !subnet_parse_address(ip))
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "a <host> needs a mac, an IPv4 address and a network with DHCP");
@@ -96,11 +71,9 @@ int network_xml_read_host(struct libvirt_call *call, const struct xml_node *host
 static int network_xml_check_range(struct libvirt_call *call, const struct xml_node *range,
                                    const struct subnet *subnet)
 {
-    const uint32_t start = subnet_parse_address(xml_text(range, "@start")),
-                   end = subnet_parse_address(xml_text(range, "@end"));
+    const uint32_t start = subnet_parse_address(xml_take_text(range, "@start")),
+                   end = subnet_parse_address(xml_take_text(range, "@end"));
     char text[SUBNET_TEXT_SIZE];
-    if (xml_next(range, "dhcp/range"))
-        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "ferry's networks have one <range>");
     if (start <= subnet->address || start > end || end >= (subnet->address | ~subnet_mask(subnet)))
         return libvirt_fail(call, LIBVIRT_INVALID_XML,
                             "<range> needs a start and an end in %s, in this order",
@@ -127,40 +100,43 @@ json_t *network_xml_complete_range(json_t *range, const struct subnet *subnet)
                      subnet_format_address(subnet->address + size - 2, end));
 }
 
-int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
-                     struct network *network, json_t *reserved, json_t *dropped)
+static int network_xml_read_addresses(struct libvirt_call *call, const struct xml_node *ip,
+                                      struct network *network, json_t *reserved)
 {
-    const struct xml_node *ip = xml_find(root, "ip"), *dhcp = xml_find(ip, "dhcp");
-    const char *bridge = xml_text(root, "bridge/@name");
-    *network = (struct network){.dhcp = dhcp != NULL};
-    network_xml_derive_name(xml_text(root, "name"), network->name);
-    int r = object_check_xml(call, &network_schema, root, dropped);
-    if (r)
-        return r;
-    if (!xml_is(root, "forward/nat/@ipv6", "|no"))
-        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "ferry's networks have no ipv6 in <nat>");
-    if (!xml_is(root, "forward/@mode", "|none|nat|bridge"))
-        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "<forward mode='%.20s'>: use nat, bridge, or no forwarding",
-                            xml_text(root, "forward/@mode"));
-    if (xml_is(root, "bridge/@name", "-*|.*|*[!a-z0-9._-]*") ||
-        snprintf(network->bridge, IFNAMSIZ, "%s", bridge) >= IFNAMSIZ)
-        return libvirt_fail(call, LIBVIRT_INVALID_XML, "'%.40s' can't name a bridge", bridge);
-    if (xml_is(root, "forward/@mode", "bridge"))
-        return ip || !*bridge
-                   ? libvirt_fail(call, LIBVIRT_INVALID_XML,
-                                  "<forward mode='bridge'> needs a <bridge name>, and no <ip>")
-                   : 0;
-    network->own_bridge = true;
-    network->nat = xml_find(root, "forward") && !xml_is(root, "forward/@mode", "none");
-    r = ip ? network_xml_read_subnet(call, ip, &network->subnet) : 0;
+    const struct xml_node *dhcp = xml_take(ip, "dhcp"), *range = xml_find(dhcp, "range");
+    network->dhcp = dhcp != NULL;
+    int r = network_xml_read_subnet(call, ip, &network->subnet);
+    if (!r && range)
+        r = network_xml_check_range(call, range, &network->subnet);
     for (const struct xml_node *node = dhcp ? dhcp->children : NULL; node && !r; node = node->next)
         if (xml_is_at(node, "host"))
             r = network_xml_read_host(call, node, network, reserved);
-        else if (xml_is_at(node, "range"))
-            r = network_xml_check_range(call, node, &network->subnet);
     return r;
+}
+
+int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
+                     struct network *network, json_t *reserved, const struct xml_notes *notes)
+{
+    const struct xml_node *ip = xml_find(root, "ip"), *forward = xml_take(root, "forward");
+    const char *name = xml_take_text(root, "name"), *bridge = xml_take_text(root, "bridge/@name");
+    *network = (struct network){.own_bridge = !xml_take_if(forward, "@mode", "bridge")};
+    network->nat = forward && xml_take_if(forward, "@mode", "|nat");
+    xml_take_if(forward, "@mode", "none");
+    xml_take(root, "uuid"); // objects_define() reads it
+    network_xml_derive_name(name, network->name);
+    // virt-manager gives each network such a domain.
+    if (strcmp(xml_text(root, "domain/@name"), name) == 0) {
+        xml_take_whole(xml_find(root, "domain"));
+        xml_note(notes->changed, "the DNS domain is %s.internal", network->name);
+    }
+    if (xml_is(root, "bridge/@name", "-*|.*|*[!a-z0-9._-]*") ||
+        snprintf(network->bridge, IFNAMSIZ, "%s", bridge) >= IFNAMSIZ)
+        return libvirt_fail(call, LIBVIRT_INVALID_XML, "'%.40s' can't name a bridge", bridge);
+    if (!network->own_bridge && (ip || !*bridge))
+        return libvirt_fail(call, LIBVIRT_INVALID_XML,
+                            "<forward mode='bridge'> needs a <bridge name>, and no <ip>");
+    const int r = ip ? network_xml_read_addresses(call, ip, network, reserved) : 0;
+    return r ?: xml_check_rest(call, root, notes);
 }
 
 // ---- writing ----

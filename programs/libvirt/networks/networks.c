@@ -305,7 +305,8 @@ static int virtual_network_update(struct libvirt_call *call, json_t *object)
     if (command == UPDATE_MODIFY || command == UPDATE_DELETE)
         r = virtual_network_release(call, reserved, host);
     if (!r && command != UPDATE_DELETE)
-        r = network_xml_read_host(call, host, &network, reserved);
+        r = network_xml_read_host(call, host, &network, reserved)
+                ?: xml_check_rest(call, host, NULL);
     return r ?: virtual_network_save(call, object);
 }
 
@@ -372,10 +373,11 @@ static int virtual_network_define(struct libvirt_call *call)
     auto_close int lock = root ? objects_lock(call) : -1;
     json_auto_t *all = lock >= 0 ? virtual_network_list(call, false) : NULL;
     json_auto_t *object = all ? objects_define(call, &network_kind, all, root) : NULL;
-    json_auto_t *reserved = json_array(), *dropped = json_array();
+    json_auto_t *reserved = json_array(), *dropped = json_array(), *changed = json_array();
+    const struct xml_notes notes = {.dropped = dropped, .changed = changed};
     const bool exists = json_object_get(object, "own_name");
     struct network network;
-    if (!object || network_xml_read(call, root, &network, reserved, dropped) ||
+    if (!object || network_xml_read(call, root, &network, reserved, &notes) ||
         virtual_network_check_own(call, network.name))
         return -call->err->code;
     network.dhcp |= network.nat && !network.subnet.prefix; // ferry chooses a subnet then
@@ -402,6 +404,8 @@ static int virtual_network_define(struct libvirt_call *call)
     for (size_t i = 0; i < json_array_size(dropped); i++)
         log_info("network %s: dropped: %s", network.name,
                  json_string_value(json_array_get(dropped, i)));
+    for (size_t i = 0; i < json_array_size(changed); i++)
+        log_warning("network %s: %s", network.name, json_string_value(json_array_get(changed, i)));
     r = virtual_network_save(call, object);
     if (!r && starts)
         r = network_up(network.name, call->err);

@@ -101,7 +101,7 @@ json_t *storage_read_permissions(struct libvirt_call *call, const struct xml_nod
     static const char *const keys[] = {"mode", "owner", "group"};
     json_auto_t *permissions = json_object();
     for (unsigned i = 0; i < 3; i++) {
-        const char *text = xml_text(xml_find(root, "target/permissions"), keys[i]);
+        const char *text = xml_take_text(xml_find(root, "target/permissions"), keys[i]);
         char *end;
         const long long number = strtoll(text, &end, i ? 10 : 8);
         if (*end || number < -1 || number > (i ? UINT32_MAX : ALLPERMS)) {
@@ -268,31 +268,18 @@ static int pool_run(struct libvirt_call *call)
 
 // ---- procedures on all pools ----
 
-static const char *const pool_mapped[] = {
-    "pool/@type|name|uuid|target",
-    "target/path|permissions",
-    "permissions/mode|owner|group",
-    NULL,
-};
-// What a dump has besides, what means nothing for a directory, and tuning.
-static const char *const pool_harmless[] = {
-    "pool/capacity|allocation|available|source|features|refresh",
-    "permissions/label",
-    NULL,
-};
-static const struct object_schema pool_schema = {"pools", pool_mapped, pool_harmless};
-
 static int pool_read_target(struct libvirt_call *call, const struct storage_pools *pools,
                             const struct xml_node *root, json_t *pool)
 {
-    const char *path = xml_text(root, "target/path");
+    const char *path = xml_take_text(root, "target/path");
     size_t length = strlen(path);
-    if (!xml_is(root, "@type", "dir"))
+    if (!xml_take_if(root, "@type", "dir"))
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "<pool type='%.20s'>: ferry's pools are directories (type='dir')",
                             xml_text(root, "@type"));
-    if (object_check_xml(call, &pool_schema, root, NULL))
-        return -ENOTSUP;
+    json_auto_t *permissions = storage_read_permissions(call, root);
+    if (!permissions || xml_check_rest(call, root, NULL))
+        return -call->err->code;
     if (*path != '/' || length > PATH_MAX - NAME_MAX - 2)
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "the pool needs an absolute <path>");
     while (length > 1 && path[length - 1] == '/')
@@ -304,8 +291,7 @@ static int pool_read_target(struct libvirt_call *call, const struct storage_pool
                          json_field_text(other, "name"), path);
     if (!other && pool_check_stopped(call, pool))
         return -EINVAL;
-    return json_object_set_new(pool, "permissions", storage_read_permissions(call, root)) ? -EINVAL
-                                                                                          : 0;
+    return json_object_set(pool, "permissions", permissions) ? -EINVAL : 0;
 }
 
 // The variant says whether the pool is started instead of defined.

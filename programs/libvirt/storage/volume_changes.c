@@ -86,31 +86,12 @@ struct new_volume {
     bool converts;                        // the source's contents are written as a raw file first
 };
 
-static const char *const volume_mapped[] = {
-    "volume/@type|name|capacity|allocation|target|backingStore",
-    "capacity|allocation/@unit",
-    "target|backingStore/path|format",
-    "format/@type",
-    "target/permissions",
-    "permissions/mode|owner|group",
-    NULL,
-};
-// What a dump has besides, and tuning.
-static const char *const volume_harmless[] = {
-    "volume/key|uuid|source|physical",
-    "target|backingStore/timestamps|compat|features|clusterSize|nocow",
-    "backingStore/@type|permissions",
-    "permissions/label",
-    NULL,
-};
-static const struct object_schema volume_schema = {"volumes", volume_mapped, volume_harmless};
-
 static int new_volume_read_backing(struct new_volume *volume, const struct xml_node *node)
 {
     struct libvirt_call *call = volume->storage->call;
     struct storage_volume base;
-    volume->backing = xml_text(node, "path");
-    if (volume->format != VOLUME_QCOW2 || !xml_is(node, "format/@type", "|raw|qcow2"))
+    volume->backing = xml_take_text(node, "path");
+    if (volume->format != VOLUME_QCOW2 || !xml_take_if(node, "format/@type", "|raw|qcow2"))
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "<backingStore> needs a qcow2 volume, and a raw or qcow2 backing file");
     if (*volume->backing != '/' || !volume_exists(volume->backing))
@@ -129,7 +110,8 @@ static int new_volume_read_backing(struct new_volume *volume, const struct xml_n
 // An empty element counts as missing.
 static const struct xml_node *new_volume_find_size(const struct xml_node *root, const char *name)
 {
-    return *xml_text(root, name) ? xml_find(root, name) : NULL;
+    xml_take(xml_find(root, name), "@unit");
+    return *xml_take_text(root, name) ? xml_find(root, name) : NULL;
 }
 
 static bool new_volume_read_size(const struct xml_node *node, uint64_t *bytes)
@@ -148,20 +130,14 @@ static int new_volume_read(struct new_volume *volume, const struct xml_node *roo
         !new_volume_read_size(allocation ?: capacity, &volume->allocation) ||
         (!capacity && !source && !xml_find(root, "backingStore/path")))
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "<capacity> and <allocation> must be sizes");
-    if (!xml_is(root, "target/format/@type", "|raw|iso|qcow2") ||
-        xml_find(root, "target/encryption"))
-        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "a volume's <format> must be raw or qcow2, without <encryption>");
-    if (!xml_is(root, "@type", "|file"))
-        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "ferry's volumes have the type 'file'");
-    if (object_check_xml(call, &volume_schema, root, NULL))
-        return -ENOTSUP;
+    xml_take_if(root, "target/format/@type", "raw|iso|qcow2");
     volume->format = xml_is(root, "target/format/@type", "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
     if (!source)
         return xml_find(root, "backingStore/path")
                    ? new_volume_read_backing(volume, xml_find(root, "backingStore"))
                    : 0;
     // A copy needs no backing file, wherever it is.
+    xml_take_whole(xml_find(root, "backingStore"));
     volume->converts =
         // The caller has found the source.
         // NOLINTNEXTLINE(clang-analyzer-core.UndefinedBinaryOperatorResult)
@@ -249,7 +225,7 @@ static int volume_create(struct libvirt_call *call)
         return -call->err->code;
     const json_t *pool = storage_pools_find_active(call, &storage.pools, call->arguments[0].text);
     if (!pool || (from->owner && volume_find(&storage, from->owner, from->text, &source)) ||
-        new_volume_read(&volume, root))
+        new_volume_read(&volume, root) || xml_check_rest(call, root, NULL))
         return -call->err->code;
     volume_path(pool, xml_text(root, "name"), path);
     if (volume_is_companion(path))

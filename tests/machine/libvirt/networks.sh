@@ -19,7 +19,7 @@ says "at libvirt's usual bridge" 0 "*192.168.122.1/24*" ip address show virbr0
 says "a network with machines stays up" 1 "*'web' uses*" virsh net-destroy default
 virsh destroy web >/dev/null
 
-says "PXE is refused by name" 1 "*no bootp in <dhcp>*" virsh net-define "$(network_xml lan "<bootp file='x'/>")"
+says "PXE is refused by name" 1 "*<bootp file='x'> in <dhcp>*" virsh net-define "$(network_xml lan "<bootp file='x'/>")"
 says "and so is a foreign address" 1 "*10.6.0.9*" virsh net-define "$(network_xml lan "<host mac='$mac' ip='10.6.0.9'/>")"
 require "a network can have a long name" virsh net-define --validate "$(network_xml Long_Network "<host mac='$mac' ip='10.5.0.9'/>")"
 says "it isn't up yet" 0 "*Active: *no*" virsh net-info Long_Network
@@ -62,7 +62,7 @@ check "a card that ferry has made keeps its filter" eval 'ferry inspect --next o
 ferry net create mine >/dev/null
 virsh define "$(domain_xml guest idle "$(card mine)")" >/dev/null
 check "and so does a network that ferry has made" has_filter guest
-says "an unknown attribute is refused" 1 "*no zone in <bridge>*" \
+says "an unknown attribute is refused" 1 "*<bridge zone='dmz'>*" \
     sh -c "echo \"<network><name>z</name><bridge zone='dmz'/></network>\" | virsh net-define /dev/stdin"
 
 ip link add outer up type bridge

@@ -25,9 +25,9 @@ check "an upload" volume upload a.img "$work/data.bin"
 echo "<volume><name>e</name><capacity>512</capacity><allocation/></volume>" >"$work/e.xml"
 check "an empty allocation counts as missing" virsh "vol-create images $work/e.xml; vol-delete e images"
 sed -i 's,<allocation/>,<target size="1"/>,' "$work/e.xml"
-says "an unknown attribute is refused" 1 "*volumes have no size in <target>*" virsh vol-create images "$work/e.xml"
+says "an unknown attribute is refused" 1 "*<target size='1'>*" virsh vol-create images "$work/e.xml"
 virsh pool-dumpxml images | sed 's/<target>/<target size="1">/' >"$work/e.xml"
-says "also for a pool" 1 "*pools have no size in <target>*" virsh pool-define "$work/e.xml"
+says "also for a pool" 1 "*<target size='1'>*" virsh pool-define "$work/e.xml"
 says "a volume isn't replaced" 1 "*exists already*" volume create-as a.img 1M
 says "names stay in the pool" 1 "*without '/'*" volume create-as ../out 1M
 says "also when a volume is deleted" 1 "*not found*" volume delete ../../data.bin

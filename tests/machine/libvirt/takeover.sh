@@ -30,9 +30,8 @@ says "a network with a DHCP range" 0 "network lan: works" ferry libvirt check "$
 sed -i "s/<range[^>]*>//" lan.xml
 says "and one that only has reserved addresses" 0 "*with changes*10.5.0.128 to 10.5.0.254*" ferry libvirt check lan.xml
 check "it has made nothing" test ! -e "$FERRY_DATA_DIR/machines"
-domain_xml cached idle "<disk><driver cache='writethrough'/><source file='$work/a'/><target dev='vda'/></disk>
-    <interface type='network'><source network='default'/><filterref filter='no-mac-spoofing'/></interface>" >/dev/null
-says "a write cache and a stricter filter are changes" 0 "*changed:*write cache*changed:*clean-traffic*" ferry libvirt check cached.xml
+domain_xml filtered idle "<interface type='network'><source network='default'/><filterref filter='no-mac-spoofing'/></interface>" >/dev/null
+says "a stricter filter is a change" 0 "*changed:*clean-traffic*" ferry libvirt check filtered.xml
 says "what the guest may notice is a message" 0 "*Messages:*localtime*UTC*" virsh "define good.xml; dominfo good; undefine good"
 
 # ---- disks ----
@@ -62,6 +61,14 @@ else
     skip "an overlay isn't called raw" "the file system has reflinks"
 fi
 
+card_at() { echo "<interface type='user'><mac address='52:54:00:00:00:0$1'/><address type='pci' bus='$1'/></interface>"; }
+define cards idle "$(card_at 5)$(card_at 1)" >/dev/null
+check "cards have the order of their addresses, too" described cards '.nets | sort_by(.slot) | .[0].mac == "52:54:00:00:00:01"'
+with_sectors() { define sectors idle "<disk><source file='$work/b'/><target dev='vda'/><blockio logical_block_size='$1'/></disk>" "<uuid>$(printf '%032d' 7)</uuid>"; }
+with_sectors 4096 >/dev/null && with_sectors 512 >/dev/null
+check "a sector size changes back" not eval 'virsh dumpxml sectors | grep 4096'
+virsh "undefine cards; undefine sectors" >/dev/null
+
 # ---- a CD-ROM drive ----
 define web idle "$(disk_xml a vda)<disk device='cdrom'><target dev='sda'/></disk>" >/dev/null
 says "an empty drive gets a medium" 0 "*cdrom*sda*/one.iso*" virsh "change-media web sda $work/one.iso --insert; domblklist web --details"
@@ -83,7 +90,7 @@ virsh attach-interface web network default --config >/dev/null
 check "a revert" virsh snapshot-revert web before
 check "restores the hardware" described web '.memory == 33554432 and (.disks | length) == 1 and .nets == []'
 echo "<domainsnapshot><disks all='no'/></domainsnapshot>" >snapshot.xml
-says "a snapshot's unknown attribute" 1 "*no all in <disks>*" virsh snapshot-create web snapshot.xml
+says "a snapshot's unknown attribute" 1 "*<disks all='no'>*" virsh snapshot-create web snapshot.xml
 says "a stopped domain has no memory to keep" 1 "*isn't running*" virsh snapshot-create-as web --memspec snapshot=internal
 says "snapshots keep a domain's name" 1 "*has snapshots*" virsh domrename web shop
 says "undefine --snapshots-metadata deletes no data" 1 "*snapshot-delete*" virsh undefine web --snapshots-metadata
@@ -130,4 +137,10 @@ says "another file there is no disk" 1 "*another file*" virsh snapshot-revert br
 check "and stays as it is" grep -q precious d
 rm d
 says "a revert without the file is refused" 1 "*no longer a writable file*" virsh snapshot-revert brief plugged
+
+# ---- a disk that is deleted while its domain runs ----
+echo precious >e && truncate -s 1M e
+virsh create "$(domain_xml orphan idle "$(disk_xml e vda)")" >/dev/null && rm e
+check "destroy" virsh destroy orphan
+check "saves the only copy" grep -q precious e.rescued
 finish
