@@ -2,6 +2,7 @@
 #include <errno.h>
 
 #include "base/cleanup.h"
+#include "host/backups/disk_rescue.h"
 #include "host/machines/host_path.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_kill.h"
@@ -178,11 +179,17 @@ static int lifecycle_create(struct libvirt_call *call)
     return r ? r : domain_reply(call, &domain);
 }
 
+// Clients can't be warned that data is lost, so a deleted disk is saved, as by `ferry stop`.
 static int lifecycle_destroy(struct libvirt_call *call, struct domain *domain)
 {
     auto_domain struct domain ended = {0};
-    int r = domain->running ? kill_machine(call->dir, domain->machine, call->err)
-                            : domain_check_running(call, domain);
+    int r = domain->running
+                ? disk_rescue_all(call->dir, call->runtime_dir, domain->machine, call->err)
+                : 0;
+    if (r)
+        return r;
+    r = domain->running ? kill_machine(call->dir, domain->machine, call->err)
+                        : domain_check_running(call, domain);
     saved_machine_stop_restarts(call->runtime_dir, domain->machine);
     if (!r && !domain->is_persistent)
         domain_open(call, domain->machine, true, &ended); // removes the domain
