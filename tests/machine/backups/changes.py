@@ -12,7 +12,7 @@ import sys
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
 # pylint: disable=wrong-import-position
 from backup_model import BLOB, Repository, check_one_moment, reasons, result_of
-from disk_guest import SECTOR, Guest, fill
+from disk_guest import SECTOR, WRITE_LIMIT, Guest, fill
 from disk_model import Hosts
 from model import Dice, Wrong
 from single_hosts import ROOT, wait_until
@@ -218,10 +218,34 @@ def other_commands(web):
     yield "hot plug and a resize end a backup, and other disks keep their maps"
 
 
+def holes(web):
+    """The disk is so large that the spot checks don't repair what the map of changes has missed."""
+    data, places = bytearray(256 << 20), (3, 200, 511)
+    for blob in places:
+        data[blob * BLOB:(blob + 1) * BLOB] = web.dice.randbytes(BLOB)
+    with open(web.host.outside(web.host.home / "large"), "wb") as file:
+        for blob in places:
+            os.pwrite(file.fileno(), data[blob * BLOB:(blob + 1) * BLOB], blob * BLOB)
+    web.do("kill", "web")
+    web.do("rm", "--yes", "web")
+    web.disks = {"disk0": data}
+    web.do("run", "--name", "web", "-d", "-k", web.kernel, "-a", "test=disks", "-m", "16M", "--disk", f"{web.host.home}/large,format=raw")
+    wait_until(web.guest.has_booted, "the boot")
+    expect(*web.attempt())
+    for blob, is_stopped_first in (200, False), (511, True):
+        for at in range(blob * BLOB // SECTOR, (blob + 1) * BLOB // SECTOR, WRITE_LIMIT):
+            web.guest.ask(f"do=write disk=disk0 at={at} count={WRITE_LIMIT} value=0")
+            fill(data, at, WRITE_LIMIT, 0)
+        if is_stopped_first:
+            web.do("kill", "web")
+        web.backup(blobs=0)
+    yield "what the guest has discarded is a hole in an incremental backup, of a running and of a stopped machine"
+
+
 def main():
     with Web(argparse.Namespace(programs=ROOT / "build", file_system=None)) as web:
         web.create()
-        for part in incremental, everything, busy_guest, other_commands:
+        for part in incremental, everything, busy_guest, other_commands, holes:
             for passed in part(web):
                 print(f"ok - {passed}", flush=True)
 

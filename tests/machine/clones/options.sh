@@ -17,6 +17,7 @@ differences() {
         . as [$a, $b] | [$a + $b | keys[] | select($a[.] != $b[.])] - ["disks.0.base", "disks.0.format"] | join(" ")' \
         "$machines/web/description.json" "$machines/$1/description.json"
 }
+find_variables() { ferry inspect "$1" | jq -r .firmware_vars; }
 identify_socket() { stat -c %i "$work/vsock"; }
 
 head -c 64K /dev/urandom | tee "$work/disk" "$work/medium" >"$work/initrd"
@@ -49,4 +50,20 @@ done
 says "which is still the original's" 0 "$socket" identify_socket
 require "without the original" ferry kill web
 check "a copy starts" ferry start backed-up
+
+# The guest needn't boot for this. OVMF leaves this block of its variables alone.
+require "a machine with UEFI variables in a file of its user" ferry run --detach --name uefi --firmware uefi \
+    --firmware-vars "$work/variables" --memory 128M --disk "$work/empty,size=1M" --agent off --force
+require "is stopped" ferry kill uefi
+printf original | dd of="$work/variables" bs=1 seek=262200 conv=notrunc status=none
+require "and has a snapshot" ferry snapshot uefi first
+require "and a backup" ferry backup uefi --to "$repository"
+check "it gives a clone" ferry clone uefi --name uefi-clone --no-start
+check "a clone of the snapshot" ferry clone uefi/first --name uefi-later --no-start
+check "a restored copy" ferry restore uefi first --name uefi-restored --disks-only
+check "and a copy from the backup" ferry backup restore uefi --from "$repository" --name uefi-backed-up --accept-settings
+for copy in uefi-clone uefi-later uefi-restored uefi-backed-up; do
+    says "$copy has a file of variables of its own" 0 "$machines/$copy/*" find_variables $copy
+    check "with the original's contents" cmp "$work/variables" "$(find_variables $copy)"
+done
 finish
