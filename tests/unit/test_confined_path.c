@@ -150,9 +150,11 @@ START_TEST(only_a_stable_link_gets_another_target)
     ck_assert_int_eq(path_links_record_stable(in_root("offered/near")), 0);
     relink("sub/disk", "offered/near");
     ck_assert_int_eq(try_open("offered/near"), 0);
+    if (_i == 3 && chown(in_root("offered"), geteuid() + 1, (gid_t)-1) != 0)
+        return; // only root can give a directory away
     if (_i == 0)
         ck_assert_int_eq(chmod(in_root("offered"), 0770), 0);
-    else
+    else if (_i < 3)
         ck_assert_int_eq(path_links_record_shared(_i == 1 ? in_root("offered") : root), 0);
     ck_assert_int_eq(try_open("offered/near"), -ELOOP);
     relink("disk", "offered/near");
@@ -172,6 +174,52 @@ START_TEST(keeps_the_links_from_before_an_upgrade)
     ck_assert_int_eq(path_links_note_upgrade(), 0);
     ck_assert_int_eq(path_links_record_stable(in_root("offered/near")), 0);
     ck_assert_int_eq(try_open("offered/near"), 0);
+}
+END_TEST
+
+// The first run has a link that is younger than the upgrade, the second one in a shared folder.
+START_TEST(the_upgrade_gives_no_trust_to_other_links)
+{
+    ck_assert_int_eq(chmod(in_root("offered"), 0777), 0);
+    ck_assert_int_eq(path_links_note_upgrade(), 0);
+    if (_i == 0) {
+        json_auto_t *record = json_pack("{s:{s:i}}", "upgrade", "time", 1);
+        ck_assert_int_eq(json_dump_file(record, in_root("data/links.json"), 0), 0);
+    } else {
+        ck_assert_int_eq(path_links_record_shared(in_root("offered")), 0);
+    }
+    ck_assert_int_eq(path_links_record_stable(in_root("offered/near")), 0);
+    ck_assert_int_eq(try_open("offered/near"), -ELOOP);
+}
+END_TEST
+
+START_TEST(a_new_link_in_a_shared_folder_stays_inside)
+{
+    char resolved[PATH_MAX];
+    struct error err = {0};
+    json_auto_t *record = json_pack("{s:{s:{s:i}}}", "shared", in_root("offered"), "since", 1);
+    ck_assert_int_eq(mkdir(in_root("data"), 0700), 0);
+    ck_assert_int_eq(json_dump_file(record, in_root("data/links.json"), 0), 0);
+    relink("../offered-too", "offered/beside");
+    ck_assert_int_eq(path_links_resolve(in_root("offered/near"), resolved, NULL, &err), 0);
+    ck_assert_int_eq(path_links_resolve(in_root("offered/link"), resolved, NULL, &err), -ELOOP);
+    ck_assert_int_eq(path_links_resolve(in_root("offered/beside"), resolved, NULL, &err), -ELOOP);
+    ck_assert_int_eq(path_links_record_configured(in_root("offered/near")), -ELOOP);
+}
+END_TEST
+
+// All users can make directories there.
+START_TEST(links_in_shared_memory_are_not_the_systems)
+{
+    char directory[] = "/dev/shm/test_confined.XXXXXX", link[PATH_MAX];
+    if (!mkdtemp(directory))
+        return;
+    snprintf(link, sizeof(link), "%s/link", directory);
+    ck_assert_int_eq(symlink(in_root("secret"), link), 0);
+    const int fd = path_open(link, O_RDONLY | O_CLOEXEC, 0);
+    unlink(link);
+    rmdir(directory);
+    ck_assert_int_eq(fd, -ELOOP);
 }
 END_TEST
 
@@ -242,8 +290,11 @@ int main(void)
     tcase_add_checked_fixture(tc, set_up, tear_down);
     tcase_add_loop_test(tc, opens_only_below, 0, sizeof(cases) / sizeof(cases[0]));
     tcase_add_loop_test(tc, follows_only_recorded_links, 0, 2);
-    tcase_add_loop_test(tc, only_a_stable_link_gets_another_target, 0, 3);
+    tcase_add_loop_test(tc, only_a_stable_link_gets_another_target, 0, 4);
     tcase_add_test(tc, keeps_the_links_from_before_an_upgrade);
+    tcase_add_loop_test(tc, the_upgrade_gives_no_trust_to_other_links, 0, 2);
+    tcase_add_test(tc, a_new_link_in_a_shared_folder_stays_inside);
+    tcase_add_test(tc, links_in_shared_memory_are_not_the_systems);
     tcase_add_test(tc, follows_a_moved_data_directory);
     tcase_add_test(tc, follows_no_link_below_an_open_directory);
     tcase_add_test(tc, waits_for_no_fifo);

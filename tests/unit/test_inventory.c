@@ -240,6 +240,42 @@ START_TEST(a_disk_that_is_not_mounted_is_not_forgotten)
 }
 END_TEST
 
+START_TEST(a_file_is_known_by_its_inode_and_its_birth)
+{
+    scene_begin("disk");
+    scene_put(WEB, DISKS("'path': '@'"));
+    struct inventory_disk *disk = refresh();
+    const struct inventory_file_id now = inventory_read_file_id(disk->path);
+    disk->file = now;
+    ck_assert(!inventory_is_other_file(web, disk));
+    disk->file.inode++;
+    ck_assert(inventory_is_other_file(web, disk));
+    disk->file = (struct inventory_file_id){now.inode, now.born_ns + 1};
+    ck_assert(inventory_is_other_file(web, disk));
+    // Version 0.3.0 has recorded no file, so the time of the last start decides.
+    disk->file = (struct inventory_file_id){0};
+    scene_put(WEB_RECORD, "");
+    ck_assert(!inventory_is_other_file(web, disk));
+    ck_assert_int_eq(utimensat(AT_FDCWD, WEB_RECORD, (struct timespec[]){{1, 0}, {1, 0}}, 0), 0);
+    ck_assert_int_eq(inventory_is_other_file(web, disk), now.born_ns != 0);
+}
+END_TEST
+
+// In the first run the mount point has an older copy of the disk, and in the second one nothing.
+START_TEST(a_mount_point_is_remembered_while_nothing_is_mounted)
+{
+    scene_begin("point/disk");
+    if (_i)
+        scene_put("@", SCENE_GONE);
+    scene_put(WEB, DISKS("'path': '@'"));
+    struct inventory_disk *disk = refresh();
+    free(disk->mount);
+    disk->mount = strdup(scene_path("point"));
+    ck_assert(!inventory_update_mounts(web));
+    ck_assert_int_eq(inventory_check_storage(disk, &err), -ENODEV);
+}
+END_TEST
+
 static const struct {
     int image, contents; // the results for deleting the file as an image, and for changing it
     struct scene_step steps[SCENE_STEPS];
@@ -892,6 +928,8 @@ int main(void)
     tcase_add_test(tests, moves_and_deletions_spare_other_files);
     tcase_add_test(tests, a_name_that_fits_two_files_names_none);
     tcase_add_test(tests, a_disk_that_is_not_mounted_is_not_forgotten);
+    tcase_add_test(tests, a_file_is_known_by_its_inode_and_its_birth);
+    tcase_add_loop_test(tests, a_mount_point_is_remembered_while_nothing_is_mounted, 0, 2);
     tcase_add_loop_test(tests, an_image_stays_while_it_may_be_needed, 0, COUNT(images));
     tcase_add_test(tests, a_change_of_the_inventory_excludes_others);
     tcase_add_test(tests, a_link_stays_and_its_target_is_replaced);
