@@ -122,8 +122,8 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
                            : machine_files_open_disk(&reading, true, &files, err);
     if (r == -EAGAIN)
         return error_set(err, EBUSY,
-                         "a machine writes to '%s': stop the machine, or take a snapshot and "
-                         "export the snapshot with --snapshot",
+                         "a machine or another program writes to '%s': stop the writer, or take a "
+                         "snapshot and export the snapshot with --snapshot",
                          disk->path);
     if (!r && !disk->is_qcow2)
         r = block_reader_open(&reader, &files, disk->path, err);

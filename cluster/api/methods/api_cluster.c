@@ -549,7 +549,10 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     const char *name = api_text(call, "host");
     const struct host_entry *host = record_view_host(&call->view, name);
     if (!host || !host->host.mod)
-        return api_refuse_host(call, name);
+        return error_refuse(&call->err, "not-found", ENOENT,
+                            "there is no host '%s' that runs machines (`ferry cluster hosts`). A "
+                            "witness needs no drain",
+                            name);
     bool until_boot = draining && json_is_true(json_object_get(call->params, "until_boot"));
     bool stops = until_boot && json_is_true(json_object_get(call->params, "stop"));
     // A host that shuts down after `ferry cluster stop` doesn't begin to migrate its machines.

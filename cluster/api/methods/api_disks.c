@@ -33,11 +33,11 @@ static int api_disks_call(struct api_call *call, const char *action)
     const bool is_here = strcmp(name, call->api->host) == 0;
     int r = is_here ? api_read(call) : api_read_hosts(call);
     const struct host_entry *host = r ? NULL : record_view_host(&call->view, name);
-    if (!host || !host->host.mod)
+    if (!host || (is_here && !host->host.mod))
         return r ? r : api_refuse_host(call, name);
     if (is_here)
         return api_disks_ask_worker(call, host, action);
-    if (host->status.fenced)
+    if (host->status.fenced || !host->host.mod) // a restored cluster has no records of dead hosts
         return error_refuse(&call->err, "wrong-state", EHOSTUNREACH,
                             "'%s' is down, and only the host itself knows its disks", name);
     json_t *params = json_deep_copy(call->params);
