@@ -46,6 +46,9 @@ STD := -std=gnu11 -D_GNU_SOURCE -DFERRY_VERSION='"$(VERSION)"'
 FORTIFY := $(if $(findstring _FORTIFY_SOURCE=,$(CPPFLAGS) $(CFLAGS)),,-D_FORTIFY_SOURCE=2)
 CFLAGS_release := -O2 -g -fstack-protector-strong -fstack-clash-protection -fcf-protection $(FORTIFY) -fPIE
 LDFLAGS_release := -pie -Wl,-z,relro,-z,now,-z,noexecstack -Wl,--as-needed
+# Each program gets only the functions that it can reach, not the whole files that they are in. That keeps a machine small.
+CFLAGS_release += -ffunction-sections -fdata-sections
+LDFLAGS_release += -Wl,--gc-sections
 # One build serves the sanitizers and the fuzzers. It has line numbers, but no names of variables, which would make it
 # slower to compile. For a debugger, add CFLAGS=-g.
 CFLAGS_asan := -O1 -g1 -Wno-string-concatenation -fno-omit-frame-pointer \
