@@ -442,7 +442,8 @@ static void decide_choose(struct placement *p, const struct question *q,
     d->companions = q->companions;
     for (unsigned i = 0; i < p->host_count; i++) {
         struct known_host *h = p->hosts[i];
-        enum placement_reason reason = h == except ? PLACEMENT_OTHER_HOST : filter(h, q, &lacking);
+        enum placement_reason reason =
+            except && h == except ? PLACEMENT_OTHER_HOST : filter(h, q, &lacking);
         d->rejected[reason]++;
         h->fits = false;
         h->is_possible = reason == PLACEMENT_FITS;

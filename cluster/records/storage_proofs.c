@@ -40,7 +40,8 @@ bool storage_key_of(const json_t *directories, const char *path, char key[PATH_M
     if (!pool) {
         const size_t length = pool_storage_length(path);
         snprintf(key, PATH_MAX, "%.*s", length ? (int)length : 1, path);
-        return path[0] == '/' && (strncmp(path, "/dev/", 5) || !strncmp(path, "/dev/shm/", 9));
+        return path[0] == '/' &&
+               (strncmp(path, "/dev/", 5) != 0 || strncmp(path, "/dev/shm/", 9) == 0);
     }
     snprintf(key, PATH_MAX, "%.*s", (int)pool + 1, path);
     const json_t *entry = json_object_get(directories, key);

@@ -145,8 +145,8 @@ bool tombstone_deletes_path(const struct tombstone_record *tombstone, const char
 {
     const char *key = pool_volume_key(path);
     // The lines of the files to remove come before those of the disks to release.
-    const bool deletes_files =
-        tombstone->files[0] && strncmp(tombstone->files, TOMBSTONE_DISK, strlen(TOMBSTONE_DISK));
+    const bool deletes_files = tombstone->files[0] && strncmp(tombstone->files, TOMBSTONE_DISK,
+                                                              strlen(TOMBSTONE_DISK)) != 0;
     if (!deletes_files || !key || !tombstone_is_named_for(path, tombstone->name))
         return false;
     return !tombstone->volumes[0] || text_list_has(tombstone->volumes, ' ', key);

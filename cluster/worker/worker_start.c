@@ -41,7 +41,7 @@ int worker_start(struct worker_process *worker, const char *task, const json_t *
     if (pid < 0)
         return pid;
     *worker = (struct worker_process){.pid = pid, .output = output, .errors = errors};
-    output = errors = -1;
+    output = errors = -1; // NOLINT(clang-analyzer-deadcode.DeadStores): auto_close reads them
     return 0;
 }
 

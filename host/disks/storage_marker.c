@@ -66,7 +66,7 @@ int storage_marker_open(int directory, int flags, struct storage_marker *marker)
              st.stx_ctime.tv_nsec);
     *marker = found;
     r = fd;
-    fd = -1;
+    fd = -1; // NOLINT(clang-analyzer-deadcode.DeadStores): auto_close reads it
     return r;
 }
 

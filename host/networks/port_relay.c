@@ -349,7 +349,7 @@ static int relay_listen(struct relay *relay, const union relay_address *address,
                                       .guest_port = guest_port,
                                       .next = relay->listeners};
     relay->listeners = listener;
-    fd = -1;
+    fd = -1; // NOLINT(clang-analyzer-deadcode.DeadStores): auto_close reads it
     return relay_watch(relay, listener);
 }
 

@@ -303,6 +303,7 @@ user_datagrams_admit(struct user_relay *r, const struct user_client *client, uin
     struct user_datagram_flow **bucket =
         user_datagrams_bucket(d->by_client, client, sizeof(*client));
     struct user_datagram_flow *flow = *bucket;
+    // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): each client begins as zeroes
     while (flow && memcmp(&flow->client, client, sizeof(*client)) != 0)
         flow = flow->next_by_client;
     struct user_ends ends = user_ports_show_client(r, &client->address, guest_port, false);
