@@ -30,6 +30,7 @@ static const struct test tests[] = {
     {"console", "virtio-console: echo, bulk", test_console},
     {"agent", "connects the port of the guest agent to the serial port", test_agent},
     {"program", "connects the port of ferry-guest to the virtio console", test_program},
+    {"system", "the same, and obeys the power button and requests to eject devices", test_system},
     {"rng", "entropy from virtio-rng", test_rng},
     {"screen", "fills the screen, in each size that the host asks for", test_screen},
     {"balloon", "gives memory back to the host, and takes it again", test_balloon},

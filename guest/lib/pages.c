@@ -67,6 +67,19 @@ static bool map(uint64_t start, uint64_t end, uint64_t bits)
     return changed;
 }
 
+// Keeps the larger part of a range that has the boot module.
+static void leave_out_module(const struct boot_parameters *boot, uint64_t *start, uint64_t *end)
+{
+    const uint64_t below = boot->module_start & -(uint64_t)PAGE;
+    const uint64_t above = (boot->module_start + boot->module_size + PAGE - 1) & -(uint64_t)PAGE;
+    if (!boot->module_size || above <= *start || below >= *end)
+        return;
+    if ((int64_t)(below - *start) > (int64_t)(*end - above))
+        *end = below;
+    else
+        *start = above;
+}
+
 void pages_start(void)
 {
     const struct boot_parameters *boot = boot_parameters();
@@ -82,9 +95,7 @@ void pages_start(void)
             end &= -(uint64_t)PAGE;
             if (start < floor_address())
                 start = floor_address();
-            if (boot->module_size && start < boot->module_start + boot->module_size &&
-                boot->module_start < end)
-                start = (boot->module_start + boot->module_size + PAGE - 1) & -(uint64_t)PAGE;
+            leave_out_module(boot, &start, &end);
             if (start >= end)
                 continue;
             ranges[range_count].start = start;

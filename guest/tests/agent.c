@@ -2,6 +2,11 @@
 // to the serial port. So a program at the other end of the machine's console can be the agent.
 // program: the same for ferry-guest, in a machine without the other port, by the faster virtio
 // console.
+// system: stands in for an operating system. It does what "program" does if the machine has that
+// port, obeys the power button, and ejects the devices that the host asks for. With login=1,
+// it prints a login prompt.
+#include "guest/drivers/acpi.h"
+#include "guest/drivers/hotplug.h"
 #include "guest/drivers/ioapic.h"
 #include "guest/drivers/lapic.h"
 #include "guest/drivers/serial.h"
@@ -11,7 +16,9 @@
 #include "guest/lib/console.h"
 #include "guest/lib/cpu.h"
 #include "guest/lib/memory.h"
+#include "guest/lib/options.h"
 #include "guest/lib/pages.h"
+#include "guest/lib/ports.h"
 #include "guest/lib/time.h"
 #include "guest/tests/test.h"
 
@@ -26,6 +33,7 @@ enum {
     PORT_OUT = 5,
     QUEUE = 16,
     BUFFER = 4096,
+    POLL_NS = 100000000,
     // Events of control messages.
     DEVICE_READY = 0,
     PORT_ADD = 1,
@@ -141,22 +149,55 @@ bool test_agent(void)
     }
 }
 
-bool test_program(void)
+// Passes on what has arrived at the port and at the console. Waits up to 10 ms for the console.
+static void relay(void)
 {
     static uint8_t bytes[BUFFER];
+    void *token;
+    uint32_t size = 0;
+    while (virtqueue_take(&port_in, &token, &size)) {
+        virtio_console_write(token, size);
+        offer(&port_in, token);
+    }
+    size =
+        (uint32_t)virtio_console_read(bytes, sizeof(bytes), time_tsc() + time_ns_to_tsc(10000000));
+    if (size)
+        send(&port_out, bytes, size);
+}
+
+bool test_program(void)
+{
     cpu_start_all();
     if (!virtio_console_take_output() || !open_port())
         return false;
+    for (;;)
+        relay();
+}
+
+bool test_system(void)
+{
+    cpu_start_all();
+    if (!acpi_power_button_enable(this_cpu()->apic_id) || !virtio_console_take_output())
+        return false;
+    const bool has_port = open_port();
+    console_line("system ready");
+    if (option_number("login", 0))
+        console_line("system login: ");
+    uint64_t next_poll = 0;
     for (;;) {
-        void *token;
-        uint32_t size = 0;
-        while (virtqueue_take(&port_in, &token, &size)) {
-            virtio_console_write(token, size);
-            offer(&port_in, token);
+        if (has_port)
+            relay();
+        else
+            time_sleep_ns(POLL_NS);
+        if (time_tsc() < next_poll)
+            continue;
+        next_poll = time_tsc() + time_ns_to_tsc(POLL_NS);
+        if (acpi_power_button_take())
+            return true;
+        const uint32_t slots = port_read32(HOTPLUG_REMOVAL);
+        if (slots) {
+            port_write32(HOTPLUG_REMOVAL, slots);
+            port_write32(HOTPLUG_PRESENT, slots);
         }
-        size = (uint32_t)virtio_console_read(bytes, sizeof(bytes),
-                                             time_tsc() + time_ns_to_tsc(10000000));
-        if (size)
-            send(&port_out, bytes, size);
     }
 }

@@ -37,5 +37,6 @@ bool test_reset(void);
 bool test_rng(void);
 bool test_screen(void);
 bool test_spin(void);
+bool test_system(void);
 bool test_touch(void);
 bool test_vsock(void);

@@ -85,11 +85,17 @@ def ask(machine, method):
         return json.loads(lines.readline())["result"]
 
 
+def reads_virtio_console(machine):
+    """Input goes to the serial port until the guest has printed something at the other console, in this process."""
+    with open(f"{machine}/console.log", "rb") as log:
+        output = log.read()
+    return output and output.rfind(b"agent port=") >= output.rfind(b"start boot=")
+
+
 def follow(machine, guests):
     with contextlib.suppress(OSError, ValueError, KeyError):
         summary = ask(machine, "query")
-        # Input goes to the serial port until the guest has printed something in this process.
-        if not summary.get("guest_program") or not os.path.getsize(f"{machine}/console.log"):
+        if not summary.get("guest_program") or not reads_virtio_console(machine):
             return
         with connect(f"{machine}/console.sock") as console:
             guest = guests.get(summary["uuid"])
