@@ -17,7 +17,7 @@ debian_end_guests() {
     umount -l "$work/guests"
 }
 
-start_debian_guests() {
+prepare_debian_guests() {
     local groups
     grep -q ' 4294967295$' /proc/self/uid_map || skip_all "Debian in a container" "it needs root"
     groups=$(findmnt -nft cgroup2 -o TARGET)$(sed -n 's/^0:://p' /proc/self/cgroup)
@@ -28,6 +28,9 @@ start_debian_guests() {
     at_exit debian_end_guests
     # Not every file system can hold the upper layer of an overlay.
     mkdir "$work/guests" && mount -t tmpfs tmpfs "$work/guests" || exit
-    nft 'add table ip guests; add chain ip guests ssh { type nat hook output priority -100; }' || exit
+}
+
+start_debian_guests() {
+    prepare_debian_guests
     start_guest_programs "$FERRY_RUNTIME_DIR"
 }

@@ -1,59 +1,72 @@
 #!/usr/bin/env bash
-# test: none
-# Runs the commands of a page as a reader would paste them: guide.sh PAGE.md, in the lab (guide_lab.sh). Prints TAP.
-#
-# Each ```sh block is one test, in the order of the page. Further words behind `sh` say how it is run. Readers don't see them:
-#
-#   ```sh on=host2     on this host; without it on host1. The hosts begin at 10.0.0.1, and share /srv
-#   ```sh type=uptime  at a terminal: when ferry has connected it to a guest, types this line, and leaves by Ctrl-] q
-#   ```sh skip         not at all: it needs more than the lab has. check.py still compares its options with --help
-#
-# What a reader would check is a comment: <!-- test: COMMAND --> or <!-- test on=host2: COMMAND -->. There,
-# `await COMMAND` repeats a command until it succeeds, and `word TOKEN TEXT` replaces the word TOKEN in all later blocks.
-TMPDIR=/var/tmp # each host has a /tmp of its own
-modprobe -a bridge veth
+# test[readme]: check kvm namespaces -- README.md
+# test[backup-schedules]: check kvm namespaces -- docs/guide/backup-schedules.md
+# test[backup]: check kvm namespaces -- docs/guide/backup.md
+# test[bad-day]: check kvm namespaces -- docs/guide/bad-day.md
+# test[benchmarks]: check kvm namespaces -- docs/guide/benchmarks.md
+# test[between-clusters]: check kvm namespaces -- docs/guide/between-clusters.md
+# test[clones]: check kvm namespaces -- docs/guide/clones.md
+# test[cluster]: check kvm namespaces -- docs/guide/cluster.md
+# test[commands]: check kvm namespaces -- docs/guide/commands.md
+# test[cpu-time]: check kvm namespaces -- docs/guide/cpu-time.md
+# test[disk-states]: check kvm namespaces -- docs/guide/disk-states.md
+# test[disks]: check kvm namespaces -- docs/guide/disks.md
+# test[etcd]: check kvm namespaces -- docs/guide/etcd.md etcd-server etcd-client
+# test[first-machine]: check kvm namespaces -- docs/guide/first-machine.md
+# test[healthy-cluster]: check kvm namespaces leases LEASE=short -- docs/guide/healthy-cluster.md
+# test[hosts]: check kvm namespaces -- docs/guide/hosts.md
+# test[images]: check kvm namespaces -- docs/guide/images.md
+# test[install]: check kvm namespaces -- docs/guide/install.md
+# test[libvirt]: check kvm namespaces -- docs/guide/libvirt.md
+# test[login]: check kvm namespaces GUESTS=debian -- docs/guide/login.md
+# test[migration]: check kvm namespaces -- docs/guide/migration.md
+# test[mishaps]: check kvm namespaces leases LEASE=short -- docs/guide/mishaps.md
+# test[monitoring]: check kvm namespaces -- docs/guide/monitoring.md
+# test[networks]: check kvm namespaces -- docs/guide/networks.md
+# test[screen]: check kvm namespaces -- docs/guide/screen.md
+# test[shared-folders]: check kvm namespaces GUESTS=debian -- docs/guide/shared-folders.md
+# test[snapshots]: check kvm namespaces leases LEASE=short -- docs/guide/snapshots.md
+# test[tenants]: check kvm namespaces -- docs/guide/tenants.md
+# test[troubleshooting]: check kvm namespaces -- docs/guide/troubleshooting.md
+# test[usage]: check kvm namespaces -- docs/guide/usage.md
+# test[web]: check kvm namespaces -- docs/guide/web.md
+# guide.sh PAGE.md [PACKAGE]...: runs the commands of a page as a reader would paste them. The hosts are Debian servers in
+# containers (tests/lib/debian_hosts.sh). The test guest boots in place of Linux, and its commands run in a container
+# (guest_program.sh, or debian_guest.sh with GUESTS=debian). guide_lab.sh runs this script with real Linux guests.
+# docs/internals/testing.md describes the marks in a page.
+if [ -n "$LAB_HOST" ]; then
+    TMPDIR=/var/tmp # each host has a /tmp of its own
+    modprobe -a bridge veth
+    world=lab
+else
+    world=containers
+fi
 . tests/lib/test.sh
 . tests/lib/network.sh
-# The pages are for readers, who have the real jq.
-PATH=$build:${PATH#*/tests/lib/bin:}
-unset XDG_CONFIG_HOME XDG_DATA_HOME
-
-# The commands of a page run in shells of their own, which read this file first.
-{ echo "test_state=$test_state test_count=0 await_seconds=180" && declare -f await passing test_has_timed_out test_read_clock; } >"$work/functions"
-cat >>"$work/functions" <<'END'
-guest_is_ready() { ferry logs "$1" | grep -q "'exit' or Ctrl-D"; }
-word() {
-    sed -i "/|.b$1.b|/d" "$page/words"
-    echo "/^word /!s|\b$1\b|$2|g" >>"$page/words"
-}
-last_output() { cat "$page/output"; }
-
-# An emulated host stops for seconds where others work, too. Leaders and leases must survive that.
-ferryd() { command ferryd --heartbeat 500ms --election 5s-10s "$@"; }
-ferry() {
-    case "$*" in
-    "cluster init"*) set -- "$@" --lease 120s --deadline 100s --stop 10s --renew 2s --timeout 180s ;;
-    "cluster join"* | "migrate "* | *--wait*) set -- "$@" --timeout 180s ;;
-    esac
-    command ferry "$@"
-}
-END
+. tests/lib/debian_hosts.sh
+. tests/lib/debian_guest.sh
+page=$work/page
+name=$(basename "$1" .md)
 
 # Writes a file for each step of a page. Its first line has the host and what to do.
 split() { # PAGE FOLDER
-    awk -v folder="$2" '
-        function step(words, how,    host, word, i) {
+    awk -v folder="$2" -v world="$world" '
+        function step(words, how,    host, word, i, is_left_out) {
             host = "host1"
             for (i = split(words, word, " "); i > 0; i--)
                 if (word[i] ~ /^on=/) host = substr(word[i], 4)
+                else if (word[i] ~ /^in=/) is_left_out += word[i] != "in=" world
+                else if (word[i] ~ /^(skip|by=)/) is_left_out = 1
                 else how = word[i]
-            file = sprintf("%s/%03d", folder, ++count)
+            file = is_left_out ? "/dev/null" : sprintf("%s/%03d", folder, ++count)
             print host, how >file
         }
+        inside { $0 = substr($0, indent) }
         /^```/ && inside { inside = 0; next }
+        inside { print >file; next }
+        { indent = match($0, /[^ ]/); sub(/^ */, "") }
         /^```sh/ { inside = 1; step(substr($0, 6), "run"); next }
         /^```/ { inside = 1; file = "/dev/null"; next }
-        inside { print >file }
         /^<!-- test.*: .* -->$/ {
             match($0, /: /)
             step(substr($0, 10, RSTART - 10), "hidden")
@@ -61,68 +74,122 @@ split() { # PAGE FOLDER
         }' "$1"
 }
 
-host_boot() { # HOST
+# ---- in the lab ----
+
+lab_prepare() {
+    inner_page=$page
+    mkdir -p "$work/srv" "$page/root"
+    for file in "$root"/*; do
+        ln -s "$page/root/${file##*/}" "$page/checkout"
+    done
+}
+
+lab_boot() { # HOST
     hub_plug "$1" "10.0.0.${1#host}" && ip -n "$net-$1" route add default via 10.0.0.254 && host_processes "$1" || return
     # The checkout may be in one of the folders that each host has for itself.
     nsenter --target "$(cat "$work/init$1")" --mount bash -e -c '
-        mount --bind "$2" "$1/root"
+        mount --bind "$2" "$1/page/root"
         for folder in /run /tmp /var/lib; do
             mkdir -p "$folder"
             mount -t tmpfs tmpfs "$folder"
         done
         mkdir -p /srv /var/log
-        mount --bind "$1/srv" /srv' bash "$page" "$root"
+        mount --bind "$1/srv" /srv' bash "$work" "$root"
 }
 
-on_host() { # PAGE-FOLDER HOST COMMAND...
-    local page=$1 host=$2
-    shift 2
-    # The checkout's own path may be hidden there.
-    env page="$page" PATH="$page/root/build:$PATH" BASH_ENV="$work/functions" \
-        nsenter --target "$(cat "$work/init$host")" --pid --mount --net \
-        --wd="$page/checkout" timeout 200 "$@"
+# The pages are for readers, who have the real jq.
+lab_login() { # HOST COMMAND
+    env -u XDG_CONFIG_HOME -u XDG_DATA_HOME PATH="$page/root/build:${PATH#*/tests/lib/bin:}" \
+        nsenter --target "$(cat "$work/init$1")" --pid --mount --net bash -c "$2"
 }
 
-at_terminal() { # PAGE-FOLDER HOST LINE
-    rm -f "$1/done"
-    {
-        await grep -q "opens a menu" "$1/new"
-        printf '%s\n\035q' "$3"
-    } | on_host "$1" "$2" socat -t 200 - "SYSTEM:bash -e $1/block && touch $1/done,pty,setsid,ctty,stderr"
-    [ -e "$1/done" ]
+# ---- in containers ----
+
+containers_prepare() { # PACKAGE...
+    inner_page=/page
+    mkdir -p "$page"/checkout/build/{linux,guest} "$work/srv"
+    tee "$work/srv/testguest.elf" "$page/checkout/build/linux/vmlinuz" <build/guest/testguest.elf >"$page/checkout/build/guest/testguest.elf"
+    echo unused >"$page/checkout/build/linux/initramfs.cpio.gz"
+    cp guest/linux/small.xml "$page/checkout/build/linux"
+    truncate -s 1M "$page/checkout/build/linux/small.img"
+    debian_hosts_prepare "$@"
 }
 
-run_page() { # PAGE
-    local name page step host how
-    name=$(basename "$1" .md)
-    page=$work/$name
-    mkdir -p "$page"/{steps,srv,checkout,root}
-    for file in "$root"/*; do
-        ln -s "$page/root/${file##*/}" "$page/checkout"
-    done
-    touch "$page/words"
-    split "$1" "$page/steps"
-    for step in "$page"/steps/*; do
-        read -r host how <"$step"
-        [ "$how" != skip ] || continue
-        [ -e "$work/init$host" ] || host_boot "$host" || { not_ok "$name: $host starts"; return; }
-        sed 1d "$step" | sed -f "$page/words" >"$page/block"
-        case $how in
-        type=*) at_terminal "$page" "$host" "${how#type=}" ;;
-        *) on_host "$page" "$host" bash -e -o pipefail "$page/block" ;;
-        esac >"$page/new" 2>&1 </dev/null
-        if [ $? = 0 ]; then
-            [ "$how" = hidden ] || ok "$name: $(sed -n '/^export PATH/d; p; q' "$page/block")"
-        else
-            ! grep -q last_output "$page/block" || cat "$page/output" >>"$page/new"
-            not_ok "$name: $(head -n 1 "$page/block")" "$(cat "$page/block")" "$(cat "$page/new")"
-            return
-        fi
-        mv "$page/new" "$page/output"
-        [ -z "$VERBOSE" ] || sed 's/^/# /' "$page/output"
-    done
+containers_boot() { debian_host_boot "$1"; }
+containers_login() { debian_host_login "$@"; }
+
+start_guests() {
+    attach_guest_programs "$work/hosts/*/run/ferry" "$work/hosts/*/tmp/host2"
 }
 
-hub_start 10.0.0.254 || exit
-run_page "$1"
+# These guests belong to host1.
+start_guests_with_debian() {
+    prepare_debian_guests
+    mkdir "$work/bin"
+    printf '#!/bin/sh\nexec nsenter --target %s --user --mount --pid /usr/bin/ferry "$@"\n' "$(cat "$work/inithost1")" >"$work/bin/ferry"
+    chmod +x "$work/bin/ferry"
+    env -i PATH="$work/bin:$PATH" HOST_ROOT="/proc/$(cat "$work/inithost1")/root" DEBIAN_GROUP="$DEBIAN_GROUP" \
+        DEBIAN_TREE="$DEBIAN_TREE" GUEST_CONTAINER="$GUEST_CONTAINER" nsenter --net="/run/netns/$net-host1" \
+        python3 -S tests/lib/guest_programs.py "$build/guest/ferry-guest" "$work/guests" "$work/hosts/host1/run/ferry" &
+    at_exit "kill $!"
+}
+
+# ---- the steps ----
+
+# Exported variables last until the host's next block, as in a reader's shell.
+write_script() { # HOST STEP
+    cat <<END
+page=$inner_page test_state=$inner_page test_count=0 await_seconds=$await_seconds LEASE=$LEASE
+$(declare -f await passing test_has_timed_out test_read_clock)
+$(cat tests/lib/guide_reader.sh)
+[ ! -e \$page/variables-$1 ] || . \$page/variables-$1
+cd \$page/checkout
+set -e -o pipefail
+$(sed 1d "$2" | sed -f "$page/words" | tee "$work/block")
+[ \$? = 0 ] # "set -e" ignores a list with && or !
+export -p >\$page/variables-$1
+touch $inner_page/done-${2##*/}
+END
+}
+
+run_step() { # HOST HOW STEP
+    local script=$inner_page/script-${3##*/} limit="timeout $((2 * await_seconds))"
+    local terminal="$limit socat -t 600 - 'SYSTEM:bash $script,pty,setsid,ctty,stderr'"
+    write_script "$1" "$3" >"$page/${script##*/}"
+    rm -f "$page/new" && (umask 0 && : >"$page/new") # a process in the background may still write to the old file
+    case $2 in
+    background)
+        "${world}_login" "$1" "bash $script </dev/null >$inner_page/background 2>&1 &"
+        return
+        ;;
+    type=*) { await grep -q "opens a menu" "$page/new" && printf '%s\n\035q' "${2#type=}"; } | "${world}_login" "$1" "$terminal" >>"$page/new" ;;
+    guest=*) sed 1d "$3" >"$work/block" && "${world}_login" "$1" "ferry exec -i ${2#guest=} -- sh -e" <"$work/block" >"$page/new" 2>&1; return ;;
+    enter=*) echo "${2#enter=}" | "${world}_login" "$1" "$terminal" >>"$page/new" ;;
+    *) "${world}_login" "$1" "$limit bash $script </dev/null >$inner_page/new 2>&1" ;;
+    esac
+    [ -e "$page/done-${3##*/}" ]
+}
+
+mkdir -p "$work/steps" "$page/checkout"
+touch "$page/words"
+split "$1" "$work/steps"
+hub_start 10.0.0.254 && "${world}_prepare" "${@:2}" || exit
+for host in $(cat "$work"/steps/* | grep -ow 'host[1-9]' | sort -u); do
+    "${world}_boot" "$host" || exit
+done
+[ $world = lab ] || "start_guests${GUESTS:+_with_$GUESTS}"
+
+for step in "$work"/steps/*; do
+    read -r host how <"$step"
+    if ! run_step "$host" "$how" "$step" </dev/null; then
+        ! grep -q last_output "$work/block" || cat "$page/output" >>"$page/new"
+        not_ok "$name: $(head -n 1 "$work/block")" "$(cat "$work/block")" "$(cat "$page/new")" "$(cat "$page"/{timeouts,background} 2>/dev/null)"
+        [ -n "$GO_ON" ] || break
+        rm -f "$page"/{timeouts,has_timed_out}
+    elif [ "$how" != hidden ]; then
+        ok "$name: $(sed -n '/^export PATH/d; p; q' "$work/block")"
+    fi
+    cp "$page/new" "$page/output"
+    [ -z "$VERBOSE" ] || sed "s/^/# $SECONDS /" "$page/output"
+done
 finish

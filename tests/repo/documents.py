@@ -4,7 +4,7 @@
 
 Links lead to files and headings that exist, and so do the sources' mentions of pages.
 Each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
-in the guide is one that --help has, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
+in the guide is one that --help has, each of its blocks of shell commands has a test, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
 the functions that architecture.md follows, each promise of the threat model names a test, and the reference of methods is up to date.
 """
 
@@ -19,6 +19,8 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md", *(ROOT / "docs").rglob("*.md")])
 FOR_USERS = [ROOT / "README.md", *sorted((ROOT / "docs/guide").glob("*.md"))]
 WIDTH = 105  # of text; tables, links and code may be wider
+# What a skipped block needs. The last three are programs that `make check` doesn't install.
+SKIP_REASONS = ("internet", "hardware", "person", "ceph", "libguestfs", "libvirtd")
 faults = []
 
 
@@ -81,7 +83,7 @@ def check_index():
 def check_width():
     for page in FOR_USERS:
         for number, line in enumerate(prose_of(page.read_text()).splitlines(), 1):
-            if len(line) > WIDTH and not re.match(r"\||<!--|!\[|`", line):
+            if len(line) > WIDTH and not re.match(r"\|| *<!--|!\[|`", line):
                 faults.append(f"{page.relative_to(ROOT)}: a line has {len(line)} characters: {line[:50]}...")
     return report("lines of the guide are short")
 
@@ -122,6 +124,36 @@ def check_options():
                 if option not in ("--help", "--version") and not re.search(rf"(^|[\s\[|]){option}\b", text, re.M):
                     faults.append(f"{page.relative_to(ROOT)}: `{' '.join(command)}` has no {option}")
     return report("commands and options are those of --help")
+
+
+def block_faults(name, text, tests):
+    """docs/internals/testing.md describes the marks of a block. `tests` has the pages of each world."""
+    for language, marks in re.findall(r"^ *```(sh|bash|shell)\b(.*)$", text, re.M):
+        marks = dict(mark.partition("=")[::2] for mark in marks.split())
+        world = marks.get("in", "containers")
+        if language != "sh" or not marks.keys() <= {"on", "in", "type", "enter", "guest", "background", "skip", "by"}:
+            yield f"{name}: a block has an unknown language or mark: {language} {' '.join(marks)}"
+        elif "skip" in marks:
+            if marks["skip"] not in SKIP_REASONS:
+                yield f"{name}: a skipped block must name its reason, as in skip=internet. The reasons are {', '.join(SKIP_REASONS)}"
+        elif "by" in marks:
+            if not Path(marks["by"]).is_file():
+                yield f"{name}: there is no test {marks['by']}"
+        elif name not in tests.get(world, ()):
+            yield f"{name}: no test runs the page's blocks in the world '{world}' (see tests/linux/guide.sh)"
+
+
+def check_blocks():
+    def pages_of(test, tier):
+        return re.findall(rf"^# test\S*: {tier} .*-- (\S+)", Path(test).read_text(), re.M)
+
+    tests = {"containers": pages_of("tests/linux/guide.sh", "check"), "lab": pages_of("tests/linux/guide_lab.sh", "soak")}
+    wrong = "".join(f"```{head}\n```\n" for head in ("sh", "sh skip", "sh skip=slow", "sh by=none", "bash", "sh skip=person"))
+    if len(list(block_faults("page.md", wrong, tests))) != 5:
+        faults.append("the check doesn't find blocks that don't run")
+    for page in FOR_USERS:
+        faults.extend(block_faults(str(page.relative_to(ROOT)), page.read_text(), tests))
+    return report("each block of shell commands runs in a test, or says why it can't")
 
 
 def check_messages():
@@ -209,5 +241,5 @@ def check_figures():
 
 
 os.chdir(ROOT)
-sys.exit(any([check_links(), check_mentions(), check_index(), check_width(), check_options(), check_messages(), check_examples(),
-              check_walks(), check_promises(), check_methods(), check_figures()]))
+sys.exit(any([check_links(), check_mentions(), check_index(), check_width(), check_options(), check_blocks(), check_messages(),
+              check_examples(), check_walks(), check_promises(), check_methods(), check_figures()]))
