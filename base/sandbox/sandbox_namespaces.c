@@ -250,8 +250,10 @@ static int copy_links(const struct staging *staging)
 static int sandbox_namespaces_fill(struct staging *staging)
 {
     int r = 0;
+    const mode_t mask = umask(022); // root's process becomes another user, who needs these paths
     for (unsigned i = 0; i < staging->count && r == 0; i++)
         r = put_tree(&staging->trees[i]);
+    umask(mask);
     return r == 0 ? copy_links(staging) : r;
 }
 

@@ -26,6 +26,12 @@ create -b middle.qcow2 -F qcow2 web.qcow2
 chmod 600 ./*.qcow2 base.img
 backing=backing=middle.qcow2,backing=base.img
 
+# ---- a hardened host ----
+create private.qcow2 1M
+with_strict_umask() (umask 077 && "$@")
+check "the server works whatever the umask is" with_strict_umask run private idle --disk private.qcow2
+ferry rm --force private >/dev/null
+
 # ---- nothing is guessed ----
 says "a backing file must be allowed" 2 "*add ,backing=$work/middle.qcow2*" run web idle --disk web.qcow2
 says "at each level" 2 "*add ,backing=$work/base.img*" run web idle --disk web.qcow2,backing=middle.qcow2
