@@ -30,7 +30,7 @@ int machine_scope_begin(struct machine_scope *scope, const char *runtime_dir,
                         const struct machine_config *config, struct error *err);
 int machine_scope_finish(struct machine_scope *scope, struct error *err);
 // Both steps, for a process that starts a machine with a command. The machine, and the process that
-// collects the command's output, inherit the scope.
+// collects the command's output, inherit the scope. Also for a receiver in the background.
 int machine_scope_enter(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
 

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/process/run_program.h"
+#include "host/machines/machine_scope.h"
 #include "migrate/acceptor.h"
 #include "programs/ferry-machine/ssh_receiver.h"
 #include "vmm/cpu/cpu_host.h"
@@ -98,6 +99,10 @@ int receiver_command_run(struct receiver *receiver, struct error *err)
 {
     if (receiver->stdio)
         return receive_by_ssh(receiver, err);
+    // It must outlive the login, as a machine does, and so must the process with its key.
+    const struct machine_config awaited = {.name = "incoming"};
+    if (receiver->detach && machine_scope_enter(receiver->request.runtime_dir, &awaited, err))
+        return STATUS_FAILED;
     int status = receiver_open(receiver, err);
     if (status != STATUS_OK)
         return status;

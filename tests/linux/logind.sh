@@ -29,7 +29,9 @@ says "the warning was right" 0 "" anna ferry ps -q
 check "anna follows the advice" loginctl enable-linger anna
 says "a start no longer warns" 0 web anna "${new[@]}" web --cpu-backend cgroup2 --cpu-weight 300
 check "the migration works" ferry migrate shop anna@127.0.0.1
+check "she starts a receiver" anna ferry receive --listen tcp://127.0.0.1:7100 --token auto --detach
 check "her sessions end" await no_sessions
+check "the receiver runs on" sh -c 'ss -ltn | grep :7100'
 says "both machines run on" 0 "*shop*running*web*running*" anna ferry ps
 says "in scopes of their own" 0 "*ferry-machine-shop-*ferry-machine-web-*" anna "systemctl --user list-units 'ferry-*'"
 says "with their weights" 0 300 sh -c 'cat /sys/fs/cgroup/user.slice/*/user@*/*/ferry-machine-web-*/cpu.weight'
