@@ -2,6 +2,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/wait.h>
+#include <unistd.h>
 
 #include "base/array.h"
 #include "base/clock.h"
@@ -252,35 +254,46 @@ static int add_running(const char *name, bool alive, void *opaque)
     return 0;
 }
 
+// Returns the exit status.
+static int stop_until_boot(const struct runtime_dir *dir, const char *name,
+                           const struct stop_options *o)
+{
+    const char *runtime_dir = o->vm.common.runtime_dir, *how = "stopped";
+    const uint64_t timeout_ns = stop_would_lose_disks(dir, name) ? 0 : stop_timeout(&o->vm);
+    struct error err = {0};
+    // A paused guest has unwritten data, too. A machine that a migration holds refuses to resume.
+    if (timeout_ns)
+        machine_client_call(dir, name, "resume", NULL, NULL);
+    int r = stop_machine(dir, runtime_dir, name, timeout_ns, &how, &err);
+    // A guest that has just powered off refuses the press.
+    if (r && r != -ESRCH && machine_client_await_end(dir, name, ENDING_MS))
+        r = stop_machine(dir, runtime_dir, name, 0, &how, &err);
+    saved_machine_forget_stop(runtime_dir, name);
+    if (r && r != -ESRCH) // -ESRCH: it has ended meanwhile
+        return command_fail(&command_stop, &err);
+    output_ended(name, how, o->vm.common.format);
+    fflush(stdout);
+    return STATUS_OK;
+}
+
+// Each machine has a process, so that a slow or hung one doesn't use up the time of the others.
 static int stop_end_all(const struct runtime_dir *dir, const struct names *names,
                         const struct stop_options *o)
 {
-    uint64_t limit = clock_monotonic_ns() + stop_timeout(&o->vm);
-    int status = STATUS_OK;
-    // First presses all buttons, so that the guests shut down at the same time. A paused guest has
-    // unwritten data, too. A machine that a migration holds refuses to resume.
-    for (unsigned i = 0; i < names->count; i++) {
-        if (stop_would_lose_disks(dir, names->list[i]))
+    bool has_failed = false;
+    for (size_t i = 0; i < names->count; i++) {
+        const pid_t child = fork();
+        if (child > 0)
             continue;
-        machine_client_call(dir, names->list[i], "resume", NULL, NULL);
-        machine_client_call(dir, names->list[i], "power-button", NULL, NULL);
+        // Without memory for another process, this one does the work.
+        const int status = stop_until_boot(dir, names->list[i], o);
+        if (child == 0)
+            _exit(status);
+        has_failed |= status != STATUS_OK;
     }
-    for (unsigned i = 0; i < names->count; i++) {
-        uint64_t now = clock_monotonic_ns();
-        struct error err = {0};
-        const char *name = names->list[i], *how = "stopped";
-        const uint64_t rest = now < limit && !stop_would_lose_disks(dir, name) ? limit - now : 0;
-        int r = stop_machine(dir, o->vm.common.runtime_dir, name, rest, &how, &err);
-        // A guest that has just powered off refuses the second press.
-        if (r && r != -ESRCH && machine_client_await_end(dir, name, ENDING_MS))
-            r = stop_machine(dir, o->vm.common.runtime_dir, name, 0, &how, &err);
-        if (r && r != -ESRCH) // -ESRCH: it has ended meanwhile
-            status = command_fail(&command_stop, &err);
-        else
-            output_ended(name, how, o->vm.common.format);
-        saved_machine_forget_stop(o->vm.common.runtime_dir, name);
-    }
-    return status;
+    for (int status; wait(&status) > 0;)
+        has_failed |= status != 0;
+    return has_failed ? STATUS_FAILED : STATUS_OK;
 }
 
 static int stop_at_shutdown(const struct stop_options *o, struct error *err)

@@ -153,6 +153,7 @@ FORKS = {
     "programs/ferry/report/machine_report.c": (1, "the command continues beside its machine, to write the report"),
     "programs/ferry/screen.c": (1, "the command itself, for one viewer, whose bytes it only passes on"),
     "programs/ferry/start_at_boot.c": (1, "the command itself, for one machine"),
+    "programs/ferry/stop.c": (1, "the command itself, for one machine"),
     "programs/ferry/snapshots/snapshots.c": (1, "the command continues in the background"),
     "cluster/worker/cluster_snapshots.c": (1, "the worker continues in the background"),
     "programs/ferry-machine/machine_launch.c": (1, "becomes the machine"),

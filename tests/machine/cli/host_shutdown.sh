@@ -41,6 +41,14 @@ check "after the paused guest has shut down" has_logged always "power presses=1"
 check "which isn't restarted" is_state always ended
 ferry rm always slow >/dev/null
 
+# ---- one machine doesn't use up the time of another ----
+require "a guest that never shuts down" run deaf "power presses=1000"
+require "and one that misses the first press, as during its boot" run early "power presses=2"
+for name in deaf early; do await has_logged $name "power ready"; done
+stop_all() { ferry stop --at-shutdown --timeout 9s | sort; }
+says "the host's shutdown kills only the first" 0 "deaf: killed?early: stopped" stop_all
+ferry rm deaf early >/dev/null
+
 # ---- the service ----
 mkdir "$work/storage"
 for name in absent late; do

@@ -202,7 +202,7 @@ says "a name doesn't fit" 2 "*give names, or only --at-boot*" ferry start --at-b
 run stopped idle --restart unless-stopped >/dev/null
 ferry stop stopped --timeout 1s >/dev/null
 says "a name doesn't fit there either" 2 "*give names, or only --at-shutdown*" ferry stop --at-shutdown always
-says "at shutdown all end" 0 "*always*unless*" ferry stop --at-shutdown --timeout 1s
+says "at shutdown all end" 0 "*always*unless*" bash -o pipefail -c 'ferry stop --at-shutdown --timeout 1s | sort'
 check "and are not started again by their policies" [ "$(ferry ps --format json | jq length)" = 0 ]
 says "at boot, all come back but those that a user had stopped" 0 "always
 unless" ferry start --at-boot
