@@ -10,6 +10,7 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <syslog.h>
 #include <time.h>
@@ -117,10 +118,28 @@ static void wait_ms(uint64_t ms)
         continue;
 }
 
+// The file RESTART_LOCK, which is held until this process ends.
+static int restart_lock = -1;
+
+// The file is empty until somebody cancels the restart.
+static bool restart_is_cancelled(int lock)
+{
+    struct stat st;
+    return lock >= 0 && fstat(lock, &st) == 0 && st.st_size > 0;
+}
+
+static int restart_open_lock(const struct runtime_dir *dir, const char *name, int flags)
+{
+    char path[PATH_MAX];
+    if (runtime_dir_path(dir, name, RESTART_LOCK, path) != 0)
+        return -1;
+    return open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | flags, 0600);
+}
+
 bool supervisor_may_restart(const char *runtime_dir, const char *name)
 {
     struct runtime_dir dir;
-    if (runtime_dir_open(&dir, runtime_dir, NULL) != 0)
+    if (restart_is_cancelled(restart_lock) || runtime_dir_open(&dir, runtime_dir, NULL) != 0)
         return false;
     bool alive = runtime_dir_may_run(&dir, name);
     runtime_dir_close(&dir);
@@ -131,29 +150,33 @@ bool supervisor_may_restart(const char *runtime_dir, const char *name)
 void supervisor_announce_restart(const char *runtime_dir, const char *name,
                                  const struct error *failure)
 {
-    static int lock = -1; // held until this process ends
     struct runtime_dir dir;
-    char path[PATH_MAX];
     if (!saved_machine_exists(runtime_dir, name) || runtime_dir_open(&dir, runtime_dir, NULL) != 0)
         return;
     if (failure)
         runtime_dir_note_start_error(&dir, name, failure->message);
-    // A failed start has removed the file.
-    cleanup_close(&lock);
-    if (runtime_dir_path(&dir, name, RESTART_LOCK, path) == 0)
-        lock = open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
-    if (lock >= 0)
-        flock(lock, LOCK_EX | LOCK_NB);
+    if (!restart_is_cancelled(restart_lock)) {
+        // A failed start has removed the file.
+        cleanup_close(&restart_lock);
+        restart_lock = restart_open_lock(&dir, name, O_CREAT | O_TRUNC);
+        if (restart_lock >= 0)
+            flock(restart_lock, LOCK_EX | LOCK_NB);
+    }
     runtime_dir_close(&dir);
 }
 
 bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name)
 {
-    char path[PATH_MAX];
-    auto_close int fd = runtime_dir_path(dir, name, RESTART_LOCK, path)
-                            ? -1
-                            : open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-    return fd >= 0 && flock(fd, LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK;
+    auto_close int fd = restart_open_lock(dir, name, 0);
+    return fd >= 0 && !restart_is_cancelled(fd) && flock(fd, LOCK_SH | LOCK_NB) != 0 &&
+           errno == EWOULDBLOCK;
+}
+
+void supervisor_cancel_restart(const struct runtime_dir *dir, const char *name)
+{
+    auto_close int fd = restart_open_lock(dir, name, 0);
+    if (fd >= 0)
+        (void)!ftruncate(fd, 1);
 }
 
 // systemd stops a machine with SIGTERM to all its processes. The supervisor still has to clean up

@@ -64,6 +64,8 @@ void supervisor_announce_restart(const char *runtime_dir, const char *name,
 bool supervisor_may_restart(const char *runtime_dir, const char *name);
 // Whether a supervisor is about to start this ended machine again.
 bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name);
+// Ends such attempts. Unlike a stop, this doesn't keep the machine from starting at the next boot.
+void supervisor_cancel_restart(const struct runtime_dir *dir, const char *name);
 // Starts the supervisor if it has a task. Call this before the sandbox. *supervisor is the
 // machine's end of its socket, or -1. Returns 0 or -errno with a message.
 int supervisor_start(const struct supervisor_task *task, int *supervisor, struct error *err);

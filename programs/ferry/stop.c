@@ -13,6 +13,7 @@
 #include "host/machines/restart_lock.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/supervisor.h"
 #include "programs/ferry/access/agent_access.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
@@ -237,15 +238,18 @@ static int stop_in_cluster(const char *name, void *opaque, struct error *err)
 // ---- at shutdown ----
 
 struct names {
+    const struct runtime_dir *dir;
     char (*list)[NAME_LIMIT + 1];
     size_t count, capacity;
 };
 
-// Machines of a cluster have their UUIDs as names. The cluster manages them.
+// Machines of a cluster have their UUIDs as names. The cluster manages them. A machine that waits
+// for its restart must not start after the others have ended.
 static int add_running(const char *name, bool alive, void *opaque)
 {
     struct names *names = opaque;
     struct uuid uuid;
+    supervisor_cancel_restart(names->dir, name);
     if (!alive || uuid_parse(name, &uuid) == 0)
         return 0;
     if (array_reserve(names->list, names->count, names->capacity))
@@ -298,8 +302,8 @@ static int stop_end_all(const struct runtime_dir *dir, const struct names *names
 
 static int stop_at_shutdown(const struct stop_options *o, struct error *err)
 {
-    struct names names = {0};
     struct runtime_dir dir;
+    struct names names = {.dir = &dir};
     int r = runtime_dir_open(&dir, o->vm.common.runtime_dir, err);
     if (r)
         return r;

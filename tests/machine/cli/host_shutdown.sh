@@ -72,6 +72,10 @@ no_attempts() { for process in $(pgrep -f "start --at-boot"); do
 done; }
 check "the attempts end" await no_attempts
 check "without the machine that was given up" is_state absent ended
+mv "$work/storage" "$work/unmounted"
+says "another boot" 1 "*keeps trying to start 'absent'*" ferry start --at-boot
+cancels() { ferry stop --at-shutdown && no_attempts; }
+check "the host's shutdown cancels the attempts" await cancels
 
 # ---- doctor ----
 mkdir "$work/old"
