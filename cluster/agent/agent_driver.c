@@ -150,8 +150,12 @@ static void reinstate(struct agent_driver *driver, struct agent_slot *slot,
     uint64_t epoch = slot->machine.to_start, target_epoch = slot->machine.to_continue + 1;
     int r = local_reinstate(&driver->local, slot->uuid, epoch, self->deadline,
                             epoch >= target_epoch + 2 ? target_epoch : 0, &err);
-    if (r)
+    if (r) {
         log_warning("machine %s: it can't continue: %s", slot->uuid, err.message);
+        if (slot->resume_failure[0]) // each attempt writes a new epoch to the store
+            slot->machine.not_before = clock_boottime_ns() + NSEC_PER_SEC / 2;
+        snprintf(slot->resume_failure, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1, err.message);
+    }
     // Another process has used a disk, so the paused guest can never resume.
     if (r && error_is(&err, "wrong-epoch"))
         local_kill(&driver->local, slot->uuid, &err);
@@ -498,14 +502,18 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     // the process still answers.
     slot->report.settled = slot->report.settled && records == slot->records;
     if (entry && records != slot->records) {
-        slot->has_own_disks = own_disks_exist(driver->local.facts, entry->machine.description);
+        const json_t *facts = driver->local.facts;
+        slot->lacks_pool = own_disks_lack_pool(entry, driver->host, facts);
+        slot->has_own_disks =
+            slot->lacks_pool || own_disks_exist(facts, entry->machine.description);
         slot->is_bound =
-            deadline_machine_is_bound(&entry->machine, driver->host, driver->local.facts);
+            slot->lacks_pool || deadline_machine_is_bound(&entry->machine, driver->host, facts);
     }
     agent_slot_follow_storage(slot, &driver->storage, entry, records != slot->records);
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
     agent_slot_explain_silence(slot);
+    agent_slot_explain_storage(slot);
     hung_starts_check(driver, slot);
     stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;

@@ -114,6 +114,23 @@ void agent_slot_explain_silence(struct agent_slot *slot)
                  "process with `ferry kill`");
 }
 
+void agent_slot_explain_storage(struct agent_slot *slot)
+{
+    struct local_report *report = &slot->report;
+    if (report->view.process != LOCAL_LOST)
+        slot->resume_failure[0] = 0;
+    if (slot->resume_failure[0])
+        snprintf(report->reason, sizeof(report->reason), "it is paused, and can't continue: %.160s",
+                 slot->resume_failure);
+    else if (slot->lacks_pool && report->view.process == LOCAL_LIVE && !report->is_blocked)
+        snprintf(report->reason, sizeof(report->reason),
+                 "it runs, but can't start again or migrate while the ferryd.conf of its host "
+                 "lacks the local pool of its disks");
+    else
+        return;
+    report->is_blocked = true;
+}
+
 void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
                              const struct agent_slot *slot)
 {

@@ -29,6 +29,8 @@ struct agent_slot {
     bool unread;      // the view is filtered and lacks this machine, so its records are unknown
     char migrating_id[UUID_TEXT_SIZE];        // ID of the process's outgoing migration, or ""
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
+    char resume_failure[RECORD_TEXT_SIZE];    // why the paused guest couldn't continue, or ""
+    bool lacks_pool; // this host has the machine's disks, but ferryd's options lack their pool
     struct arbiter_listener listener;
     struct outbound_slot outbound;
     uint64_t asked_to_end;    // when the power button was first pressed, or 0
@@ -70,3 +72,5 @@ void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record 
 void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record *owner);
 // Sets `hangs`, and gives the report a reason, if the process hasn't answered for a while.
 void agent_slot_explain_silence(struct agent_slot *slot);
+// Adds to the slot's report what is wrong with the storage of a machine that has a process.
+void agent_slot_explain_storage(struct agent_slot *slot);

@@ -4,10 +4,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "cluster/agent/agent_driver.h"
 #include "cluster/records/disk_users.h"
 #include "cluster/records/facts.h"
@@ -111,6 +113,7 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
     int r = preparation_start_worker(preparation, machines, entry, &task, err);
     preparation->mod = entry->machine.mod;
     preparation->done = false;
+    preparation->kill_ns = task.restore ? UINT64_MAX : 0; // a restore removes its copies first
     snprintf(preparation->text, sizeof(preparation->text), "%.*s", RECORD_TEXT_SIZE - 1,
              r ? err->message : "prepares the machine's disk");
     return r;
@@ -223,6 +226,8 @@ void preparation_stop(struct preparation *preparation)
 {
     if (!preparation->process.pid)
         return;
-    kill(preparation->process.pid, SIGKILL);
+    const uint64_t now = clock_boottime_ns();
+    preparation->kill_ns = MIN(preparation->kill_ns, now + 10 * NSEC_PER_SEC);
+    kill(preparation->process.pid, now < preparation->kill_ns ? SIGTERM : SIGKILL);
     preparation_poll(preparation);
 }

@@ -17,6 +17,8 @@ struct preparation {
     unsigned failures; // for stale_copies.h
     // When a worker that has failed may start again, or old_copies.h ends its own; CLOCK_BOOTTIME.
     uint64_t again_ns;
+    // Until then, a worker that is stopped gets SIGTERM instead of SIGKILL; CLOCK_BOOTTIME.
+    uint64_t kill_ns;
     uint64_t mod;                // revision of the machine record for which the worker was started
     char text[RECORD_TEXT_SIZE]; // the worker's progress, or its error
 };

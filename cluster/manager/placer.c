@@ -231,7 +231,8 @@ static void placer_find_disks(struct placement_machine *machine,
     bool gone =
         !host || !host->status.mod || host->status.declared_dead || owner->restored || replaced;
     if (!owner->ran || !home[0] ||
-        (!owner->copied && !replaced && !constraints_need_local_pool(constraints, facts)) ||
+        (!owner->copied && !replaced && !constraints_need_local_pool(constraints, facts) &&
+         !own_disks_lack_pool(entry, home, facts)) ||
         (gone && machine->only_on))
         return;
     machine->disks_on = home;

@@ -44,13 +44,11 @@ bool own_disks_holder_is_replaced(const struct record_view *view, const struct o
     return host && host->status.mod && strcmp(host->status.identity, owner->holder.identity) != 0;
 }
 
-bool own_disks_pool_is_missing(const struct machine_entry *entry, const struct host_entry *host)
+bool own_disks_lack_pool(const struct machine_entry *entry, const char *host, const json_t *facts)
 {
     const struct owner_record *owner = &entry->owner;
-    if (owner->restored || !host->host.facts || strcmp(owner->holder.host, host->name) != 0)
-        return false;
-    json_auto_t *facts = json_loads(host->host.facts, 0, NULL);
-    if (!facts || own_disks_exist(facts, entry->machine.description))
+    if (owner->restored || !facts || strcmp(owner->holder.host, host) != 0 ||
+        own_disks_exist(facts, entry->machine.description))
         return false;
     auto_description struct cluster_description description = {0};
     cluster_description_parse(&description, entry->machine.description, NULL);
@@ -60,6 +58,12 @@ bool own_disks_pool_is_missing(const struct machine_entry *entry, const struct h
             return true;
     }
     return false;
+}
+
+bool own_disks_pool_is_missing(const struct machine_entry *entry, const struct host_entry *host)
+{
+    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    return own_disks_lack_pool(entry, host->name, facts);
 }
 
 bool own_disks_are_on(const struct record_view *view, const struct machine_entry *entry,
@@ -74,7 +78,7 @@ bool own_disks_are_on(const struct record_view *view, const struct machine_entry
         return true;
     json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
     return own_disks_exist(facts, entry->machine.description) ||
-           own_disks_pool_is_missing(entry, host);
+           own_disks_lack_pool(entry, host->name, facts);
 }
 
 bool own_disks_may_be_left_on(const struct record_view *view, const struct machine_entry *entry,

@@ -20,6 +20,8 @@ void own_disks_set_holder(struct owner_record *owner, const struct host_entry *h
 bool own_disks_holder_is_replaced(const struct record_view *view, const struct owner_record *owner);
 // Whether this host is the holder, but its ferryd has started without the pool of the disks. They
 // are still on the host then, but can't migrate.
+bool own_disks_lack_pool(const struct machine_entry *entry, const char *host, const json_t *facts);
+// The same, by the facts in the host's record.
 bool own_disks_pool_is_missing(const struct machine_entry *entry, const struct host_entry *host);
 // Whether this host has the only disks of the machine. The view must have the host's facts.
 bool own_disks_are_on(const struct record_view *view, const struct machine_entry *entry,

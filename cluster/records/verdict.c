@@ -131,10 +131,10 @@ static struct verdict verdict_of_placed(const struct machine_entry *entry, const
     const struct owner_record *owner = &entry->owner;
     const bool is_reported = strcmp(entry->state.host, owner->host) == 0;
     const char *cause = entry->state.reason;
-    if (strcmp(state, "lease-lost") == 0)
-        return verdict_make(VERDICT_STUCK, "it is paused, because its host has lost its lease");
     if (is_reported && entry->state.is_blocked)
         return verdict_make(VERDICT_STUCK, "%s", cause);
+    if (strcmp(state, "lease-lost") == 0)
+        return verdict_make(VERDICT_STUCK, "it is paused, because its host has lost its lease");
     if (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0)
         return migration_is_under_way(owner)
                    ? verdict_make(VERDICT_IN_PROGRESS, "it migrates to '%s'",

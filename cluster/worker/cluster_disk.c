@@ -2,9 +2,11 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -279,6 +281,14 @@ static int cluster_disk_make_copy(struct preparation *p, struct error *err)
     return make_seed(p, seed, err);
 }
 
+// The next write fails, wherever the copy is. So the restore ends as on a full disk: it removes its
+// copies, unless it has committed.
+static void cluster_disk_cancel_restore(int signal_number)
+{
+    signal(SIGXFSZ, SIG_IGN);
+    setrlimit(RLIMIT_FSIZE, &(struct rlimit){0});
+}
+
 int cluster_disk_make(json_t *request, cluster_image_source *source, struct error *err)
 {
     struct preparation p = {.source = source};
@@ -297,9 +307,11 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
     if (!r && p.image)
         r = p.copy ? cluster_disk_make_copy(&p, err) : pull_and_make(&p, err);
     managed_disks_read_identities(&p.config);
-    if (!r && json_is_string(restore))
+    if (!r && json_is_string(restore)) {
+        signal(SIGTERM, cluster_disk_cancel_restore);
         r = cluster_restore_disks(&p.config, json_string_value(restore),
                                   json_string_value(runtime_dir), err);
+    }
     machine_config_free(&p.config);
     json_decref(p.image);
     json_decref(p.volumes);

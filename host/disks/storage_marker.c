@@ -60,10 +60,13 @@ int storage_marker_open(int directory, int flags, struct storage_marker *marker)
         return -errno;
     if (strspn(found.id, "0123456789abcdef") != ID_LENGTH)
         return -ENOENT;
+    const bool keeps_inode = storage_marker_keeps_inode(fd);
+    const uint32_t born = st.stx_mask & STATX_BTIME ? st.stx_btime.tv_nsec : 0;
+    // No copy has the time of birth either, and `chown -R` doesn't change that time.
+    const struct statx_timestamp time = keeps_inode && born ? st.stx_btime : st.stx_ctime;
     snprintf(found.stamp, sizeof(found.stamp), "%s%" PRIu64 " %u %" PRId64 ".%09u",
-             storage_marker_keeps_inode(fd) ? "" : "~", (uint64_t)st.stx_ino,
-             st.stx_mask & STATX_BTIME ? st.stx_btime.tv_nsec : 0, (int64_t)st.stx_ctime.tv_sec,
-             st.stx_ctime.tv_nsec);
+             keeps_inode ? "" : "~", (uint64_t)st.stx_ino, born, (int64_t)time.tv_sec,
+             time.tv_nsec);
     *marker = found;
     r = fd;
     fd = -1; // NOLINT(clang-analyzer-deadcode.DeadStores): auto_close reads it

@@ -18,8 +18,8 @@
 
 struct storage_marker {
     char id[17]; // hexadecimal digits
-    // The file's inode, the nanoseconds of its birth or 0, and its ctime. A "~" comes first if a
-    // mount may change the inode.
+    // The file's inode, the nanoseconds of its birth or 0, and its time of birth, or else its
+    // ctime. A "~" comes first if a mount may change the inode.
     char stamp[72];
 };
 

@@ -1,6 +1,7 @@
 #include "host/pools/volumes.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,6 +16,7 @@
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
+#include "host/disks/storage_marker.h"
 #include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"
 #include "vmm/disks/disk_epoch.h"
@@ -225,6 +227,17 @@ int volumes_remove_one(const json_t *object, const char *name, const struct uuid
                                              name);
 }
 
+// A pool that has never had a writable disk has no marker, and may be read-only on purpose.
+static int volumes_check_writable(const struct pool *pool, struct error *err)
+{
+    char marker[PATH_MAX + sizeof(STORAGE_MARKER_NAME)];
+    snprintf(marker, sizeof(marker), "%s/" STORAGE_MARKER_NAME, pool->path);
+    auto_close int fd = open(marker, O_WRONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    return fd < 0 && errno == EROFS
+               ? error_set(err, EROFS, "the pool's directory '%s' has become read-only", pool->path)
+               : 0;
+}
+
 void volumes_print_space(const json_t *facts)
 {
     const json_t *object;
@@ -239,6 +252,8 @@ void volumes_print_space(const json_t *facts)
             r = pool.type->join(&pool, &err);
         if (!r)
             r = pool.type->space(&pool, &space, &err);
+        if (!r && !json_object_get(object, "type")) // a directory
+            r = volumes_check_writable(&pool, &err);
         json_t *line = json_pack("{s:O}", "name", json_object_get(object, "name"));
         if (r) {
             json_object_set_new(line, "error", json_string(err.message));

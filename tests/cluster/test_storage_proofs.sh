@@ -65,8 +65,9 @@ old=$(proof h2)
 chmod -R u+r "$work/pool"
 restart_ferryd 2
 has_proved_again() { [ "$(proof h2)" != "$old" ] && [ "$(proof h2)" = "$(proof h3)" ]; }
-check "after a change of all files' stamps, the hosts prove the pool again" await has_proved_again
-check "and the machine keeps its failover" await eval 'on 1 vm explain db | grep "^h3" | grep -vq proved'
+[ "$(stat -c %W "$work/pool/.ferry-storage")" != 0 ] ||
+    check "without a time of birth, the hosts prove the pool again after a chmod" await has_proved_again
+check "after a chmod, the machine keeps its failover" await eval 'on 1 vm explain db | grep "^h3" | grep -vq proved'
 
 # ---- plain paths ----
 truncate -s 1M "$work/srv/web.img"

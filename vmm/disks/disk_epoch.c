@@ -301,6 +301,20 @@ static int disk_epoch_write_record(int fd, unsigned slot, const struct record *r
     return fsync(fd) < 0 ? -errno : 0;
 }
 
+// Writes a record after the newest one, which is in `slot`, and returns the slot that it has taken,
+// or -errno. A slot that was never used is a hole. If the file system has no space for it, the
+// newest record is overwritten, because machines must be able to leave a full pool and to fail over
+// in one. A torn write then leaves a damaged file, and never an older record.
+static int disk_epoch_write_next(int fd, unsigned slot, const struct record *record)
+{
+    const bool is_unused = !read_slot(fd, 1 - slot, &(struct record){0});
+    int r = disk_epoch_write_record(fd, 1 - slot, record);
+    if (!is_unused || (r != -ENOSPC && r != -EDQUOT))
+        return r ? r : (int)(1 - slot);
+    r = disk_epoch_write_record(fd, slot, record);
+    return r ? r : (int)slot;
+}
+
 int disk_epoch_mark_copy(int fd, int image_fd, const struct uuid *uuid, enum disk_copy copy,
                          uint64_t epoch)
 {
@@ -317,9 +331,11 @@ int disk_epoch_mark_copy(int fd, int image_fd, const struct uuid *uuid, enum dis
         .uuid = *uuid, .epoch = mark, .marked_epoch = epoch, .stamp = disk_stamp_of(&image)};
     int r = disk_epoch_read_record(fd, &record, &slot);
     if (r >= 0)
-        r = disk_epoch_write_record(fd, 1 - slot, &marked);
-    if (r < 0 || record.epoch < mark)
+        r = disk_epoch_write_next(fd, slot, &marked);
+    if (r < 0)
         return r;
+    if (record.epoch < mark || r == (int)slot)
+        return 0;
     // Until this is durable, the other slot may count.
     ssize_t n = pwrite(fd, none, sizeof(none), (off_t)slot * SLOT_SIZE);
     return n < 0 || fsync(fd) < 0 ? -errno : 0;
@@ -407,7 +423,7 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
                          path);
     if (r > 0 && record.epoch == epoch)
         return 0;
-    r = disk_epoch_write_record(fd, 1 - slot, &(struct record){.uuid = *uuid, .epoch = epoch});
+    r = disk_epoch_write_next(fd, slot, &(struct record){.uuid = *uuid, .epoch = epoch});
     return r < 0 ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
 }
 

@@ -346,12 +346,30 @@ static json_t *api_cluster_describe_brake(struct api_call *call)
                         reasons[view->manager.brake]);
 }
 
+// The store misses a voter some seconds before its host gets a verdict.
+static void api_cluster_warn_of_voters(const json_t *members, const json_t *verdicts, json_t *list)
+{
+    const json_t *member;
+    size_t i;
+    json_array_foreach (members, i, member) {
+        const char *name = json_field_text(member, "name");
+        if (api_member_votes(member) && !api_member_is_alive(member) &&
+            !json_list_find(verdicts, "name", name))
+            json_array_append_new(
+                list, json_sprintf(
+                          "the store's voter '%s' doesn't answer: check that host and its network",
+                          name));
+    }
+}
+
 // Lists what is wrong with the store, or with the cluster as a whole.
-static json_t *warnings_json(struct api_call *call, const json_t *members)
+static json_t *warnings_json(struct api_call *call, const json_t *members, const json_t *verdicts)
 {
     const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
     json_t *list = json_array();
     api_lease_add_warnings(call, members, list);
+    api_cluster_warn_of_voters(
+        json_object_get(members, "etcd") ?: json_object_get(members, "members"), verdicts, list);
     if (!json_object_get(members, "etcd"))
         api_maintenance_check_voters(&call->view, json_object_get(members, "members"), list);
     if (lost)
@@ -438,7 +456,7 @@ int api_cluster_status(struct api_call *call)
         {"drain_at_shutdown_ns", json_integer(call->api->drain_at_shutdown_ns)},
         {"manager", json_string(view->manager.host)},
         {"on_confirmations", json_boolean(confirmed)},
-        {"warnings", warnings_json(call, members)},
+        {"warnings", warnings_json(call, members, verdicts)},
         {"members", json_incref(store)},
         {"client_hosts", json_integer(json_array_size(json_object_get(members, "client_hosts")))},
         {"voters", json_integer(voters)},

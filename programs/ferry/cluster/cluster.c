@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -298,6 +299,25 @@ struct emptying {
     json_t *last;         // the last list of machines
 };
 
+// Says why a machine waits, if its host can't be asked, and the last list didn't say so.
+static void cluster_print_unknown(const json_t *machine, const json_t *last)
+{
+    const char *reason = output_text_of(machine, "verdict_reason");
+    const json_t *before =
+        json_list_find(json_object_get(last, "machines"), "uuid", output_text_of(machine, "uuid"));
+    if (strcmp(output_text_of(machine, "verdict"), "unknown") == 0 &&
+        strcmp(output_text_of(before, "verdict_reason"), reason) != 0)
+        fprintf(stderr, "%s: it can't leave yet: %s (see `ferry cluster status`)\n",
+                output_text_of(machine, "name"), reason);
+}
+
+// A lost machine without a deadline stays until an operator declares it dead.
+static bool cluster_machine_is_lost(const json_t *machine)
+{
+    return strcmp(output_text_of(machine, "state"), "lost") == 0 &&
+           strcmp(output_text_of(machine, "verdict"), "stuck") == 0;
+}
+
 static int cluster_check_rest(void *opaque, const json_t *list, struct error *err)
 {
     struct emptying *emptying = opaque;
@@ -305,13 +325,15 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
     size_t i;
     if (!list)
         return 1;
-    json_decref(emptying->last);
-    emptying->last = json_incref((json_t *)(uintptr_t)list);
     emptying->left = emptying->stuck = 0;
     json_array_foreach (json_object_get(list, "machines"), i, machine) {
         emptying->left++;
-        emptying->stuck += json_is_true(json_object_get(machine, "stuck"));
+        emptying->stuck +=
+            json_is_true(json_object_get(machine, "stuck")) || cluster_machine_is_lost(machine);
+        cluster_print_unknown(machine, emptying->last);
     }
+    json_decref(emptying->last);
+    emptying->last = json_incref((json_t *)(uintptr_t)list);
     // Wait a short time, because a migration that ends may free resources.
     emptying->still = emptying->stuck == emptying->left ? emptying->still + 1 : 0;
     if (!emptying->left)
@@ -329,11 +351,12 @@ static void print_rest(const struct emptying *emptying)
     const json_t *machine;
     size_t i;
     json_array_foreach (json_object_get(emptying->last, "machines"), i, machine) {
-        const char *why = output_text_of(machine, "waits");
+        const char *why =
+            output_text_of(machine, cluster_machine_is_lost(machine) ? "verdict_reason" : "waits");
         const char *name = output_text_of(machine, "name");
         const char *reason = output_text_of(machine, "reason");
         fprintf(stderr, "%s: %s\n", name, *why ? why : "not migrated yet");
-        if (*reason && !strstr(why, reason))
+        if (*reason && !strstr(why, reason) && !cluster_machine_is_lost(machine))
             fprintf(stderr, "%s: %s\n", name, reason);
     }
 }

@@ -1,0 +1,103 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# Pools that are full, read-only, given to another owner, or missing in ferryd's options, and restores that are
+# interrupted. Machines keep their data and their failover, and the status and a drain say what is wrong.
+security=
+. tests/lib/hosts.sh
+
+mkdir "$work/all" "$work/own1" "$work/own2" "$work/own3"
+mount -t tmpfs -o size=8m none "$work/all" || skip_all "mishaps of pools" "no tmpfs can be mounted"
+at_exit 'umount -l "$work/all"'
+pools() { facts "$1" --host-pool "all=$work/all" --host-pool "own=$work/own$1,local"; }
+for i in 1 2 3; do pools "$i"; done
+require "three hosts form a cluster" hosts_start 3
+
+create() { # NAME HOST DISK
+    quiet on 1 vm create "$1" --wait --kernel "$guest" --append test=idle --memory 32M --host "$2" --disk "$3" &&
+        quiet on 1 vm set "$1" --any-host
+}
+restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; } # which examines the pools at once
+has_deadline() { machine_runs_with "$1" ".deadline == $2"; }
+
+# ---- a full pool, with another mode ----
+require "a machine has a disk in the shared pool" create web h2 all:1M
+require "and so has a second one" create db h3 all:1M
+await has_deadline web true && await has_deadline db true
+cat /dev/zero >"$work/all/filler" 2>/dev/null
+check "a machine migrates while the pool is full" quiet on 1 migrate web h1
+check "and runs there" machine_runs_off web h2 1
+if [ "$(stat -c %W "$work/all/.ferry-storage")" != 0 ]; then # else the hosts would have to prove the pool again
+    chmod -R u+r "$work/all"
+fi
+power_off 3
+has_reason() { # the status is 0, or has a warning
+    on 1 cluster status >"$work/status" || grep -q "^warning" "$work/status" || cp "$work/status" "$work/no_reason"
+    grep -q "is dead" "$work/status"
+}
+await has_reason
+check "the status says at each moment why it isn't 0" test ! -e "$work/no_reason"
+check "the other machine fails over in the full pool, just after a chmod" await machine_runs_off db h3 1
+rm "$work/all/filler"
+host_boot 3
+await hosts_alive 3
+on 1 rm --force --yes web db >/dev/null 2>&1
+
+# ---- interrupted restores ----
+require "a machine has a local disk" create files h2 own:64M
+disk=$work/own2/$(machine_field files 'description.disks[0].path[4:]')
+quiet on 1 kill files
+head -c 64M /dev/urandom | tee "$work/saved" >"$disk"
+require "and a snapshot" eval 'quiet on 1 start files && quiet on 1 snapshot files first'
+has_copy() { set -- "$disk".restored* && [ -e "$1" ]; }
+# Begins a restore, and stops its worker before the commit. A restore that was faster is repeated.
+hold_restore() {
+    await machine_is files running
+    printf changed | dd of="$disk" conv=notrunc 2>/dev/null
+    on 1 restore files first --yes >"$work/restore" 2>&1 &
+    client=$!
+    until worker=$(pgrep -P "$(ferryd_pid 2)" -f " make$") && has_copy; do
+        kill -0 "$client" 2>/dev/null || return 1
+    done
+    kill -STOP "$worker" && has_copy && return
+    kill -CONT "$worker"
+    wait "$client"
+    return 1
+}
+require "a restore is under way" await hold_restore
+restart_ferryd 2
+check "it succeeds although ferryd is killed" wait "$client"
+invariant "the disk is that of the snapshot" cmp "$disk" "$work/saved"
+check "and no copy is left" not has_copy
+require "another restore is under way" await hold_restore
+check "a kill cancels it" quiet on 1 kill files
+kill -CONT "$worker" 2>/dev/null
+check "the restore fails" not wait "$client"
+check "and removes its copy" await not has_copy
+check "the machine starts again" quiet on 1 start files
+
+# ---- ferryd without the local pool ----
+facts 2 --host-pool "all=$work/all"
+restart_ferryd 2
+check "the status names a machine whose pool is missing" await status_warns "'files' is stuck.*lacks the local pool"
+says "and promises no failover" 3 "*if h2 fails, these stay down: files*" on 1 cluster status
+check "the machine gets no deadline" await has_deadline files false
+pools 2
+restart_ferryd 2
+check "with the pool, the warning is gone" await eval 'quiet on 1 cluster status'
+
+# ---- drains of hosts that can't be asked ----
+ferryd_kill 2
+await status_warns "'files' is unknown"
+says "a drain says why it waits for an unmanaged host" 1 "*files: it can't leave yet: ferryd on its host*" \
+    on 1 cluster drain h2 --timeout 2s
+power_off 2
+await machine_is files lost
+says "and fails for a lost machine" 1 "*files: *declare-dead*can't leave*" on 1 cluster drain h2 --wait
+on 1 cluster undrain h2
+
+# ---- a pool that has become read-only ----
+nsenter --target "$(cat "$work/init3")" --mount mount -o remount,bind,ro "$work/all"
+restart_ferryd 3
+check "a pool that has become read-only makes its host degraded" await status_warns "'h3'.*degraded.*: all"
+check "no machine ran twice" check_traces
+finish
