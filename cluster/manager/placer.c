@@ -17,9 +17,11 @@
 enum { COPIES_LIMIT = 16 }; // most pools that the disks of one machine are copied to
 
 // A version is a hash of the revisions of all records from which a host or machine is made.
+// `number` may equal `version`, if a machine depends on one host in two ways. They must not cancel.
 static uint64_t version_add(uint64_t version, uint64_t number)
 {
-    version = (version ^ number) * UINT64_C(0x9e3779b97f4a7c15);
+    const uint64_t factor = UINT64_C(0x9e3779b97f4a7c15);
+    version = (version * factor + number) * factor;
     return (version ^ version >> 32) + 1;
 }
 

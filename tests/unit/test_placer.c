@@ -415,6 +415,24 @@ START_TEST(test_an_updated_placement_decides_as_a_new_one)
 }
 END_TEST
 
+// The machine depends on that host twice: as its owner, and as the last host of its shared disks.
+START_TEST(test_an_update_notices_the_fence_of_the_last_host)
+{
+    const struct owner_record owner = {STARTED, .incarnation = 2, .disks.last_host = "a"};
+    struct placement_verdict verdict;
+    struct change change;
+    set_machine("one", &(struct machine_record){0}, &owner);
+    placement = placer_create(&view);
+    change_clear(&change);
+    change_put(&change, RECORD_HOST_STATUS, "a")->host_status =
+        (struct host_status_record){.incarnation = 3};
+    apply(&change);
+    ck_assert(placer_update(placement, &view));
+    ck_assert_int_eq(placement_explain_host(placement, "one", "a", &verdict), 0);
+    ck_assert_int_eq(verdict.reason, PLACEMENT_FITS);
+}
+END_TEST
+
 // The records are changed behind its back, without a new revision.
 START_TEST(test_an_update_reads_only_what_has_changed)
 {
@@ -508,6 +526,7 @@ int main(void)
                         sizeof(processors) / sizeof(processors[0]));
     tcase_add_test(tc, test_rules_name_machines_of_the_same_tenant);
     tcase_add_test(tc, test_an_updated_placement_decides_as_a_new_one);
+    tcase_add_test(tc, test_an_update_notices_the_fence_of_the_last_host);
     tcase_add_test(tc, test_an_update_reads_only_what_has_changed);
     tcase_add_test(tc, test_the_cache_visits_only_what_has_changed);
     tcase_add_loop_test(tc, test_the_cache_undoes_what_was_tried, 0, 3);
