@@ -110,6 +110,14 @@ int storage_marker_create(int directory)
     return fsync(fd) == 0 && fsync(directory) == 0 ? 0 : -errno;
 }
 
+int storage_marker_check_writable(const char *path, struct error *err)
+{
+    struct storage_marker marker;
+    auto_close int directory = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_close int fd = directory < 0 ? -errno : storage_marker_open(directory, O_RDWR, &marker);
+    return fd == -EROFS ? error_set(err, EROFS, "'%s' has become read-only", path) : 0;
+}
+
 // A link or a mount can lead from the proved directory to other storage. The start reports a disk
 // that can't be opened.
 static bool storage_marker_covers(int marker, const char *path)

@@ -32,6 +32,9 @@ bool storage_marker_is_copy(const char *stamp, const char *accepted);
 // Creates the marker durably, unless there is one. Another host may do the same concurrently.
 // Returns 0 or -errno.
 int storage_marker_create(int directory);
+// Returns -EROFS with a message if the directory at `path` has a marker, and is read-only. Without
+// a marker it has never had a writable disk, and may be read-only on purpose.
+int storage_marker_check_writable(const char *path, struct error *err);
 
 // Checks the directories of a machine's disks before a start, or before a disk is created.
 // `expected` may be NULL, or is a list of:

@@ -1,7 +1,6 @@
 #include "host/pools/volumes.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -227,17 +226,6 @@ int volumes_remove_one(const json_t *object, const char *name, const struct uuid
                                              name);
 }
 
-// A pool that has never had a writable disk has no marker, and may be read-only on purpose.
-static int volumes_check_writable(const struct pool *pool, struct error *err)
-{
-    char marker[PATH_MAX + sizeof(STORAGE_MARKER_NAME)];
-    snprintf(marker, sizeof(marker), "%s/" STORAGE_MARKER_NAME, pool->path);
-    auto_close int fd = open(marker, O_WRONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
-    return fd < 0 && errno == EROFS
-               ? error_set(err, EROFS, "the pool's directory '%s' has become read-only", pool->path)
-               : 0;
-}
-
 void volumes_print_space(const json_t *facts)
 {
     const json_t *object;
@@ -253,7 +241,7 @@ void volumes_print_space(const json_t *facts)
         if (!r)
             r = pool.type->space(&pool, &space, &err);
         if (!r && !json_object_get(object, "type")) // a directory
-            r = volumes_check_writable(&pool, &err);
+            r = storage_marker_check_writable(pool.path, &err);
         json_t *line = json_pack("{s:O}", "name", json_object_get(object, "name"));
         if (r) {
             json_object_set_new(line, "error", json_string(err.message));

@@ -8,7 +8,7 @@ security=
 mkdir "$work/all" "$work/own1" "$work/own2" "$work/own3"
 mount -t tmpfs -o size=8m none "$work/all" || skip_all "mishaps of pools" "no tmpfs can be mounted"
 at_exit 'umount -l "$work/all"'
-pools() { facts "$1" --host-pool "all=$work/all" --host-pool "own=$work/own$1,local"; }
+pools() { facts "$1" --host-pool "all=$work/all" --host-pool "own=$work/own$1,local" --host-label "rack=$1"; }
 for i in 1 2 3; do pools "$i"; done
 require "three hosts form a cluster" hosts_start 3
 
@@ -41,6 +41,23 @@ rm "$work/all/filler"
 host_boot 3
 await hosts_alive 3
 on 1 rm --force --yes web db >/dev/null 2>&1
+
+# ---- a guest that can't resume, because its process can't write the disk's epoch ----
+require "a machine with a deadline fits only one host" quiet on 1 vm create mail --wait --kernel "$guest" --append test=idle \
+    --memory 32M --host-label rack=2 --disk all:1M
+await has_deadline mail true
+process=$(pgrep -of "/ferry-machine $(machine_field mail uuid) ")
+id_of() { awk -v key="$1:" '$1 == key { print $2 }' "/proc/$process/status"; }
+limit_files() { setpriv --reuid "$(id_of Uid)" --regid "$(id_of Gid)" --keep-groups prlimit --pid "$process" "--fsize=$1:"; }
+require "its process can write no file" limit_files 0
+daemons_stop 2
+await status_warns "'mail' is stuck: it has no host"
+daemons_continue 2
+check "it returns to its host, and the status says why it stays paused" await status_warns "'mail'.*can't continue: writing"
+limit_files unlimited
+check "it resumes when it can write" await machine_is mail running
+check "in the same process" kill -0 "$process"
+on 1 rm --force --yes mail >/dev/null 2>&1
 
 # ---- interrupted restores ----
 require "a machine has a local disk" create files h2 own:64M
