@@ -41,4 +41,4 @@ port_is_closed() { [ -z "$(ip netns exec "$net-$1" ss -ltnH 'sport = :8080')" ];
 processes_on() { pgrep -x "$2" | grep -xF "$(ip netns pids "$net-$1")"; }
 # engines_on HOST: their IDs. They have network namespaces of their own.
 engines_on() { pgrep -x -P "$(processes_on "$1" ferry-user-net | paste -sd ,)" ferry-slirp; }
-has_no_helpers() { ! processes_on "$1" 'ferry-relay|ferry-user-net' >/dev/null; } # HOST
+has_no_helpers() { ! processes_on "$1" 'ferry-relay|ferry-user-net|ferry-net-guard' >/dev/null; } # HOST

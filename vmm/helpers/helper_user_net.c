@@ -9,6 +9,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
@@ -20,6 +21,7 @@
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/process/run_program.h"
 #include "base/retry.h"
 #include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_user.h"
@@ -55,6 +57,8 @@ struct user_net_arguments {
 struct user_net_helper {
     const struct user_net_arguments *arguments;
     struct helper_child relay, engine; // the engine runs while the published ports are open
+    struct helper_child last_engine;   // it still passes the guest's last bytes on to slow peers
+    int guard;                         // to ferry-net-guard; -1 while there is none
     unsigned free_sockets;             // how many more the relay can take for those ports
     int control;                       // to the machine's process; -1 while there is none
     int machine_end;                   // a copy of the machine's socket to the relay, or -1
@@ -163,6 +167,42 @@ static void engine_read_search_domains(char search[USER_ENGINE_SEARCH_SIZE])
         *search = 0;
 }
 
+// ---- the guard ----
+
+static int helper_user_net_run_for(const struct user_net_arguments *arguments, int control);
+
+// The machine's sandbox can't start a helper. So this process keeps a copy of the socket to the
+// machine, and takes the place of a helper that was killed. A byte from the helper dismisses it.
+static int guard_run(void *arguments, struct error *err)
+{
+    const int control = HELPER_FIRST_FD;
+    struct pollfd fds[] = {{.fd = control}, {.fd = HELPER_SOCKET, .events = POLLIN}};
+    helper_leave_directory(((const struct user_net_arguments *)arguments)->machine_path);
+    while (poll(fds, 2, -1) < 0)
+        continue;
+    if (fds[0].revents || recv(HELPER_SOCKET, &(char){0}, 1, 0) > 0)
+        return 0;
+    close(HELPER_SOCKET);
+    prctl(PR_SET_NAME, "ferry-user-net");
+    helper_report(control, "ferry-user-net was killed, and starts again");
+    return helper_user_net_run_for(arguments, control);
+}
+
+HELPER_KIND(guard_helper, .name = "ferry-net-guard", .calls = CALLS_PROGRAMS,
+            .capabilities = HELPER_ALL_CAPABILITIES, .run = guard_run);
+
+// After a failure, the next turn of the loop tries again.
+static void helper_user_net_start_guard(struct user_net_helper *h)
+{
+    const struct helper_request request = {.kind = &guard_helper,
+                                           .arguments = h->arguments,
+                                           .size = sizeof(*h->arguments),
+                                           .fds = {h->control},
+                                           .fd_count = 1};
+    if (h->guard < 0 && h->control >= 0)
+        helper_start(&request, &h->guard, &(struct error){0});
+}
+
 // ---- starting both ----
 
 // Returns a new list of the ports that the user has published. *login returns the port that ferry
@@ -239,7 +279,32 @@ static int helper_user_net_start_engine(struct user_net_helper *h, struct error 
     return 0;
 }
 
-// Ends the engine, and reports a signal that has ended it before.
+// An engine without a relay ends by itself, once its peers have taken their data.
+static void helper_user_net_retire_engine(struct user_net_helper *h)
+{
+    if (!h->engine.pid)
+        return;
+    helper_child_close(&h->last_engine);
+    h->last_engine = h->engine;
+    h->engine = (struct helper_child){0};
+}
+
+static void helper_user_net_reap_last_engine(struct user_net_helper *h)
+{
+    if (!h->last_engine.pid || waitpid(h->last_engine.pid, NULL, WNOHANG) <= 0)
+        return;
+    h->last_engine.pid = 0;
+    helper_child_close(&h->last_engine);
+}
+
+static void helper_user_net_await_last_engine(struct user_net_helper *h)
+{
+    int status;
+    if (h->last_engine.pid)
+        program_wait_within(h->last_engine.pid, USER_ENGINE_DELIVERY_SECONDS * 1000, &status);
+}
+
+// Retires the engine, and reports a signal that has ended it before.
 static void helper_user_net_end_engine(struct user_net_helper *h)
 {
     char text[NET_STREAM_TEXT];
@@ -251,7 +316,7 @@ static void helper_user_net_end_engine(struct user_net_helper *h)
            waitid(P_PID, (id_t)h->engine.pid, &end, WEXITED | WNOHANG | WNOWAIT) == 0 &&
            !end.si_pid && retry_pause(&retry))
         continue;
-    helper_child_close(&h->engine);
+    helper_user_net_retire_engine(h);
     if (!end.si_pid || end.si_code == CLD_EXITED)
         return;
     snprintf(text, sizeof(text), "%s was ended by signal %d", engine_helper.name, end.si_status);
@@ -380,6 +445,8 @@ static void helper_user_net_stop_forwarding(struct user_net_helper *h)
 
 static void helper_user_net_release_machine(struct user_net_helper *h)
 {
+    helper_send(h->guard, "", 1, -1);
+    helper_user_net_close(&h->guard);
     helper_user_net_close(&h->control);
     helper_user_net_close(&h->machine_end);
 }
@@ -399,7 +466,7 @@ static bool helper_user_net_close_ports(struct user_net_helper *h)
     helper_user_net_tell_relay(h, USER_REQUEST_ENGINE, -1);
     // The relay would end with an engine that it still uses, so its answer comes first.
     const struct user_counts counts = helper_user_net_count(h, 3 * NSEC_PER_SEC);
-    helper_child_close(&h->engine);
+    helper_user_net_retire_engine(h);
     return counts.former_hosts > 0;
 }
 
@@ -601,13 +668,23 @@ static void helper_user_net_serve_client(struct user_net_helper *h)
 
 // ---- the loop ----
 
+// The pause keeps a guard that can't start from using a whole CPU.
+static void helper_user_net_replace_guard(struct user_net_helper *h)
+{
+    helper_user_net_close(&h->guard);
+    wait_ready(h->control, POLLIN, clock_monotonic_ns() + HELPER_PAUSE_MS * NSEC_PER_MSEC);
+}
+
 // Serves requests until the relay ends, or isn't wanted any more.
 static void helper_user_net_serve(struct user_net_helper *h)
 {
     while (h->control >= 0 || h->is_forwarding || h->is_waiting) {
+        helper_user_net_reap_last_engine(h);
+        helper_user_net_start_guard(h);
         struct pollfd fds[] = {{.fd = h->relay.socket, .events = POLLIN},
                                {.fd = h->control, .events = POLLIN},
-                               {.fd = h->listener, .events = POLLIN}};
+                               {.fd = h->listener, .events = POLLIN},
+                               {.fd = h->guard}};
         const uint64_t elapsed = clock_monotonic_ns() - h->limited_at;
         const bool is_limited = h->limit_ns && h->control < 0;
         if (is_limited && elapsed >= h->limit_ns) {
@@ -615,7 +692,7 @@ static void helper_user_net_serve(struct user_net_helper *h)
                                           : "the time for this host's drain is over";
             return;
         }
-        poll(fds, 3, is_limited ? clock_poll_ms(h->limit_ns - elapsed) : -1);
+        poll(fds, 4, is_limited ? clock_poll_ms(h->limit_ns - elapsed) : -1);
         if (fds[0].revents && !helper_user_net_serve_relay(h))
             return;
         // Clients come last, so that they see all that the machine has done before.
@@ -623,6 +700,8 @@ static void helper_user_net_serve(struct user_net_helper *h)
             helper_user_net_serve_machine(h);
         else if (fds[2].revents)
             helper_user_net_serve_client(h);
+        else if (fds[3].revents)
+            helper_user_net_replace_guard(h);
     }
 }
 
@@ -648,11 +727,11 @@ static void helper_user_net_pause(struct user_net_helper *h)
         helper_user_net_serve_machine(h);
 }
 
-static int helper_user_net_run(void *opaque, struct error *err)
+static int helper_user_net_run_for(const struct user_net_arguments *arguments, int control)
 {
-    const struct user_net_arguments *arguments = opaque;
     struct user_net_helper h = {.arguments = arguments,
-                                .control = HELPER_SOCKET,
+                                .control = control,
+                                .guard = -1,
                                 .machine_end = -1,
                                 .listener = -1,
                                 .ender = -1};
@@ -665,7 +744,13 @@ static int helper_user_net_run(void *opaque, struct error *err)
         if (!is_returning)
             helper_user_net_pause(&h);
     }
+    helper_user_net_await_last_engine(&h);
     return 0;
+}
+
+static int helper_user_net_run(void *arguments, struct error *err)
+{
+    return helper_user_net_run_for(arguments, HELPER_SOCKET);
 }
 
 // The engine and the relay need root's capabilities to build their sandboxes.

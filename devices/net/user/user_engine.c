@@ -2,11 +2,13 @@
 
 #include <errno.h>
 #include <linux/if_ether.h>
+#include <linux/sockios.h>
 #include <malloc.h>
 #include <slirp/libslirp.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/ioctl.h>
 #include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
@@ -46,7 +48,8 @@ enum {
     NEIGHBOUR_ANSWERS = 8,
     HINTS = 1 << 13,
     PROBE_INTERVAL_MS = 5000,
-    OUTGOING_SHARE = 16, // one in so many places stays free of clients
+    DELIVERY_POLL_MS = 50, // no event reports that a peer has acknowledged everything
+    OUTGOING_SHARE = 16,   // one in so many places stays free of clients
 };
 
 // What the engine knows about one of libslirp's descriptors.
@@ -60,6 +63,7 @@ struct user_connection {
     bool is_orphan;     // libslirp has closed its descriptor, and only `rest` is left
     bool has_error;     // the socket has reported one, so the end of its data is no orderly end
     bool must_reset;
+    bool is_cut_off; // the network has ended before the guest's FIN
     bool has_sent_fin, has_guest_fin;
     bool is_shut_down; // libslirp writes nothing more
     bool is_silent;    // no frame has come from the guest since the last round of probes
@@ -430,7 +434,7 @@ static void user_engine_write_rest(struct user_engine *e, int fd)
     byte_writer_free(&c->rest);
     if (has_failed)
         c->must_reset = true;
-    else
+    else if (!c->is_cut_off)
         user_engine_finish(e, fd);
     if (c->is_orphan) {
         user_engine_forget(e, fd);
@@ -674,6 +678,44 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
     user_stream_flush(&e->relay);
 }
 
+// ---- the end ----
+
+// Returns whether the peer still has to take bytes of the guest. Otherwise closes the socket.
+static bool user_engine_deliver(struct user_engine *e, int fd)
+{
+    struct user_connection *c = &e->connections[fd];
+    union user_address peer;
+    int queued = 0;
+    if (c->rest.length)
+        user_engine_write_rest(e, fd);
+    if (!c->is_open)
+        return false;
+    const bool is_connected = getpeername(fd, &peer.any, &(socklen_t){sizeof(peer)}) == 0;
+    if (is_connected && (c->rest.length || (ioctl(fd, SIOCOUTQ, &queued) == 0 && queued)))
+        return true;
+    user_engine_forget(e, fd);
+    close(fd);
+    return false;
+}
+
+// The guest has seen its bytes acknowledged, so the peers get them before the FIN or the reset.
+// `idle` is an epoll set without events.
+static void user_engine_deliver_all(struct user_engine *e, int idle)
+{
+    const int64_t end_ms = user_engine_now_ms() + USER_ENGINE_DELIVERY_SECONDS * 1000;
+    for (struct user_connection *c = e->connections; c <= e->connections + e->highest; c++) {
+        c->is_cut_off = c->is_open && !c->is_orphan && !c->is_shut_down;
+        if (c->is_cut_off)
+            user_engine_take_rest(e, c);
+    }
+    for (bool waits = true; waits && user_engine_now_ms() < end_ms;) {
+        waits = false;
+        for (int fd = 0; fd <= e->highest; fd++)
+            waits |= e->connections[fd].is_open && user_engine_deliver(e, fd);
+        epoll_wait(idle, &(struct epoll_event){0}, 1, waits ? DELIVERY_POLL_MS : 0);
+    }
+}
+
 // ---- starting ----
 
 static int64_t user_engine_clock(void *opaque)
@@ -773,5 +815,7 @@ int user_engine_run(const struct user_engine_options *options, struct error *err
     send(e->calls, "", 1, MSG_NOSIGNAL);
     while (!e->relay.is_broken)
         user_engine_serve(e, polls);
+    epoll_ctl(polls[1], EPOLL_CTL_DEL, options->frames, NULL);
+    user_engine_deliver_all(e, polls[1]);
     return 0;
 }

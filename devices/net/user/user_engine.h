@@ -10,7 +10,8 @@
 #include "devices/net/user/user_frame.h"
 
 enum {
-    USER_ENGINE_CONNECTIONS = 4096, // at the same time
+    USER_ENGINE_CONNECTIONS = 4096,     // at the same time
+    USER_ENGINE_DELIVERY_SECONDS = 120, // at the end, for peers to take the guest's last bytes
     USER_ENGINE_SEARCH_SIZE = 256,
     // A message of this size among the relay's frames says that a client waits at a published port.
     USER_ENGINE_NOTICE_SIZE = 1,
@@ -36,5 +37,6 @@ struct user_engine_options {
 // Loads libslirp. Returns 0, or -errno with a message that names the package.
 int user_engine_load(struct error *err);
 // Confines the calling process for good, sends one zero byte to `calls`, and serves the relay until
-// that has ended. The process must have no other threads. Returns 0, or -errno with a message.
+// that has ended. Then passes on what the guest has sent. The process must have no other threads.
+// Returns 0, or -errno with a message.
 int user_engine_run(const struct user_engine_options *options, struct error *err);

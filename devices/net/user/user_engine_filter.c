@@ -4,9 +4,11 @@
 #include <linux/audit.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
+#include <linux/sockios.h>
 #include <signal.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/param.h>
 #include <sys/prctl.h>
@@ -34,6 +36,9 @@ static void *emulator_opaque;
     ONLY_IF(SYS_##call, 4), LOAD(args[argument]),                                                  \
         BPF_JUMP(BPF_JMP | BPF_JSET | BPF_K, ~(unsigned)(flags), 1, 0), RETURN(SECCOMP_RET_ALLOW), \
         REFUSE
+#define ALLOW_VALUE(call, argument, value)                                                         \
+    ONLY_IF(SYS_##call, 4), LOAD(args[argument]), ONLY_IF(value, 1), RETURN(SECCOMP_RET_ALLOW),    \
+        REFUSE
 #define ALLOW_OPTION(call, option, otherwise)                                                      \
     ONLY_IF(SYS_##call, 6), LOAD(args[1]), ONLY_IF(SOL_SOCKET, 3), LOAD(args[2]),                  \
         ONLY_IF(option, 1), RETURN(SECCOMP_RET_ALLOW), RETURN(SECCOMP_RET_ERRNO | (otherwise))
@@ -58,6 +63,7 @@ static const struct sock_filter filter[] = {
     ALLOW(dup),
     ALLOW(dup2),
     ALLOW(getpeername),
+    ALLOW_VALUE(ioctl, 1, SIOCOUTQ),
     ALLOW_OPTION(getsockopt, SO_ERROR, EPERM),
     ALLOW_OPTION(setsockopt, SO_LINGER, 0),
     ALLOW_FLAGS(mmap, 2, PROT_READ | PROT_WRITE),

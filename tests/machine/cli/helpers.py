@@ -47,6 +47,7 @@ KINDS = {
     "ferry-nbd": Kind(capable=True),
     "ferry-nbd-guard": Kind(capable=True),
     "ferry-net": Kind(2, capable=True),
+    "ferry-net-guard": Kind(2, capable=True),
     "ferry-ovf": Kind(own_user=True),
     "ferry-ports": Kind(4, files=("/.relays", "[eventpoll]")),
     "ferry-qcow2": Kind(files=(".qcow2", "descriptors.so (deleted)"), own_user=True),

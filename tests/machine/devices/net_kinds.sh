@@ -101,6 +101,17 @@ more() {
     [ "$(ferry logs user | tr -d '\r' | sed -n 's/.*echo received=\([0-9]*\).*/\1/p' | tail -n 1)" -gt "$before" ]
 }
 check "and forwards as before" await more
+has_new_engine() { new=$(engine_of_port 2>/dev/null) && [ "$new" != "$engine" ]; }
+has_guard() { pgrep -f "^ferry-net-guard --helper-of $helper\$" >/dev/null; }
+for which in first next; do
+    engine=$(engine_of_port)
+    helper=$(ps -o ppid= -p "$engine" | tr -d ' ')
+    await has_guard
+    kill -KILL "$helper"
+    check "the $which helper is replaced when it dies" await has_new_engine
+done
+before=$(ferry logs user | tr -d '\r' | sed -n 's/.*echo received=\([0-9]*\).*/\1/p' | tail -n 1)
+check "and the port leads to the guest again" await more
 engine=$(engine_of_port)
 ferry kill user >/dev/null
 gone() { ! kill -0 "$engine" 2>/dev/null; }

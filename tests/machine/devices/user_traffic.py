@@ -195,6 +195,22 @@ def slow_peers():
                 talk(guest.connect(PUBLIC, 7))  # the engine has seen all frames before
                 expect(f"a slow peer gets the last bytes if {first} closes first", served.makefile("rb").read() == data)
         expect("and nothing is left of these connections", eventually(lambda: count_descriptors(engine) == idle))
+    with Guest(host, WIRE, mtu=1500) as guest:
+        clients = {closes: (guest.connect(PUBLIC, 91), server.accept()[0]) for closes in (True, False)}
+        for closes, (client, _) in clients.items():
+            client.sendall(data)
+            if closes:
+                client.shutdown(socket.SHUT_WR)
+            eventually(lambda: not count_unacknowledged(client))
+        talk(guest.connect(PUBLIC, 7))
+        relay, engine = (guest.helpers()[name] for name in ("ferry-relay", "ferry-slirp"))
+        guest.process.stdin.close()
+        eventually(lambda: not relay.exists())
+        for closes, (_, served) in clients.items():
+            reader = served.makefile("rb")
+            expect(f"a slow peer gets them also after the machine's end, {'with' if closes else 'without'} a FIN", reader.read(len(data)) == data)
+            expect("and then the right end", failure_of(read_to_end, served), None if closes else ConnectionResetError)
+        expect("then the engine ends", eventually(lambda: not engine.exists()))
     host.shell(f"echo {buffers.strip()} >/proc/sys/net/ipv4/tcp_wmem")
 
 
@@ -345,12 +361,13 @@ def names():
 
 def confinement():
     with Guest(host, WIRE, "tcp=8080:80,udp=8080") as guest, guest.connect(PUBLIC, 7) as client:
+        eventually(lambda: "ferry-net-guard" in guest.helpers())
         helpers = guest.helpers()
         sockets = {name: {os.readlink(fd) for fd in (process / "fd").iterdir()} for name, process in helpers.items()}
         expect("the engine has two sockets to the relay, a pair of its own, and its connection",
                sum(target.startswith("socket:") for target in sockets["ferry-slirp"]), 5)
-        expect("the helper has sockets only to the machine and the relay",
-               sum(target.startswith("socket:") for target in sockets["ferry-user-net"]), 3)
+        expect("the helper has sockets only to the machine, the relay and its guard",
+               sum(target.startswith("socket:") for target in sockets["ferry-user-net"]), 4)
         limits = dict(re.findall(r"Max (open files|address space) +\S+ +(\S+)", (helpers["ferry-slirp"] / "limits").read_text()))
         expect("the engine's descriptors and memory are limited", int(limits["open files"]) <= 4128 and int(limits["address space"]) < 3 << 30)
         if "4294967295" in Path("/proc/self/uid_map").read_text():
