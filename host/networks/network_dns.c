@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/inotify.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -80,6 +81,15 @@ bool network_dns_is_running(const char *directory)
 {
     auto_close int process = find_process(directory, NULL);
     return process >= 0;
+}
+
+// dnsmasq keeps its lease file open for writing.
+bool network_dns_watch(const char *directory, int inotify)
+{
+    char path[PATH_MAX + 8];
+    snprintf(path, sizeof(path), "%s/leases", directory);
+    return inotify_add_watch(inotify, path, IN_CLOSE_WRITE) >= 0 &&
+           network_dns_is_running(directory);
 }
 
 static int send_signal(int process, int number, struct error *err)

@@ -383,7 +383,9 @@ bool network_restore_access(const struct network *network, const char *directory
     // The openings are wide, and safe only together with the network's rules.
     if (!network_rules_are_lost(network) && network_firewall_compare(network, NULL))
         network_apply_firewall(network, false, NULL);
-    return network_apply_relays(network, directory);
+    const bool has_dns = !network->dhcp || network_dns_is_running(directory) ||
+                         network_dns_start(network, directory, &(struct error){0}) == 0;
+    return network_apply_relays(network, directory) && has_dns;
 }
 
 // No frame passes before the rules exist: a new bridge stays down until then, and forwarding and

@@ -36,7 +36,7 @@ int network_apply(const struct network *network, const char *directory, unsigned
 int network_try_apply(const struct network *network, const char *directory, struct error *err);
 // The watcher's two steps, which change no interfaces. Between them, it calls
 // network_forwarding_apply(). Both return false if something is left to do later.
-// The second one repairs the firewall's openings and the relays.
+// The second one repairs the firewall's openings, the relays and the DHCP server.
 bool network_restore_rules(const struct network *network, const char *directory);
 bool network_restore_access(const struct network *network, const char *directory);
 // Takes back all that network_apply() has changed on the host.

@@ -16,6 +16,7 @@
 #include "base/process/systemd_scope.h"
 #include "base/sandbox/helper_process.h"
 #include "host/networks/netlink.h"
+#include "host/networks/network_dns.h"
 #include "host/networks/network_forwarding.h"
 #include "host/networks/network_internal.h"
 #include "host/networks/network_rules.h"
@@ -57,6 +58,7 @@ static bool watcher_is_dismissed(void)
 
 struct watcher_round {
     bool (*restore)(const struct network *network, const char *directory);
+    int files; // watches each network's DHCP server; -1: doesn't
     unsigned networks_up;
     bool is_unfinished;
 };
@@ -69,15 +71,17 @@ static int watcher_repair_network(const struct network *network, const char *dir
         return 0;
     round->networks_up++;
     round->is_unfinished |= !round->restore(network, directory);
+    if (round->files >= 0 && network->dhcp)
+        round->is_unfinished |= !network_dns_watch(directory, round->files);
     return 0;
 }
 
 // Returns whether all is done, so that only an event can bring new work. What protects comes first,
 // because a foreign firewall may take seconds to answer.
-static bool watcher_repair(void)
+static bool watcher_repair(int files)
 {
-    struct watcher_round rules = {.restore = network_restore_rules};
-    struct watcher_round access = {.restore = network_restore_access};
+    struct watcher_round rules = {.restore = network_restore_rules, .files = -1};
+    struct watcher_round access = {.restore = network_restore_access, .files = files};
     if (network_visit(watcher_repair_network, &rules) != 0)
         return false;
     // This turns forwarding off if no rules could be restored.
@@ -133,7 +137,7 @@ static void watcher_work(void)
         const int lock = network_lock(true, &(struct error){0});
         const uint64_t begin = clock_monotonic_ns();
         netlink_discard_events(rules);
-        const bool is_repaired = lock >= 0 && !watcher_is_dismissed() && watcher_repair();
+        const bool is_repaired = lock >= 0 && !watcher_is_dismissed() && watcher_repair(files);
         const bool is_done = is_repaired && rules >= 0 && files >= 0 && standby >= 0;
         cleanup_close(&lock);
         const uint64_t pause = (clock_monotonic_ns() - begin) * PAUSE_FACTOR;

@@ -1,7 +1,7 @@
 // The helper ferry-firewall brings the rules of all networks back when a program removes or
 // replaces them, as each reload of Debian's nftables.service does. It also restarts a ferry-ports
-// that has died (port_relay.h). It runs while a network is up, with or without ferryd, and sleeps
-// until the kernel reports a change.
+// (port_relay.h) or a dnsmasq that has died. It runs while a network is up, with or without ferryd,
+// and sleeps until the kernel reports a change.
 //
 // There are two of these processes. One locks DIR/.watcher and works. The other one waits for that
 // lock, so that each replaces the other after a crash. Both end when the file is deleted.

@@ -42,7 +42,7 @@ network_xml() {
     echo "$work/$1.xml"
 }
 chmod 711 "$work" # for dnsmasq's user
-at_exit 'cat "$FERRY_DATA_DIR"/networks/*/dnsmasq.pid | xargs -r kill'
+at_exit 'rm -f "$FERRY_DATA_DIR/networks/.watcher"; cat "$FERRY_DATA_DIR"/networks/*/dnsmasq.pid | xargs -r kill'
 
 # Like libvirt_serve, for a real libvirtd with QEMU. Killing $libvirtd ends all that it has started.
 libvirtd_serve() {

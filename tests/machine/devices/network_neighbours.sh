@@ -5,7 +5,7 @@
 skip_all_without_taps
 chmod 711 "$work" # for dnsmasq's user
 export FERRY_DATA_DIR="$work/data"
-at_exit 'cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
+at_exit 'rm -f "$work/data/networks/.watcher"; cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
 quiet() { "$@" >/dev/null 2>&1; }
 echo 0 >/proc/sys/net/ipv4/ip_forward
 

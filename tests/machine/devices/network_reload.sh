@@ -6,7 +6,7 @@
 skip_all_without_taps
 chmod 711 "$work" # for dnsmasq's user
 export FERRY_DATA_DIR="$work/data"
-at_exit 'cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
+at_exit 'rm -f "$work/data/networks/.watcher"; cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
 quiet() { "$@" >/dev/null 2>&1; }
 echo 0 >/proc/sys/net/ipv4/ip_forward
 ip link add name eth0 up type veth peer name far0 && ip link set far0 up && ip address add 192.168.4.10/24 dev eth0
@@ -27,6 +27,13 @@ can_listen() { python3 -c 'import socket, sys; socket.create_server(("0.0.0.0", 
 
 # ---- a network without machines ----
 require "a network" ferry net create lan --nat --subnet 10.5.0.0/24
+dhcp_server() { cat "$work/data/networks/lan/dnsmasq.pid" 2>/dev/null; }
+has_new_dhcp_server() { [ "$(dhcp_server)" != "$victim" ] && kill -0 "$(dhcp_server)" 2>/dev/null; }
+for which in first next; do
+    victim=$(dhcp_server)
+    kill -KILL "$victim"
+    check "the $which DHCP server is replaced when it dies" await has_new_dhcp_server
+done
 nft flush ruleset
 check "its rules return after a flush" await has_rules
 require "it has two watchers" await has_helpers ferry-firewall 2

@@ -5,7 +5,7 @@
 skip_all_without_taps
 chmod 711 "$work" # for dnsmasq's user
 export FERRY_DATA_DIR="$work/data"
-at_exit 'kill "$(cat "$work/data/networks/lan/dnsmasq.pid")"'
+at_exit 'rm -f "$work/data/networks/.watcher"; kill "$(cat "$work/data/networks/lan/dnsmasq.pid")"'
 
 card() { # NETWORK MACHINE
     printf '%s,' "$(ferry ps --format json | jq ".[] | select(.name == \"$2\") | .pid")"

@@ -8,7 +8,7 @@ grep -q 4294967295 /proc/self/uid_map || skip_all "only root may change a packet
 old=$("$root/scripts/previous-release" 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
 chmod 711 "$work" # for dnsmasq's user
 export FERRY_DATA_DIR="$work/data"
-at_exit 'cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
+at_exit 'rm -f "$work/data/networks/.watcher"; cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
 echoes() { [ "$({ echo hello && sleep 0.3; } | socat -t 1 - "$1" 2>/dev/null)" = hello ]; }
 localnet_is() { [ "$(cat /proc/sys/net/ipv4/conf/br-lan/route_localnet)" = "$1" ]; }
 steady=udp:127.0.0.1:8007,sourceport=3000 # a client that keeps its socket
