@@ -593,10 +593,8 @@ int runtime_dir_await_receiver(const struct runtime_dir *dir, const char *name, 
     return 0;
 }
 
-// Removes an empty directory. A start that failed in its sandbox, or was killed before it created
-// its lock, leaves one. Takes the list's lock, because a start in progress also has an empty
-// directory for a moment. Returns true if there is no such machine.
-static bool remove_empty(const struct runtime_dir *dir, const char *name)
+// Takes the list's lock, because a start in progress also has an empty directory for a moment.
+bool runtime_dir_remove_empty(const struct runtime_dir *dir, const char *name)
 {
     int lock = list_lock(dir, NULL);
     if (lock < 0)
@@ -619,7 +617,7 @@ int runtime_dir_is_alive(const struct runtime_dir *dir, const char *name)
         if (fd < 0)
             return fd == -ENOTDIR || fd == -ELOOP ? -ENOENT : fd;
         close(fd);
-        if (remove_empty(dir, name))
+        if (runtime_dir_remove_empty(dir, name))
             return -ENOENT;
         // The directory is not empty. Open the lock again, because a start may have created it just
         // now.

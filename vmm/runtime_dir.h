@@ -141,6 +141,9 @@ void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, cha
 json_t *runtime_dir_read_previous_end(const struct runtime_dir *dir, const char *name);
 // Removes a dead machine. Returns 0, -ENOENT, or -EBUSY if it is running; with a message.
 int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct error *err);
+// Removes a machine's directory if it is empty. A start that failed in its sandbox, or was killed
+// before it created its lock, leaves one. Returns true if there is no such machine.
+bool runtime_dir_remove_empty(const struct runtime_dir *dir, const char *name);
 
 // Caches facts about this host that are slow to determine. They are valid until the host reboots.
 // runtime_dir_recall() fills `value`, which has `size` bytes, and returns false if the fact is

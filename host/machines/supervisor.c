@@ -291,6 +291,15 @@ static void undo_start(const struct supervisor_task *task)
     if (task->new_description &&
         (task->new_files || !saved_machine_has_files(task->runtime_dir, name)))
         remove_data(task);
+    // The sandboxed process empties its runtime directory after this socket has closed, but can't
+    // remove the directory.
+    struct runtime_dir dir;
+    close(HELPER_SOCKET);
+    poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, REMOVAL_MS);
+    if (runtime_dir_open(&dir, task->runtime_dir, NULL) == 0) {
+        runtime_dir_remove_empty(&dir, name);
+        runtime_dir_close(&dir);
+    }
 }
 
 static int supervisor_commit_disks(const struct supervisor_task *task, struct error *err)
