@@ -219,6 +219,15 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, c
                   output_text_of(machine, "state"), place, waits);
 }
 
+// A stopped machine reports no progress, so its record has to tell.
+static bool vm_copies_offline(const struct vm_options *o, const char *name)
+{
+    json_auto_t *machine = NULL;
+    daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine,
+                &(struct error){0});
+    return strcmp(output_text_of(json_object_get(machine, "migration"), "stage"), "switching") == 0;
+}
+
 // `result` is the answer to the request. Its operation keeps the outcome, whereas the machine's
 // record may already show a restart or the next migration. Ctrl-C cancels the migration, and a
 // second one ends the command. Without --timeout, the wait lasts as long as the copy does.
@@ -233,8 +242,9 @@ static int vm_await_migration(const struct vm_options *o, const char *name, cons
         r = daemon_await(&o->common, o->timeout, "operation.show",
                          json_pack("{s:s}", "id", output_text_of(result, "operation")),
                          vm_check_migration, &watch, err);
-    } while (r == -ETIMEDOUT && !o->timeout && watch.is_copying);
-    if (!r && o->common.format != OUTPUT_JSON)
+    } while (r == -ETIMEDOUT && !o->timeout &&
+             (o->offline ? vm_copies_offline(o, name) : watch.is_copying));
+    if (!r && o->common.format != OUTPUT_JSON && json_object_get(result, "to"))
         vm_report_migration(&watch, true);
     if (r == -EIO || r == -ETIMEDOUT)
         vm_explain_migration(o, name, output_text_of(result, "to"), err);
@@ -260,7 +270,9 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
         r = daemon_call(&o->common, "vm.migrate", params, &result, err);
     else
         json_decref(params);
-    if (!r && !o->offline)
+    if (!r && !json_object_get(result, "to"))
+        fprintf(stderr, "note: '%s' is on '%s' already\n", name, o->host);
+    else if (!r && !o->offline)
         cluster_net_warn_of_nat(&o->common, machine);
     if (!r && !o->no_wait)
         r = vm_await_migration(o, name, result, err);
