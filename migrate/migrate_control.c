@@ -88,7 +88,7 @@ static int read_params(const json_t *object, struct migration_params *params, st
     if (rc < 0)
         return rc;
     params->downtime_aim_ns = CONVERGENCE_DOWNTIME_AIM;
-    params->streams = streams ? (unsigned)streams : MIGRATE_STREAMS_LIMIT;
+    params->streams = streams ? (unsigned)streams : 1;
     params->adapts_streams = !streams;
     params->throttle_limit = (unsigned)throttle;
     rc = channel_address_parse_numeric(to, &params->target, err);

@@ -27,6 +27,8 @@
 //   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well;
 //                                                               DISK_DATA, DISK_ZERO of new disks;
 //                                                               PACKED has several of these
+//   HELLO (data) each           ->                              more connections, during a round
+//                               <-      WELCOME                 on that connection
 //                               <-      PONG...                 while data arrives, after a PING
 //                               <-      ROUND_DONE n            all data connections passed round n
 //   ... machine frozen ...
@@ -59,7 +61,7 @@ enum {
     MIGRATE_VERSION_MAJOR = 1, // another major is refused
     // A newer minor version only adds what the older side can do without. One exception: a machine
     // with disks needs the disk frames on both sides.
-    MIGRATE_VERSION_MINOR = 6,
+    MIGRATE_VERSION_MINOR = 7,
     MIGRATE_MINOR_COMING = 1,   // first minor version with COMING
     MIGRATE_MINOR_DISKS = 2,    // first minor version with the disk frames
     MIGRATE_MINOR_PAUSED = 2,   // first minor version with PAUSED
@@ -67,6 +69,7 @@ enum {
     MIGRATE_MINOR_REPLY = 4,    // first minor version that answers a probe lock with its own
     MIGRATE_MINOR_NETWORKS = 5, // of a target that links the relays of `user` networks
     MIGRATE_MINOR_CHANGES = 6,  // of a target that takes maps of changes
+    MIGRATE_MINOR_STREAMS = 7,  // of a target that takes more data connections during the rounds
     MIGRATE_ID_SIZE = 16,
     MIGRATE_STREAMS_LIMIT = 16,
     MIGRATE_TEXT_LIMIT = 600, // a message of struct error
@@ -105,7 +108,7 @@ enum migrate_frame {
     MIGRATE_IMAGE = 6,       // u8 which, u64 offset, bytes
     MIGRATE_PAGES = 7,       // u64 gpa, then the pages' bytes
     MIGRATE_ZERO = 8,        // u64 gpa, u64 pages
-    MIGRATE_ROUND = 9,       // u32 number
+    MIGRATE_ROUND = 9,       // u32 number; u32 data connections, if more than DESCRIBE has named
     MIGRATE_ROUND_DONE = 10, // u32 number
     MIGRATE_STATE = 11,      // u32 last round, u8 running, machine state
     MIGRATE_LOADED = 12,

@@ -57,7 +57,7 @@ static void cut_connections(struct migration_source *s)
     send_rate_cancel(&s->snapshot_rate);
     channel_shutdown(&s->control);
     channel_shutdown(&s->network);
-    for (unsigned i = 0; i < s->params.streams; i++)
+    for (unsigned i = 0; i < MIGRATE_STREAMS_LIMIT; i++)
         channel_shutdown(&s->data[i]);
 }
 

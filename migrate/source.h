@@ -44,7 +44,7 @@ struct migration_params {
     bool force_on_timeout;       // at the timeout, switch anyway instead of cancelling
     uint64_t bandwidth;          // bytes a second; 0 = no cap
     unsigned streams;            // 1 to MIGRATE_STREAMS_LIMIT
-    bool adapts_streams;         // use only as many of them as raise the rate
+    bool adapts_streams;         // open more of them while that raises the rate
     unsigned throttle_limit;     // thousandths of a vCPU's time that throttling may take; 0 = none
     struct tls_credentials *tls; // for a tls:// target
     int connector; // opens the connections (base/net/connector.h); -1: the source does it itself

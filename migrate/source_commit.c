@@ -38,7 +38,7 @@ static int ask_outcome(struct migration_source *s, char *reason, size_t size)
     do {
         struct channel query = {.fd = -1};
         struct error err = {0};
-        rc = source_open(s, &query, &s->params.target, MIGRATE_ROLE_QUERY, 0, &err);
+        rc = source_open(s, &query, MIGRATE_ROLE_QUERY, 0, QUESTION_LIMIT, &err);
         if (rc == 0) {
             channel_set_deadline(&query, QUESTION_LIMIT);
             rc = read_outcome(&query, reason, size);

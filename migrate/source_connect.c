@@ -7,9 +7,14 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/log.h"
 #include "migrate/description.h"
 #include "migrate/source_internal.h"
 #include "vmm/machine_migration.h"
+
+// For a connection that the migration can do without, besides a few round trips.
+#define ADDED_STREAM_LIMIT (2 * NSEC_PER_SEC)
+enum { ADDED_STREAM_ROUND_TRIPS = 4 };
 
 // Describes a failed exchange with the target, with the target's own reason if it sent one.
 int source_exchange_error(struct migration_source *s, int code, const char *what, struct error *err)
@@ -76,15 +81,13 @@ static int source_connect_secure(struct migration_source *s, struct channel *cha
     return rc < 0 ? error_prefix(err, "connecting to '%s'", s->params.target.text) : 0;
 }
 
-int source_open(struct migration_source *s, struct channel *channel,
-                const struct channel_address *address, enum migrate_role role, unsigned index,
-                struct error *err)
+int source_open(struct migration_source *s, struct channel *channel, enum migrate_role role,
+                unsigned index, uint64_t limit_ns, struct error *err)
 {
     struct channel fresh;
     bool query = role == MIGRATE_ROLE_QUERY;
-    int rc =
-        channel_connect(&fresh, s->params.connector, address,
-                        query ? QUESTION_LIMIT : SILENCE_LIMIT, query ? NULL : &s->cancelled, err);
+    int rc = channel_connect(&fresh, s->params.connector, &s->params.target, limit_ns,
+                             query ? NULL : &s->cancelled, err);
     if (rc == -ECANCELED)
         return source_interruption(s, err);
     if (rc < 0)
@@ -93,7 +96,7 @@ int source_open(struct migration_source *s, struct channel *channel,
     *channel = fresh;
     pthread_mutex_unlock(&s->lock);
     if (s->params.tls)
-        rc = source_connect_secure(s, channel, query ? QUESTION_LIMIT : SILENCE_LIMIT, err);
+        rc = source_connect_secure(s, channel, limit_ns, err);
     int interrupted = query ? 0 : source_interruption(s, err);
     if (rc < 0 || interrupted < 0)
         return interrupted < 0 ? interrupted : rc;
@@ -120,15 +123,6 @@ struct description_call {
     int result;
 };
 
-// A Unix socket leads to a relay: an SSH login, or ferryd on the way to another cluster. The rate
-// can't be measured there, and the relay has only one connection or a few.
-static unsigned source_choose_streams(struct migration_source *s)
-{
-    if (s->params.adapts_streams && !channel_acknowledged_bytes(&s->control))
-        s->params.streams = 1;
-    return s->params.streams;
-}
-
 // Main thread. Collects what the target must know about the machine.
 static void describe_on_main(void *opaque)
 {
@@ -149,7 +143,7 @@ static void describe_on_main(void *opaque)
         call->source->next_generations[i] = d->disks[i].has_changes;
     }
     d->cpuid = *machine_cpuid(m);
-    d->streams = source_choose_streams(call->source);
+    d->streams = call->source->params.streams;
     for (unsigned i = 0; i < 2; i++) {
         struct stat st;
         if (machine_image_fd(m, i) >= 0 && fstat(machine_image_fd(m, i), &st) == 0)
@@ -221,11 +215,11 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
     if (has_second_port)
         channel_address_set_port(&s->params.target, port);
     for (unsigned i = 0; i < s->params.streams; i++) {
-        int rc = source_open(s, &s->data[i], &s->params.target, MIGRATE_ROLE_DATA, i, err);
+        int rc = source_open(s, &s->data[i], MIGRATE_ROLE_DATA, i, SILENCE_LIMIT, err);
         if (rc < 0 && rc != -ECANCELED && i > 0)
             return error_prefix(err,
                                 "only %u of %u connections for data could be opened (if a firewall "
-                                "limits their number, choose fewer with --streams)",
+                                "limits their number, leave --streams out)",
                                 i, s->params.streams);
         if (rc < 0 && rc != -ECANCELED && has_second_port)
             return error_prefix(
@@ -235,6 +229,37 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
             return rc;
     }
     return 0;
+}
+
+// A Unix socket leads to a relay: an SSH login, or ferryd on the way to another cluster. The rate
+// can't be measured there, and the relay has only one connection or a few.
+static bool source_is_direct(const struct channel *channel)
+{
+    return channel_acknowledged_bytes(channel) > 0;
+}
+
+bool source_may_add_streams(const struct migration_source *s)
+{
+    return s->params.adapts_streams && s->target_minor >= MIGRATE_MINOR_STREAMS &&
+           source_is_direct(&s->data[0]);
+}
+
+struct channel *source_add_stream(void *source, unsigned index)
+{
+    struct migration_source *s = source;
+    struct channel *channel = &s->data[index];
+    const uint64_t limit_ns = ADDED_STREAM_LIMIT + ADDED_STREAM_ROUND_TRIPS * s->round_trip_ns;
+    uint32_t type, length;
+    if (source_open(s, channel, MIGRATE_ROLE_DATA, index, limit_ns, &(struct error){0}) == 0 &&
+        channel_receive_header(channel, &type, &length) == 0 && type == MIGRATE_WELCOME &&
+        source_is_direct(channel)) {
+        channel_set_limit(channel, SILENCE_LIMIT);
+        return channel;
+    }
+    log_info("migration: the target or a firewall admits no more connections: the data uses %u",
+             index);
+    channel_shutdown(channel);
+    return NULL;
 }
 
 static int source_send_snapshots(struct migration_source *s, const struct byte_writer *ready,
@@ -257,7 +282,7 @@ int source_prepare(struct migration_source *s, struct error *err)
     struct byte_writer frame;
     byte_writer_init(&frame);
     source_set_phase(s, PHASE_CONNECTING);
-    int rc = source_open(s, &s->control, &s->params.target, MIGRATE_ROLE_CONTROL, 0, err);
+    int rc = source_open(s, &s->control, MIGRATE_ROLE_CONTROL, 0, SILENCE_LIMIT, err);
     if (rc == -ECONNREFUSED && s->arbiter.present)
         rc = error_set(
             err, ECONNREFUSED,

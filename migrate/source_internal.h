@@ -121,12 +121,16 @@ void source_read_reason(const struct byte_writer *frame, char *out, size_t size)
 // Receives the frame `wanted`. Any other frame is an error; a REFUSE contains the target's reason.
 int source_expect(struct migration_source *s, uint32_t wanted, struct byte_writer *frame,
                   struct error *err);
-// Connects and sends the HELLO of that role. A question is not interrupted by a cancel.
-int source_open(struct migration_source *s, struct channel *channel,
-                const struct channel_address *address, enum migrate_role role, unsigned index,
-                struct error *err);
-// Opens all connections and waits until the target is ready. Checks the disks as far as possible
-// while the guest runs.
+// Connects and sends the HELLO of that role. `limit_ns` is for each step, and for later calls on
+// the channel. A question is not interrupted by a cancel.
+int source_open(struct migration_source *s, struct channel *channel, enum migrate_role role,
+                unsigned index, uint64_t limit_ns, struct error *err);
+// Whether the migration may open more data connections during its rounds.
+bool source_may_add_streams(const struct migration_source *s);
+// Opens such a connection for the sender of RAM (ram_sender_options.open_stream).
+struct channel *source_add_stream(void *source, unsigned index);
+// Opens the first connections and waits until the target is ready. Checks the disks as far as
+// possible while the guest runs.
 int source_prepare(struct migration_source *s, struct error *err);
 
 // source_rounds.c: measures the link's round trip, and fails if that alone exceeds the downtime.

@@ -40,7 +40,7 @@ int source_open_link(struct migration_source *s, enum migrate_role role, unsigne
                      uint8_t *key)
 {
     uint32_t type, length;
-    int rc = source_open(s, &s->network, &s->params.target, role, index, &(struct error){0});
+    int rc = source_open(s, &s->network, role, index, SILENCE_LIMIT, &(struct error){0});
     if (rc == 0) {
         channel_set_deadline(&s->network, LINK_LIMIT);
         rc = channel_receive_header(&s->network, &type, &length);

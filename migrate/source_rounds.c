@@ -136,8 +136,9 @@ static int start_log(struct migration_source *s, struct error *err)
         .bandwidth = s->params.bandwidth,
         .announce = s->target_minor >= MIGRATE_MINOR_COMING,
         .may_pack = s->target_features & MIGRATE_FEATURE_PACKED,
-        .adapts_streams = s->params.adapts_streams,
         .round_trip_ns = s->round_trip_ns,
+        .open_stream = source_may_add_streams(s) ? source_add_stream : NULL,
+        .opaque = s,
     };
     rc = ram_sender_start(&sender, memory, s->disk_sender, s->data, s->params.streams, &options,
                           err);

@@ -144,6 +144,23 @@ static void stop_acceptor(struct migration_target *t)
     t->acceptor_started = false;
 }
 
+// The connections that DESCRIBE has named come before the first page. The source waits for an
+// answer on each later one.
+static void take_data(struct migration_target *t, struct channel *fresh, unsigned index)
+{
+    if (index >= (t->receiver ? MIGRATE_STREAMS_LIMIT : t->description.streams) ||
+        t->data[index].fd >= 0) {
+        channel_close(fresh);
+        return;
+    }
+    // A round may take long. The control connection shows whether the source is alive.
+    channel_set_limit(fresh, 0);
+    t->data[index] = *fresh;
+    if (t->receiver && (ram_receiver_add(t->receiver, index, &t->data[index]) < 0 ||
+                        channel_send_frame(&t->data[index], MIGRATE_WELCOME, NULL) < 0))
+        channel_shutdown(&t->data[index]);
+}
+
 // Handles an authenticated connection: data for this attempt, a question, or neither.
 static void take_accepted(struct migration_target *t, const struct accepted *accepted)
 {
@@ -171,12 +188,8 @@ static void take_accepted(struct migration_target *t, const struct accepted *acc
                                                : "the link was lost before COMMIT arrived");
         t->answered_ns = clock_monotonic_ns();
         channel_close(&fresh);
-    } else if (hello.role == MIGRATE_ROLE_DATA && ours && hello.index < t->description.streams &&
-               t->data[hello.index].fd < 0 && !t->receiver) {
-        channel_set_limit(
-            &fresh,
-            0); // a round may take long; the control connection shows whether the source is alive
-        t->data[hello.index] = fresh;
+    } else if (hello.role == MIGRATE_ROLE_DATA && ours && !t->loaded) {
+        take_data(t, &fresh, hello.index);
     } else if ((hello.role == MIGRATE_ROLE_NETWORK || hello.role == MIGRATE_ROLE_COMMANDS) &&
                ours && !t->loaded) {
         target_networks_link(t, &fresh, &hello);

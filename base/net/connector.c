@@ -7,6 +7,7 @@
 #include <pthread.h>
 #include <stdbool.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <sys/un.h>
 #include <unistd.h>
 
@@ -21,6 +22,7 @@ enum {
     LIFE_SECONDS = 24 * 3600, // longer than any migration
     WAIT_MS = 3600 * 1000,
     ATTEMPT_SECONDS = 60,
+    DIRECT_SECONDS = 4, // if there is a fallback; long enough to repeat a lost SYN twice
     CANCEL_POLL_MS = 100,
     FIRST_FREE_PORT = 1024, // only services of the host have lower ones
 };
@@ -54,12 +56,23 @@ static bool connector_await_request(int socket, uint64_t end)
     return false;
 }
 
-void connector_serve(int socket, const void *target)
+// Returns a connected socket or -errno.
+static int connector_open(const struct sockaddr_storage *to, uint64_t limit_ns)
 {
-    struct sockaddr_storage to = *(const struct sockaddr_storage *)target;
-    const bool has_ports = to.ss_family != AF_UNIX;
+    const socklen_t length = to->ss_family == AF_UNIX ? sizeof(struct sockaddr_un) : sizeof(*to);
+    const int fd =
+        tcp_connect((const struct sockaddr *)to, length, clock_monotonic_ns() + limit_ns);
+    if (fd >= 0)
+        tcp_keep_open(fd); // many of a migration's connections are idle during a long round
+    return fd;
+}
+
+void connector_serve(int socket, const struct connector_target *target)
+{
+    struct sockaddr_storage to = target->address;
+    const bool has_ports = to.ss_family != AF_UNIX, has_fallback = target->fallback.ss_family;
     const uint16_t control_port = has_ports ? ntohs(*port_of(&to)) : 0;
-    const uint64_t most = ATTEMPT_SECONDS * NSEC_PER_SEC;
+    const uint64_t most = (has_fallback ? DIRECT_SECONDS : ATTEMPT_SECONDS) * NSEC_PER_SEC;
     uint16_t data_port = 0;
     uint64_t end = clock_boottime_ns() + LIFE_SECONDS * NSEC_PER_SEC;
     struct request request;
@@ -76,10 +89,12 @@ void connector_serve(int socket, const void *target)
         if (allowed) {
             if (has_ports)
                 *port_of(&to) = htons((uint16_t)request.port);
-            fd = tcp_connect(
-                (struct sockaddr *)&to, has_ports ? sizeof(to) : sizeof(struct sockaddr_un),
-                clock_monotonic_ns() + (request.limit_ns < most ? request.limit_ns : most));
-            answer.result = fd < 0 ? fd : 0;
+            fd = connector_open(&to, MIN(request.limit_ns, most));
+            answer.result = fd;
+            if (fd < 0 && has_fallback)
+                fd = connector_open(&target->fallback, most);
+            if (fd >= 0)
+                answer.result = 0;
         }
         ssize_t sent = descriptor_message_send(socket, &answer, sizeof(answer), &fd, fd >= 0, 0);
         if (fd >= 0)
@@ -90,7 +105,7 @@ void connector_serve(int socket, const void *target)
 }
 
 struct connector_thread {
-    struct sockaddr_storage target;
+    struct connector_target target;
     int socket;
 };
 
@@ -103,7 +118,7 @@ static void *connector_main(void *opaque)
     return NULL;
 }
 
-int connector_start_thread(const struct sockaddr_storage *target, int *out, struct error *err)
+int connector_start_thread(const struct connector_target *target, int *out, struct error *err)
 {
     int ends[2];
     pthread_t thread;

@@ -16,11 +16,18 @@
 
 #include "base/error.h"
 
-// Serves the machine at the other end of `socket` (SOCK_SEQPACKET). `target` is a struct
-// sockaddr_storage with the port of the control connection. Returns when the connector has ended.
-void connector_serve(int socket, const void *target);
+struct connector_target {
+    struct sockaddr_storage address; // with the port of the control connection; or a Unix socket
+    // A Unix socket that leads there, for each connection that the address refuses or doesn't take
+    // within a few seconds. The family is 0 for none.
+    struct sockaddr_storage fallback;
+};
+
+// Serves the machine at the other end of `socket` (SOCK_SEQPACKET). Returns when the connector has
+// ended.
+void connector_serve(int socket, const struct connector_target *target);
 // The same in a thread. *socket is the machine's end.
-int connector_start_thread(const struct sockaddr_storage *target, int *socket, struct error *err);
+int connector_start_thread(const struct connector_target *target, int *socket, struct error *err);
 
 // The machine's side: returns a new connection to that port of the target, or -errno. -ECANCELED
 // soon after *cancelled (NULL for never) became true. One thread at a time.

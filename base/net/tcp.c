@@ -62,3 +62,12 @@ void tcp_delay_probes(int fd, int seconds)
 {
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &seconds, sizeof(seconds));
 }
+
+void tcp_keep_open(int fd)
+{
+    const int on = 1, idle_seconds = 10, retry_seconds = 2, probes = 120;
+    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof(on));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &retry_seconds, sizeof(retry_seconds));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof(probes));
+    tcp_delay_probes(fd, idle_seconds);
+}

@@ -22,3 +22,6 @@ void tcp_limit_silence(int fd, unsigned limit_ms, bool may_pause);
 // After that, lets an idle connection wait this long for its first probe. Sent data keeps its
 // limit.
 void tcp_delay_probes(int fd, int seconds);
+// Probes an idle connection often, so that firewalls and NAT don't forget it. Lost probes end the
+// connection only after minutes.
+void tcp_keep_open(int fd);

@@ -677,7 +677,7 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
     if (!r && machines->ca && peer[0])
         json_object_set_new(json_object_get(params, "tls"), "peer", json_string(peer));
     if (!r)
-        r = migration_sockets_add(params, departs ? through : migration->address,
+        r = migration_sockets_add(params, departs ? through : migration->address, NULL,
                                   connector_start_thread, fds, &fd_count, err);
     if (!r)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,

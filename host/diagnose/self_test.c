@@ -289,7 +289,7 @@ static int self_test_send(const struct self_test_guest *source, json_t *params,
         r = control_client_call(client, "events.subscribe", NULL, NULL, 0,
                                 self_test_remaining_ms(host), NULL, err);
     if (!r)
-        r = migration_sockets_add(params, json_field_text(params, "to"),
+        r = migration_sockets_add(params, json_field_text(params, "to"), NULL,
                                   migration_connector_start_process, fds, &count, err);
     if (!r)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, count,

@@ -96,8 +96,8 @@ int migration_start_call(struct control_client *client, const struct migration_s
     if (r == 0 && start->tls && start->tls_name)
         json_object_set_new(json_object_get(params, "tls"), "name", json_string(start->tls_name));
     if (r == 0)
-        r = migration_sockets_add(params, start->through, migration_connector_start_process, fds,
-                                  &fd_count, err);
+        r = migration_sockets_add(params, start->through, start->fallback,
+                                  migration_connector_start_process, fds, &fd_count, err);
     int helper = -1;
     if (r == 0 && !start->no_snapshots && saved_machine_exists(start->runtime_dir, start->name))
         r = snapshot_send_start(start->runtime_dir, start->name, &helper, err);

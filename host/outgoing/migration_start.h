@@ -19,6 +19,7 @@ void migration_keys_close(struct migration_keys *keys);
 struct migration_start {
     const char *runtime_dir, *name;
     const char *through;         // the target's numeric address, or a Unix socket that leads there
+    const char *fallback;        // such a socket for connections that the address refuses, or NULL
     const struct tls_files *tls; // NULL: without TLS
     const char *tls_name;        // the host name in the target's certificate; NULL: any
     bool no_snapshots;

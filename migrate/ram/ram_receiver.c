@@ -17,6 +17,7 @@ struct stream {
     struct unpacker unpacker;
     pthread_t thread;
     bool started;
+    bool is_used;                  // it was there from the start, or has carried a frame
     bool later;                    // beyond the first round
     struct ram_prefault *prefault; // from the first COMING to the first barrier
     uint8_t *buffer;               // for disks; NULL without any
@@ -26,7 +27,7 @@ struct ram_receiver {
     struct guest_memory *memory;
     struct host_memory *host;
     struct stream streams[MIGRATE_STREAMS_LIMIT];
-    unsigned stream_count;
+    unsigned stream_count, initial_count;
     struct disk_receiver *disks; // NULL for none
     struct ram_receiver_events events;
     _Atomic uint64_t bytes;
@@ -35,6 +36,7 @@ struct ram_receiver {
     pthread_cond_t changed;
     uint32_t round;   // the last one that all streams have finished
     unsigned waiting; // streams at the barrier of round + 1
+    unsigned awaited; // how many streams that barrier has, according to the waiting ones
     bool failed, ending;
 };
 
@@ -133,15 +135,20 @@ static int receive_zero(struct stream *t, uint32_t length, struct error *err)
     return 0;
 }
 
-// Waits at the barrier of round `number`.
-static int pass_round(struct stream *t, uint32_t number, struct error *err)
+// Waits at the barrier of round `number`, in which the first `streams` connections take part.
+static int pass_round(struct stream *t, uint32_t number, uint32_t streams, struct error *err)
 {
     struct ram_receiver *r = t->receiver;
     int rc = 0;
     pthread_mutex_lock(&r->lock);
+    if (!r->waiting)
+        r->awaited = streams;
     if (number != r->round + 1) {
         rc = bad(err, "rounds are out of order");
-    } else if (++r->waiting == r->stream_count) {
+    } else if (streams != r->awaited || streams < r->initial_count || streams > r->stream_count ||
+               t >= r->streams + streams) {
+        rc = bad(err, "a barrier has the wrong number of connections");
+    } else if (++r->waiting == streams) {
         r->waiting = 0;
         r->round = number;
         pthread_cond_broadcast(&r->changed);
@@ -159,16 +166,17 @@ static int pass_round(struct stream *t, uint32_t number, struct error *err)
 
 static int receive_round(struct stream *t, uint32_t length, struct error *err)
 {
-    uint8_t number[4];
-    if (length != sizeof(number))
+    uint8_t barrier[8];
+    bytes_put_u32(barrier + 4, t->receiver->initial_count);
+    if (length != 4 && length != sizeof(barrier))
         return bad(err, "a barrier has an invalid length");
-    int rc = unpacker_receive(&t->unpacker, number, sizeof(number));
+    int rc = unpacker_receive(&t->unpacker, barrier, length);
     if (rc < 0)
         return receive_failed(rc, err);
     ram_prefault_stop(t->prefault);
     t->prefault = NULL;
     t->later = true;
-    return pass_round(t, bytes_get_u32(number), err);
+    return pass_round(t, bytes_get_u32(barrier), bytes_get_u32(barrier + 4), err);
 }
 
 static int receive_one(struct stream *t, struct error *err)
@@ -177,6 +185,7 @@ static int receive_one(struct stream *t, struct error *err)
     int rc = unpacker_next(&t->unpacker, &type, &length, err);
     if (rc < 0)
         return rc;
+    t->is_used = true;
     if (t->buffer && type == MIGRATE_DISK_DATA)
         return disk_receiver_take_data(t->receiver->disks, &t->unpacker, length, t->buffer, err);
     if (t->buffer && type == MIGRATE_DISK_ZERO)
@@ -207,6 +216,8 @@ static void *ram_receiver_stream_main(void *opaque)
         continue;
     ram_prefault_stop(t->prefault);
     t->prefault = NULL;
+    if (!t->is_used) // the source has given this connection up, and no barrier counts it
+        return NULL;
     pthread_mutex_lock(&r->lock);
     bool first = !r->failed && !r->ending;
     r->failed = true;
@@ -221,6 +232,7 @@ static int ram_receiver_start_stream(struct ram_receiver *r, struct stream *t,
                                      struct channel *channel)
 {
     t->receiver = r;
+    t->is_used = t < r->streams + r->initial_count;
     t->unpacker = (struct unpacker){.channel = channel, .wire_bytes = &r->bytes};
     t->buffer = r->disks ? malloc(MIGRATE_DISK_DATA_LIMIT) : NULL;
     if (r->disks && !t->buffer)
@@ -242,8 +254,7 @@ int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memo
     r->host = host;
     r->disks = disks;
     r->events = *events;
-    r->stream_count =
-        count; // before the first thread starts, because it counts the streams at the barrier
+    r->stream_count = r->initial_count = count; // before the first thread reaches a barrier
     pthread_mutex_init(&r->lock, NULL);
     pthread_cond_init(&r->changed, NULL);
     int rc = 0;
@@ -255,6 +266,16 @@ int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memo
     }
     *receiver = r;
     return 0;
+}
+
+int ram_receiver_add(struct ram_receiver *r, unsigned index, struct channel *channel)
+{
+    if (index != r->stream_count || index == MIGRATE_STREAMS_LIMIT)
+        return -EINVAL;
+    pthread_mutex_lock(&r->lock);
+    r->stream_count++;
+    pthread_mutex_unlock(&r->lock);
+    return ram_receiver_start_stream(r, &r->streams[index], channel);
 }
 
 uint64_t ram_receiver_bytes(const struct ram_receiver *r)

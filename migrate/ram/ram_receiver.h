@@ -31,6 +31,9 @@ int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memo
                        struct host_memory *host, struct disk_receiver *disks,
                        struct channel *channels, unsigned count,
                        const struct ram_receiver_events *events, struct error *err);
+// Receives on one more connection, which must have the next index and outlive the receiver. The
+// barriers say from which round on it counts. Returns 0 or -errno.
+int ram_receiver_add(struct ram_receiver *receiver, unsigned index, struct channel *channel);
 // Any thread: bytes received so far, which shows whether the source is alive.
 uint64_t ram_receiver_bytes(const struct ram_receiver *receiver);
 // Shuts down the channels and ends the threads. No callback follows. NULL is allowed.

@@ -32,7 +32,7 @@ struct stream {
     struct ram_sender *sender;
     struct packer packer;
     pthread_t thread;
-    bool started;
+    uint32_t round;   // the last one that it has begun, or that it was too late for
     uint8_t *buffer;  // for disks; NULL without any
     struct error err; // of the round under way
 };
@@ -41,6 +41,7 @@ struct ram_sender {
     struct guest_memory *memory;
     struct stream streams[MIGRATE_STREAMS_LIMIT];
     unsigned stream_count;
+    unsigned initial_count; // the number of streams that the target expects by itself
     struct used_pages used;
     struct page_bitmap nonzero; // pages of which the target has the contents
     uint64_t piece_count;
@@ -53,7 +54,8 @@ struct ram_sender {
     pthread_cond_t finished; // `busy` has become 0
     uint32_t round;          // the current or last round; 0 before the first
     bool ending;
-    unsigned busy; // streams that have not finished the round
+    unsigned round_streams; // those that take part in the round
+    unsigned busy;          // those of them that have not finished it
     const struct page_bitmap *pages;
     bool first_round;
     struct stream_policy policy; // the first `active` streams take work
@@ -357,6 +359,18 @@ static int send_pages(struct stream *t)
     }
 }
 
+// Nothing is left for parked or new streams. Returns how many streams send the round's barrier.
+static unsigned ram_sender_settle(struct ram_sender *s)
+{
+    pthread_mutex_lock(&s->lock);
+    if (!s->is_settled)
+        pthread_cond_broadcast(&s->changed);
+    s->is_settled = true;
+    const unsigned count = s->round_streams;
+    pthread_mutex_unlock(&s->lock);
+    return count;
+}
+
 // Disks come first, because the guest writes to RAM more often.
 static int ram_sender_send_round(struct stream *t, uint32_t round, struct error *err)
 {
@@ -365,14 +379,18 @@ static int ram_sender_send_round(struct stream *t, uint32_t round, struct error 
     int rc = s->disks ? 1 : 0;
     while (rc > 0 && ram_sender_is_active(t, true))
         rc = disk_sender_send_next(s->disks, &t->packer, t->buffer, err);
-    if (rc < 0)
+    if (rc < 0) {
+        ram_sender_settle(s);
         return rc;
+    }
     rc = send_pages(t);
-    uint8_t number[4];
-    bytes_put_u32(number, round);
+    const unsigned streams = ram_sender_settle(s);
+    uint8_t barrier[8];
     struct byte_writer w;
-    byte_writer_init_fixed(&w, number, sizeof(number));
-    w.length = sizeof(number);
+    byte_writer_init_fixed(&w, barrier, sizeof(barrier));
+    byte_writer_u32(&w, round);
+    if (streams != s->initial_count)
+        byte_writer_u32(&w, streams);
     if (rc == 0)
         rc = packer_flush(&t->packer);
     if (rc == 0)
@@ -384,27 +402,61 @@ static void *ram_sender_stream_main(void *opaque)
 {
     struct stream *t = opaque;
     struct ram_sender *s = t->sender;
-    uint32_t done = 0;
     pthread_setname_np(pthread_self(), "migrate-data");
     thread_filter_enter(THREAD_FILTER_MIGRATION);
     pthread_mutex_lock(&s->lock);
     for (;;) {
-        while (s->round == done && !s->ending)
+        while (s->round == t->round && !s->ending)
             pthread_cond_wait(&s->changed, &s->lock);
         if (s->ending)
             break;
-        done = s->round;
+        t->round = s->round;
         pthread_mutex_unlock(&s->lock);
-        ram_sender_send_round(t, done, &t->err);
+        ram_sender_send_round(t, t->round, &t->err);
         pthread_mutex_lock(&s->lock);
-        if (!s->is_settled) // nothing is left for the parked streams
-            pthread_cond_broadcast(&s->changed);
-        s->is_settled = true;
         if (--s->busy == 0)
             pthread_cond_signal(&s->finished);
     }
     pthread_mutex_unlock(&s->lock);
     return NULL;
+}
+
+// The stream takes part in the rounds after `last_round`.
+static int ram_sender_start_stream(struct ram_sender *s, struct channel *channel,
+                                   uint32_t last_round)
+{
+    struct stream *t = &s->streams[s->stream_count];
+    *t = (struct stream){
+        .sender = s,
+        .packer = {.channel = channel, .rate = &s->rate, .may_pack = s->options.may_pack},
+        .round = last_round};
+    if (s->disks && posix_memalign((void **)&t->buffer, GUEST_PAGE_SIZE, DISK_SENDER_BUFFER))
+        return -ENOMEM;
+    const int rc = -pthread_create(&t->thread, NULL, ram_sender_stream_main, t);
+    if (rc < 0)
+        free(t->buffer);
+    else
+        s->stream_count++;
+    return rc;
+}
+
+// Opens the connections that the policy wants. After a failure, as at a firewall that limits
+// connections, the migration keeps those that it has. The caller holds the lock.
+static void ram_sender_add_streams(struct ram_sender *s)
+{
+    while (s->stream_count < s->policy.active && !s->is_settled) {
+        pthread_mutex_unlock(&s->lock);
+        struct channel *channel = s->options.open_stream(s->options.opaque, s->stream_count);
+        pthread_mutex_lock(&s->lock);
+        const bool joins = !s->is_settled;
+        if (!channel || ram_sender_start_stream(s, channel, joins ? s->round - 1 : s->round) < 0) {
+            s->policy.most = s->stream_count;
+            break;
+        }
+        s->round_streams += joins;
+        s->busy += joins;
+    }
+    s->policy.active = MIN(s->policy.active, s->stream_count);
 }
 
 // The first round has all pages. But a guest often has touched only few, and the others take no
@@ -467,6 +519,7 @@ static void ram_sender_adapt_streams(struct ram_sender *s)
         since = now;
         if (s->policy.active == active)
             continue;
+        ram_sender_add_streams(s);
         log_debug("migration: %u connections carry data", s->policy.active);
         since.ns = 0;
         pthread_cond_broadcast(&s->changed);
@@ -485,11 +538,11 @@ int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint
     atomic_store(&s->counted_round, round);
     if (s->disks)
         disk_sender_begin_round(s->disks);
-    s->busy = s->stream_count;
+    s->busy = s->round_streams = s->stream_count;
     atomic_store(&s->next_piece, 0);
     s->cleared_pieces = 0;
     s->round = round;
-    s->is_settled = !capped || !s->options.adapts_streams;
+    s->is_settled = !capped || !s->options.open_stream;
     pthread_cond_broadcast(&s->changed);
     ram_sender_adapt_streams(s);
     while (s->busy > 0)
@@ -519,19 +572,6 @@ unsigned ram_sender_active_streams(const struct ram_sender *s)
 
 // ---- life ----
 
-static int ram_sender_start_stream(struct ram_sender *s, struct channel *channel)
-{
-    struct stream *t = &s->streams[s->stream_count++];
-    t->sender = s;
-    t->packer =
-        (struct packer){.channel = channel, .rate = &s->rate, .may_pack = s->options.may_pack};
-    if (s->disks && posix_memalign((void **)&t->buffer, GUEST_PAGE_SIZE, DISK_SENDER_BUFFER))
-        return -ENOMEM;
-    int rc = -pthread_create(&t->thread, NULL, ram_sender_stream_main, t);
-    t->started = rc == 0;
-    return rc;
-}
-
 int ram_sender_start(struct ram_sender **sender, struct guest_memory *memory,
                      struct disk_sender *disks, struct channel *channels, unsigned count,
                      const struct ram_sender_options *options, struct error *err)
@@ -550,8 +590,8 @@ int ram_sender_start(struct ram_sender **sender, struct guest_memory *memory,
     s->disks = disks;
     send_rate_init(&s->rate, options->bandwidth);
     s->options = *options;
-    s->policy =
-        (struct stream_policy){.active = options->adapts_streams ? 1 : count, .most = count};
+    s->initial_count = count;
+    s->policy = (struct stream_policy){.active = count, .most = MIGRATE_STREAMS_LIMIT};
     for (unsigned i = 0; i < memory->count; i++)
         s->piece_count +=
             (memory->regions[i].size / GUEST_PAGE_SIZE + PIECE_PAGES - 1) / PIECE_PAGES;
@@ -560,7 +600,7 @@ int ram_sender_start(struct ram_sender **sender, struct guest_memory *memory,
     pthread_cond_init(&s->changed, NULL);
     pthread_cond_init(&s->finished, NULL);
     for (unsigned i = 0; i < count && rc == 0; i++)
-        rc = ram_sender_start_stream(s, &channels[i]);
+        rc = ram_sender_start_stream(s, &channels[i], 0);
     if (rc < 0) {
         ram_sender_stop(s);
         return error_set_errno(err, -rc, "starting a migration thread");
@@ -597,8 +637,7 @@ void ram_sender_stop(struct ram_sender *s)
     pthread_cond_broadcast(&s->changed);
     pthread_mutex_unlock(&s->lock);
     for (unsigned i = 0; i < s->stream_count; i++) {
-        if (s->streams[i].started)
-            pthread_join(s->streams[i].thread, NULL);
+        pthread_join(s->streams[i].thread, NULL);
         free(s->streams[i].buffer);
         packer_free(&s->streams[i].packer);
     }

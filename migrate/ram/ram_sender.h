@@ -35,8 +35,11 @@ struct ram_sender_options {
     uint64_t bandwidth;    // of all connections together, in bytes per second; 0 = no limit
     bool announce;         // the target understands COMING
     bool may_pack;         // the target understands PACKED
-    bool adapts_streams;   // use only as many connections as raise the rate (stream_policy.h)
     uint64_t round_trip_ns;
+    // Opens one more connection, or returns NULL. With this function, the sender uses as many
+    // connections as raise the rate (stream_policy.h). ram_sender_round() calls it, until it fails.
+    struct channel *(*open_stream)(void *opaque, unsigned index);
+    void *opaque;
 };
 
 // `channels` must be connected and outlive the sender, as `disks` (NULL for none).

@@ -11,7 +11,7 @@
 // Initialise the first two members, and the rest with zeros.
 struct stream_policy {
     unsigned active; // connections that carry data now
-    unsigned most;   // connections that are open
+    unsigned most;   // connections that can be had
     // The policy's internal state.
     unsigned active_before; // during a trial; else 0
     uint64_t rate_before;   // bytes a second

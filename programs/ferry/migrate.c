@@ -70,7 +70,7 @@ static const struct option_spec options[] = {
                   .max = MIGRATE_STREAMS_LIMIT, .scope = OPTION_HERE),
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
                    "time limit for the migration (no limit). In a cluster, only limits how long "
-                   "the command waits (60s, or while a running machine is copied)",
+                   "the command waits (60s, or while the machine is copied)",
                    .excludes = "no-wait"),
     CHOICE_OPTION("on-timeout", "cancel|force", on_timeout_names, struct migrate_options,
                   on_timeout,
@@ -225,7 +225,8 @@ static void warn_of_snapshots(const struct migrate_options *o, const char *name)
 struct migrate_way {
     char to[sizeof(((struct channel_address *)0)->text)]; // its numeric address
     const char *through;                                  // a Unix socket that leads there, or `to`
-    const char *host;                                     // for messages; NULL: `to`
+    const char *fallback; // such a socket for connections that `to` refuses, or NULL
+    const char *host;     // for messages; NULL: `to`
     bool tls;
     struct tls_files files; // with `tls`
 };
@@ -257,6 +258,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
     const struct migration_start start = {.runtime_dir = o->vm.common.runtime_dir,
                                           .name = name,
                                           .through = way->through,
+                                          .fallback = way->fallback,
                                           .tls = way->tls ? &way->files : NULL,
                                           .tls_name = o->tls_name,
                                           .no_snapshots = o->no_snapshots};
@@ -344,7 +346,7 @@ static int migrate_log_in(const struct migrate_options *o, const char *name,
         return r;
     const struct migration_answer answer = {.host = o->to,
                                             .new_name = o->new_name,
-                                            .through_ssh = *target->socket,
+                                            .through_ssh = !target->is_direct,
                                             .answer = target->answer};
     json_auto_t *plan = migration_request_plan(&request, &answer);
     if (!plan)
@@ -372,11 +374,12 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
     if (r)
         return r;
     snprintf(way->to, sizeof(way->to), "%s", target->address);
-    way->through = target->socket[0] ? target->socket : way->to;
+    way->through = target->is_direct ? way->to : target->socket;
+    way->fallback = target->is_direct ? target->socket : NULL;
     way->host = o->to;
     way->tls = true;
     way->files = migration_keys_files(&target->keys);
-    if (target->socket[0])
+    if (!target->is_direct)
         fprintf(stderr,
                 "note: this host doesn't reach %s directly, so the data goes "
                 "through SSH\n",

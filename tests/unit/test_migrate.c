@@ -201,7 +201,9 @@ START_TEST(test_connector)
     listen_here(&other, &listeners[2]);
     listen_here(&closed_port, &closed);
     close(closed);
-    ck_assert_int_eq(connector_start_thread(&address.address, &connector, &err), 0);
+    ck_assert_int_eq(connector_start_thread(&(struct connector_target){.address = address.address},
+                                            &connector, &err),
+                     0);
     for (int i = 0; i < 6; i++) {
         int rc = channel_connect(&channels[i], connector, i % 2 ? &address : &data,
                                  10 * NSEC_PER_SEC, NULL, &err);
@@ -212,7 +214,9 @@ START_TEST(test_connector)
                      -EACCES);
     ck_assert_int_eq(connector_connect(connector, 22, NSEC_PER_SEC, NULL), -EACCES);
     close(connector);
-    ck_assert_int_eq(connector_start_thread(&address.address, &connector, &err), 0);
+    ck_assert_int_eq(connector_start_thread(&(struct connector_target){.address = address.address},
+                                            &connector, &err),
+                     0);
     for (int i = 0; i < 3; i++) {
         struct channel refused;
         ck_assert_int_eq(

@@ -73,7 +73,7 @@ static int migration_connector_run(void *target, struct error *err)
 HELPER_KIND(connector_helper, .name = "ferry-connect", .calls = CALLS_SOCKETS,
             .run = migration_connector_run);
 
-int migration_connector_start_process(const struct sockaddr_storage *target, int *socket,
+int migration_connector_start_process(const struct connector_target *target, int *socket,
                                       struct error *err)
 {
     const struct helper_request request = {
@@ -81,11 +81,13 @@ int migration_connector_start_process(const struct sockaddr_storage *target, int
     return helper_start(&request, socket, err);
 }
 
-int migration_sockets_add(json_t *params, const char *to, connector_start *start, int *fds,
-                          unsigned *count, struct error *err)
+int migration_sockets_add(json_t *params, const char *to, const char *fallback,
+                          connector_start *start, int *fds, unsigned *count, struct error *err)
 {
-    struct sockaddr_storage target;
-    int r = parse_target(to, &target, err);
+    struct connector_target target = {0};
+    int r = parse_target(to, &target.address, err);
+    if (r == 0 && fallback)
+        r = parse_target(fallback, &target.fallback, err);
     if (r < 0)
         return r;
     r = start(&target, &fds[*count], err);

@@ -20,16 +20,17 @@ typedef int tls_signer_start(const struct tls_files *files, enum tls_signer_role
 int migration_tls_add(json_t *params, const struct tls_files *files, tls_signer_start *start,
                       int *fds, unsigned *count, struct error *err);
 
-typedef int connector_start(const struct sockaddr_storage *target, int *socket, struct error *err);
+typedef int connector_start(const struct connector_target *target, int *socket, struct error *err);
 // For commands: starts the connector as a process, since the migration may outlast the command.
 connector_start migration_connector_start_process;
 
 // Adds a connector to `fds` and, as "connector", to `params`, for a migration to `to` (a numeric
-// address, or the path or "@NAME" of a Unix socket that leads there). `start` starts it. `fds`
-// needs a capacity of MIGRATION_FDS_LIMIT. The caller closes the descriptors after the request,
-// also after a failure. Returns 0 or -errno with a message.
-int migration_sockets_add(json_t *params, const char *to, connector_start *start, int *fds,
-                          unsigned *count, struct error *err);
+// address, or the path or "@NAME" of a Unix socket that leads there). `fallback` is NULL, or such a
+// socket for connections that `to` doesn't take. `start` starts it. `fds` needs a capacity of
+// MIGRATION_FDS_LIMIT. The caller closes the descriptors after the request, also after a failure.
+// Returns 0 or -errno with a message.
+int migration_sockets_add(json_t *params, const char *to, const char *fallback,
+                          connector_start *start, int *fds, unsigned *count, struct error *err);
 // Adds the socket of the helper that sends the machine's snapshots (migrate/snapshot_carrier.h) to
 // `fds`.
 void migration_snapshots_add(json_t *params, int helper, int *fds, unsigned *count);

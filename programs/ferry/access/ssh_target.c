@@ -1,6 +1,7 @@
 #include "programs/ferry/access/ssh_target.h"
 
 #include <fcntl.h>
+#include <inttypes.h>
 #include <jansson.h>
 #include <poll.h>
 #include <signal.h>
@@ -26,6 +27,7 @@
 enum { ANSWER_LIMIT = 1 << 20, ERRORS_LIMIT = 64 << 10 };
 // The time for a login is that of sshd, and includes typing a password.
 enum { LOGIN_SECONDS = 120, PROBE_SECONDS = 3, CANCEL_POLL_MS = 250, END_MS = 30000 };
+enum { NOTE_SECONDS = 5 }; // after which the user learns what the command waits for
 enum { STATUS_NO_LOGIN = 255, STATUS_NO_PROGRAM = 127 }; // of ssh, and of the shell there
 
 bool ssh_target_is_meant(const char *to)
@@ -154,6 +156,7 @@ static int ssh_target_report_timeout(const struct ssh_login *login, struct error
 static int ssh_target_exchange(struct ssh_target *t, const json_t *request, struct error *err)
 {
     const uint64_t deadline = clock_monotonic_ns() + t->login.timeout_ns;
+    uint64_t note_at = clock_monotonic_ns() + NOTE_SECONDS * NSEC_PER_SEC;
     auto_free char *line = json_dumps(request, JSON_COMPACT);
     auto_free char *text = malloc(ANSWER_LIMIT);
     if (!line || !text)
@@ -166,6 +169,14 @@ static int ssh_target_exchange(struct ssh_target *t, const json_t *request, stru
             return error_set(err, ECANCELED, "cancelled");
         if (clock_monotonic_ns() >= deadline)
             return ssh_target_report_timeout(&t->login, err);
+        if (clock_monotonic_ns() >= note_at) { // a plain line, because ssh may ask for a password
+            fprintf(stderr,
+                    "waiting for the SSH login to '%s', for up to %" PRIu64
+                    " s. `ssh -v %s %s version` shows where it stops\n",
+                    t->login.host, t->login.timeout_ns / NSEC_PER_SEC, t->login.host,
+                    t->login.program);
+            note_at = UINT64_MAX;
+        }
         poll(&ready, 1, CANCEL_POLL_MS);
         ssize_t n = send(t->stream, line + sent, size - sent, MSG_DONTWAIT | MSG_NOSIGNAL);
         if (n >= 0)
@@ -201,11 +212,6 @@ static int ssh_target_start_tunnel(struct ssh_target *t, struct error *err)
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     struct uuid id;
     char text[UUID_TEXT_SIZE];
-    if (json_field_number(t->answer, "version") < 1)
-        return error_set(err, EPROTONOSUPPORT,
-                         "this host doesn't reach %s, and ferry on '%s' is too old to receive a "
-                         "machine through the SSH login: update ferry there",
-                         t->address, t->login.host);
     if (uuid_generate_random(&id) != 0)
         return error_set(err, EIO, "getrandom() failed");
     snprintf(t->socket, sizeof(t->socket), "@ferry-tunnel-%s", uuid_format(&id, text));
@@ -233,7 +239,8 @@ static int ssh_target_find_way(struct ssh_target *t, struct error *err)
     if (json_is_true(json_object_get(t->answer, "direct")))
         probe = tcp_connect((struct sockaddr *)&address.address, address.length,
                             clock_monotonic_ns() + PROBE_SECONDS * NSEC_PER_SEC);
-    return probe < 0 ? ssh_target_start_tunnel(t, err) : 0;
+    t->is_direct = probe >= 0;
+    return ssh_target_start_tunnel(t, err); // a firewall may still refuse later connections
 }
 
 int ssh_target_open(struct ssh_target *t, const struct ssh_login *login, json_t *details,

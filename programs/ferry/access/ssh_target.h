@@ -2,7 +2,7 @@
 // one line of JSON in each direction (docs/internals/migration.md).
 //
 // Then the machine connects to the target by TLS, with certificates that are only good for this
-// migration. If the target's port can't be reached, the connections go through a tunnel in the
+// migration. Those connections that don't reach the target's port go through a tunnel in the
 // login's standard input and output. The target ends if ssh ends before the machine has connected.
 #pragma once
 
@@ -37,7 +37,8 @@ struct ssh_target {
     int tunnel;         // keeps the tunnel open while it has no connections
     json_t *answer;
     char address[96]; // of the target, numeric
-    char socket[64];  // "@NAME": the abstract Unix socket of the tunnel; "": there is no tunnel
+    char socket[64];  // "@NAME": the abstract Unix socket of the tunnel
+    bool is_direct;   // this host has reached the address
     struct migration_keys keys;
 };
 
