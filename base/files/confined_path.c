@@ -294,6 +294,17 @@ int path_move(const char *from, const char *to)
     return renameat(source, old_name, target, new_name) != 0 ? -errno : 0;
 }
 
+int path_link_unnamed(int fd, const char *path)
+{
+    char from[32];
+    const char *name;
+    auto_close int parent = path_open_parent(path, &name);
+    if (parent < 0)
+        return parent;
+    snprintf(from, sizeof(from), "/proc/self/fd/%d", fd);
+    return linkat(AT_FDCWD, from, parent, name, AT_SYMLINK_FOLLOW) != 0 ? -errno : 0;
+}
+
 bool private_directory_mark(const char *path)
 {
     static const char text[] =

@@ -28,6 +28,8 @@ int path_remove_directory(const char *path);
 int path_rename(const char *from, const char *to);
 // Like rename(2), but fails with -EEXIST instead of replacing a file. Returns 0 or -errno.
 int path_move(const char *from, const char *to);
+// Gives a file that was opened with O_TMPFILE a name. Returns 0, -EEXIST or another -errno.
+int path_link_unnamed(int fd, const char *path);
 
 // ---- files that an operator or a tenant of a cluster has named ----
 

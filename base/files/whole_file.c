@@ -26,10 +26,12 @@ static void remove_unfinished(int number)
                    // this returns
 }
 
-static void remove_on_end_signals(void)
+void whole_file_remove_at_signal(int directory, const char *name)
 {
     static const int numbers[] = {SIGINT, SIGTERM, SIGHUP};
     struct sigaction action = {.sa_handler = remove_unfinished, .sa_flags = SA_RESETHAND}, before;
+    unfinished_directory = directory;
+    snprintf(unfinished, sizeof(unfinished), "%.*s", NAME_MAX, name);
     for (size_t i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++) {
         // Leave signals that the caller ignores (nohup) or that the command handles itself.
         if (sigaction(numbers[i], NULL, &before) == 0 && before.sa_handler == SIG_DFL)
@@ -136,9 +138,7 @@ static int whole_file_begin(struct whole_file *file, struct error *err)
         return error_set_errno(err, -fd, "'%s' can't be made", file->partial);
     file->stream = fdopen(fd, "r+b");
     if (file->stream) {
-        unfinished_directory = file->directory;
-        snprintf(unfinished, sizeof(unfinished), "%.*s", NAME_MAX, basename(file->partial));
-        remove_on_end_signals();
+        whole_file_remove_at_signal(file->directory, basename(file->partial));
         return 0;
     }
     r = error_set_errno(err, errno, "'%s' can't be made", file->partial);

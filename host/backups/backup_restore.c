@@ -102,19 +102,25 @@ struct restoring_file {
     const char *name;
 };
 
-static int restoring_write(void *opaque, const char *path, struct error *err)
+static int restoring_write(struct backup *backup, const char *name, const char *path,
+                           struct error *err)
 {
-    const struct restoring_file *file = opaque;
     auto_close int fd = path_open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     int r = fd < 0 ? -errno : sync_directory_of(path);
     return r ? error_set_errno(err, -r, "creating '%s'", path)
-             : backup_extract(file->backup, file->name, fd, err);
+             : backup_extract(backup, name, fd, err);
+}
+
+static int restoring_export(void *opaque, int raw, struct error *err)
+{
+    const struct restoring_file *file = opaque;
+    return backup_extract(file->backup, file->name, raw, err);
 }
 
 int backup_restore_to_file(struct backup *backup, const char *file, const char *path,
                            struct error *err)
 {
-    return disk_export_written(restoring_write, &(struct restoring_file){backup, file}, path, err);
+    return disk_export_written(restoring_export, &(struct restoring_file){backup, file}, path, err);
 }
 
 enum restoring_step { RESTORING_BEGUN, RESTORING_COMPLETE, RESTORING_FAILED };
@@ -151,8 +157,7 @@ static int restoring_write_disk(struct backup *backup, unsigned number, const ch
     char file[BACKUP_FILE_SIZE];
     int r = restoring_record_step(runtime_dir, name, disk, RESTORING_BEGUN, err);
     if (!r)
-        r = restoring_write(&(struct restoring_file){backup, backup_disk_file(number, file)},
-                            disk->path, err);
+        r = restoring_write(backup, backup_disk_file(number, file), disk->path, err);
     return r ? r : restoring_record_step(runtime_dir, name, disk, RESTORING_COMPLETE, err);
 }
 
@@ -403,8 +408,7 @@ static int restoring_write_files(struct restoring *s, struct error *err)
     int r = saved_machine_path(restore->runtime_dir, restore->name, NULL, directory, err);
     for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]) && !r; i++)
         if (paths[i] && json_object_get(s->backup->files, basename(paths[i])))
-            r = restoring_write(&(struct restoring_file){s->backup, basename(paths[i])}, paths[i],
-                                err);
+            r = restoring_write(s->backup, basename(paths[i]), paths[i], err);
     for (unsigned i = 0; i < s->hardware.disk_count && !r; i++) {
         if (restore->keeps_identity || !restoring_is_seed(s, &s->hardware.disks[i])) {
             r = restoring_write_disk(s->backup, s->config.disks[i].number, restore->runtime_dir,
@@ -725,8 +729,7 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
     restoring_drop_file(s, &restored); // left by a restore that was killed
     int r = restoring_record_step(s->runtime_dir, s->name, &restored, RESTORING_BEGUN, err);
     if (!r)
-        r = restoring_write(&(struct restoring_file){s->backup, backup_disk_file(s->number, file)},
-                            staged, err);
+        r = restoring_write(s->backup, backup_disk_file(s->number, file), staged, err);
     if (!r && s->now->is_qcow2)
         r = restoring_stage_qcow2(s->now, staged, err);
     if (!r)
@@ -742,6 +745,7 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
     r = restoring_attach(s, &restored, err);
     if (r)
         return r;
+    saved_machine_note_file(s->runtime_dir, s->name, restored.path);
     if (kept->size)
         backup_observer_note(&s->backup->observer,
                              "disk%u is restored to '%s'. Its former contents are the detached "

@@ -34,14 +34,13 @@ static int disk_rescue_put(void *opaque, unsigned disk, uint64_t offset, const u
     return r ? error_set_errno(err, -r, "writing the copy of the disk") : 0;
 }
 
-static int disk_rescue_write(void *opaque, const char *path, struct error *err)
+static int disk_rescue_write(void *opaque, int output, struct error *err)
 {
     struct disk_rescue *rescue = opaque;
     const struct backup_source_options options = {
         .slow_guest = true, .put = disk_rescue_put, .opaque = rescue};
-    auto_close int output = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (output < 0 || ftruncate(output, (off_t)rescue->source.disks[rescue->index].size) != 0)
-        return error_set_errno(err, errno, "creating '%s'", path);
+    if (ftruncate(output, (off_t)rescue->source.disks[rescue->index].size) != 0)
+        return error_set_errno(err, errno, "writing the copy of the disk");
     rescue->output = output;
     int r = backup_source_plan(&rescue->source, rescue->index, NULL, err);
     return r ? r : backup_source_copy(&rescue->source, &options, err);

@@ -105,7 +105,9 @@ void disk_files_undo_growth(const char *path, uint64_t size)
 
 int disk_files_delete_directory(const char *path, const char *first, int *record, struct error *err)
 {
-    auto_close int dir = path_open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC, 0);
+    auto_free char *target = disk_files_link_target(path);
+    auto_close int dir =
+        path_open(target ? target : path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC, 0);
     int r = dir < 0 ? dir : image_remove_tree(dir, first);
     if (!r && record) {
         r = image_remove_tree(dir, MIGRATION_RECORD);
@@ -114,6 +116,8 @@ int disk_files_delete_directory(const char *path, const char *first, int *record
     }
     if (!r)
         r = image_remove_tree(AT_FDCWD, path);
+    if (!r && target)
+        r = image_remove_tree(AT_FDCWD, target);
     if (!r) // otherwise a power failure would bring the machine back without its disks
         r = sync_directory_of(path);
     return r && r != -ENOENT ? error_set_errno(err, -r, "removing '%s'", path) : 0;
@@ -172,19 +176,22 @@ static int disk_files_copy_attributes(int from, int to)
     return 0;
 }
 
-int disk_files_copy_access(const char *path, const char *staged)
+int disk_files_give_access(int from, int to)
 {
     struct stat st;
-    auto_close int from = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
-    if (from < 0)
-        return from == -ENOENT ? 0 : from;
-    auto_close int to = path_open(staged, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC, 0);
-    if (to < 0)
-        return to;
     if (fstat(from, &st) != 0 || fchown(to, st.st_uid, st.st_gid) != 0 ||
         fchmod(to, st.st_mode & 0777) != 0)
         return -errno;
     return disk_files_copy_attributes(from, to);
+}
+
+int disk_files_copy_access(const char *path, const char *staged)
+{
+    auto_close int from = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    if (from < 0)
+        return from == -ENOENT ? 0 : from;
+    auto_close int to = path_open(staged, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC, 0);
+    return to < 0 ? to : disk_files_give_access(from, to);
 }
 
 // An unrelated file that happens to have the name of a map is kept.

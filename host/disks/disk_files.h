@@ -24,7 +24,8 @@ void disk_files_undo_growth(const char *path, uint64_t size);
 // Deletes a machine's data directory with its snapshots, or a template, after the inventory has
 // dealt with the disks. The entry `first` goes before all others. Unless `record` is NULL, it has
 // the descriptor of the machine's migration record, which is closed: on NFS and FUSE, a directory
-// can't be removed while one of its files is open. Returns 0 or -errno with a message.
+// can't be removed while one of its files is open. A link goes together with its target. Returns 0
+// or -errno with a message.
 int disk_files_delete_directory(const char *path, const char *first, int *record,
                                 struct error *err);
 
@@ -43,6 +44,8 @@ uint64_t disk_files_measure_copy(const char *path);
 // Gives the file `staged` the owner, the mode and the extended attributes of `path`, if that
 // exists. Returns 0 or -errno.
 int disk_files_copy_access(const char *path, const char *staged);
+// The same for open files.
+int disk_files_give_access(int from, int to);
 // Returns the file to which a symbolic link leads, which the caller frees. Returns NULL for other
 // files, and for confined paths.
 char *disk_files_link_target(const char *path);

@@ -166,6 +166,7 @@ static const struct record_field inventory_fields[] = {
     {.key = "slot", RECORD_U32, AT(slot)},
     {.key = "inode", RECORD_U64, AT(file.inode)},
     {.key = "born_ns", RECORD_U64, AT(file.born_ns)},
+    {.key = "written_ns", RECORD_U64, AT(file.written_ns)},
     {.key = "forgotten", RECORD_BOOL, AT(is_forgotten)},
     {.key = "outdated", RECORD_BOOL, AT(is_outdated)},
     {.key = "next_state", RECORD_U32, AT(next_state)},
@@ -494,9 +495,14 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
 {
     auto_free struct outgoing_record *outgoing = NULL;
     auto_close int dir = openat(root, name, O_PATH | O_DIRECTORY | O_CLOEXEC);
-    if (dir < 0)
-        return errno == ENOENT || errno == ENOTDIR ? 0 : -errno;
-    enum saved_migration migration = inventory_read_migration(dir, &outgoing);
+    if (dir < 0 && errno != ENOENT && errno != ENOTDIR)
+        return -errno;
+    struct stat st;
+    const bool is_link = fstatat(root, name, &st, AT_SYMLINK_NOFOLLOW) == 0 && S_ISLNK(st.st_mode);
+    if (dir < 0 && !is_link)
+        return 0;
+    enum saved_migration migration =
+        dir < 0 ? SAVED_AT_HOME : inventory_read_migration(dir, &outgoing);
     if (!is_wanted && migration_record_is_here(migration))
         return 0;
     if (array_reserve(inventory->machines, inventory->machine_count, inventory->machine_capacity))
@@ -514,6 +520,13 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     if (migration == SAVED_DAMAGED)
         error_set(&machine->damage, EINVAL, "'%s/" MIGRATION_RECORD "' is damaged", directory);
+    if (is_link && (dir < 0 || faccessat(dir, "description.json", F_OK, 0) != 0)) {
+        machine->has_unknown_needs = machine->is_unreachable = true;
+        error_set(&machine->damage, ENODEV,
+                  "the link '%s' leads to no machine: mount its storage, or delete the link",
+                  directory);
+        return 0;
+    }
     int r = inventory_read_saved(inventory, machine);
     if (!r)
         r = inventory_read_description(inventory, machine);

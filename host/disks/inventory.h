@@ -26,7 +26,8 @@
 // unknown.
 struct inventory_file_id {
     uint64_t inode;
-    uint64_t born_ns; // since 1970, because inodes are reused; 0: the file system doesn't say
+    uint64_t born_ns;    // since 1970, because inodes are reused; 0: the file system doesn't say
+    uint64_t written_ns; // its modification time when ferry noted the file; no part of the identity
 };
 
 // One copy of a disk.
@@ -62,6 +63,7 @@ struct inventory_machine {
     json_t *needs;          // other needed files, such as the kernel: [{"path", "user", "as"}]
     struct error damage;    // the error from an unreadable file; code 0 if there is none
     bool has_unknown_needs; // the unreadable file is the description or a snapshot's record
+    bool is_unreachable;    // its directory is a link, whose storage may not be mounted
 };
 
 // Initialise with {0}. The struct owns everything that it points to.
@@ -199,7 +201,8 @@ int inventory_check_mounted(const char *root, const char *path, struct error *er
 struct inventory_file_id inventory_read_file_id(const char *path);
 // Records the mount points of a saved machine's disks. If the machine has snapshots, or a disk has
 // moved, also records that the files which are at the disks' paths now are these disks.
-int inventory_note_files(const char *root, const char *name, struct error *err);
+// Unless `only` is NULL, that holds only for the file at this path.
+int inventory_note_files(const char *root, const char *name, const char *only, struct error *err);
 // Whether the file at the disk's path isn't known to be that disk. A missing file is no other one.
 bool inventory_is_other_file(const struct inventory_machine *machine,
                              const struct inventory_disk *disk);

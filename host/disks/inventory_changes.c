@@ -390,7 +390,7 @@ static bool inventory_is_own_name(const char *name)
         "config|" CHANGE_FILE_NAME "|"
         "command|description.libvirt|memory?(.json)|"
         "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|image-+([0-9a-f])|.nfs*|.fuse_hidden*)"
-        "*(.map|.pub|.new|.ferry-new|.partial|.restored*([0-9])|.incoming-+([0-9a-f]))";
+        "*(.map|.pub|.new|.ferry-new|.partial|.restored*([0-9])|.@(incoming|partial)-+([0-9a-f]))";
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }
 
@@ -398,7 +398,7 @@ static bool inventory_is_own_name(const char *name)
 // description passes, because it only contains files left by an interrupted command.
 static int inventory_check_strays(const struct inventory_machine *machine, struct error *err)
 {
-    auto_close int dir = open(machine->directory, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    auto_close int dir = open(machine->directory, O_PATH | O_DIRECTORY | O_CLOEXEC);
     auto_free char **names = dir < 0 ? NULL : directory_names(dir, ".");
     const char *stray = NULL;
     bool is_described = false;
@@ -422,11 +422,27 @@ static bool inventory_is_lent(const struct inventory_disk *disk)
            !disk->is_missing;
 }
 
+// A link may stand for the machine's directory, which then has to be the machine's own.
+static int inventory_check_directory(const struct inventory *inventory,
+                                     const struct inventory_machine *machine, struct error *err)
+{
+    if (machine->is_unreachable)
+        return error_set(err, ENODEV, "%s", machine->damage.message);
+    for (size_t m = 0; m < inventory->machine_count; m++) {
+        const struct inventory_machine *other = &inventory->machines[m];
+        if (other != machine && inventory_is_same_file(machine->directory, other->directory))
+            return error_set(err, EBUSY, "'%s' and '%s' are one directory: delete the wrong link",
+                             machine->directory, other->directory);
+    }
+    return 0;
+}
+
 int inventory_check_removal(const struct inventory *inventory,
                             const struct inventory_machine *machine, struct error *err)
 {
     char name[INVENTORY_NAME_SIZE];
-    int r = inventory_check_independent(inventory, machine, err);
+    int r = inventory_check_directory(inventory, machine, err)
+                ?: inventory_check_independent(inventory, machine, err);
     for (size_t i = 0; i < machine->disk_count && !r; i++) {
         const struct inventory_disk *disk = &machine->disks[i];
         const struct disk_facts facts = inventory_facts_of_removal(disk);
@@ -464,7 +480,7 @@ int inventory_remove_machine(const struct inventory *inventory,
             r = inventory_keep_base(&machine->disks[i], err);
     for (size_t i = 0; i < machine->disk_count && !r; i++) {
         const struct disk_facts facts = inventory_facts_of_removal(&machine->disks[i]);
-        if (facts.made_by_ferry)
+        if (facts.made_by_ferry && inventory_check_storage(&machine->disks[i], NULL) == 0)
             r = disk_files_delete(machine->disks[i].path, &facts, err);
     }
     // Delete the description first, so that the machine can't start after an interrupted deletion,

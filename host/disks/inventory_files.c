@@ -12,14 +12,18 @@ struct inventory_file_id inventory_read_file_id(const char *path)
 {
     struct statx st;
     auto_close int fd = path[0] == '/' ? path_open(path, O_PATH | O_CLOEXEC, 0) : -1;
-    if (fd < 0 || statx(fd, "", AT_EMPTY_PATH, STATX_TYPE | STATX_INO | STATX_BTIME, &st) != 0 ||
+    if (fd < 0 ||
+        statx(fd, "", AT_EMPTY_PATH, STATX_TYPE | STATX_INO | STATX_BTIME | STATX_MTIME, &st) !=
+            0 ||
         !S_ISREG(st.stx_mode))
         return (struct inventory_file_id){0};
     const uint64_t born_ns = (uint64_t)st.stx_btime.tv_sec * NSEC_PER_SEC + st.stx_btime.tv_nsec;
+    const uint64_t written_ns = (uint64_t)st.stx_mtime.tv_sec * NSEC_PER_SEC + st.stx_mtime.tv_nsec;
     // JSON has no larger integers.
     return (struct inventory_file_id){.inode = st.stx_ino & INT64_MAX,
                                       .born_ns =
-                                          st.stx_mask & STATX_BTIME ? born_ns & INT64_MAX : 0};
+                                          st.stx_mask & STATX_BTIME ? born_ns & INT64_MAX : 0,
+                                      .written_ns = written_ns & INT64_MAX};
 }
 
 static bool inventory_file_id_equal(struct inventory_file_id a, struct inventory_file_id b)
@@ -28,7 +32,7 @@ static bool inventory_file_id_equal(struct inventory_file_id a, struct inventory
 }
 
 // Returns whether an entry has changed.
-static bool inventory_update_files(const struct inventory_machine *machine)
+static bool inventory_update_files(const struct inventory_machine *machine, const char *only)
 {
     char snapshots[PATH_MAX];
     bool has_changed = false;
@@ -39,11 +43,12 @@ static bool inventory_update_files(const struct inventory_machine *machine)
         // Only a restore needs this record, and the deletion of a disk among the user's files.
         if (!has_snapshots && !disk->file.inode)
             continue;
-        if (disk->read_only ||
+        if (disk->read_only || (only && !inventory_is_same_file(disk->path, only)) ||
             (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_SHARED))
             continue;
         const struct inventory_file_id now = inventory_read_file_id(disk->path);
-        if (!now.inode || inventory_file_id_equal(now, disk->file))
+        if (!now.inode ||
+            (inventory_file_id_equal(now, disk->file) && now.written_ns == disk->file.written_ns))
             continue;
         disk->file = now;
         has_changed = true;
@@ -51,21 +56,21 @@ static bool inventory_update_files(const struct inventory_machine *machine)
     return has_changed;
 }
 
-int inventory_note_files(const char *root, const char *name, struct error *err)
+int inventory_note_files(const char *root, const char *name, const char *only, struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
     // Usually there is nothing to do, so check without the lock first.
     int r = inventory_open(&inventory, root, name, 0, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
     if (r || !machine || machine->damage.code ||
-        (!inventory_update_mounts(machine) && !inventory_update_files(machine)))
+        (!inventory_update_mounts(machine) && !inventory_update_files(machine, only)))
         return r;
     inventory_close(&inventory);
     r = inventory_open(&inventory, root, name, INVENTORY_LOCK, err);
     machine = inventory_find_machine(&inventory, name);
     if (r || !machine)
         return r;
-    inventory_update_files(machine);
+    inventory_update_files(machine, only);
     return inventory_save(&inventory, machine, err);
 }
 

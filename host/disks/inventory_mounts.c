@@ -130,8 +130,8 @@ int inventory_check_mounted(const char *root, const char *path, struct error *er
         const struct inventory_machine *machine = &inventory.machines[m];
         for (size_t i = 0; i < machine->disk_count && !r; i++) {
             const struct inventory_disk *disk = &machine->disks[i];
-            if (!disk->mount || !disk->is_missing || disk->is_forgotten ||
-                inventory_is_mount_point(disk->mount))
+            if (disk->is_forgotten || (disk->number < 0 && !disk->is_missing) ||
+                inventory_check_storage(disk, NULL) == 0)
                 continue;
             if (strcmp(path, disk->path) == 0 || inventory_is_below(path, disk->mount) ||
                 inventory_is_below(directory, disk->mount) ||

@@ -85,14 +85,19 @@ int saved_machine_path(const char *runtime_dir, const char *name, const char *fi
     return r ? r : make_path(runtime_dir, name, file, out, err);
 }
 
-void saved_machine_note_files(const char *runtime_dir, const char *name)
+void saved_machine_note_file(const char *runtime_dir, const char *name, const char *path)
 {
     char root[PATH_MAX];
     struct error why = {0};
     if (saved_machine_root(runtime_dir, root, NULL) == 0 &&
-        inventory_note_files(root, name, &why) != 0)
+        inventory_note_files(root, name, path, &why) != 0)
         log_warning("the files of the disks and their mount points aren't recorded: %s",
                     why.message);
+}
+
+void saved_machine_note_files(const char *runtime_dir, const char *name)
+{
+    saved_machine_note_file(runtime_dir, name, NULL);
 }
 
 // Whether a failed look-up proves that this user has no such file. An I/O error doesn't.
@@ -364,11 +369,13 @@ bool saved_machine_has_files(const char *runtime_dir, const char *name)
     if (!machine)
         return false;
     auto_free char **names = directory_names(AT_FDCWD, machine->directory);
-    bool has_files = !names;
+    bool has_files = !names || machine->is_unreachable;
     for (char **file = names; file && *file; file++)
         has_files |= saved_machine_is_own_file(*file);
     for (size_t i = 0; i < machine->disk_count; i++)
-        has_files |= machine->disks[i].made_by_ferry && !machine->disks[i].is_missing;
+        has_files |= machine->disks[i].made_by_ferry &&
+                     (!machine->disks[i].is_missing ||
+                      inventory_check_storage(&machine->disks[i], NULL) != 0);
     return has_files;
 }
 
@@ -408,7 +415,7 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     int r = saved_machine_path(runtime_dir, name, NULL, path, err);
     if (r)
         return r;
-    auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir < 0)
         return errno == ENOENT ? 0 : error_set_errno(err, errno, "removing '%s'", path);
     // A command that creates the machine holds this lock. The file can be missing if the command

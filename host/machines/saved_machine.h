@@ -40,6 +40,8 @@ int saved_machine_sibling(const char *runtime_dir, const char *name, char *out, 
 // Calls inventory_note_files(), and only logs a failure, because a machine also has to start on a
 // full file system. Needs no claim.
 void saved_machine_note_files(const char *runtime_dir, const char *name);
+// The same for the disk at `path` alone.
+void saved_machine_note_file(const char *runtime_dir, const char *name, const char *path);
 // Whether the machine is saved. Needs no claim.
 bool saved_machine_exists(const char *runtime_dir, const char *name);
 // Whether the machine has a data directory. An interrupted `ferry run` or `ferry rm` can leave one

@@ -79,7 +79,7 @@ int disk_convert(const char *runtime_dir, const char *name, json_t *converted, s
     auto_close int record = saved_migration_open(runtime_dir, name, false, err);
     if (record == -EBUSY)
         return error_set(err, EBUSY, "'%s' is in use: stop it first (ferry stop %s)", name, name);
-    r = record < 0 ? record : saved_migration_check(runtime_dir, name, err);
+    r = record < 0 ? record : saved_machine_check_current(runtime_dir, name, err);
     if (!r)
         r = saved_machine_edit(runtime_dir, name, &config, disk_convert_all, converted, err);
     if (r)

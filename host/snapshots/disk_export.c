@@ -8,12 +8,13 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
+#include "base/files/whole_file.h"
+#include "base/ids.h"
 #include "base/process/run_program.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/rbd_address.h"
 #include "host/disks/qcow2_contents.h"
-#include "host/images/store_internal.h"
 #include "host/machines/machine_files.h"
 #include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -36,29 +37,74 @@ static const struct export_format *disk_export_format_of(const char *file)
     return NULL;
 }
 
-static int disk_export_convert(const struct export_format *format, const char *raw,
-                               const char *converted, struct error *err)
+// A new file that has no name until it is complete, so that an interrupted command leaves nothing.
+struct unnamed_file {
+    int fd, directory;
+    char partial[NAME_MAX + 1]; // its name meanwhile, if the file system needs one; or ""
+};
+
+// Returns 0 or -errno. NFS and most FUSE file systems lack O_TMPFILE.
+static int unnamed_file_open(struct unnamed_file *file, int directory, const char *name)
 {
-    auto_close int from = path_open(raw, O_RDONLY | O_CLOEXEC, 0);
-    auto_close int to =
-        from < 0 ? from : path_open(converted, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (to < 0)
-        return error_set_errno(err, -to, "creating '%s'", converted);
+    uint32_t number;
+    *file = (struct unnamed_file){
+        .fd = openat(directory, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600), .directory = directory};
+    if (file->fd >= 0 || errno != EOPNOTSUPP)
+        return file->fd < 0 ? -errno : 0;
+    if (random_bytes(&number, sizeof(number)))
+        return -EIO;
+    snprintf(file->partial, sizeof(file->partial), "%.200s.partial-%08x", name, number);
+    file->fd = openat(directory, file->partial, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (file->fd < 0)
+        return -errno;
+    whole_file_remove_at_signal(directory, file->partial);
+    return 0;
+}
+
+static void unnamed_file_drop_name(struct unnamed_file *file)
+{
+    if (!file->partial[0])
+        return;
+    unlinkat(file->directory, file->partial, 0);
+    whole_file_remove_at_signal(file->directory, "");
+    file->partial[0] = 0;
+}
+
+static void unnamed_file_close(struct unnamed_file *file)
+{
+    if (file->fd < 0)
+        return;
+    close(file->fd);
+    unnamed_file_drop_name(file);
+}
+
+// `path` is in the file's directory.
+static int unnamed_file_publish(const struct unnamed_file *file, const char *path,
+                                struct error *err)
+{
+    char from[PATH_MAX + NAME_MAX];
+    const char *name = basename(path);
+    int r;
+    if (fsync(file->fd) != 0) {
+        r = -errno;
+    } else if (file->partial[0]) {
+        snprintf(from, sizeof(from), "%.*s%s", (int)(name - path), path, file->partial);
+        r = path_move(from, path);
+    } else {
+        r = path_link_unnamed(file->fd, path);
+    }
+    if (!r)
+        r = sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "exporting to '%s'", path) : 0;
+}
+
+static int disk_export_convert(const struct export_format *format, int raw, int converted,
+                               struct error *err)
+{
     const char *const arguments[] = {"qemu-img",      "convert",     "-q",           "-f",
                                      "raw",           "-O",          format->name,   "-o",
                                      format->options, PROGRAM_INPUT, PROGRAM_OUTPUT, NULL};
-    return run_program_on_files(arguments, "qemu-utils", from, to, err);
-}
-
-static int disk_export_publish(const char *complete, const char *file, struct error *err)
-{
-    auto_close int fd = path_open(complete, O_RDONLY | O_CLOEXEC, 0);
-    if (fd >= 0)
-        fchmod(fd, 0600); // not every file system has modes
-    int r = fd < 0 || fsync(fd) != 0 ? -errno : path_move(complete, file);
-    if (!r)
-        r = sync_directory_of(file);
-    return r ? error_set_errno(err, -r, "exporting to '%s'", file) : 0;
+    return run_program_on_files(arguments, "qemu-utils", raw, converted, err);
 }
 
 int disk_export_written(disk_export_writer *write_raw, void *opaque, const char *file,
@@ -71,28 +117,31 @@ int disk_export_as(const char *extension, disk_export_writer *write_raw, void *o
                    const char *file, struct error *err)
 {
     const struct export_format *format = disk_export_format_of(extension);
-    char folder[PATH_MAX], raw[PATH_MAX + 16], converted[PATH_MAX + 16];
+    const char *name;
     if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return error_set(err, EEXIST, "'%s' exists: remove it, or choose another name", file);
-    if (snprintf(folder, sizeof(folder), "%s.XXXXXX", file) >= PATH_MAX)
-        return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
-    int r = path_make_unique_directory(folder);
-    if (r)
-        return error_set_errno(err, -r, "exporting to '%s'", file);
-    snprintf(raw, sizeof(raw), "%s/raw", folder);
-    snprintf(converted, sizeof(converted), "%s/converted", folder);
-    r = write_raw(opaque, raw, err);
+    auto_close int directory = path_open_parent(file, &name);
+    struct unnamed_file raw = {.fd = -1}, converted = {.fd = -1};
+    int r = directory < 0 ? directory : unnamed_file_open(&raw, directory, name);
+    if (!r && format) {
+        unnamed_file_drop_name(&raw);
+        r = unnamed_file_open(&converted, directory, name);
+    }
+    r = r ? error_set_errno(err, -r, "exporting to '%s'", file) : write_raw(opaque, raw.fd, err);
+    if (r == -ENOSPC && raw.fd >= 0)
+        error_prefix(err, "writing '%s'", file);
     if (!r && format)
-        r = disk_export_convert(format, raw, converted, err);
+        r = disk_export_convert(format, raw.fd, converted.fd, err);
     if (!r)
-        r = disk_export_publish(format ? converted : raw, file, err);
-    image_remove_tree(AT_FDCWD, folder);
+        r = unnamed_file_publish(format ? &converted : &raw, file, err);
+    unnamed_file_close(&raw);
+    unnamed_file_close(&converted);
     return r;
 }
 
-static int disk_export_write_layers(void *layers, const char *raw, struct error *err)
+static int disk_export_write_layers(void *layers, int raw, struct error *err)
 {
-    return snapshots_write_file(layers, raw, 0, err);
+    return snapshot_layers_extract(layers, raw, err);
 }
 
 int disk_export_reader(const struct block_reader *disk, const char *file, struct error *err)

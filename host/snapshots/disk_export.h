@@ -26,8 +26,9 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
 // Like disk_export_open(), for a disk that no process is writing to.
 int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink, void *opaque,
                            struct error *err);
-// Creates `file` from the new raw image that `write_raw` creates at the path `raw`.
-typedef int disk_export_writer(void *opaque, const char *raw, struct error *err);
+// Creates `file` from the raw image that `write_raw` writes to the empty file `raw`, which stays
+// open.
+typedef int disk_export_writer(void *opaque, int raw, struct error *err);
 int disk_export_written(disk_export_writer *write_raw, void *opaque, const char *file,
                         struct error *err);
 // The same in the format of `extension`, such as ".qcow2". With "", the file stays as it is

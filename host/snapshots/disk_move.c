@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
@@ -16,6 +17,7 @@
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/disk_export.h"
+#include "host/snapshots/snapshot_layers.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/qcow2/qcow2_chain.h"
 #include "vmm/runtime_dir.h"
@@ -134,7 +136,8 @@ static int disk_move_check(struct move *move, struct error *err)
                          disk->path);
     if (strcmp(disk->path, move->to) == 0)
         return error_set(err, EEXIST, "the disk is at '%s' already", move->to);
-    if (inventory_check_mounted(move->inventory->root, move->to, err) != 0 ||
+    if ((!disk->is_missing && inventory_check_storage(disk, err) != 0) ||
+        inventory_check_mounted(move->inventory->root, move->to, err) != 0 ||
         pool_check_mounted(move->to, err) != 0 || disk_move_check_target(move, err) != 0)
         return -err->code;
     move->is_there = lstat(move->to, &st) == 0;
@@ -159,15 +162,20 @@ static int disk_move_check(struct move *move, struct error *err)
 
 // ---- the file ----
 
-static int disk_move_write_copy(void *from, const char *raw, struct error *err)
+static int disk_move_write_copy(void *opaque, int raw, struct error *err)
 {
-    int r = snapshot_copy_file(from, raw, err);
+    const char *path = opaque;
+    auto_layers struct snapshot_layers whole = {0};
+    auto_close int from = path_open(path, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0);
+    if (from < 0)
+        return error_set_errno(err, -from, "copying '%s'", path);
+    int r = block_reader_add(&whole.reader, fcntl(from, F_DUPFD_CLOEXEC, 0), -1, path, err);
+    if (!r)
+        r = snapshot_layers_extract(&whole, raw, err);
     if (r)
         return r;
-    r = disk_files_copy_access(from, raw);
-    return r ? error_set_errno(err, -r, "giving the copy the owner and the mode of '%s'",
-                               (const char *)from)
-             : 0;
+    r = disk_files_give_access(from, raw);
+    return r ? error_set_errno(err, -r, "giving the copy the owner and the mode of '%s'", path) : 0;
 }
 
 static int disk_move_copy(const char *from, const char *to, struct error *err)
@@ -247,6 +255,18 @@ static int disk_move_record(const struct move *move, struct error *err)
     return r ? r : inventory_note_move(root, move->machine->name, move->disk, move->to, err);
 }
 
+// Puts the file back unless a record has its new path. Returns whether it is back.
+static bool disk_move_undo(const struct move *move)
+{
+    auto_inventory struct inventory inventory = {0};
+    const char *name = move->machine->name;
+    if (move->is_there || saved_machine_inventory(move->runtime_dir, name, 0, &inventory, NULL) ||
+        inventory_find_file(inventory_find_machine(&inventory, name), move->to))
+        return false;
+    return (move->is_copied || disk_files_move(move->to, move->disk->path, NULL) == 0) &&
+           disk_files_delete_moved(move->to, move->is_copied, NULL) == 0;
+}
+
 static int disk_move_locked(struct move *move, struct error *err)
 {
     const struct snapshot_home *home = SNAPSHOTS_OF(move->runtime_dir, move->machine->name);
@@ -272,8 +292,10 @@ static int disk_move_locked(struct move *move, struct error *err)
         disk_files_delete_map(move->to);
     if (r)
         return r;
-    if (disk_move_record(move, err) != 0 ||
-        snapshot_identify_disk(home, disk->path, &disk->identity, move->to, err) != 0)
+    r = disk_move_record(move, err);
+    if (r && disk_move_undo(move))
+        return error_prefix(err, "the disk stays where it was");
+    if (r || snapshot_identify_disk(home, disk->path, &disk->identity, move->to, err) != 0)
         return error_prefix(err, "the file is at '%s' now, but ferry can't record that", move->to);
     return disk_files_delete_moved(disk->path, move->is_copied, err);
 }

@@ -11,11 +11,13 @@
 #include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
 #include "host/machines/saved_machine.h"
+#include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
 #include "vmm/config/card_changes.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/disks/change_file.h"
 #include "vmm/machine_migration.h"
 
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
@@ -91,8 +93,21 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
     return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 
-// Refuses to overwrite a file that has taken the place of a disk. The caller has checked the files
-// of a running machine by their locks.
+// Whether another program is known to have written to the disk's file, as `cp` onto it does.
+static bool describe_has_foreign_data(const struct snapshot_home *home,
+                                      const struct inventory_disk *disk)
+{
+    const uint64_t written_ns = inventory_read_file_id(disk->path).written_ns;
+    if (disk->number < 0 || !written_ns || !disk->file.written_ns ||
+        written_ns == disk->file.written_ns)
+        return false;
+    auto_close int changes = saved_changes_open(home, false);
+    return changes >= 0 &&
+           !change_file_may_have_written(changes, (unsigned)disk->number, written_ns);
+}
+
+// Refuses to overwrite a file or data that has taken the place of a disk. The caller has checked
+// the files of a running machine by their locks.
 static int describe_check_same_file(const struct snapshot_home *home,
                                     const struct disk_config *disk, struct error *err)
 {
@@ -102,12 +117,20 @@ static int describe_check_same_file(const struct snapshot_home *home,
     int r = saved_machine_inventory(home->runtime_dir, home->machine, 0, &inventory, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, home->machine);
     const struct inventory_disk *known = inventory_find_file(machine, disk->path);
-    if (r || !known || !inventory_is_other_file(machine, known))
+    if (r || !known)
         return r;
-    return error_set(err, EEXIST,
-                     "'%s' is another file than the one that the machine has had as disk%u: move "
-                     "it away, or overwrite it with --force",
-                     disk->path, disk->number);
+    if (inventory_is_other_file(machine, known))
+        return error_set(
+            err, EEXIST,
+            "'%s' is another file than the one that the machine has had as disk%u: move "
+            "it away, or overwrite it with --force",
+            disk->path, disk->number);
+    if (describe_has_foreign_data(home, known))
+        return error_set(err, EEXIST,
+                         "another program has written to '%s' since the machine has stopped: keep "
+                         "those contents with `ferry snapshot %s`, or overwrite them with --force",
+                         disk->path, home->machine);
+    return 0;
 }
 
 // Gives a disk that the machine no longer has its former file, as clients of libvirt expect. The

@@ -244,6 +244,7 @@ static int enter_sandbox(struct process *p, struct error *err)
         cpu_cgroup_directories(p->cpu.cgroup, allowed.cgroup_parents, allowed.cgroup_dirs);
     if (p->request->lease)
         log_holders(p);
+    machine_saving_note_disks(&p->saving);
     p->changes_fd = machine_creation_open_changes(p);
     choose_user(p, &allowed);
     struct error why = {0}; // a machine must start even on a full file system

@@ -317,10 +317,14 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
                         : saved_migration_open(request->runtime_dir, name, !request->again, err);
     if (saving->migration_fd < 0)
         return saving->migration_fd;
-    r = request->again ? prepare_again(saving, err) : machine_saving_write_new(saving, err);
-    if (!r && saving->config->disk_count)
-        saved_machine_note_files(request->runtime_dir, name);
-    return r;
+    return request->again ? prepare_again(saving, err) : machine_saving_write_new(saving, err);
+}
+
+void machine_saving_note_disks(const struct machine_saving *saving)
+{
+    const struct start_request *request = saving->request;
+    if (request->save && !request->incoming && saving->config->disk_count)
+        saved_machine_note_files(request->runtime_dir, saving->config->name);
 }
 
 int machine_saving_record(const struct machine_saving *saving, enum saved_migration migration,

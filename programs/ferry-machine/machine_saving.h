@@ -19,6 +19,9 @@ struct machine_saving {
 
 // Call this when the machine has its name, so that no other process can start it.
 int machine_saving_begin(struct machine_saving *saving, struct error *err);
+// Records which files the disks are. Call it when they are open, so that a failed start records
+// none.
+void machine_saving_note_disks(const struct machine_saving *saving);
 
 // Records where the machine is, for its next start. Does nothing for a machine without a migration
 // record. While the machine is at its source, only SAVED_MIGRATED is recorded.

@@ -53,6 +53,12 @@ static const struct option_spec options[] = {
     {0},
 };
 
+// Whether ferry would delete the disk if its storage were mounted.
+static bool rm_is_out_of_reach(const struct inventory_disk *disk)
+{
+    return disk->made_by_ferry && !disk->is_forgotten && inventory_check_storage(disk, NULL) != 0;
+}
+
 // Whether the disk may have data that the user doesn't expect to lose with this machine.
 static bool rm_is_surprising(const struct inventory_disk *disk)
 {
@@ -87,7 +93,7 @@ static void rm_print_plan(const struct inventory_machine *machine)
     for (size_t i = 0; i < machine->disk_count; i++) {
         const struct inventory_disk *disk = &machine->disks[i];
         json_auto_t *path = json_string(disk->path);
-        if (disk->is_forgotten || disk->is_missing)
+        if (disk->is_forgotten || disk->is_missing || rm_is_out_of_reach(disk))
             continue;
         // A user's file is only mentioned if it may lack the guest's latest data.
         if (disk->made_by_ferry ||
@@ -135,6 +141,11 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
         return r;
     for (size_t i = 0; i < machine->disk_count; i++) {
         const struct inventory_disk *disk = &machine->disks[i];
+        if (!o->yes && rm_is_out_of_reach(disk))
+            return error_set(err, ENODEV,
+                             "the storage '%s' isn't mounted: mount it, or say --yes to remove "
+                             "'%s' and leave its disk '%s' behind",
+                             disk->mount, name, disk->path);
         if (disk->is_forgotten || disk->is_missing)
             continue;
         has_disks |= disk->made_by_ferry;
@@ -160,6 +171,12 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
     bool can_ask = !o->yes && isatty(STDIN_FILENO);
     if (surprise && !o->yes && !can_ask)
         return rm_refuse(name, surprise, err);
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        json_auto_t *path = json_string(machine->disks[i].path);
+        if (rm_is_out_of_reach(&machine->disks[i]))
+            fprintf(stderr, "warning: %s: the disk %s stays, because its storage isn't mounted\n",
+                    name, output_text(path));
+    }
     if (o->vm.common.format == OUTPUT_TEXT || can_ask)
         rm_print_plan(machine);
     if (!can_ask || (!surprise && !json_array_size(machine->snapshots)))

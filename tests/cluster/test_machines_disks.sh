@@ -93,6 +93,10 @@ check "disk rm refuses a machine's disk" refuses "'db' needs" on 1 disk rm own:a
 check "and doesn't choose between files" refuses "matches 2 files" on 1 disk rm own:archive.img --cluster
 stop db
 says "disk prune keeps the old copy of a stopped machine" 0 "" on 2 disk prune --cluster
+current=$(echo "$work"/own2/db-????????)
+mv "$current" "$work/away"
+check "also with --old, while the current disk is missing" refuses "may be all that is left" on 2 disk prune --cluster --old
+mv "$work/away" "$current"
 says "and deletes only that with --old" 0 "own:db-???????? on h1" on 2 disk prune --cluster --old
 check "disk rm deletes the detached disk" quiet on 2 disk rm own:archive.img --host h1
 says "and nothing is left of both" 0 "" ls -A -I .ferry-storage "$work/own1"

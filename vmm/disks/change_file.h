@@ -54,6 +54,9 @@ struct tracked_disk {
 };
 // Sets `map`, which the caller then owns, and `loss` of disks that have no map yet.
 void change_file_load(int fd, struct tracked_disk *disks, unsigned count);
+// Whether the machine's last run may have left a disk's file with this modification time. After a
+// crash, that holds for any time.
+bool change_file_may_have_written(int fd, unsigned number, uint64_t mtime_ns);
 // Voids the file durably. Call it before a guest writes: a power failure may keep the new data of a
 // disk, and lose the file's new times. Returns 0 or -errno.
 int change_file_mark_in_use(int fd);

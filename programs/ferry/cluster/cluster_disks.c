@@ -210,9 +210,35 @@ int cluster_disks_remove(const struct subcommand *command, const struct common_o
     return status;
 }
 
+// The host of an old copy can't see whether the current disk still exists.
+static int cluster_disks_check_current(const struct common_options *common, struct error *err)
+{
+    auto_cluster_disks struct cluster_disks all;
+    const json_t *disk, *copy;
+    size_t i, k;
+    if (cluster_disks_read(common, NULL, &all, err) != 0)
+        return -err->code;
+    json_array_foreach (all.disks, i, disk) {
+        if (!json_is_true(json_object_get(disk, "missing")) ||
+            strcmp(json_field_text(disk, "state"), "current") != 0)
+            continue;
+        json_array_foreach (all.disks, k, copy)
+            if (strcmp(json_field_text(copy, "state"), "old") == 0 &&
+                strcmp(json_field_text(copy, "name"), json_field_text(disk, "name")) == 0)
+                return error_set(
+                    err, EBUSY,
+                    "%s is missing on host '%s', so its old copy may be all that is left: "
+                    "mount that host's storage, or delete single copies (ferry disk rm)",
+                    output_text_of(disk, "name"), output_text_of(disk, "host"));
+    }
+    return 0;
+}
+
 int cluster_disks_prune(const struct subcommand *command, const struct common_options *common,
                         const char *only, bool old, struct error *err)
 {
+    if (old && cluster_disks_check_current(common, err) != 0)
+        return -err->code;
     auto_cluster_disks struct cluster_disks all;
     json_auto_t *answers = cluster_disks_ask_hosts(common, only, "disk.prune",
                                                    json_pack("{s:b}", "old", old), &all, err);

@@ -96,11 +96,9 @@ int vm_snapshots_verify(const struct common_options *common, const char *machine
 
 enum { HELLO_MS = 15000, CHECK_MS = 24 * 3600 * 1000 }; // the host first reads a whole snapshot
 
-static int vm_snapshots_receive_disk(void *client, const char *raw, struct error *err)
+static int vm_snapshots_receive_disk(void *client, int raw, struct error *err)
 {
-    auto_close int fd = path_open(raw, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    return fd < 0 ? error_set_errno(err, errno, "making '%s'", raw)
-                  : snapshot_stream_receive(client, fd, err);
+    return snapshot_stream_receive(client, raw, err);
 }
 
 int vm_snapshots_export_disk(const struct common_options *common, const char *machine,

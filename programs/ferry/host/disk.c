@@ -280,6 +280,11 @@ static int disk_delete(const struct common_options *common, const struct invento
 {
     char name[INVENTORY_NAME_SIZE];
     bool stays = !disk->made_by_ferry;
+    if (!stays && inventory_check_storage(disk, NULL) != 0)
+        return error_set(err, ENODEV,
+                         "the storage '%s' isn't mounted: mount it. If it is gone for good: `mount "
+                         "--bind %s %s`",
+                         disk->mount, disk->mount, disk->mount);
     int r = is_requested && !stays ? cluster_disks_check_unneeded(common, disk->path, err) : 0;
     if (!r)
         r = saved_machine_delete_disk(common->runtime_dir, inventory, machine, disk, is_requested,

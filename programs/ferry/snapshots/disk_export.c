@@ -31,6 +31,8 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
         return r;
     r = inventory_find(&inventory, reference, &machine, &disk, err);
     if (!r)
+        r = inventory_check_storage(disk, err);
+    if (!r)
         r = host_path_resolve_output(named, runtime_dir, machine->name, file, err);
     if (r)
         return r;

@@ -147,14 +147,10 @@ static int new_volume_read(struct new_volume *volume, const struct xml_node *roo
 }
 
 // qemu-img opens no existing file for this, so it needs no sandbox.
-static int new_volume_create_qcow2(const struct new_volume *volume, const char *path,
-                                   struct error *err)
+static int new_volume_create_qcow2(const struct new_volume *volume, int fd, struct error *err)
 {
     char size[24];
     snprintf(size, sizeof(size), "%" PRIu64, volume->capacity);
-    auto_close int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (fd < 0)
-        return error_set_errno(err, -fd, "creating '%s'", path);
     const char *const arguments[] = {"qemu-img",
                                      "create",
                                      "-quf",
@@ -196,14 +192,11 @@ static int volume_set_size(int fd, uint64_t size, uint64_t allocation, struct er
     return 0;
 }
 
-static int new_volume_write(void *opaque, const char *path, struct error *err)
+static int new_volume_write(void *opaque, int fd, struct error *err)
 {
     const struct new_volume *volume = opaque;
     if (!volume->source && volume->format == VOLUME_QCOW2)
-        return new_volume_create_qcow2(volume, path, err);
-    auto_close int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (fd < 0)
-        return error_set_errno(err, errno, "creating '%s'", path);
+        return new_volume_create_qcow2(volume, fd, err);
     int r = volume->source ? new_volume_copy(volume, fd, err) : 0;
     if (r || (volume->source && volume->capacity <= volume->source->capacity))
         return r;
