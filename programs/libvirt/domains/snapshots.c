@@ -312,11 +312,13 @@ static int domain_snapshots_restore(struct libvirt_call *call, struct domain *do
     json_auto_t *notes = json_array();
     if (snapshot && !(call->flags & REVERT_FORCE) &&
         saved_memory_find(call->runtime_dir, domain->machine) == SAVED_MEMORY_OWN_FILE)
-        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+        return libvirt_fail(call, LIBVIRT_REVERT_RISKY,
                             "the revert would discard the domain's saved memory: use --force");
     int r = snapshot ? machine_snapshot_restore(&request, notes, call->err) : -EINVAL;
     for (size_t i = 0; i < json_array_size(notes); i++)
         log_info("%s: %s", domain->machine, json_string_value(json_array_get(notes, i)));
+    if (r == -EEXIST && !request.force)
+        call->code = LIBVIRT_REVERT_RISKY;
     if (r < 0 || !(call->flags & (REVERT_RUNNING | REVERT_PAUSED)))
         return r < 0 ? r : 0;
     if (r == 0 && machine_spawn_saved(domain->machine, &start, call->err) != STATUS_OK) {

@@ -28,6 +28,7 @@ enum libvirt_code {
     LIBVIRT_WRONG_STATE = 55,
     LIBVIRT_UNSUPPORTED_XML = 67,
     LIBVIRT_NO_SNAPSHOT = 72,
+    LIBVIRT_REVERT_RISKY = 77, // `virsh snapshot-revert --force` sends its flag only after this
     LIBVIRT_NO_METADATA = 80,
     LIBVIRT_VOLUME_EXISTS = 90,
     LIBVIRT_NO_DEVICE = 99,
