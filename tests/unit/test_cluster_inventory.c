@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "cluster/records/disk_users.h"
 #include "cluster/worker/cluster_disk.h"
 #include "cluster/worker/cluster_inventory.h"
 #include "host/disks/managed_disks.h"
@@ -590,6 +591,32 @@ START_TEST(copies_of_an_older_version_need_a_complete_record)
 }
 END_TEST
 
+// What host "a" tells its workers about a machine whose disks host "b" holds.
+static const struct {
+    struct owner_record owner;
+    bool is_fenced, is_busy, is_alive;
+} users[] = {
+    {.is_alive = true},
+    {.is_fenced = true},
+    {.owner.host = "a", .is_busy = true, .is_alive = true},
+    {.owner.migration.stage = MIGRATION_INCOMING, .is_busy = true, .is_alive = true},
+    {.owner.migration.stage = MIGRATION_DONE, .is_busy = true, .is_alive = true},
+};
+
+START_TEST(workers_learn_which_machines_may_need_their_copies)
+{
+    struct host_entry holder = {"b", .status = {.mod = 1, .fenced = users[_i].is_fenced}};
+    struct machine_entry entry = {WEB, .machine.mod = 1, .owner = users[_i].owner};
+    strcpy(entry.owner.holder.host, "b");
+    const struct record_view view = {
+        .hosts = &holder, .host_count = 1, .machines = &entry, .machine_count = 1};
+    json_auto_t *request = disk_users_describe(&view, "a", NULL, "/run");
+    const json_t *machine = json_object_get(json_object_get(request, "machines"), WEB);
+    ck_assert_int_eq(json_is_true(json_object_get(machine, "busy")), users[_i].is_busy);
+    ck_assert_int_eq(json_is_true(json_object_get(machine, "alive")), users[_i].is_alive);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("the disks of a cluster's host");
@@ -618,6 +645,7 @@ int main(void)
     tcase_add_loop_test(tests, a_deleted_machine_takes_only_its_own_known_disks, 0,
                         2 * COUNT(removals));
     tcase_add_test(tests, a_marked_directory_speaks_only_for_ferrys_names);
+    tcase_add_loop_test(tests, workers_learn_which_machines_may_need_their_copies, 0, COUNT(users));
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

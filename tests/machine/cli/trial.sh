@@ -133,7 +133,10 @@ ferry set uefi --memory 128M --firmware uefi --firmware-vars "$work/variables" >
 check "the trial creates no file of variables" [ ! -e "$work/variables" ]
 echo damaged >"$work/variables"
 says "and notices a damaged one" 1 "*'uefi' runs on*size is wrong*" ferry restart uefi
-ferry rm --force uefi >/dev/null
+rm "$work/variables"
+require "another machine takes that file" run rival idle --disk "$work/variables,size=1M"
+says "which the trial notices, too" 1 "*'uefi' runs on*in use by another machine*" ferry restart uefi
+ferry rm --force uefi rival >/dev/null
 
 require "a temporary machine" run brief idle --rm --disk "$work/brief,size=1M"
 ferry snapshot brief before >/dev/null
