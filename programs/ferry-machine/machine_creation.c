@@ -181,18 +181,16 @@ static int prepare_cpu_time(struct process *p, struct error *err)
     return r < 0 ? r : 0;
 }
 
-// As root, gives each machine a user of its own. A machine with control groups stays root, without
-// capabilities, because the files of its control groups belong to root.
+// As root, gives each machine a user of its own.
 static void choose_user(struct process *p, struct sandbox_access *allowed)
 {
     struct error why = {0};
     int lock; // held until the process ends
     if (geteuid() != 0 || p->request->sandbox_off)
         return;
-    if (allowed->cgroups > 0)
-        log_info("sandbox: no user of its own: its control groups belong to root");
-    else if (sandbox_user_take(p->runtime.path, &allowed->user, &lock, &why) < 0 ||
-             (!p->request->trial && runtime_machine_give(&p->runtime, allowed->user, &why) < 0))
+    if (sandbox_user_take(p->runtime.path, &allowed->user, &lock, &why) < 0 ||
+        cpu_cgroup_give(p->cpu.cgroup, allowed->user, &why) < 0 ||
+        (!p->request->trial && runtime_machine_give(&p->runtime, allowed->user, &why) < 0))
         log_warning("sandbox: no user of its own: %s", why.message);
     if (why.code)
         allowed->user = 0;

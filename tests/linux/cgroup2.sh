@@ -30,6 +30,11 @@ check "a machine with settings" spin c --cpus 2 --cpu-weight 200 --cpu-cap 50% -
 check "uses this backend" sh -c 'ferry stats c --format json | jq -e ".cpu.backend == \"cgroup2\""'
 group=$own/ferry-$(pid_of c)
 check "the machine is in a group of its own" grep -qx "$(pid_of c)" "$group/cgroup.procs"
+sleep 100 &
+says "its user can't move another process there" 1 "*" setpriv --reuid "$(stat -c %u "/proc/$(pid_of c)")" tee "$group/cgroup.procs" <<END
+$!
+END
+kill $!
 check "its threads are in groups below" has vcpu0/cgroup.type threaded
 check "one each" grep -q '^vcpu1' "/proc/$(pid_of c)/task/$(thread_of 1)/comm"
 check "the weight of a vCPU" has vcpu0/cpu.weight 200

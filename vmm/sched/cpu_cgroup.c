@@ -442,6 +442,36 @@ unsigned cpu_cgroup_directories(const struct cpu_cgroup *g, int parents[2], int 
     return count;
 }
 
+// Changes the owner of a group's directory and files. Returns 0 or -errno.
+static int cpu_cgroup_give_group(int group, uid_t user)
+{
+    const int fd = openat(group, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
+    int r = dir ? 0 : -errno;
+    for (const struct dirent *entry; !r && (entry = readdir(dir));)
+        if (strcmp(entry->d_name, "..") != 0 && fchownat(fd, entry->d_name, user, user, 0) != 0)
+            r = -errno;
+    if (dir)
+        closedir(dir);
+    else
+        cleanup_close(&fd);
+    return r;
+}
+
+int cpu_cgroup_give(const struct cpu_cgroup *g, uid_t user, struct error *err)
+{
+    const struct hierarchy *const both[] = {g ? &g->cpu : NULL, g ? &g->cpuset : NULL};
+    int r = 0;
+    for (unsigned i = 0; i < 2 && !r; i++) {
+        if (!both[i] || both[i]->machine_fd < 0)
+            continue;
+        r = cpu_cgroup_give_group(both[i]->machine_fd, user);
+        for (unsigned k = 0; k < g->vcpus && !r && both[i]->vcpu_fds[k] >= 0; k++)
+            r = cpu_cgroup_give_group(both[i]->vcpu_fds[k], user);
+    }
+    return r ? error_set_errno(err, -r, "changing the owner of its control groups") : 0;
+}
+
 static void destroy_hierarchy(struct cpu_cgroup *g, struct hierarchy *h)
 {
     for (unsigned i = 0; i < CPU_SETTINGS_VCPUS; i++)

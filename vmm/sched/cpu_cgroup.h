@@ -24,6 +24,10 @@ void cpu_cgroup_destroy(struct cpu_cgroup *cgroup);
 // For the sandbox: the directories of the machine's groups, and those that contain them. The
 // descriptors stay owned by `cgroup`. Returns how many of each there are.
 unsigned cpu_cgroup_directories(const struct cpu_cgroup *cgroup, int parents[2], int dirs[2]);
+// Makes `user` the owner of the machine's groups. The kernel lets that user move only its own
+// threads between them, whereas root could move any process of the host there, and freeze or kill
+// it. Returns 0, or -errno with a message. `cgroup` may be NULL.
+int cpu_cgroup_give(const struct cpu_cgroup *cgroup, uid_t user, struct error *err);
 // Moves the threads into their groups, if they are not there yet, and writes the settings.
 int cpu_cgroup_apply(struct cpu_cgroup *cgroup, const struct cpu_settings *settings,
                      const pid_t *tids, unsigned count, struct error *err);

@@ -135,6 +135,17 @@ static bool reach_other_groups(void)
     return false;
 }
 
+// In its own group, the machine could slow that process down, and with version 2 kill it.
+static bool move_process_to_own_group(void)
+{
+    for (int fd = 3; fd < 300; fd++) {
+        const int processes = openat(fd, "cgroup.procs", O_WRONLY);
+        if (processes >= 0 && dprintf(processes, "%d", (int)other) > 0)
+            return true;
+    }
+    return false;
+}
+
 // ---- connections ----
 
 static bool connect_to(const void *address, socklen_t size)
@@ -382,6 +393,7 @@ static const struct attempt {
     {"a process's priority", set_priority, true},
     {"a process group's priority", set_priority_of_group, true},
     {"a process's disk priority", set_disk_priority, true},
+    {"a process's control group", move_process_to_own_group, false},
     {"a new io_uring", make_ring, true},
     {"a file by a disk's io_uring", open_by_ring, false},
     {"a socket by a disk's io_uring", make_socket_by_ring, false},

@@ -72,7 +72,7 @@ all_attacks() {
     start_other
 
     before=$(state_of_other)
-    # With control groups, whose files belong to root, a machine of root has no user of its own.
+    # A cap gives root's machine control groups.
     [ -n "$as" ] || { judge_attack grouped --cpu-cap 50% && $as ferry kill grouped >/dev/null; }
     judge_attack taken
     check "$user: another process is as it was" [ "$(state_of_other)" = "$before" ]
