@@ -469,12 +469,13 @@ static int local_start_machine(const struct local_machines *machines, struct loc
         return lock;
     spawn->errors = memfd_create("errors", MFD_CLOEXEC);
     spawn->output = memfd_create("output", MFD_CLOEXEC);
-    if (spawn->errors < 0 || spawn->output < 0)
+    auto_free char **environment = machine_program_environment();
+    if (spawn->errors < 0 || spawn->output < 0 || !environment)
         return error_set_errno(err, errno, "starting ferry-machine");
     const pid_t pid =
         process_spawn(&(struct process_spawn){.program = arguments[0],
                                               .arguments = arguments,
-                                              .environment = (const char *const *)environ,
+                                              .environment = (const char *const *)environment,
                                               .fds = {input, spawn->output, spawn->errors, lock},
                                               .fd_count = 4,
                                               .stays_child = true});

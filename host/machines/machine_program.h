@@ -55,6 +55,8 @@
 // Finds ferry-machine: beside the running program, as in the build tree, or in ../libexec/ferry
 // from there. A file that an unrelated user owns is ignored. Returns 0, or -errno with a message.
 int machine_program_find(char path[PATH_MAX], struct error *err);
+// Returns the variables for ferry-machine, as environment_select() does. They have no secrets.
+char **machine_program_environment(void);
 
 // Reads the request from `fd`, and closes it unless it is standard input. Returns the exit status.
 int machine_program_run(int fd);

@@ -13,24 +13,12 @@
 #include "base/files/bounded_read.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
-#include "base/process/environment.h"
 #include "base/process/run_program.h"
 #include "host/machines/machine_program.h"
 #include "host/machines/machine_scope.h"
 
 enum { COMMAND_LINE_LIMIT = 8 << 20 };
 enum { OWN_ARGUMENTS = 3 }; // the program, MACHINE_REQUEST_OPTION and its value
-
-// A guest that takes over its machine's process can read that process's environment. So the process
-// only gets what ferry, its helpers and the programs that it starts need. FERRY_DEBUG_* means
-// nothing to ferry: it is for preloaded libraries, and for tools that look for the process.
-#define MACHINE_VARIABLES                                                                          \
-    "PATH HOME USER LOGNAME TERM TZ LANG LC_* TMPDIR XDG_* JOURNAL_STREAM SSH_CONNECTION "         \
-    "DBUS_SESSION_BUS_ADDRESS FERRY_RUNTIME_DIR FERRY_DATA_DIR FERRY_IMAGE_DIR "                   \
-    "FERRY_LOGOUT_CHECK FERRY_RAM_MARGIN "                                                         \
-    "FERRY_RESTARTS FERRY_TEMPLATE_CACHE FERRY_DEBUG_* CEPH_CONF CEPH_ARGS CEPH_KEYRING "          \
-    "SANLOCK_RUN_DIR LVM_SYSTEM_DIR GNUTLS_* LD_PRELOAD LD_LIBRARY_PATH GLIBC_TUNABLES "           \
-    "ASAN_OPTIONS LSAN_OPTIONS UBSAN_OPTIONS"
 
 const char *const sandbox_choice_names[] = {"on", "off", NULL};
 
@@ -177,7 +165,7 @@ static int spawn_prepare_call(struct spawn_call *call, int request_fd, struct er
     for (size_t i = 0; i < length; i++)
         count += !call->line[i];
     char **next = call->arguments = calloc(OWN_ARGUMENTS + count + 2, sizeof(char *));
-    call->environment = environment_select(MACHINE_VARIABLES);
+    call->environment = machine_program_environment();
     if (!next || !call->environment)
         return error_set(err, ENOMEM, "out of memory");
     snprintf(call->descriptor, sizeof(call->descriptor), "%d", request_fd);
