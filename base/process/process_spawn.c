@@ -12,6 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/process/memory_limit.h"
 #include "base/process/run_program.h"
 
 enum { NOT_EXECUTED = 127 };
@@ -69,6 +70,8 @@ static void process_prepare_child(const struct process_spawn *spawn, pid_t paren
                (prctl(PR_SET_PDEATHSIG, spawn->death_signal) != 0 || getppid() != parent)) {
         _exit(NOT_EXECUTED);
     }
+    if (spawn->memory_limit)
+        memory_limit_before_exec(spawn->memory_limit);
     setsid();
     process_reset_signals();
     sigemptyset(&blocked);

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <stdbool.h>
+#include <stdint.h>
 #include <sys/types.h>
 
 enum { PROCESS_SPAWN_FDS_LIMIT = 16 };
@@ -19,6 +20,7 @@ struct process_spawn {
     // It serves a machine, so it must survive SIGHUP, SIGINT and SIGTERM as the machine does. They
     // are blocked, because a program's own handlers would replace SIG_IGN.
     bool blocks_stop_signals;
+    uint64_t memory_limit; // in bytes (base/process/memory_limit.h); 0: the caller's limit
     // For process_fork(): the new process may call malloc(), although the caller has threads.
     bool allocates;
 };

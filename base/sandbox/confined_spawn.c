@@ -8,8 +8,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
-#include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -19,9 +17,8 @@
 #include "base/sandbox/confined_program.h"
 #include "base/sandbox/sandbox_namespaces.h"
 
-#define READ_FILE    LANDLOCK_ACCESS_FS_READ_FILE
-#define READ_TREE    (READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR)
-#define MEMORY_LEAST (UINT64_C(2) << 30)
+#define READ_FILE LANDLOCK_ACCESS_FS_READ_FILE
+#define READ_TREE (READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR)
 
 enum { PATHS_LIMIT = 48, NOT_EXECUTED = 127 };
 
@@ -77,16 +74,10 @@ static void confined_spawn_list_paths(struct path_list *list, const char *progra
         confined_spawn_add_path(list, "/", UINT64_MAX);
 }
 
-// Go's programs reserve far more addresses than they use, so RLIMIT_AS wouldn't do.
-static int confined_spawn_limit_memory(struct error *err)
+static void confined_spawn_raise_oom_score(void)
 {
-    const uint64_t host = (uint64_t)sysconf(_SC_PHYS_PAGES) * (uint64_t)sysconf(_SC_PAGESIZE);
     auto_close int score = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
-    struct rlimit limit = {RLIM_INFINITY, RLIM_INFINITY};
     (void)!write(score, "1000", 4);
-    getrlimit(RLIMIT_DATA, &limit);
-    limit.rlim_cur = limit.rlim_max = MIN(limit.rlim_cur, MAX(host / 2, MEMORY_LEAST));
-    return setrlimit(RLIMIT_DATA, &limit) ? error_set_errno(err, errno, "limiting its memory") : 0;
 }
 
 static void confined_spawn_name_host(const char *name)
@@ -120,9 +111,8 @@ static int confined_spawn_enter(const char *program, const struct confinement *c
         confined_spawn_name_host(confinement->host_name);
     // A kernel without filters runs machines only with --sandbox off.
     const bool has_filters = thread_filter_is_available();
-    int r = confined_spawn_limit_memory(err);
-    if (!r && has_filters)
-        r = sandbox_shut(&allowed, err);
+    confined_spawn_raise_oom_score();
+    int r = has_filters ? sandbox_shut(&allowed, err) : 0;
     if (!r && path && !has_network && fchdir(directory) != 0)
         r = error_set_errno(err, errno, "entering '%s'", path);
     if (r || !has_filters)

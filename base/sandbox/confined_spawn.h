@@ -3,8 +3,8 @@
 //
 // Unlike base/sandbox/confined_program.h, the program keeps the caller's user, so no file changes
 // its owner. It can't start processes, make links, change owners, or make a file more accessible
-// than 0440. Of root's capabilities, it keeps only the access to other users' files. It may use
-// half of the host's memory, and the OOM killer takes it before any machine.
+// than 0440. Of root's capabilities, it keeps only the access to other users' files. The OOM
+// killer takes it before any machine.
 #pragma once
 
 #include "base/process/process_spawn.h"

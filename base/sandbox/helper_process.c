@@ -18,6 +18,7 @@
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
 #include "base/process/environment.h"
+#include "base/process/memory_limit.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/sandbox_user.h"
@@ -83,6 +84,7 @@ static int helper_run(const struct helper_kind *kind, struct error *err)
                            MAP_SHARED, STDIN_FILENO, 0);
     if (arguments == MAP_FAILED || dup2(STDOUT_FILENO, STDIN_FILENO) < 0)
         return error_set_errno(err, errno, "reading the arguments of %s", kind->name);
+    memory_limit_own(memory_limit_largest());
     int r = kind->prepare ? kind->prepare(arguments, err) : 0;
     // Becoming another user has reset the signal.
     if (!r && death_signal && (prctl(PR_SET_PDEATHSIG, death_signal) != 0 || getppid() != parent))

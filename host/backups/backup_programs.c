@@ -4,6 +4,7 @@
 #include <fnmatch.h>
 #include <signal.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 
@@ -12,6 +13,7 @@
 #include "base/files/file_range.h"
 #include "base/files/temporary_directory.h"
 #include "base/ids.h"
+#include "base/process/memory_limit.h"
 #include "base/process/program_log.h"
 #include "base/process/run_program.h"
 #include "base/retry.h"
@@ -36,6 +38,10 @@ enum {
     RESTIC_LIMIT_MS = 24 * 3600 * 1000,
 };
 
+// Enough for each key file that ferry accepts. Whoever can write to a repository can add key and
+// index files for which restic would take any amount.
+#define RESTIC_FIXED_MEMORY (UINT64_C(1) << 30)
+
 // ---- environments ----
 
 // All that a program gets.
@@ -45,6 +51,7 @@ struct program_environment {
     bool has_failed;
     int input; // its standard input, or -1
     struct confinement confinement;
+    uint64_t memory_limit; // in bytes; 0: MEMORY_LIMIT_USUAL
     uint16_t ports[PORTS_LIMIT + 1];
 };
 #define auto_environment __attribute__((cleanup(environment_free)))
@@ -181,6 +188,7 @@ static pid_t programs_start(const char *const *arguments, struct program_environ
         return -ENOPKG;
     }
     environment_inherit(environment, "@(HOME|USER|TZ|FERRY_RUNTIME_DIR)");
+    environment_add(environment, "GOMAXPROCS=4"); // each CPU would take memory for buffers
     environment_allow_files(environment);
     if (environment->has_failed)
         return error_set(err, E2BIG, "%s would get too many variables", arguments[0]);
@@ -190,7 +198,9 @@ static pid_t programs_start(const char *const *arguments, struct program_environ
                                         .environment = (const char *const *)environment->variables,
                                         .fds = {environment->input, -1, *log},
                                         .fd_count = 3,
-                                        .death_signal = SIGINT};
+                                        .death_signal = SIGINT,
+                                        .memory_limit =
+                                            environment->memory_limit ?: MEMORY_LIMIT_USUAL};
     const pid_t child = *log < 0 ? *log : confined_spawn(&spawn, &environment->confinement);
     return child < 0 ? error_set_errno(err, -child, "starting %s", arguments[0]) : child;
 }
@@ -450,6 +460,15 @@ static char *restic_escape_for_url(const char *text, char out[ESCAPED_SIZE])
     return out;
 }
 
+// Go says so first, and then prints the stacks of all its threads.
+static bool restic_lacks_memory(int log)
+{
+    char text[LOG_SIZE] = "";
+    (void)!pread(log, text, sizeof(text) - 1, 0);
+    return strstr(text, "runtime: out of memory") || strstr(text, "fatal error: out of memory") ||
+           strstr(text, "runtime: cannot allocate memory") || strstr(text, "pthread_create failed");
+}
+
 static int restic_explain_failure(const char *command, int log, const char *secret,
                                   struct error *err)
 {
@@ -461,9 +480,10 @@ static int restic_explain_failure(const char *command, int log, const char *secr
         return error_set(err, EBUSY, "it is locked %s: " RESTIC_LOCK_ADVICE, holder);
     if (strstr(text, DEAD_PROXY))
         return error_set(err, EIO, "restic %s failed: " REDIRECTED, command);
-    if (strstr(text, "runtime: out of memory") || strstr(text, "runtime: cannot allocate memory"))
+    if (restic_lacks_memory(log))
         return error_set(err, ENOMEM,
-                         "restic %s needs more than half of this host's memory: run it on a larger "
+                         "restic %s needs more memory than the backups explain, or than half of "
+                         "this host's: look for foreign files in keys/ and index/, or use a larger "
                          "host",
                          command);
     const char *reason = programs_cut_line(text, "Fatal: ");
@@ -518,6 +538,8 @@ int backup_route_run_restic(const struct backup_route *route, const char *const 
     environment_add(&environment, "RESTIC_PASSWORD_FILE=/proc/self/fd/0");
     stale_locks_name_host(host_name);
     environment.confinement.host_name = host_name;
+    environment.memory_limit =
+        MIN(RESTIC_FIXED_MEMORY + route->restic_memory, memory_limit_largest());
     int r = restic_describe(&environment, route, &temporary, secret, err);
     if (!r)
         r = programs_start(arguments, &environment, &log, err);

@@ -16,6 +16,7 @@ struct backup_route {
     struct restic_server server; // its URL is "" for a directory
     pid_t rclone;                // 0: none
     int rclone_log;
+    uint64_t restic_memory; // in bytes: what restic may take besides its fixed amount
 };
 #define auto_route __attribute__((cleanup(backup_route_close)))
 
@@ -27,7 +28,7 @@ void backup_route_close(struct backup_route *route);
 // Adds the location to the message of a failure, and what rclone has reported. Returns -err->code.
 int backup_route_explain(const struct backup_route *route, struct error *err);
 // Runs restic. `arguments` begin with "restic", and end with NULL. Returns -EBUSY if the repository
-// is locked.
+// is locked, and -ENOMEM if restic has reached its limit of memory.
 int backup_route_run_restic(const struct backup_route *route, const char *const *arguments,
                             struct error *err);
 // Creates the repository, and its directory or bucket.

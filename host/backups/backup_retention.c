@@ -42,18 +42,32 @@ int backup_check_keep(const char *keep, struct error *err)
     return retention_parse(keep, (unsigned[KEEP_UNITS]){0}, err);
 }
 
-// A killed backup leaves its lock behind.
-static int retention_run(const struct backup_route *route, const char *const *arguments,
-                         struct error *err)
+// Returns whether restic may now get further than it did. A killed backup leaves its lock behind,
+// and so does a restic without memory. Only a large repository needs more than the fixed amount.
+static bool retention_prepare_retry(struct backup_route *route, int failure)
 {
     auto_repository struct repository *repository = NULL;
+    const bool needs_memory = failure == -ENOMEM && !route->restic_memory;
+    if ((failure != -EBUSY && !needs_memory) ||
+        repository_open(&repository, route->target, REPOSITORY_LIST, NULL, &(struct error){0}))
+        return false;
+    const bool has_unlocked = repository_remove_stale_locks(repository);
+    if (!needs_memory)
+        return has_unlocked;
+    route->restic_memory = repository_estimate_restic_memory(repository);
+    return route->restic_memory;
+}
+
+static int retention_run(struct backup_route *route, const char *const *arguments,
+                         struct error *err)
+{
+    enum { RETRIES = 2 }; // one for each reason
     int r = backup_route_run_restic(route, arguments, err);
-    if (r != -EBUSY ||
-        repository_open(&repository, route->target, REPOSITORY_LIST, NULL, &(struct error){0}) ||
-        !repository_remove_stale_locks(repository))
-        return r;
-    *err = (struct error){0};
-    return backup_route_run_restic(route, arguments, err);
+    for (unsigned i = 0; i < RETRIES && retention_prepare_retry(route, r); i++) {
+        *err = (struct error){0};
+        r = backup_route_run_restic(route, arguments, err);
+    }
+    return r;
 }
 
 // ---- choosing ----

@@ -279,6 +279,16 @@ static int repository_load_index(struct repository *repository, struct error *er
     return r;
 }
 
+uint64_t repository_estimate_restic_memory(struct repository *repository)
+{
+    enum { BYTES_FOR_BLOB = 1024, COPIES_OF_TREE = 16 }; // with Go's garbage
+    json_auto_t *index = NULL;
+    repository_call(repository, RESTIC_INDEX, NULL, &index, &(struct error){0});
+    repository->has_index = true;
+    return json_field_number(index, "blobs") * BYTES_FOR_BLOB +
+           json_field_number(index, "largest_tree") * COPIES_OF_TREE;
+}
+
 // These return a new string, or NULL if the field is invalid.
 static json_t *repository_check_id(const json_t *object, const char *name)
 {

@@ -30,6 +30,9 @@ int repository_open(struct repository **repository, const struct backup_target *
 void repository_close(struct repository **repository);
 // Returns whether it has removed a lock. host/backups/stale_locks.h says which are stale.
 bool repository_remove_stale_locks(struct repository *repository);
+// Returns the bytes of memory that restic needs for the blobs and trees of the authentic index, or
+// 0 if the index can't be read. Call it before other functions read the index.
+uint64_t repository_estimate_restic_memory(struct repository *repository);
 // Writes the value for backup_target.key.
 void repository_export_key(const struct repository *repository, char key[BACKUP_KEY_SIZE]);
 

@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "base/files/file_range.h"
 #include "base/net/curl_library.h"
+#include "base/process/memory_limit.h"
 #include "host/images/worker.h"
 
 enum {
@@ -38,6 +39,7 @@ struct download_transfer {
 // file.
 static int download_prepare(void *arguments, struct error *err)
 {
+    memory_limit_own(MEMORY_LIMIT_USUAL);
     return curl_library_enter_sandbox(err);
 }
 

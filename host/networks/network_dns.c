@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/inotify.h>
+#include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -16,6 +17,9 @@
 #include "base/files/bounded_read.h"
 #include "base/files/data_dir.h"
 #include "base/json_fields.h"
+#include "base/process/environment.h"
+#include "base/process/memory_limit.h"
+#include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "base/process/systemd_scope.h"
 #include "base/units.h"
@@ -300,6 +304,33 @@ static void add_dhcp(struct arguments *arguments, const struct network *network,
         add(arguments, "--dhcp-ignore-names");
 }
 
+// dnsmasq parses what guests send, so it gets none of the caller's secrets. Its first process ends
+// when the server runs.
+static int network_dns_spawn(const char *const *arguments, struct error *err)
+{
+    char program[PATH_MAX], reason[300];
+    int status = 0;
+    if (!program_find(arguments[0], program))
+        return program_check_installed(arguments[0], "dnsmasq-base", err);
+    auto_free char **environment = environment_select("PATH TZ FERRY_RUNTIME_DIR FERRY_DEBUG_*");
+    auto_close int errors = memfd_create("errors", MFD_CLOEXEC);
+    const pid_t child =
+        process_spawn(&(struct process_spawn){.program = program,
+                                              .arguments = arguments,
+                                              .environment = (const char *const *)environment,
+                                              .fds = {-1, -1, errors},
+                                              .fd_count = 3,
+                                              .stays_child = true,
+                                              .memory_limit = MEMORY_LIMIT_USUAL});
+    const int r = child < 0 ? child : program_wait(child, &status);
+    if (r)
+        return error_set_errno(err, -r, "starting dnsmasq");
+    if (!status)
+        return 0;
+    program_read_reason(errors, reason, sizeof(reason));
+    return error_set(err, EIO, "dnsmasq failed: %s", *reason ? reason : "no reason given");
+}
+
 static int networks_network_dns_start(const struct network *network, uint32_t router,
                                       const char *directory, struct error *err)
 {
@@ -318,9 +349,8 @@ static int networks_network_dns_start(const struct network *network, uint32_t ro
     if (!network->nat)
         add(&arguments, "--no-resolv");
     add_dhcp(&arguments, network, router, directory);
-    int r = arguments.failed
-                ? error_set(err, ENOMEM, "out of memory")
-                : run_program((const char *const *)arguments.list, "dnsmasq-base", err);
+    int r = arguments.failed ? error_set(err, ENOMEM, "out of memory")
+                             : network_dns_spawn((const char *const *)arguments.list, err);
     while (arguments.count)
         free(arguments.list[--arguments.count]);
     return r;

@@ -33,6 +33,7 @@
 
 #include "base/control/descriptor_message.h"
 #include "base/files/confined_path.h"
+#include "base/process/memory_limit.h"
 #include "base/process/process_spawn.h"
 #include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_namespaces.h"
@@ -209,7 +210,8 @@ static pid_t helper_share_spawn(const struct server *server, int listener, int e
                                                  .fds = {-1, -1, errors, listener},
                                                  .fd_count = 4,
                                                  .death_signal = SIGKILL,
-                                                 .blocks_stop_signals = true});
+                                                 .blocks_stop_signals = true,
+                                                 .memory_limit = MEMORY_LIMIT_USUAL});
 }
 
 // Keeps the last line that virtiofsd writes, until it ends. Returns false if the machine ends

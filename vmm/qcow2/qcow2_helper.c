@@ -15,6 +15,7 @@
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "base/filter/thread_filter.h"
+#include "base/process/memory_limit.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/confined_program.h"
@@ -86,7 +87,8 @@ static int qcow2_program_start(struct qcow2_program *program, const struct qcow2
         .fds = {null, null, program->errors, listener < 0 ? null : listener},
         .fd_count = FD_LAYERS + task->layers,
         .death_signal = SIGKILL,
-        .blocks_stop_signals = true};
+        .blocks_stop_signals = true,
+        .memory_limit = MEMORY_LIMIT_USUAL};
     for (unsigned fd = FD_LIBRARY; fd < spawn.fd_count; fd++)
         spawn.fds[fd] = (int)fd;
     program->pid = program->errors < 0 ? -errno : process_fork(&spawn);

@@ -1,12 +1,11 @@
 #include "vmm/screen/vnc_server.h"
 
-#include <dlfcn.h>
 #include <poll.h>
 #include <rfb/rfb.h>
-#include <sys/resource.h>
 
 #include "base/cleanup.h"
 #include "base/library.h"
+#include "base/process/memory_limit.h"
 #include "base/sandbox/helper_process.h"
 #include "base/utf8.h"
 #include "devices/screen/keys.h"
@@ -208,9 +207,8 @@ static int vnc_load_library(struct vnc_server *server, struct error *err)
 static int vnc_confine(void *name, struct error *err)
 {
     struct vnc_server trial = {0};
-    int r = vnc_load_library(&trial, err);   // it stays in memory
-    if (!dlsym(RTLD_DEFAULT, "__asan_init")) // the address sanitizer reserves terabytes
-        setrlimit(RLIMIT_DATA, &(struct rlimit){MEMORY_LIMIT, MEMORY_LIMIT});
+    int r = vnc_load_library(&trial, err); // it stays in memory
+    memory_limit_own(MEMORY_LIMIT);
     return r ? r : helper_enter_sandbox(NULL, err);
 }
 

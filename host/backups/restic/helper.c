@@ -1,6 +1,7 @@
 // The process that reads and writes a repository (protocol.h). It has no access to any disk.
 #include <sched.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 
 #include "base/cleanup.h"
@@ -166,7 +167,18 @@ static int restic_serve_index(struct restic_job *job, struct error *err)
     struct restic_index *index = &job->helper->blobs.index;
     index->is_for_writing = job->helper->arguments->is_writer;
     int r = restic_index_load(index, &job->session, err);
-    return r ? r : restic_job_write(job, json_pack("{s:s}", "damage", index->damage.message), err);
+    if (r)
+        return r;
+    json_int_t largest_tree = 0;
+    for (size_t i = 0; i < index->count; i++) {
+        const struct restic_blob *blob = &index->blobs[i];
+        if (blob->is_tree)
+            largest_tree = MAX(largest_tree, blob->plain_length ?: blob->length);
+    }
+    return restic_job_write(job,
+                            json_pack("{s:s, s:I, s:I}", "damage", index->damage.message, "blobs",
+                                      (json_int_t)index->count, "largest_tree", largest_tree),
+                            err);
 }
 
 // Whether the repository has each block of the file, with the right length. For a new backup,

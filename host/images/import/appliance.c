@@ -6,6 +6,7 @@
 #include <sys/resource.h>
 
 #include "base/cleanup.h"
+#include "base/process/memory_limit.h"
 #include "base/sandbox/helper_process.h"
 #include "host/images/import/appliance_rules.h"
 
@@ -56,6 +57,7 @@ struct appliance_task {
 
 static int appliance_prepare(void *arguments, struct error *err)
 {
+    memory_limit_own(MEMORY_LIMIT_USUAL);
     setrlimit(RLIMIT_CPU, &(struct rlimit){CPU_SECONDS, CPU_SECONDS});
     int r = xml_tree_load_library(err);
     return r ? r : helper_enter_sandbox(NULL, err);

@@ -13,6 +13,7 @@
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "base/library.h"
+#include "base/process/memory_limit.h"
 #include "base/sandbox/helper_process.h"
 #include "host/images/convert.h"
 #include "host/images/sparse.h"
@@ -56,6 +57,7 @@ static int archive_prepare(void *arguments, struct error *err)
     if (r)
         return r;
     setlocale(LC_CTYPE, "C.UTF-8"); // libarchive converts names to this character set
+    memory_limit_own(MEMORY_LIMIT_USUAL);
     setrlimit(RLIMIT_CPU, &(struct rlimit){CPU_SECONDS, CPU_SECONDS});
     return helper_enter_sandbox(NULL, err);
 }

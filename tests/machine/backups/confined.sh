@@ -29,7 +29,7 @@ check "the backup is intact" restic_has "$work/disk"
 mkdir "$work/bin"
 attack() {
     rm -f "$work"/bin/*
-    printf '#!/usr/bin/python3 -S\nimport os, resource, socket, sys\ntry: %s\nexcept OSError as e: sys.exit("refused")\nsys.exit("done")\n' \
+    printf '#!/usr/bin/python3 -S\nimport mmap, os, resource, socket, sys\ntry: %s\nexcept OSError as e: sys.exit("refused")\nsys.exit("done")\n' \
         "$3" >"$work/bin/$1"
     chmod +x "$work/bin/$1"
     PATH=$work/bin:$PATH AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b ferry backup prune --from "$2"
@@ -44,7 +44,9 @@ restic_cannot "change owners" 'os.chown("new", os.getuid(), -1)'
 restic_cannot "make a program for others" 'os.chmod("new", 0o4755)'
 restic_cannot "use the network" 'socket.socket()'
 restic_cannot "start processes" 'os.fork()'
-restic_cannot "take all memory" 'os.close(-1) if resource.getrlimit(resource.RLIMIT_DATA)[1] > 0 else 0'
+restic_cannot "take much memory for a small repository" 'mmap.mmap(-1, 1500 << 20, mmap.MAP_PRIVATE)'
+says "it gets more for the blobs that ferry has verified" 1 "*done" attack restic "$repository" \
+    'resource.getrlimit(resource.RLIMIT_DATA)[1] > 1 << 30 or sys.exit("fatal error: runtime: out of memory")'
 s3=s3:http://127.0.0.1:8000/bucket
 says "rclone can use the network" 1 "*done" attack rclone $s3 'socket.socket()'
 says "but no Unix socket" 1 "*refused" attack rclone $s3 'socket.socket(socket.AF_UNIX)'

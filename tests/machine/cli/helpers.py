@@ -112,6 +112,8 @@ def search(process, kind):
     above = parent if b"--helper-of" in (parent / "cmdline").read_bytes() else Path("/proc/self")
     if int(status["Seccomp_filters"]) <= int(status_of(above)["Seccomp_filters"]):
         yield "filter: none"
+    if re.search(r"^Max data size +unlimited", (process / "limits").read_text(), re.M):
+        yield "memory: no limit"
     if int(status["CapPrm"], 16) and not kind.capable:
         yield f"capabilities: {status['CapPrm']}"
     if kind.own_user and HAS_USER_IDS and status["Uid"] == "0":
