@@ -705,9 +705,10 @@ const struct api_method_entry api_methods[] = {
      .verb = "GET", .path = "/v1/machines/{name}/addresses",
      .summary = "Asks a machine's guest agent for its IP addresses.", PARAMS(MACHINE),
      RESULT({"addresses", API_STRINGS, "excluding loopback and link-local addresses"})},
-    {"vm.device.list", METHOD(api_vm_forward), API_VIEWER, .slow = true, .verb = "GET",
-     .path = "/v1/machines/{name}/devices", .machine = "device.list",
-     .summary = "Lists the devices of a running machine.", PARAMS(MACHINE),
+    {"vm.device.list", METHOD(api_vm_device_list), API_VIEWER, .slow = true, .for_tenants = true,
+     .verb = "GET", .path = "/v1/machines/{name}/devices", .machine = "device.list",
+     .summary = "Lists the devices of a running machine. Tenants don't see their sources.",
+     PARAMS(MACHINE),
      RESULT({"devices", API_OBJECTS, "as from `device.list` in [control.md](control.md)"})},
     {"vm.device.add", METHOD(api_vm_device_add), API_OPERATOR, .slow = true, .several_steps = true,
      .verb = "POST", .path = "/v1/machines/{name}/devices", .machine = "device.add",
@@ -755,10 +756,12 @@ const struct api_method_entry api_methods[] = {
 
     // Only the machine's process implements these methods. The control proxy passes them on, if the
     // caller has the role.
-    PROXIED("hello", API_VIEWER, "Says which version and features the machine's process has."),
+    PROXIED("hello", API_VIEWER, "Says which version and features the machine's process has.",
+            .for_tenants = true),
     PROXIED("query", API_VIEWER, "Describes the machine in a few words."),
     PROXIED("inspect", API_VIEWER, "Returns the machine's description."),
-    PROXIED("events.subscribe", API_VIEWER, "Sends the machine's own events from now on."),
+    PROXIED("events.subscribe", API_VIEWER, "Sends the machine's own events from now on.",
+            .for_tenants = true),
     PROXIED("agent.connect", API_OPERATOR, "Connects to the guest agent.", .is_frequent = true),
     PROXIED("guest.connect", API_OPERATOR, "Connects to ferry-guest, for commands and files.",
             .several_steps = true),

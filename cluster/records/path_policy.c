@@ -14,6 +14,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/records.h"
 #include "cluster/worker/cluster_copy.h"
+#include "host/disks/storage_marker.h"
 #include "host/pools/pools.h"
 #include "vmm/config/path_rules.h"
 
@@ -340,7 +341,7 @@ static int confine(const char *directory, const char *file, char out[PATH_MAX], 
 {
     if (fnmatch("?(*/)..?(/*)", file, FNM_EXTMATCH) == 0)
         return error_set(err, EPERM, "'%.60s': the path must stay in the offered directory", file);
-    if (path_is_reserved(file))
+    if (path_is_reserved(file) || strstr(file, STORAGE_MARKER_NAME))
         return error_set(err, EPERM, "'%.60s': this file name is reserved for ferry", file);
     if (snprintf(out, PATH_MAX, "%s/%s", directory, file) >= PATH_MAX)
         return error_set(err, ENAMETOOLONG, "'%.60s...' is too long", file);

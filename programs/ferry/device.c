@@ -253,8 +253,7 @@ static int device_list_on_link(struct machine_link *link, void *opaque, struct e
 {
     const struct device_options *o = opaque;
     json_auto_t *result = NULL;
-    int r = control_client_call(link->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
-                                &result, err);
+    int r = machine_link_call(link, "device.list", NULL, &result, err);
     if (r == 0)
         output_list(json_object_get(result, "devices"), &o->common, columns, device_add_row);
     return r;

@@ -115,6 +115,7 @@ sys.path.insert(0, "tests/lib")
 import restic_repository as restic
 description = {"kernel": "k", "append": "test=idle", "memory": 32 << 20, "disks": [{"id": "disk0"}], "nets": [{"kind": "user"}]}
 description["nets"].append({"kind": "user"})
+description["debug_exit"] = True
 settings = {"nets": [{"kind": "user", "forward": ["tcp=4443:443"]}, {"kind": "named", "network": "office"}], "cpu_time": {"weight": 10000}}
 record = {"version": 1, "description": description, "extra": {"settings": settings, "placement": {"priority": 9, "balance": False}}}
 restic.forge(sys.argv[1], "forged", "6f1c2a10-5d3e-4b6a-9c77-0123456789ab",
@@ -132,6 +133,7 @@ quiet on 1 cluster tenant set zeta
 require "a tenant's repository has that backup, too" add "$work/zeta" --tenant zeta
 says "there its priority is only a claim" 0 "*raised priority*" on 1 vm backup restore forged --from "$work/zeta"
 check "which isn't granted" eval 'on 1 vm show zeta/forged --format json | jq -e ".placement | .priority == null and .balance == null"'
+check "nor is a test device" test "$(machine_field zeta/forged description.debug_exit)" != true
 quiet on 1 vm delete zeta/forged --wait
 
 # ---- a successor elsewhere ----

@@ -77,6 +77,7 @@ offer() { # MEMBERS of a description [UUID]
         migration=00000000-0000-4000-8000-000000000002 "description={\"cpus\":1,\"memory\":67108864,$1}"
 }
 check "berlin can't name a tap of paris" refuses "other networks" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
+check "nor a test device" refuses "debug-exit" offer '"debug_exit":true'
 check "nor a socket" refuses "vsock" offer '"vsock":{"cid":3,"socket":"/run/x"}'
 check "nor a directory above that of the kernels" refuses "special characters" offer '"kernel":"/boot/.."'
 on 2 vm create shy --tenant berlin --kernel "$guest" --append test=idle --memory 64M --away machine:evil --wait >/dev/null

@@ -10,6 +10,7 @@ for i in 1 2; do
     facts "$i" --host-pool "disks=$work/pool" --listen-web "10.77.0.$i:8443"
     "$ferry" image import "$work/raw" --name own --image-dir "$work/images$i" --quiet >/dev/null
 done
+export SECRET_OF_FERRYD=yes
 require "two hosts form a cluster" hosts_start 2 1
 answers() { # WORDS COMMAND...
     words=$1
@@ -57,6 +58,11 @@ reaches() { # NUMBER: the rule of this card
         [ "$(jq -c ".nets[$1].allow" "$work/output")" = '["internet","10.1.0.0/16"]' ]
 }
 check "and obeys, also if its description says nothing" reaches 0
+has_no_secret() {
+    environments=$(pgrep -f "uuid=$(machine_field apart/reach uuid)" | sed 's|.*|/proc/&/environ|')
+    [ -n "$environments" ] && ! grep -q SECRET_OF_FERRYD $environments
+}
+check "its process has none of ferryd's other variables" has_no_secret
 check "it gets another card" quiet on 1 vm device add apart/reach --net user
 check "which obeys, too" reaches 1
 on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
@@ -67,6 +73,19 @@ check "a tenant doesn't learn what hosts lack for its machine" too_large
 check "its change of a built-in device may store the cards' slots" \
     quiet hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --balloon
 check "which keeps them where they are" test "$(machine_field apart/reach 'next.nets[0].slot')" != null
+tess() { hub env FERRY_CLUSTER="$work/tess" "$ferry" "$@"; }
+check "its certificate pauses the machine" answers "reach: paused" tess pause reach
+check "resumes it" answers "reach: running" tess resume reach
+check "and resets it" quiet tess reset reach
+check "typing reaches the machine, which has no screen" refuses "no screen" tess type reach a
+check "the audit has these changes" answers "tess.*pause" on 1 cluster audit
+check "it lists the devices" answers "^net0 " tess device ls reach
+has_no_sources() { tess device ls reach --format json | jq -e 'all(.[]; (.disk // .net // {}) == {})'; }
+check "without what they use of the host" has_no_sources
+check "it can't ask what ferryd's methods keep from tenants" refuses "tenant" tess cpu reach
+on 1 cluster client-certificate vera --tenant apart --read-only --out "$work/vera" >/dev/null
+check "a tenant's viewer pauses nothing" refuses "" hub env FERRY_CLUSTER="$work/vera" "$ferry" pause reach
+quiet on 1 cluster client-revoke vera
 quiet on 1 vm delete apart/reach --wait
 quiet on 1 cluster client-revoke tess
 quiet on 1 cluster tenant remove apart

@@ -54,6 +54,7 @@ static const struct {
     {"\"disks\": [{\"path\": \"disks:../web\"}]", "local", NULL},
     {"\"disks\": [{\"path\": \"disks:../web\"}]", "operator", NULL},
     {"\"disks\": [{\"path\": \"disks:.ferry-private\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"disks:.ferry-storage\"}]", "operator", NULL},
     {"\"disks\": [{\"path\": \"/srv/vm/.ferry-private/a\"}]", "operator", NULL},
     {"\"disks\": [{\"path\": \"disks:a\", \"format\": \"qcow2\", \"backing\": [\"/etc/shadow\"]}]",
      "operator", NULL},

@@ -271,7 +271,7 @@ static int restore_add_cards(const struct restoring *restoring, struct claimed_s
 }
 
 // A tenant may be able to write to its repository, and must not get more than vm.create grants.
-static bool restore_trusts_placement(const struct restoring *restoring)
+static bool restore_trusts_claims(const struct restoring *restoring)
 {
     return restore_is_of_operators(restoring) || restore_accepts_settings(restoring->call);
 }
@@ -282,7 +282,7 @@ static void restore_note_claims(const struct restoring *restoring,
     const bool is_accepted = restore_accepts_settings(restoring->call);
     auto_free char *options =
         claimed_settings_format(claims, is_accepted ? CONFIG_NETS : CLAIMS_IN_CLUSTER);
-    if (!restore_trusts_placement(restoring) &&
+    if (!restore_trusts_claims(restoring) &&
         constraints_need_operator(json_object_get(restoring->extra, "placement")))
         json_array_append_new(restoring->notes,
                               json_string("the backup's raised priority, or its exclusion from "
@@ -321,6 +321,12 @@ static int restore_describe(const struct restoring *restoring, struct machine_co
         restore_add_cards(restoring, &claims, config, err) ||
         claimed_settings_apply(&claims, accepted, config, err))
         return -err->code;
+    if (config->debug_exit && !restore_trusts_claims(restoring)) {
+        config->debug_exit = false;
+        json_array_append_new(
+            restoring->notes,
+            json_string("the backup's --debug-exit needs an operator's `ferry set`"));
+    }
     if (restoring->kind == RESTORE_REVIVES)
         config->lineage = claimed_settings_lineage(&claims);
     restore_note_claims(restoring, &claims);
@@ -661,7 +667,7 @@ static int restore_choose_names(struct restoring *restoring)
 static json_t *restore_take_placement(const struct restoring *restoring)
 {
     json_t *placement = json_deep_copy(json_object_get(restoring->extra, "placement"));
-    if (restore_trusts_placement(restoring))
+    if (restore_trusts_claims(restoring))
         return placement;
     if (json_integer_value(json_object_get(placement, "priority")) > 0)
         json_object_del(placement, "priority");

@@ -155,6 +155,8 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
         inbound_take_image(call, offer.initrd, &config->initrd) ||
         constraints_check(NULL, config, &call->err))
         return -call->err.code;
+    if (config->debug_exit)
+        return inbound_refuse(call, "--debug-exit");
     machine->cpus = config->cpus;
     machine->memory = config->memory;
     free(machine->description);

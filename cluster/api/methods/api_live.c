@@ -55,6 +55,21 @@ int api_vm_forward(struct api_call *call)
     return call_machine(call, call->method->machine, params);
 }
 
+int api_vm_device_list(struct api_call *call)
+{
+    const int r = api_vm_forward(call);
+    json_t *device;
+    size_t i;
+    if (r || !call->caller->tenant[0])
+        return r;
+    json_array_foreach (json_object_get(call->result, "devices"), i, device) {
+        json_object_clear(json_object_get(device, "disk"));
+        json_object_clear(json_object_get(device, "net"));
+        json_object_del(device, "reason");
+    }
+    return 0;
+}
+
 // Changes the running machine first, because it validates the settings. Then stores them in the
 // record, so that they survive migrations and restarts.
 int api_vm_cpu(struct api_call *call)

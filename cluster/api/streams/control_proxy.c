@@ -177,9 +177,11 @@ static const struct special_method {
     int (*call)(struct control_proxy *proxy, json_t *params, json_t **result, struct error *err);
     int (*take_over)(struct control_proxy *proxy, json_t *request,
                      struct error *err); // answers by itself
+    bool shows_host; // so tenants get only what ferryd's method leaves of the answer
 } special_methods[] = {
     {.name = "cpu", .call = change_cpu},
     {.name = "device.add", .call = add_device},
+    {.name = "device.list", .shows_host = true},
     {.name = "agent.connect", .take_over = control_proxy_connect_socket},
     {.name = "guest.connect", .take_over = control_proxy_connect_socket},
     {.name = "console.connect", .take_over = control_proxy_connect_socket},
@@ -220,6 +222,12 @@ static const struct api_method_entry *control_proxy_find_method(const struct con
     }
     if (proxy->caller.read_only && makes_change(found, params)) {
         error_set(err, EACCES, "a read-only certificate doesn't allow this (%s)", name);
+        return NULL;
+    }
+    // Only ferryd's methods count a tenant's changes for its budget.
+    if (proxy->caller.is_tenant &&
+        (!found->for_tenants || makes_change(found, params) || find_special(name)->shows_host)) {
+        error_set(err, EACCES, "a tenant's certificate doesn't allow this (%s)", name);
         return NULL;
     }
     return found;
@@ -410,7 +418,7 @@ static int control_proxy_export_disk(const struct control_proxy *proxy, struct d
     const json_t *params = json_object_get(export->request, "params");
     char id[ENTRY_ID_SIZE] = "";
     json_auto_t *located = NULL;
-    if (proxy->caller.read_only)
+    if (proxy->caller.read_only || proxy->caller.is_tenant)
         return error_set(err, EACCES, "only operators of the cluster may export disks");
     int r = proxy->caller.name ? write_audit(proxy, "disk.export", id, NULL, err) : 0;
     if (!r)

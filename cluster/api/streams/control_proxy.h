@@ -16,7 +16,7 @@
 #include "vmm/runtime_dir.h"
 
 struct control_proxy_caller {
-    bool read_only;
+    bool read_only, is_tenant;
     const char *name,
         *peer_address; // for the audit log; NULL if the whole stream is already audited
 };

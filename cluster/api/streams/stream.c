@@ -319,9 +319,8 @@ static int stream_start_process(struct stream *stream, const char *machine, cons
                                                            stream_process_ended};
     const struct tls_subject *subject = &stream->subject;
     struct stream_caller caller = {
-        // A tenant could add devices with files of this host. So tenants must make changes through
-        // ferryd's methods.
-        .read_only = subject_is_read_only(subject) || subject_tenant(subject)[0],
+        .read_only = subject_is_read_only(subject),
+        .is_tenant = subject_tenant(subject)[0],
         .audited = !subject->client && json_is_true(json_object_get(question, "audited")),
         .name = "local user",
     };

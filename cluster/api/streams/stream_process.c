@@ -33,10 +33,11 @@ struct stream_process {
 static char *stream_process_write_request(const struct streams *streams, const json_t *question,
                                           const struct stream_caller *caller)
 {
-    json_auto_t *request = json_pack(
-        "{s:s, s:O*, s:O*, s:O*, s:b}", "runtime_dir", streams->dir->path, "follow",
-        json_object_get(question, "follow"), "tail", json_object_get(question, "tail"),
-        "interval_ns", json_object_get(question, "interval_ns"), "read_only", caller->read_only);
+    json_auto_t *request =
+        json_pack("{s:s, s:O*, s:O*, s:O*, s:b, s:b}", "runtime_dir", streams->dir->path, "follow",
+                  json_object_get(question, "follow"), "tail", json_object_get(question, "tail"),
+                  "interval_ns", json_object_get(question, "interval_ns"), "read_only",
+                  caller->read_only, "is_tenant", caller->is_tenant);
     // The control proxy only writes audit entries if the request names the caller.
     if (!caller->audited &&
         json_object_update_new(request, json_pack("{s:s, s:s}", "caller", caller->name, "origin",

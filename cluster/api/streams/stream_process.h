@@ -13,7 +13,7 @@ struct stream_process;
 
 // The caller that requested the stream.
 struct stream_caller {
-    bool read_only;
+    bool read_only, is_tenant;
     bool audited;                  // one audit entry already covers the whole stream
     char name[TLS_NAME_SIZE + 32]; // "client 'alice'"
     char peer_address[CONNECTION_ADDRESS_TEXT];

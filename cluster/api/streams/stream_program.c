@@ -51,6 +51,7 @@ static int stream_program_control(const struct runtime_dir *dir, const char *mac
 {
     const struct control_proxy_caller caller = {
         .read_only = !json_is_false(json_object_get(request, "read_only")),
+        .is_tenant = !json_is_false(json_object_get(request, "is_tenant")),
         .name = json_string_value(json_object_get(request, "caller")),
         .peer_address = json_field_text(request, "origin")};
     return is_disk ? control_proxy_serve_disk(dir, machine, &caller, err)

@@ -8,7 +8,8 @@
 //
 //   runtime_dir                where the machine's directory is
 //   follow, tail, interval_ns  as in the caller's question
-//   read_only, caller, origin  for "control" and "disk", as in struct control_proxy_caller
+//   read_only, is_tenant, caller, origin
+//                              for "control" and "disk", as in struct control_proxy_caller
 #pragma once
 
 #define STREAM_PROGRAM "__stream"

@@ -1,9 +1,11 @@
 #include "programs/ferry/access/machine_link.h"
 
 #include <stdio.h>
+#include <string.h>
 #include <time.h>
 
 #include "base/clock.h"
+#include "cluster/api/methods.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/text/output.h"
 
@@ -49,6 +51,7 @@ static int open_once(struct machine_link *link, const struct common_options *com
     if (r)
         return r;
     snprintf(link->uuid, sizeof(link->uuid), "%s", output_text_of(machine, "uuid"));
+    link->of_tenant = output_text_of(machine, "tenant")[0] ? common : NULL;
     link->epoch = output_number_of(machine, "epoch");
     if (!output_text_of(machine, "host")[0])
         r = error_set(err, ESRCH, "'%s' is %s, and on no host", link->name,
@@ -92,11 +95,32 @@ void machine_link_close(struct machine_link *link)
         runtime_dir_close(&link->dir);
 }
 
+// Returns the name of ferryd's method with which a tenant calls a machine's method, or NULL.
+static const char *machine_link_find_tenant_method(const char *method)
+{
+    for (const struct api_method_entry *entry = api_methods; entry->name; entry++)
+        if (entry->for_tenants && entry->verb && entry->machine &&
+            strcmp(entry->machine, method) == 0)
+            return entry->name;
+    return NULL;
+}
+
 int machine_link_call(struct machine_link *link, const char *method, json_t *params,
                       json_t **result, struct error *err)
 {
-    return control_client_call(link->client, method, params, NULL, 0, ACCESS_TIMEOUT_MS, result,
-                               err);
+    json_auto_t *own = params;
+    const int r = control_client_call(link->client, method, json_incref(own), NULL, 0,
+                                      ACCESS_TIMEOUT_MS, result, err);
+    // The control proxy refuses a tenant what only ferryd can check.
+    const char *of_daemon = r && link->of_tenant && error_is(err, "not-allowed")
+                                ? machine_link_find_tenant_method(method)
+                                : NULL;
+    if (!of_daemon)
+        return r;
+    json_t *named = json_pack("{s:s}", "name", link->uuid);
+    json_object_update(named, own);
+    *err = (struct error){0};
+    return daemon_call(link->of_tenant, of_daemon, named, result, err);
 }
 
 // ---- commands ----

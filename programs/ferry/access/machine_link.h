@@ -8,6 +8,8 @@
 struct machine_link {
     const char *name; // the name that the user has given
     struct control_client *client;
+    // For a tenant's machine: how ferryd is reached. Otherwise NULL.
+    const struct common_options *of_tenant;
     bool is_proxied;           // a cluster's machine, reached through the control proxy on its host
     bool is_here;              // a cluster's machine that runs on this host
     struct runtime_dir dir;    // of this host, unless it is proxied
