@@ -365,13 +365,15 @@ static int relay_listen_at_range(struct relay *relay, const struct published_por
         const union relay_address v6 = {.v6 = {.sin6_family = AF_INET6,
                                                .sin6_port = htons((uint16_t)port),
                                                .sin6_addr = IN6ADDR_LOOPBACK_INIT}};
-        const int r = relay_listen(relay, &v4, range->is_tcp, guest_port);
+        int r = relay_listen(relay, &v4, range->is_tcp, guest_port);
+        // "localhost" often means ::1 first, so another program there would get the guest's
+        // clients. Other errors mean that the host has no IPv6.
+        if (!r && (range->address == INADDR_ANY || range->address == INADDR_LOOPBACK) &&
+            relay_listen(relay, &v6, range->is_tcp, guest_port) == -EADDRINUSE)
+            r = -EADDRINUSE;
         if (r)
             return error_set_errno(err, -r, "listening at %s port %u",
                                    range->is_tcp ? "TCP" : "UDP", port);
-        // "localhost" often means ::1 first. The host may have no IPv6, so that may fail.
-        if (range->address == INADDR_ANY || range->address == INADDR_LOOPBACK)
-            relay_listen(relay, &v6, range->is_tcp, guest_port);
     }
     return 0;
 }

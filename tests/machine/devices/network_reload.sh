@@ -71,6 +71,13 @@ if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's
     done
     check "without route_localnet" setting br-lan/route_localnet 0
     check "the port is reserved" not can_listen 8007
+    if ip -6 address show lo | grep -q ::1; then
+        socat 'TCP6-LISTEN:8008,bind=[::1]' /dev/null &
+        await sh -c 'ss -Hltn | grep -q :8008'
+        says "a port whose clients another program would get at ::1 is refused" 1 "*8008*in use*" run other idle --net lan -p 8008:7
+        kill $!
+    fi
+    check "the DNS server has none of the caller's variables" not grep -q HOME= "/proc/$(cat "$work/data/networks/lan/dnsmasq.pid")/environ"
     victim=$(helpers ferry-ports)
     kill -KILL "$victim"
     check "a relay that has crashed is replaced" await is_replaced ferry-ports 1 "$victim"
