@@ -202,6 +202,12 @@ static bool path_links_is_below_shared(const json_t *record, const char *locatio
     return path_links_measure_shared(record, location, INT64_MAX) != 0;
 }
 
+bool path_links_was_shared(const char *resolved)
+{
+    json_auto_t *record = path_links_load();
+    return path_links_is_below_shared(record, resolved);
+}
+
 static bool path_links_is_local(const char *directory)
 {
     static const unsigned long types[] = {

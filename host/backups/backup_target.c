@@ -12,6 +12,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/files/directory_names.h"
+#include "base/files/named_file.h"
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "base/text/hex.h"
@@ -155,10 +156,12 @@ int backup_target_set_password(struct backup_target *target, const char *text, s
 
 static int target_read_password(struct backup_target *target, const char *path, struct error *err)
 {
-    auto_close int fd = open(path, O_RDONLY | O_NOCTTY | O_CLOEXEC);
+    auto_close int fd = named_file_open(path, err);
+    if (fd < 0)
+        return error_prefix(err, "reading the password");
     auto_free char *text = NULL;
     size_t length = 0;
-    int r = fd < 0 ? -errno : bounded_read(fd, BACKUP_ENVIRONMENT_SIZE, &text, &length);
+    int r = bounded_read(fd, BACKUP_ENVIRONMENT_SIZE, &text, &length);
     if (r || !text)
         return error_set_errno(err, -r, "reading the password from '%s'", path);
     return strlen(text) == length

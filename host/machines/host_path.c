@@ -301,6 +301,23 @@ int host_path_check_private(const char *path, const char *runtime_dir, const cha
                    : saved_machine_list(runtime_dir, host_path_check_private_from, &check, err);
 }
 
+int host_path_check_description(const char *path, const struct machine_config *config,
+                                const char *runtime_dir, struct error *err)
+{
+    char resolved[PATH_MAX];
+    const int r = path ? host_path_resolve(path, config, resolved, err) : 0;
+    if (r || !path)
+        return r;
+    const bool is_shared = (config && host_path_is_shared(path, config)) ||
+                           host_path_check_private(resolved, runtime_dir, NULL, NULL) == -EPERM;
+    if (!is_shared)
+        return 0;
+    return error_set(err, EPERM,
+                     "'%s' is in a shared folder, where a guest could change it to get any file of "
+                     "this host: check the description, and move it to another directory",
+                     path);
+}
+
 void host_path_warn_of_shares(const struct machine_config *config, const char *runtime_dir)
 {
     char machines[PATH_MAX] = "", data[PATH_MAX] = "", resolved[PATH_MAX];

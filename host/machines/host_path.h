@@ -35,6 +35,10 @@ int host_path_admit_shares(const struct machine_config *config, struct error *er
 // machine can write there. `machine` is the one to check, or NULL for all.
 int host_path_check_private(const char *path, const char *runtime_dir, const char *machine,
                             struct error *err);
+// For a file with a description, which can name any file of the host. Fails if the guest of
+// `config` or of a saved machine can write to the file. `path` and `config` may be NULL.
+int host_path_check_description(const char *path, const struct machine_config *config,
+                                const char *runtime_dir, struct error *err);
 // Warns of shared folders that contain one of ferry's own directories.
 void host_path_warn_of_shares(const struct machine_config *config, const char *runtime_dir);
 

@@ -14,6 +14,7 @@
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_program.h"
 #include "host/machines/machine_scope.h"
 
@@ -124,6 +125,8 @@ static struct spawn_document spawn_begin(const struct start_request *request)
     spawn_set_text(&d, d.object, "command", request->command);
     spawn_set_text(&d, d.object, "boot_files", request->boot_files);
     spawn_set_text(&d, d.object, "name", request->name);
+    if (request->grants && !d.err.code)
+        host_path_check_description(request->grants->config, NULL, request->runtime_dir, &d.err);
     if (request->grants)
         spawn_set_grants(&d, request->grants);
     if (request->lease)

@@ -22,7 +22,8 @@ OWN_FILES = ("results.json", "report.html", "summary.csv", "runs.csv", "runs")
 
 def write_whole(path, text):
     partial = path.with_name(path.name + ".partial")
-    with open(partial, "w", encoding="utf-8") as file:
+    partial.unlink(missing_ok=True)  # in a shared folder, it may be a guest's link
+    with open(partial, "x", encoding="utf-8") as file:
         file.write(text)
         file.flush()
         os.fsync(file.fileno())

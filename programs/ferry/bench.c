@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/path_links.h"
 #include "base/json_fields.h"
 #include "base/process/own_program.h"
 #include "base/process/run_program.h"
@@ -229,6 +230,21 @@ static json_t *bench_list_run_options(void)
     return options;
 }
 
+// Python would follow the link that a guest has left in a shared folder.
+static int bench_check_outputs(const json_t *request, struct error *err)
+{
+    static const char *const options[] = {"out", "export-json", "export-csv", "export-markdown",
+                                          "export-html"};
+    char resolved[PATH_MAX];
+    for (size_t i = 0; i < sizeof(options) / sizeof(options[0]); i++) {
+        const json_t *paths = json_object_get(request, options[i]);
+        const char *path = json_string_value(json_array_get(paths, json_array_size(paths) - 1));
+        if (path && path_links_resolve(path, resolved, NULL, err) != 0)
+            return error_prefix(err, "--%s", options[i]);
+    }
+    return 0;
+}
+
 // Returns only after a failure, with a message.
 static int bench_execute(const struct subcommand *command, const struct bench_options *o,
                          struct error *err)
@@ -236,7 +252,8 @@ static int bench_execute(const struct subcommand *command, const struct bench_op
     const char *python = getenv("FERRY_PYTHON") ?: BENCH_PYTHON;
     auto_free char *ferry = realpath(PROGRAM_SELF, NULL);
     char program[PATH_MAX];
-    int r = own_program_find("ferry-bench", "runs benchmarks", program, err);
+    int r = bench_check_outputs(o->request, err)
+                ?: own_program_find("ferry-bench", "runs benchmarks", program, err);
     for (char **argument = o->common.arguments; *argument && !r; argument++)
         r = bench_append(o->request, "arguments", json_string(*argument), err);
     if (r)

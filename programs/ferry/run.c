@@ -46,6 +46,7 @@ struct run_options {
     struct new_machine new_machine;
     const char *name;    // NULL: that of the description, or a new one
     json_t *cpu_time;    // what options change in the description; NULL: nothing
+    const char *file;    // of --config, or NULL
     unsigned file_cards; // the first network cards come from --config
     struct run_command command;
     struct boot_cache cache;
@@ -99,6 +100,7 @@ static int read_config(void *values, const char *path, struct error *err)
     struct error equal = {0};
     if (!r && machine_config_refuse_equal_serials(&o->config, 0, &equal) != 0)
         fprintf(stderr, "warning: %s\n", equal.message);
+    o->file = path;
     o->file_cards = o->config.net_count;
     o->new_machine.options.agent = o->config.guest_agent ? AGENT_ON : AGENT_OFF;
     return r;
@@ -616,6 +618,9 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
         status = command_fail(&command_run, &err);
     }
     o.new_machine.runtime_dir = o.common.runtime_dir;
+    if (status == OPTIONS_GO &&
+        host_path_check_description(o.file, &o.config, o.common.runtime_dir, &err) != 0)
+        status = options_usage_error(command, "--config: %s", err.message);
     if (status == OPTIONS_GO) {
         status = strcmp(command->name, snapshot_import.name) == 0
                      ? run_prepare_archive(&o, what, &err)

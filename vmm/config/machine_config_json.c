@@ -5,6 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
+#include "base/files/json_file.h"
+#include "base/files/named_file.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "devices/virtio/virtio_vsock.h"
@@ -614,7 +617,10 @@ int machine_config_from_file(struct machine_config *config, const char *path,
                              enum config_origin origin, struct error *err)
 {
     json_error_t why;
-    json_auto_t *object = json_load_file(path, JSON_REJECT_DUPLICATES, &why);
+    auto_close int fd = named_file_open(path, err);
+    if (fd < 0)
+        return fd;
+    json_auto_t *object = json_file_read(fd, JSON_REJECT_DUPLICATES, &why);
     if (!object && why.line < 1)
         return error_set(err, EINVAL, "%s", why.text);
     if (!object)

@@ -4,6 +4,7 @@
 
 #include "base/files/whole_file.h"
 #include "cluster/store/client/store_backup.h"
+#include "host/machines/host_path.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster.h"
 #include "programs/ferry/text/output.h"
@@ -13,12 +14,13 @@
 static int backup(const struct subcommand *command, void *values, struct error *err)
 {
     const struct common_options *common = values;
-    const char *path = common->arguments[0];
     json_auto_t *status = NULL;
     struct runtime_dir dir;
     struct whole_file file;
-    char address[PATH_MAX + 32];
-    int r = daemon_call(common, "cluster.status", NULL, &status, err);
+    char path[PATH_MAX], address[PATH_MAX + 32];
+    int r = host_path_resolve_output(common->arguments[0], common->runtime_dir, "", path, err);
+    if (!r)
+        r = daemon_call(common, "cluster.status", NULL, &status, err);
     if (!r)
         r = runtime_dir_open(&dir, common->runtime_dir, err);
     if (r)

@@ -11,6 +11,7 @@
 #include "base/files/whole_file.h"
 #include "base/json_fields.h"
 #include "base/text/utc.h"
+#include "host/machines/host_path.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster.h"
 #include "programs/ferry/command.h"
@@ -79,6 +80,9 @@ static int cluster_clients_make(const struct subcommand *command, void *values, 
     const struct client_options *o = values;
     const char *directory = o->out ? o->out : o->common.arguments[0];
     json_auto_t *result = NULL;
+    char resolved[PATH_MAX];
+    if (host_path_resolve(directory, NULL, resolved, err) != 0)
+        return -err->code;
     // Create the directory first, because a certificate that can't be stored would be useless.
     if (mkdir(directory, 0700) != 0)
         return error_set_errno(err, errno, "directory '%s' can't be made", directory);

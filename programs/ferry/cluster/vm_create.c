@@ -3,8 +3,12 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/json_file.h"
+#include "base/files/named_file.h"
 #include "cluster/worker/cluster_machine.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_options.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster.h"
@@ -48,7 +52,11 @@ static int apply_object(struct create_options *o, json_t *object, struct error *
 static int vm_create_read_file(struct create_options *o, bool disks, bool nets, struct error *err)
 {
     json_error_t why;
-    json_auto_t *object = json_load_file(o->file, JSON_REJECT_DUPLICATES, &why);
+    auto_close int fd = host_path_check_description(o->file, NULL, o->vm.common.runtime_dir, err)
+                            ?: named_file_open(o->file, err);
+    if (fd < 0)
+        return fd;
+    json_auto_t *object = json_file_read(fd, JSON_REJECT_DUPLICATES, &why);
     if (!object && why.line < 1)
         return error_set(err, EINVAL, "%s", why.text);
     if (!object)

@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
+#include "base/files/named_file.h"
 #include "base/process/terminal.h"
 #include "programs/ferry/guest/kernel_events.h"
 #include "programs/ferry/guest/stop_signals.h"
@@ -77,6 +78,7 @@ static int command_option_add_file_variable(struct command_options *o, const cha
     size_t later = 0;
     while (place[later])
         later++;
+    o->variable_file_asks[o->variable_file_count - 1] |= !strchr(line, '=');
     int r = command_options_add(o, line, err);
     const char *variable = place[later];
     if (r || !variable)
@@ -91,14 +93,15 @@ static int command_option_add_file_variable(struct command_options *o, const cha
 int command_option_add_variables(void *options, const char *path, struct error *err)
 {
     struct command_options *o = options;
-    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    auto_close int fd = named_file_open(path, err);
     struct stat st = {0};
     char *text = NULL;
     size_t length;
+    if (fd < 0)
+        return fd;
     if (o->variable_file_count == COMMAND_FILES_LIMIT)
         return error_set(err, EINVAL, "more than %d files", COMMAND_FILES_LIMIT);
-    int r = fd < 0 || fstat(fd, &st) != 0 ? -errno
-                                          : bounded_read(fd, GUEST_MESSAGE_LIMIT, &text, &length);
+    int r = fstat(fd, &st) != 0 ? -errno : bounded_read(fd, GUEST_MESSAGE_LIMIT, &text, &length);
     if (r)
         return error_set_errno(err, -r, "'%s'", path);
     o->variable_paths[o->variable_file_count] = path;

@@ -14,7 +14,8 @@ struct command_options {
     const char *environment[COMMAND_VARIABLES_LIMIT + 1]; // NAME=VALUE; ends with NULL
     char *variable_files[COMMAND_FILES_LIMIT]; // the contents, into which `environment` points
     const char *variable_paths[COMMAND_FILES_LIMIT];
-    ino_t variable_inodes[COMMAND_FILES_LIMIT]; // of the files that were read
+    ino_t variable_inodes[COMMAND_FILES_LIMIT];   // of the files that were read
+    bool variable_file_asks[COMMAND_FILES_LIMIT]; // it has a name without a value
     unsigned variable_file_count;
     char *variable_copies[COMMAND_VARIABLES_LIMIT]; // of the arguments of --env
     unsigned variable_copy_count;

@@ -7,6 +7,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/path_links.h"
 #include "host/machines/host_path.h"
 #include "programs/ferry/report/run_report.h"
 
@@ -119,9 +120,18 @@ static int run_files_check_variables(const struct command_options *options, unsi
     const char *path = options->variable_paths[index];
     char resolved[PATH_MAX];
     struct stat st;
-    const int r = config->share_count ? host_path_resolve(path, config, resolved, err) : 0;
-    if (r || !config->share_count)
+    const int r = host_path_resolve(path, config, resolved, err);
+    if (r)
         return r;
+    if (options->variable_file_asks[index] &&
+        (path_links_was_shared(resolved) || host_path_check_unshared(path, "", config, NULL) != 0))
+        return error_set(
+            err, EPERM,
+            "'%s' has a name without a value, and is in a shared folder, where a guest "
+            "could have asked for any variable of this shell: use -e NAME",
+            path);
+    if (!config->share_count)
+        return 0;
     auto_close int fd = path_open(resolved, O_PATH | O_CLOEXEC, 0);
     if (fd < 0 || fstat(fd, &st) != 0 || st.st_ino != options->variable_inodes[index])
         return error_set(err, ESTALE, "'%s' was replaced while it was read: try again", path);

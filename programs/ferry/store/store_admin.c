@@ -10,6 +10,7 @@
 #include "cluster/member/member.h"
 #include "cluster/store/state/backup.h"
 #include "cluster/store/wal/wal.h"
+#include "host/machines/host_path.h"
 #include "programs/ferry/store/store.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/table.h"
@@ -187,7 +188,9 @@ static int snapshot_main(const struct subcommand *command, struct store_options 
 {
     struct whole_file file;
     store_client_set_sticky(client, true);
-    int r = whole_file_open(&file, o->common.arguments[0], err);
+    char path[PATH_MAX];
+    int r = host_path_resolve_output(o->common.arguments[0], NULL, "", path, err)
+                ?: whole_file_open(&file, path, err);
     if (!r) {
         r = store_admin_snapshot(client, store_admin_write_piece, file.stream, err);
         if (r && !err->code)

@@ -5,6 +5,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/path_links.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
 #include "host/images/image_format.h"
@@ -227,8 +228,11 @@ int volume_allow_backing(const struct storage *storage, struct disk_config *disk
         strcpy(above, path);
         if (strcmp(header.backing_format, "qcow2") != 0 ||
             qcow2_chain_peek(path, &header, backing, &(struct error){0}) != 0 ||
-            !realpath(backing, path))
+            access(backing, F_OK) != 0)
             break;
+        // A guest may have replaced the backing file in its shared folder by a link.
+        if (path_links_resolve(backing, path, NULL, storage->call->err) != 0)
+            return -storage->call->err->code;
         r = volume_is_granted(storage, above, path) &&
                     volume_is_base_image(storage, disk->path, path)
                 ? disk_config_allow_backing(disk, path, storage->call->err)

@@ -19,6 +19,16 @@ for option in "--in input" "--in dist/key" "--in $work/own/dist/key" "--out dist
     "--disk input" "--disk dist/key,size=1M" "--disk dist/../private/key,ro" "--initrd input" "--share dist:/srv" "--env-file input"; do
     says "the next run refuses ${option#*/own/}" 125 "*symbolic link in a shared folder*" $once $option true
 done
+says "nor does it read a description through a link" 2 "*symbolic link in a shared folder*" ferry run --config input
+says "a cluster's backup goes through none" 1 "*symbolic link in a shared folder*" ferry cluster backup dist/key
+says "nor does a password come through one" 1 "*symbolic link in a shared folder*" ferry backup ls --from "$work/none" --password-file input
+says "and a benchmark writes through none" 125 "*symbolic link in a shared folder*" ferry bench tiny --export-csv input -- true
+echo "{\"shares\": [{\"path\": \"$guest_home\"}]}" >description
+says "a guest can't choose its next description" 2 "*a guest could change it*" ferry run --config description
+echo HOME >variables
+says "nor variables of the host, also for another machine" 125 "*use -e NAME*" ferry run $command_image --rm --env-file variables true
+echo WORD=plain >variables
+says "but it can set some" 0 plain $once --env-file variables printenv WORD
 says "a socket can't be in the folder" 125 "*socket*is in a shared folder*" $once --vsock cid=3,socket=vsock true
 
 truncate -s 1M data.img
@@ -36,6 +46,8 @@ says "nor is a file enlarged through one" 1 "*symbolic link in a shared folder*"
 
 require "a machine shares the folder" ferry run $command_image --name web -d --no-wait --share "$guest_home:/root"
 says "exec doesn't read through a link" 125 "*symbolic link in a shared folder*" ferry exec --in input web true
+echo {} >description
+says "its guest can't choose the description of another machine" 2 "*a guest could change it*" ferry run --config description
 mkdir late
 says "nor write through one" 125 "*symbolic link in a shared folder*" \
     ferry exec --out late/key:/etc/passwd web sh -c "rmdir late; ln -s $work/private late"

@@ -67,6 +67,14 @@ says "so a domain has to say" 1 "*choose <driver*" virsh define "$(domain_xml we
 qemu-img create -q -f qcow2 -b "$work/data.bin" -F raw "$pool/evil.qcow2"
 says "a header can't lead out of the pools" 1 "*<backingStore>*" virsh define "$(domain_xml web idle "$(volume_xml evil.qcow2 vda)")"
 says "nor can it for a clone" 1 "*<backingStore>*" volume clone evil.qcow2 stolen
+mkdir "$work/share" && cp "$pool/b.img" "$work/share/base.img"
+require "a guest has a shared folder" run sharing idle --share "$work/share"
+echo "<volume><name>linked</name><target><format type='qcow2'/></target>
+    <backingStore><path>$work/share/base.img</path><format type='raw'/></backingStore></volume>" >"$work/linked.xml"
+require "with the backing file of a volume" virsh vol-create images "$work/linked.xml"
+ln -sf "$pool/b.img" "$work/share/base.img"
+says "its link leads to no other volume" 1 "*symbolic link in a shared folder*" volume clone linked stolen
+quiet ferry rm --force sharing && rm "$pool/linked"
 
 # ---- the volumes of a domain ----
 require "a domain has volumes" virsh define "$(domain_xml web idle "$(volume_xml a.img vda)$(volume_xml top vdb)")"
