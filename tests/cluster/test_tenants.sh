@@ -82,7 +82,7 @@ check "the audit has these changes" answers "tess.*pause" on 1 cluster audit
 check "it lists the devices" answers "^net0 " tess device ls reach
 has_no_sources() { tess device ls reach --format json | jq -e 'all(.[]; (.disk // .net // {}) == {})'; }
 check "without what they use of the host" has_no_sources
-check "it can't ask what ferryd's methods keep from tenants" refuses "tenant" tess cpu reach
+check "what is closed to tenants says so" refuses "tenant's certificate" tess screenshot reach "$work/picture"
 on 1 cluster client-certificate vera --tenant apart --read-only --out "$work/vera" >/dev/null
 check "a tenant's viewer pauses nothing" refuses "" hub env FERRY_CLUSTER="$work/vera" "$ferry" pause reach
 quiet on 1 cluster client-revoke vera

@@ -16,9 +16,10 @@ says "a link in place of the target is refused" 125 "*'dist' is a symbolic link 
     sh -c ": >/tmp/dist/a; rm -r dist build; ln -s $work/private dist; ln -s $work/private build; ln -s $work/private/key input"
 invariant "nothing outside has changed" is_untouched
 for option in "--in input" "--in dist/key" "--in $work/own/dist/key" "--out dist/a" "--out input" "--out dist/new/" "--report dist/a" \
-    "--disk input" "--disk dist/key,size=1M" "--disk dist/../private/key,ro" "--initrd input" "--share dist:/srv" "--env-file input"; do
+    "--disk input" "--disk dist/key,size=1M" "--disk dist/../private/key,ro" "--initrd input" "--share dist:/srv"; do
     says "the next run refuses ${option#*/own/}" 125 "*symbolic link in a shared folder*" $once $option true
 done
+says "it reads no variables through a link" 2 "*symbolic link in a shared folder*" $once --env-file input true
 says "nor does it read a description through a link" 2 "*symbolic link in a shared folder*" ferry run --config input
 says "a cluster's backup goes through none" 1 "*symbolic link in a shared folder*" ferry cluster backup dist/key
 says "nor does a password come through one" 1 "*symbolic link in a shared folder*" ferry backup ls --from "$work/none" --password-file input

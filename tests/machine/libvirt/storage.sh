@@ -74,7 +74,8 @@ echo "<volume><name>linked</name><target><format type='qcow2'/></target>
 require "with the backing file of a volume" virsh vol-create images "$work/linked.xml"
 ln -sf "$pool/b.img" "$work/share/base.img"
 says "its link leads to no other volume" 1 "*symbolic link in a shared folder*" volume clone linked stolen
-quiet ferry rm --force sharing && rm "$pool/linked"
+ferry rm --force sharing >/dev/null
+rm "$pool/linked"
 
 # ---- the volumes of a domain ----
 require "a domain has volumes" virsh define "$(domain_xml web idle "$(volume_xml a.img vda)$(volume_xml top vdb)")"
