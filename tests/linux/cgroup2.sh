@@ -31,9 +31,8 @@ check "uses this backend" sh -c 'ferry stats c --format json | jq -e ".cpu.backe
 group=$own/ferry-$(pid_of c)
 check "the machine is in a group of its own" grep -qx "$(pid_of c)" "$group/cgroup.procs"
 sleep 100 &
-says "its user can't move another process there" 1 "*" setpriv --reuid "$(stat -c %u "/proc/$(pid_of c)")" tee "$group/cgroup.procs" <<END
-$!
-END
+setpriv --reuid "$(stat -c %u "/proc/$(pid_of c)")" sh -c "echo $! >$group/cgroup.procs" 2>/dev/null
+check "its user can't move another process there" not grep -qx $! "$group/cgroup.procs"
 kill $!
 check "its threads are in groups below" has vcpu0/cgroup.type threaded
 check "one each" grep -q '^vcpu1' "/proc/$(pid_of c)/task/$(thread_of 1)/comm"
