@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "programs/ferry-guest/children.h"
 #include "programs/ferry-guest/login_session.h"
 #include "programs/ferry-guest/measured_command.h"
 #include "programs/ferry-guest/requests.h"
@@ -30,7 +31,7 @@ struct command {
     char **arguments, **environment;
     enum guest_purpose purpose;
     int kernel_log; // -1: none
-    bool has_input, has_terminal, is_detached, ignores_hangup, was_signalled;
+    bool has_input, has_terminal, is_detached, ignores_hangup, was_signalled, has_timed_out;
     bool is_executed; // the child has become the program; only known if the client needs that
     struct winsize size;
     pid_t pid;
@@ -172,8 +173,7 @@ static int command_start(struct command *c, struct error *err)
     c->child_signal = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK);
     if (c->child_signal < 0 || !command_open_streams(c) || pipe2(failure, O_CLOEXEC) != 0)
         return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
-    if (c->is_measured)
-        prctl(PR_SET_CHILD_SUBREAPER, 1);
+    prctl(PR_SET_CHILD_SUBREAPER, 1); // so that a timeout finds all descendants
     command_mask_end_signals(SIG_BLOCK);
     c->pid = fork();
     if (c->pid < 0)
@@ -212,6 +212,7 @@ static int command_take_message(struct command *c, struct error *err)
         return r;
     if (c->channel->type == GUEST_MESSAGE_SIGNAL) {
         command_signal(c, byte_reader_u8(body));
+        c->has_timed_out |= byte_reader_left(body) && byte_reader_u8(body);
     } else if (c->channel->type == GUEST_MESSAGE_RESIZE) {
         command_read_size(c);
         ioctl(c->ours[STDOUT_FILENO], TIOCSWINSZ, &c->size);
@@ -283,7 +284,7 @@ static void command_pass_kernel_log(struct command *c, unsigned chunks)
     }
 }
 
-// Returns whether the command has ended. Also collects the orphans of a measured command.
+// Returns whether the command has ended. Also collects its orphans.
 static bool command_collect_children(const struct command *c, int *status, struct rusage *usage)
 {
     pid_t child;
@@ -384,6 +385,15 @@ static void command_discard_output(struct command *c)
     _exit(0);
 }
 
+// After the end of a command that has got a signal. Only a timeout also ends other process groups:
+// programs such as tmux must outlast a terminal that was closed.
+static void command_kill_rest(const struct command *c)
+{
+    kill(-c->pid, SIGKILL);
+    if (c->has_timed_out)
+        kill_descendants();
+}
+
 // The client has gone. In a shutdown, the command has got SIGTERM, and may finish its own end.
 static void command_abandon(struct command *c)
 {
@@ -394,6 +404,7 @@ static void command_abandon(struct command *c)
     } else {
         command_signal(c, SIGKILL);
         waitpid(c->pid, NULL, 0);
+        command_kill_rest(c);
     }
 }
 
@@ -423,7 +434,7 @@ static int command_run(struct command *c, struct error *err)
     if (c->is_measured)
         list_living_children(left_running);
     if (c->was_signalled)
-        kill(-c->pid, SIGKILL);
+        command_kill_rest(c);
     if (runs_on)
         command_release_terminal(c);
     else

@@ -17,7 +17,3 @@ ssize_t held_output_read(struct held_output *held, int fd);
 // Sends the bytes as messages of this type. Returns 0 or -errno with a message.
 int held_output_send(const struct held_output *held, struct guest_channel *channel, uint8_t type,
                      struct error *err);
-
-// Writes the names of this process's living children, with commas between them. A subreaper's
-// children are the processes that its command has left behind.
-void list_living_children(char names[GUEST_LEFT_RUNNING_SIZE]);

@@ -145,13 +145,14 @@ void command_options_free(struct command_options *options)
 static int session_stop(struct command_session *s, struct error *err)
 {
     const int status = stop_signals_status();
-    const uint8_t number = status == STATUS_TIMEOUT ? SIGTERM : (uint8_t)(status - STATUS_SIGNAL);
+    const bool is_timeout = status == STATUS_TIMEOUT;
+    const uint8_t body[] = {is_timeout ? SIGTERM : (uint8_t)(status - STATUS_SIGNAL), is_timeout};
     if (s->is_stopping)
         return error_set(err, EINTR, "interrupted");
     stop_signals_acknowledge();
     s->is_stopping = true;
     s->channel->deadline_ns = clock_monotonic_ns() + GRACE_NS;
-    guest_message_send(s->channel, GUEST_MESSAGE_SIGNAL, &number, 1, NULL);
+    guest_message_send(s->channel, GUEST_MESSAGE_SIGNAL, body, sizeof(body), NULL);
     return 0;
 }
 

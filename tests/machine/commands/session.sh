@@ -88,6 +88,21 @@ ferry wait --timeout 2m job >/dev/null 2>&1
 check "both finish their work in a shutdown" ls "$work/guests/job/root/first.saved" "$work/guests/job/root/second.saved"
 says "and the log has the last line" 0 "saving*" ferry logs job
 
+# ---- timeouts ----
+# end_with SIGNAL FILE [SCRIPT]: ends a command whose grandchild has a session of its own, and locks /root/FILE.
+end_with() {
+    ferry exec --timeout 1h web sh -c "(setsid flock $2 sh -c 'echo >$2; exec sleep 1000' &); ${3:-}sleep 1000" 2>/dev/null &
+    await test -s "$work/guests/web/root/$2"
+    kill "-$1" $!
+    wait $!
+}
+end_with ALRM timed # SIGALRM is the timeout
+check "a timeout also ends other process groups" ferry exec web flock -n timed true
+end_with ALRM stubborn 'trap "" TERM; '
+check "even if the command ignores its signal" ferry exec web flock -w 100 stubborn true
+end_with TERM daemon
+says "a signal leaves them" 1 "" ferry exec web flock -n daemon true
+
 # ---- without cloud-init ----
 has_rebooted() { ferry exec --timeout 10s web test ! -e /run/old; }
 ferry exec --timeout 2m web sh -c 'touch /run/old /etc/cloud/cloud-init.disabled; systemctl reboot' >/dev/null 2>&1
