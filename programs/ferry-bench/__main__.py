@@ -122,7 +122,9 @@ def main():
         return 128 + interruption.args[0]
     except (Failure, OSError) as why:
         complain(request, why)
-        return getattr(why, "status", Failure.status)
+        if isinstance(why, UsageError):
+            return request["usage-status"]
+        return Failure.status
     except Exception as why:  # Python's own status would be 1, which means "worse"
         complain(request, f"the benchmark's files may be damaged: {why!r}")
         return Failure.status

@@ -6,7 +6,7 @@ class Failure(Exception):
 
 
 class UsageError(Failure):
-    status = 2
+    """Its exit status is in the request."""
 
 
 class Interrupted(BaseException):

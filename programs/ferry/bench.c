@@ -23,7 +23,11 @@
     "name detach no-wait rm restart report no-cache tty interactive lease debug-exit out format "  \
     "runtime-dir config share publish setup env-file"
 
-enum { BENCH_STATUS_UNABLE = 125 }; // `git bisect run` skips such a commit
+enum {
+    BENCH_STATUS_UNABLE = 125, // `git bisect run` skips such a commit
+    COMPARE_STATUS_USAGE =
+        255, // `git bisect run` stops. After STATUS_USAGE, it would blame the commit
+};
 
 struct bench_options {
     struct common_options common;
@@ -245,6 +249,11 @@ static int bench_check_outputs(const json_t *request, struct error *err)
     return 0;
 }
 
+static int bench_usage_status(const struct subcommand *command)
+{
+    return command->options == compare_options ? COMPARE_STATUS_USAGE : STATUS_USAGE;
+}
+
 // Returns only after a failure, with a message.
 static int bench_execute(const struct subcommand *command, const struct bench_options *o,
                          struct error *err)
@@ -261,6 +270,7 @@ static int bench_execute(const struct subcommand *command, const struct bench_op
     json_t *values = json_from_fields(
         (struct json_field[]){{"subcommand", json_string(command->name)},
                               {"ferry", json_string(ferry)},
+                              {"usage-status", json_integer(bench_usage_status(command))},
                               {"run-options", bench_list_run_options()},
                               {"format", json_string(output_format_names[o->common.format])},
                               {"runs", json_integer((json_int_t)o->runs)},
@@ -298,11 +308,10 @@ static int bench_main(const struct subcommand *command, int argc, char **argv)
         bench_append(request, "line", json_string(argv[i]), &err);
     if (!compares)
         argc = bench_take_words(request, argv, &err);
-    if (err.code)
-        return options_usage_error(command, "%s", err.message);
-    int status = options_parse(command, argc, argv, &o, &o.common.arguments);
+    const int status = err.code ? options_usage_error(command, "%s", err.message)
+                                : options_parse(command, argc, argv, &o, &o.common.arguments);
     if (status != OPTIONS_GO)
-        return status;
+        return status == STATUS_USAGE ? bench_usage_status(command) : status;
     const bool has_scripts = o.common.arguments[1],
                has_command = json_object_get(request, "command");
     if (!compares && has_scripts == has_command)
@@ -323,7 +332,7 @@ static const struct subcommand bench_compare = {
         "combinations.\n\n"
         "Exit status with --fail-if-worse: 0: no metric is worse by more than the limit. 1: one "
         "is. 125: the runs can't tell, "
-        "which `git bisect run` skips. 2: wrong usage.",
+        "which `git bisect run` skips. 255: wrong usage, which stops `git bisect run`.",
     .examples = "ferry bench compare before/ after/ --fail-if-worse 3%\n",
     .options = compare_options,
     .run = bench_main,
