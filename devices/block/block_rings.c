@@ -96,8 +96,9 @@ int block_rings_acquire(struct block_rings *rings, const int *files, unsigned co
 
 void block_rings_release(struct block_rings *rings, struct block_ring *ring, bool idle)
 {
-    bool keep = rings && rings->sealed && rings->count < SPARES && idle &&
-                io_uring_unregister_files(&ring->uring) == 0;
+    // The kernel frees a closed ring in the background, and would hold the files until then.
+    const bool is_empty = idle && io_uring_unregister_files(&ring->uring) == 0;
+    const bool keep = is_empty && rings && rings->sealed && rings->count < SPARES;
     int fd = keep ? fcntl(ring->fd, F_DUPFD_CLOEXEC, 0) : -1;
     if (fd >= 0)
         rings->spares[rings->count++] = (struct block_ring){.fd = fd, .params = ring->params};

@@ -117,6 +117,23 @@ START_TEST(a_sealed_pool_makes_no_ring_and_lends_again)
 }
 END_TEST
 
+// Otherwise an umount directly after a machine's end can fail.
+START_TEST(a_released_ring_holds_no_file)
+{
+    for (int i = 0; i < 20; i++) {
+        struct block_ring ring;
+        int ends[2];
+        ck_assert_int_eq(pipe2(ends, O_NONBLOCK), 0);
+        const bool has_ring = take(ends[1], &ring);
+        close(ends[1]);
+        if (has_ring)
+            block_rings_release(rings, &ring, true);
+        ck_assert_int_eq(read(ends[0], &(char){0}, 1), 0);
+        close(ends[0]);
+    }
+}
+END_TEST
+
 int main(void)
 {
     Suite *s = suite_create("block rings");
@@ -124,6 +141,7 @@ int main(void)
     tcase_add_checked_fixture(t, set_up, tear_down);
     tcase_add_test(t, rings_do_what_disks_need_and_no_more);
     tcase_add_test(t, a_sealed_pool_makes_no_ring_and_lends_again);
+    tcase_add_test(t, a_released_ring_holds_no_file);
     suite_add_tcase(s, t);
     return run_suite(s);
 }
