@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check kvm
+# test: check kvm network
 # Disks of `ferry serve-disks`: only the present owner of a disk can write to it, whatever the last one does.
 . tests/lib/machine.sh
 
@@ -11,6 +11,7 @@ end_server() { # with its connections
     [ -n "$server" ] || return 0
     # shellcheck disable=SC2046 # several numbers
     kill -KILL "$server" $(pgrep -P "$server")
+    wait "$server" 2>/dev/null # until then, the server has its port
     server=
 }
 at_exit 'end_server'
@@ -35,11 +36,12 @@ make_certificate other client
 mkdir "$work/disks"
 truncate -s 32M "$work/disks/one"
 serve() { # PORT: not in check(), which would lose $server
+    : >"$work/served" # the background process may do that only after the next look at the file
     ferry serve-disks "$work/disks" --listen "tls://127.0.0.1:$1" --tls-cert "$work/pki/server-cert.pem" \
         --tls-key "$work/pki/server-key.pem" --tls-ca "$work/pki/ca-cert.pem" >"$work/served" 2>&1 &
     server=$!
 }
-serves() { grep -q '^serving' "$work/served"; }
+serves() { cat "$work/served" && grep -q '^serving' "$work/served"; }
 serve 0
 check "a server" await serves
 port=$(sed -n 's/^serving.*:\([0-9]*\)$/\1/p' "$work/served")
