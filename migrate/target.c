@@ -701,22 +701,24 @@ static int target_run(struct migration_target *t, struct error *err)
 
 // ---- the end ----
 
-// Reads control after the end. An ABORT of the source shows that it knows of the failure. RESULT
-// follows a success. Otherwise the link is gone.
+// Reads control after the end. With ABORT or RESULT, the source shows that it knows the outcome,
+// and has no questions. Otherwise the link is gone.
 static void read_final_message(struct migration_target *t)
 {
     struct byte_writer frame;
     uint32_t type;
     byte_writer_init(&frame);
     channel_set_deadline(&t->control, FINAL_MESSAGE_LIMIT);
-    if (channel_receive_frame(&t->control, MIGRATE_NET_FRAMES_LIMIT, &type, &frame) < 0)
+    if (channel_receive_frame(&t->control, MIGRATE_NET_FRAMES_LIMIT, &type, &frame) < 0) {
         channel_close(&t->control); // from now on poll() ignores it
-    else if (type == MIGRATE_NET_FRAMES)
+    } else if (type == MIGRATE_NET_FRAMES) {
         target_networks_take_frames(t, &frame);
-    else if (type == MIGRATE_ABORT)
+    } else if (type == MIGRATE_ABORT) {
         t->source_notified = true;
-    else if (type == MIGRATE_RESULT)
+    } else if (type == MIGRATE_RESULT) {
         target_take_result(t, &frame);
+        t->source_notified = true;
+    }
     byte_writer_free(&frame);
 }
 
