@@ -668,26 +668,32 @@ int runtime_dir_path(const struct runtime_dir *dir, const char *name, const char
     return n < 0 || n >= PATH_MAX ? -ENAMETOOLONG : 0;
 }
 
-static json_t *runtime_dir_read_json(const struct runtime_dir *dir, const char *name,
-                                     const char *file)
+int runtime_dir_open_exit(const struct runtime_dir *dir, const char *name)
 {
-    int fd = open_machine_dir(dir, name);
-    if (fd < 0)
-        return NULL;
-    int exit_fd = regular_file_open(fd, file);
-    close(fd);
-    if (exit_fd < 0)
-        return NULL;
+    auto_close int machine = open_machine_dir(dir, name);
+    return machine < 0 ? machine : regular_file_open(machine, "exit.json.new");
+}
+
+json_t *runtime_dir_read_open_exit(int fd)
+{
     char *text = NULL;
     size_t length = 0;
-    bounded_read(exit_fd, EXIT_LIMIT, &text, &length);
-    close(exit_fd);
+    if (fd >= 0)
+        bounded_read(fd, EXIT_LIMIT, &text, &length);
     json_t *status = text ? json_loadb(text, length, 0, NULL) : NULL;
     free(text);
     if (json_is_object(status))
         return status;
     json_decref(status);
     return NULL;
+}
+
+static json_t *runtime_dir_read_json(const struct runtime_dir *dir, const char *name,
+                                     const char *file)
+{
+    auto_close int machine = open_machine_dir(dir, name);
+    auto_close int fd = machine < 0 ? machine : regular_file_open(machine, file);
+    return runtime_dir_read_open_exit(fd);
 }
 
 void runtime_dir_note_start_error(const struct runtime_dir *dir, const char *name,

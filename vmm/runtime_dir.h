@@ -119,6 +119,11 @@ int runtime_dir_path(const struct runtime_dir *dir, const char *name, const char
 // Returns the contents of exit.json as a new object, or NULL if it does not exist or cannot be
 // read.
 json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name);
+// Opens the file that will become the exit.json of a running machine, so that it can be read even
+// if the machine is then removed or started again. Returns a descriptor or -errno.
+int runtime_dir_open_exit(const struct runtime_dir *dir, const char *name);
+// Like runtime_dir_read_exit(), after the machine's end. `fd` may be negative, and stays open.
+json_t *runtime_dir_read_open_exit(int fd);
 // Notes why a start that no user has waited for has failed, unless the machine runs. The note lasts
 // until the next start.
 void runtime_dir_note_start_error(const struct runtime_dir *dir, const char *name,

@@ -24,7 +24,7 @@ enum guest_frame_type {
     GUEST_FRAME_STATE = 32, // a request; in the answer, 1 if the program runs
     GUEST_FRAME_STATS = 33, // a request, whose number the answer repeats; the answer has JSON
     GUEST_FRAME_OWN = 34,
-    GUEST_FRAME_KILL = 35,
+    GUEST_FRAME_KILL = 35, // 1 if the machine's command has succeeded
     GUEST_FRAME_CRASHED = 36,
     GUEST_FRAME_RESET = 37,
     GUEST_FRAME_MIGRATED = 38, // the connection continues to the new host

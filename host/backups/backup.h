@@ -69,7 +69,8 @@ struct backup {
     json_t *complete; // the set of files whose blocks are all in the repository
     json_t *files;    // sizes by name: "disk0.raw", "kernel", "initrd", "uefi-variables", ...
     // Hostile: "description" (for guest_hardware_read()), "seed" (the number of that disk, if there
-    // is one), "login" (for login_import()), "omitted" and "extra". NULL in a cluster's backup.
+    // is one), "login" (for login_import()), "command" (for saved_command_import()), "omitted" and
+    // "extra". NULL in a cluster's backup.
     json_t *record;
     struct backup_observer observer; // the caller may set it
 };

@@ -14,6 +14,7 @@
 #include "host/backups/repository.h"
 #include "host/machines/login.h"
 #include "host/machines/removal_proof.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_source.h"
 
@@ -297,6 +298,8 @@ static int making_store_record(struct making *m, struct error *err)
         backup_host_note_machine(machines, m->request->name, config); // it may not be saved
         json_object_set_new(record, "host_machines", machines);
         json_object_set(record, "seen_backups", m->seen);
+        json_object_set_new(record, "command",
+                            saved_command_export(home->runtime_dir, home->machine));
     }
     for (unsigned i = 0; i < config->disk_count; i++) {
         if (m->source.disks[i].why_omitted)

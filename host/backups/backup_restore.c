@@ -1,4 +1,5 @@
 #include "host/backups/backup_restore.h"
+#include "host/machines/saved_command.h"
 
 #include <fcntl.h>
 #include <string.h>
@@ -420,6 +421,9 @@ static int restoring_write_files(struct restoring *s, struct error *err)
         if (!r)
             restoring_check_cache(s, &s->config.disks[i]);
     }
+    if (!r && !restore->is_trial)
+        r = saved_command_import(restore->runtime_dir, restore->name,
+                                 json_object_get(s->backup->record, "command"), err);
     return r || !login ? r : login_import(&s->config, directory, login, 0, err);
 }
 

@@ -37,8 +37,8 @@ struct guest_client {
     struct user_stream socket;
     struct guest_state state;
     bool has_state, is_switching, is_closing;
-    bool owns_machine, kills_machine; // repeated for each new process of the machine
-    struct guest_stream *stream;      // of the session, or NULL
+    bool owns_machine, kills_machine, has_succeeded; // repeated for each new process of the machine
+    struct guest_stream *stream;                     // of the session, or NULL
     uint64_t patience_ms;
     // The request is sent only after the program has accepted the session, and OPEN never again. So
     // a program that has forgotten the session can't run a command twice.
@@ -67,7 +67,7 @@ static void client_take_state(struct guest_client *c, bool program_runs)
     if (c->owns_machine)
         client_send(c, GUEST_FRAME_OWN, 0);
     if (c->kills_machine)
-        client_send(c, GUEST_FRAME_KILL, 0);
+        client_send(c, GUEST_FRAME_KILL, c->has_succeeded);
     if (c->stats_number)
         client_send(c, GUEST_FRAME_STATS, c->stats_number);
     if (!c->stream || c->is_over)
@@ -464,11 +464,12 @@ static bool client_has_ended(const struct guest_client *c)
     return c->state.has_ended;
 }
 
-bool guest_client_kill_machine(struct guest_client *c, int timeout_ms)
+bool guest_client_kill_machine(struct guest_client *c, bool has_succeeded, int timeout_ms)
 {
     pthread_mutex_lock(&c->lock);
     c->kills_machine = true;
-    client_send(c, GUEST_FRAME_KILL, 0);
+    c->has_succeeded = has_succeeded;
+    client_send(c, GUEST_FRAME_KILL, c->has_succeeded);
     pthread_mutex_unlock(&c->lock);
     client_await(c, client_has_ended, timeout_ms, -1);
     return guest_client_state(c).has_ended;

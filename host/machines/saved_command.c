@@ -12,12 +12,16 @@
 #include "base/files/whole_file.h"
 #include "base/process/own_program.h"
 #include "base/process/run_program.h"
+#include "base/text/base64.h"
 #include "base/units.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/saved_machine.h"
 
 #define FIRST_ENTRY "format=1"
-enum { FILE_LIMIT = 32 << 20 };
+enum {
+    FILE_LIMIT = 32 << 20,
+    EXPORT_LIMIT = 512 << 10, // a migration's request and a backup's record have at most 1 MiB
+};
 
 // ---- the file ----
 
@@ -138,6 +142,43 @@ void saved_command_free(struct saved_command *command)
     *command = (struct saved_command){0};
 }
 
+// ---- another host ----
+
+json_t *saved_command_export(const char *runtime_dir, const char *name)
+{
+    char path[PATH_MAX];
+    auto_free char *bytes = NULL;
+    size_t length;
+    if (saved_machine_path(runtime_dir, name, SAVED_COMMAND_FILE, path, NULL) != 0)
+        return NULL;
+    auto_close int fd = regular_file_open(AT_FDCWD, path);
+    if (fd < 0 || bounded_read(fd, EXPORT_LIMIT, &bytes, &length) != 0)
+        return NULL;
+    auto_free char *text = malloc(BASE64_SIZE(length) + 1);
+    if (!text)
+        return NULL;
+    base64_encode((const uint8_t *)bytes, length, text);
+    return json_string(text);
+}
+
+int saved_command_import(const char *runtime_dir, const char *name, const json_t *exported,
+                         struct error *err)
+{
+    char path[PATH_MAX];
+    struct whole_file file;
+    if (!exported)
+        return 0;
+    auto_free char *bytes = strdup(json_string_value(exported) ?: "?");
+    size_t length = bytes ? strlen(bytes) : 0;
+    if (!bytes || base64_decode((uint8_t *)bytes, &length) != 0)
+        return error_set(err, EINVAL, "the machine's command can't be decoded");
+    if (saved_machine_path(runtime_dir, name, SAVED_COMMAND_FILE, path, err) ||
+        whole_file_open(&file, path, err))
+        return error_prefix(err, "saving the command");
+    fwrite(bytes, 1, length, file.stream);
+    return whole_file_end(&file, 0, err) ? error_prefix(err, "saving the command") : 0;
+}
+
 // ---- a run ----
 
 int saved_command_start(const char *runtime_dir, const char *name, struct error *err)
@@ -165,21 +206,4 @@ bool saved_command_is_left_out(const struct runtime_dir *dir, const char *runtim
     return saved_command_exists(runtime_dir, name) &&
            runtime_dir_path(dir, name, RUNTIME_COMMAND_RECORD, record) == 0 &&
            access(record, F_OK) != 0;
-}
-
-bool saved_command_has_succeeded(const char *runtime_dir, const char *name)
-{
-    char path[PATH_MAX];
-    struct runtime_dir dir;
-    if (runtime_dir_open(&dir, runtime_dir, NULL) != 0)
-        return false;
-    const int r = runtime_dir_path(&dir, name, RUNTIME_COMMAND_RECORD, path);
-    runtime_dir_close(&dir);
-    auto_close int fd = r ? r : regular_file_open(AT_FDCWD, path);
-    auto_free char *text = NULL;
-    if (fd < 0 || bounded_read(fd, FILE_LIMIT, &text, NULL) != 0)
-        return false;
-    json_auto_t *record = json_loads(text, 0, NULL);
-    const json_t *status = json_object_get(record, "exit_status");
-    return json_is_integer(status) && json_integer_value(status) == 0;
 }

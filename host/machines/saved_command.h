@@ -2,11 +2,13 @@
 //
 // The file "command" in the machine's data directory has entries KEY=VALUE that each end with a
 // zero byte, because arguments needn't be UTF-8. Variables are often secrets. So only the owner can
-// read the file, it is no part of the description, and no copy of the machine gets it.
+// read the file, and it is no part of the description. It goes where the keys of the login go: into
+// backups, and through the SSH connection of a migration.
 //
 // Functions that return an int return 0, or -errno with a message.
 #pragma once
 
+#include <jansson.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -43,8 +45,13 @@ int saved_command_read_for(const char *runtime_dir, const struct machine_config 
                            struct saved_command *command, struct error *err);
 void saved_command_free(struct saved_command *command);
 
+// Returns the file as a new JSON string. NULL if there is none, or if it has more than 512 KiB.
+json_t *saved_command_export(const char *runtime_dir, const char *name);
+// Writes what saved_command_export() has returned elsewhere. Does nothing for NULL. The contents
+// are checked when they are read.
+int saved_command_import(const char *runtime_dir, const char *name, const json_t *exported,
+                         struct error *err);
+
 // Starts COMMAND_PROGRAM for a machine that has started with `awaits_client`. Kills the machine if
 // that fails.
 int saved_command_start(const char *runtime_dir, const char *name, struct error *err);
-// Whether the command of the machine's last run has exited with the status 0.
-bool saved_command_has_succeeded(const char *runtime_dir, const char *name);

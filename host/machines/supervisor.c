@@ -25,12 +25,12 @@
 #include "base/log.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
+#include "base/retry.h"
 #include "base/sandbox/helper_process.h"
 #include "base/units.h"
 #include "host/machines/incoming_files.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
-#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/networks/macvtap.h"
 #include "host/pools/incoming_volumes.h"
@@ -49,6 +49,8 @@ enum {
 // How long to wait before restarting a machine that died without a report. `ferry kill` may have
 // sent SIGKILL, and needs a moment afterwards to record that the machine was stopped.
 enum { KILL_MS = 1000 };
+// A start that hangs must not keep `ferry kill` waiting.
+enum { START_MS = 10000, START_POLL_MS = 10 };
 
 // ---- programs ----
 
@@ -99,15 +101,17 @@ static int supervisor_start_again(const struct supervisor_task *task)
 
 // ---- restarts ----
 
-static bool wants_restart(const struct supervisor_task *task, enum supervisor_report end)
+// Goes by the saved policy, which `ferry set` may have changed since the machine's start.
+// `restarts` is the number of restarts in a row so far.
+static bool wants_restart(const struct supervisor_task *task, enum supervisor_report end,
+                          uint64_t restarts)
 {
-    if (!task->restarts || end == SUPERVISOR_STOPPED || end == SUPERVISOR_ELSEWHERE)
-        return false;
-    // A machine is killed when its command has ended, whatever the command's status is.
-    if (saved_command_has_succeeded(task->runtime_dir, task->config->name))
-        end = SUPERVISOR_POWERED_OFF;
-    return restart_policy_follows_end(task->config->restart) &&
-           (task->config->restart != RESTART_ON_FAILURE || end != SUPERVISOR_POWERED_OFF);
+    auto_config struct machine_config saved = {0};
+    const struct machine_config *config =
+        saved_machine_read_same(task->runtime_dir, task->config, &saved) ? &saved : task->config;
+    return restart_policy_follows_end(config->restart) &&
+           (config->restart != RESTART_ON_FAILURE || end != SUPERVISOR_POWERED_OFF) &&
+           (!config->restart_limit || restarts < config->restart_limit);
 }
 
 static void wait_ms(uint64_t ms)
@@ -128,12 +132,22 @@ static bool restart_is_cancelled(int lock)
     return lock >= 0 && fstat(lock, &st) == 0 && st.st_size > 0;
 }
 
+// flock() on this file announces a restart. A record lock on it is exclusive during the start.
 static int restart_open_lock(const struct runtime_dir *dir, const char *name, int flags)
 {
     char path[PATH_MAX];
     if (runtime_dir_path(dir, name, RESTART_LOCK, path) != 0)
         return -1;
     return open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | flags, 0600);
+}
+
+// Returns false also if the description can't be read.
+static bool supervisor_has_no_policy(const char *runtime_dir, const char *name)
+{
+    auto_config struct machine_config saved = {0};
+    return machine_config_init(&saved) == 0 &&
+           saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) == 0 &&
+           saved.restart == RESTART_NO;
 }
 
 bool supervisor_may_restart(const char *runtime_dir, const char *name)
@@ -144,6 +158,7 @@ bool supervisor_may_restart(const char *runtime_dir, const char *name)
     bool alive = runtime_dir_may_run(&dir, name);
     runtime_dir_close(&dir);
     return !alive && saved_machine_exists(runtime_dir, name) &&
+           !supervisor_has_no_policy(runtime_dir, name) &&
            saved_migration_read(runtime_dir, name) == SAVED_AT_HOME;
 }
 
@@ -165,11 +180,12 @@ void supervisor_announce_restart(const char *runtime_dir, const char *name,
     runtime_dir_close(&dir);
 }
 
-bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name)
+bool supervisor_is_restarting(const struct runtime_dir *dir, const char *runtime_dir,
+                              const char *name)
 {
     auto_close int fd = restart_open_lock(dir, name, 0);
     return fd >= 0 && !restart_is_cancelled(fd) && flock(fd, LOCK_SH | LOCK_NB) != 0 &&
-           errno == EWOULDBLOCK;
+           errno == EWOULDBLOCK && supervisor_may_restart(runtime_dir, name);
 }
 
 void supervisor_cancel_restart(const struct runtime_dir *dir, const char *name)
@@ -177,6 +193,32 @@ void supervisor_cancel_restart(const struct runtime_dir *dir, const char *name)
     auto_close int fd = restart_open_lock(dir, name, 0);
     if (fd >= 0)
         (void)!ftruncate(fd, 1);
+}
+
+int supervisor_hold_back(const struct runtime_dir *dir, const char *runtime_dir, const char *name)
+{
+    if (!name_is_valid(name) || !saved_machine_exists(runtime_dir, name) ||
+        supervisor_has_no_policy(runtime_dir, name))
+        return -1;
+    const int lock = restart_open_lock(dir, name, O_CREAT);
+    struct retry retry = retry_begin(START_MS, START_POLL_MS);
+    while (lock >= 0 && fcntl(lock, F_OFD_SETLK, &(struct flock){.l_type = F_RDLCK}) != 0 &&
+           errno == EAGAIN && retry_pause(&retry))
+        continue;
+    return lock;
+}
+
+// Waits for the commands that hold the supervisor back. Returns the lock's descriptor, or -1.
+static int supervisor_lock_start(const struct supervisor_task *task)
+{
+    struct runtime_dir dir;
+    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
+        return -1;
+    const int lock = restart_open_lock(&dir, task->config->name, 0);
+    runtime_dir_close(&dir);
+    if (lock >= 0)
+        fcntl(lock, F_OFD_SETLKW, &(struct flock){.l_type = F_WRLCK});
+    return lock;
 }
 
 // systemd stops a machine with SIGTERM to all its processes. The supervisor still has to clean up
@@ -190,19 +232,24 @@ static void supervisor_defer_termination(bool defers)
     signal(SIGTERM, SIG_DFL);
 }
 
-static void restart(const struct supervisor_task *task, bool ran_long)
+static void restart(const struct supervisor_task *task, enum supervisor_report end, bool ran_long)
 {
     char text[16];
     uint64_t restarts = 0;
     const char *before = getenv(SUPERVISOR_RESTARTS);
     if (before && !ran_long)
         units_parse_number(before, 1000000, &restarts);
+    if (!wants_restart(task, end, restarts))
+        return;
     supervisor_announce_restart(task->runtime_dir, task->config->name, NULL);
     supervisor_defer_termination(false);
-    for (; !task->config->restart_limit || restarts < task->config->restart_limit; restarts++) {
+    wait_ms(end ? 0 : KILL_MS);
+    for (; wants_restart(task, end, restarts); restarts++) {
         uint64_t pause = restarts < 10 ? (uint64_t)FIRST_PAUSE_MS << restarts : LONGEST_PAUSE_MS;
         wait_ms(pause < LONGEST_PAUSE_MS ? pause : LONGEST_PAUSE_MS);
-        if (!supervisor_may_restart(task->runtime_dir, task->config->name))
+        __attribute__((unused)) auto_close int lock = supervisor_lock_start(task);
+        if (!wants_restart(task, end, restarts) ||
+            !supervisor_may_restart(task->runtime_dir, task->config->name))
             return;
         snprintf(text, sizeof(text), "%u", (unsigned)restarts + 1);
         setenv(SUPERVISOR_RESTARTS, text, 1);
@@ -402,10 +449,8 @@ static void supervisor_run(int socket, const void *opaque)
         remove_dead(&task);
     } else if (temporary && report != SUPERVISOR_ELSEWHERE) {
         remove_data(&task);
-    } else if (wants_restart(&task, report)) {
-        bool ran_long = clock_monotonic_ns() - start > RUN_S * NSEC_PER_SEC;
-        wait_ms(report ? 0 : KILL_MS);
-        restart(&task, ran_long);
+    } else if (task.restarts && report != SUPERVISOR_STOPPED && report != SUPERVISOR_ELSEWHERE) {
+        restart(&task, report, clock_monotonic_ns() - start > RUN_S * NSEC_PER_SEC);
     }
 }
 

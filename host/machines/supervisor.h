@@ -60,10 +60,16 @@ enum supervisor_report {
 // supervisor_is_restarting() is true. `failure` is why its last attempt has failed, or NULL.
 void supervisor_announce_restart(const char *runtime_dir, const char *name,
                                  const struct error *failure);
-// Returns false if a user has started, stopped or removed the machine meanwhile.
+// Returns false if a user has started, stopped or removed the machine meanwhile, or has taken its
+// restart policy away.
 bool supervisor_may_restart(const char *runtime_dir, const char *name);
 // Whether a supervisor is about to start this ended machine again.
-bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name);
+bool supervisor_is_restarting(const struct runtime_dir *dir, const char *runtime_dir,
+                              const char *name);
+// For a command that ends a machine: waits for a restart that is under way, and prevents the next
+// one until the returned descriptor is closed. Call saved_machine_stop_restarts() before that. May
+// return -1.
+int supervisor_hold_back(const struct runtime_dir *dir, const char *runtime_dir, const char *name);
 // Ends such attempts. Unlike a stop, this doesn't keep the machine from starting at the next boot.
 void supervisor_cancel_restart(const struct runtime_dir *dir, const char *name);
 // Starts the supervisor if it has a task. Call this before the sandbox. *supervisor is the

@@ -386,9 +386,12 @@ static enum supervisor_report process_describe_end(const struct process *p, int 
     enum machine_stop_reason reason = machine_stop_reason(p->machine);
     if (reason == MACHINE_STOP_MIGRATED || machine_is_in_doubt(p->machine))
         return SUPERVISOR_ELSEWHERE;
+    // A machine is killed when its command has ended, whatever the command's status is.
+    const bool is_success =
+        status == STATUS_OK || guest_hub_has_succeeded(machine_guest_hub(p->machine));
     if (!control_was_asked_to_end(p->control) ||
         (reason != MACHINE_STOP_POWER_OFF && reason != MACHINE_STOP_KILLED))
-        return status == STATUS_OK ? SUPERVISOR_POWERED_OFF : SUPERVISOR_FAILED;
+        return is_success ? SUPERVISOR_POWERED_OFF : SUPERVISOR_FAILED;
     machine_saving_try_record(&p->saving, SAVED_STOPPED);
     return SUPERVISOR_STOPPED;
 }

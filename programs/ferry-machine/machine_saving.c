@@ -11,6 +11,7 @@
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_memory.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/machine_migration.h"
@@ -40,17 +41,19 @@ static int renew_port(struct machine_saving *saving, struct error *err)
                               err);
 }
 
-// A machine from another host may bring the keys for `ferry ssh`. This can change its port.
-static int take_login(const struct machine_saving *saving, struct error *err)
+// A machine from another host may bring its command, and the keys for `ferry ssh`. This can change
+// its port.
+static int take_secrets(const struct machine_saving *saving, struct error *err)
 {
-    const json_t *login = saving->request->incoming_files.login;
-    const char *name = saving->config->name;
+    const struct incoming_files *files = &saving->request->incoming_files;
+    const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
     char directory[PATH_MAX];
-    int r =
-        login ? saved_machine_path(saving->request->runtime_dir, name, NULL, directory, err) : 0;
-    return r || !login
-               ? r
-               : login_import(saving->config, directory, login, saving->former_ssh_port, err);
+    int r = saved_command_import(runtime_dir, name, files->command, err);
+    if (r || !files->login)
+        return r;
+    r = saved_machine_path(runtime_dir, name, NULL, directory, err);
+    return r ? r
+             : login_import(saving->config, directory, files->login, saving->former_ssh_port, err);
 }
 
 static bool machine_saving_has_same_disks(const struct machine_config *old,
@@ -150,7 +153,7 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     if (!r)
         r = take_images(saving, old, err);
     if (!r)
-        r = take_login(saving, err);
+        r = take_secrets(saving, err);
     if (!r) // a restore on the other host may have replaced a shared file
         saved_machine_note_files(runtime_dir, name);
     bool has_same_disks = machine_saving_has_same_disks(old, saving->config);
@@ -256,7 +259,7 @@ static int save_incoming(struct machine_saving *saving, struct error *err)
     if (!r)
         r = take_images(saving, NULL, err);
     if (!r)
-        r = take_login(saving, err);
+        r = take_secrets(saving, err);
     return r ? r : machine_saving_write_incoming(saving, err);
 }
 

@@ -7,6 +7,7 @@
 
 #include "base/ids.h"
 #include "base/options.h"
+#include "base/retry.h"
 #include "base/text/hex.h"
 #include "base/tls/tls_signer.h"
 #include "host/pools/pools.h"
@@ -94,6 +95,7 @@ static struct incoming_files receiver_plan_files(const struct receiver *receiver
                                    .directory = off ? NULL : directory,
                                    .size_limit = receiver->new_disks_size,
                                    .login = receiver->login,
+                                   .command = receiver->command,
                                    .removed_snapshots = receiver->removed_snapshots};
 }
 
@@ -137,9 +139,15 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
 
 int receiver_open(struct receiver *receiver, struct error *err)
 {
+    enum { PORT_WAIT_MS = 2000, PORT_PAUSE_MS = 20 };
     if (receiver_prepare(receiver, err))
         return STATUS_USAGE;
-    receiver->listen_fd = channel_listen(&receiver->params.listen, err);
+    // A machine that has just arrived frees its port when the source's last message reaches it.
+    struct retry retry = retry_begin(PORT_WAIT_MS, PORT_PAUSE_MS);
+    do {
+        *err = (struct error){0};
+        receiver->listen_fd = channel_listen(&receiver->params.listen, err);
+    } while (receiver->listen_fd == -EADDRINUSE && retry_pause(&retry));
     return receiver->listen_fd < 0 ? STATUS_FAILED : STATUS_OK;
 }
 

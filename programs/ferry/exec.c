@@ -295,7 +295,7 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
         command_session_continue(access.client);
         run_files_copy_outputs(&o->files, access.client, &o->command, command);
     }
-    if (kills && !guest_client_kill_machine(access.client, KILL_MS))
+    if (kills && !guest_client_kill_machine(access.client, false, KILL_MS))
         fprintf(stderr, "warning: '%s' may still run: `ferry kill` ends it\n", name);
     guest_access_close(&access);
     return command_report_end(&report, command, status);

@@ -2,8 +2,10 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/supervisor.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
@@ -14,7 +16,11 @@
 int kill_and_report_loss(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
-    const int r = kill_machine(dir, name, err);
+    int r = kill_machine(dir, name, err);
+    if (r == -EAGAIN || r == -EPIPE) { // the process was ending by itself
+        *err = (struct error){0};
+        r = kill_machine(dir, name, err);
+    }
     for (size_t i = 0; i < json_array_size(deleted) && !r; i++)
         fprintf(
             stderr,
@@ -28,6 +34,8 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
                     struct error *err)
 {
     const struct common_options *common = opaque;
+    __attribute__((unused)) auto_close int hold =
+        supervisor_hold_back(dir, common->runtime_dir, name);
     int r = kill_and_report_loss(dir, name, err);
     // The machine has ended, but would be started again.
     if (saved_machine_stop_restarts(common->runtime_dir, name) && r == -ESRCH)

@@ -116,7 +116,7 @@ static int ps_visit(const char *name, bool alive, void *opaque)
 {
     struct ps_options *o = opaque;
     json_t *summary = alive ? describe_alive(o->dir, name) : NULL;
-    if (!summary && supervisor_is_restarting(o->dir, name))
+    if (!summary && supervisor_is_restarting(o->dir, o->common.runtime_dir, name))
         summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
     if (!summary && o->all)
         summary = describe_dead(o->dir, name);

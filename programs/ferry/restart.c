@@ -50,6 +50,8 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
                          struct error *err)
 {
     struct machine_config config;
+    if (!saved_machine_exists(runtime_dir, name) && runtime_dir_is_alive(dir, name) == -ENOENT)
+        return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
     if (!saved_machine_exists(runtime_dir, name))
         return error_set(err, ENOENT,
                          "ferry keeps no description of '%s', so it can't start it again: only "

@@ -3,6 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/process/terminal.h"
@@ -12,6 +13,7 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/supervisor.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -224,6 +226,8 @@ static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o,
     // A refused migration tells its user to remove the machine, while the receiver is still ending.
     if (!o->force && runtime_dir_await_receiver(dir, name, err) != 0)
         return -err->code;
+    __attribute__((unused)) auto_close int hold =
+        supervisor_hold_back(dir, o->vm.common.runtime_dir, name);
     struct error why = {0};
     const bool is_running =
         runtime_dir_may_run(dir, name) || machine_client_refuse_unreachable(dir, name, &why) != 0;

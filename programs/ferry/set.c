@@ -77,7 +77,8 @@ static const struct option_spec options[] = {
                 "remove a disk or a network card, such as disk1 (see `ferry inspect`), a shared "
                 "folder, or what an option has added, such as vsock or balloon; can be repeated"),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", cli_set_restart,
-                "the restart policy, as for `ferry run`; from the next start on. In a cluster: "
+                "the restart policy, as for `ferry run`; no applies at once, and others from the "
+                "next start on. In a cluster: "
                 "always, on-failure or never, at once",
                 .choices = machine_restart_names),
     OPTIONS_PLACEMENT(struct set_options, placement),
@@ -376,7 +377,8 @@ static int set_apply(struct change *change, struct error *err)
     if (!r)
         set_options_report_hardware(o, change->report, change->name);
     if (!r && change->restart != UNCHANGED)
-        set_options_report(o, change->report, change->name, false, "restart %s",
+        set_options_report(o, change->report, change->name,
+                           change->client && change->restart == RESTART_NO, "restart %s",
                            machine_restart_names[change->restart]);
     if (!r && o->cpu_time)
         r = set_cpu_time(change, err);

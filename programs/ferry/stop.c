@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/array.h"
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
 #include "base/retry.h"
@@ -22,7 +23,7 @@
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
 
-enum { SHUTDOWN_MS = 1000, ENDING_MS = 5000 };
+enum { SHUTDOWN_MS = 1000, ENDING_MS = 5000, ENDING_POLL_MS = 20 };
 
 struct stop_options {
     struct vm_options vm;
@@ -134,8 +135,8 @@ static int stop_with_deleted_disks(const struct runtime_dir *dir, const char *ru
 
 // ---- one machine ----
 
-int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
-                 uint64_t timeout_ns, const char **how, struct error *err)
+static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
+                        uint64_t timeout_ns, const char **how, struct error *err)
 {
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     if (deleted)
@@ -146,9 +147,6 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
         machine_client_call(dir, name, "resume", NULL, &(struct error){0}) == 0)
         r = machine_client_call(dir, name, "power-button", NULL, err);
     *how = "stopped";
-    // The machine has ended, but would be started again.
-    if (r == -ESRCH && saved_machine_stop_restarts(runtime_dir, name))
-        return 0;
     if (r && (r != -EREMOTEIO || !stop_waits_for_space(dir, name)))
         return r;
     *err = (struct error){0};
@@ -163,6 +161,30 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
                 name);
     // A disk may have been deleted during the wait.
     return stop_save_and_kill(dir, runtime_dir, name, err);
+}
+
+// Whether the error `r` comes from a process that is starting, or is ending by itself.
+static bool stop_should_try_again(const struct runtime_dir *dir, const char *name, int r)
+{
+    json_auto_t *summary = NULL;
+    if (r != -EREMOTEIO)
+        return r == -EAGAIN || r == -ECONNRESET || r == -EPIPE;
+    return machine_client_call(dir, name, "query", &summary, &(struct error){0}) != 0 ||
+           strcmp(output_text_of(summary, "state"), "stopped") == 0;
+}
+
+int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
+                 uint64_t timeout_ns, const char **how, struct error *err)
+{
+    __attribute__((unused)) auto_close int hold = supervisor_hold_back(dir, runtime_dir, name);
+    struct retry retry = retry_begin(ENDING_MS, ENDING_POLL_MS);
+    int r;
+    do {
+        *err = (struct error){0};
+        r = stop_process(dir, runtime_dir, name, timeout_ns, how, err);
+    } while (stop_should_try_again(dir, name, r) && retry_pause(&retry));
+    // A machine that has ended by itself would be started again.
+    return (!r || r == -ESRCH) && saved_machine_stop_restarts(runtime_dir, name) ? 0 : r;
 }
 
 // Whether the machine is on this host, has no process, and won't get one from its restart policy.
@@ -269,9 +291,6 @@ static int stop_until_boot(const struct runtime_dir *dir, const char *name,
     if (timeout_ns)
         machine_client_call(dir, name, "resume", NULL, NULL);
     int r = stop_machine(dir, runtime_dir, name, timeout_ns, &how, &err);
-    // A guest that has just powered off refuses the press.
-    if (r && r != -ESRCH && machine_client_await_end(dir, name, ENDING_MS))
-        r = stop_machine(dir, runtime_dir, name, 0, &how, &err);
     saved_machine_forget_stop(runtime_dir, name);
     if (r && r != -ESRCH) // -ESRCH: it has ended meanwhile
         return command_fail(&command_stop, &err);

@@ -6,6 +6,7 @@
 #include "base/clock.h"
 #include "base/retry.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/supervisor.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
@@ -16,7 +17,11 @@
 #include "programs/ferry/report/machine_report.h"
 #include "programs/ferry/text/output.h"
 
-enum { COMMAND_POLL_MS = 20 };
+enum {
+    COMMAND_POLL_MS = 20,
+    RESTART_POLL_MS = 50,
+    ANNOUNCE_MS = 2000, // from a machine's end until its supervisor announces a restart
+};
 
 struct wait_options {
     struct common_options common;
@@ -60,18 +65,51 @@ static enum start_phase wait_first_phase(const struct wait_options *o, const cha
     return has_kernel ? START_KERNEL : START_FIRMWARE;
 }
 
+// Waits for the restart of an ended machine by its policy. Returns whether the machine may run
+// again.
+static bool wait_for_restart(const struct runtime_dir *dir, const char *runtime_dir,
+                             const char *name)
+{
+    struct retry announcement = retry_begin(ANNOUNCE_MS, RESTART_POLL_MS);
+    while (!stop_signals_status() && supervisor_may_restart(runtime_dir, name)) {
+        if (supervisor_is_restarting(dir, runtime_dir, name))
+            announcement = retry_begin(ANNOUNCE_MS, RESTART_POLL_MS);
+        if (!retry_pause(&announcement))
+            break;
+    }
+    return !stop_signals_status() &&
+           (runtime_dir_may_run(dir, name) || supervisor_is_restarting(dir, runtime_dir, name));
+}
+
+// Like guest_access_open(), but outlasts the pause before a restart.
+static int wait_open_guest(struct guest_access *access, const struct runtime_dir *dir,
+                           const char *name, const struct wait_options *o, struct error *err)
+{
+    for (;;) {
+        const int r = guest_access_open(access, &o->common, name, err);
+        if (!dir || (r != -ESRCH && r != -EAGAIN && r != -ECONNRESET && r != -EPIPE))
+            return r;
+        clock_sleep_ns(RESTART_POLL_MS * NSEC_PER_MSEC);
+        if (wait_for_restart(dir, o->common.runtime_dir, name)) {
+            *err = (struct error){0};
+        } else if (stop_signals_status()) {
+            return -EINTR;
+        } else {
+            auto_close int console = start_phases_open_console(dir, name);
+            if (!machine_client_has_migrated(dir, name, err))
+                start_phases_print_crash(console);
+            return r;
+        }
+    }
+}
+
 static int wait_until_ready(const struct runtime_dir *dir, const char *name, struct wait_options *o,
                             struct error *err)
 {
     struct guest_access access;
-    int r = guest_access_open(&access, &o->common, name, err);
-    const bool has_ended = r == -ESRCH || r == -ECONNRESET || r == -EPIPE;
-    if (!r) {
+    int r = wait_open_guest(&access, dir, name, o, err);
+    if (!r)
         r = guest_boot_await(access.client, dir, name, wait_first_phase(o, name), err);
-    } else if (has_ended && dir && !machine_client_has_migrated(dir, name, err)) {
-        auto_close int console = start_phases_open_console(dir, name);
-        start_phases_print_crash(console);
-    }
     guest_access_close(&access);
     if (r == -EINTR)
         return stop_signals_status() == STATUS_TIMEOUT ? wait_give_up(o, name, err)
@@ -84,12 +122,12 @@ static int wait_until_ready(const struct runtime_dir *dir, const char *name, str
     return r;
 }
 
-// `command` is from command_record_open().
-static int wait_report(const struct runtime_dir *dir, const char *name, int command,
+// `command` is from command_record_open(), and `exit_file` from runtime_dir_open_exit().
+static int wait_report(const struct runtime_dir *dir, const char *name, int command, int exit_file,
                        struct wait_options *o, struct error *err)
 {
     char text[COMMAND_REASON_SIZE];
-    json_auto_t *status = runtime_dir_read_exit(dir, name);
+    json_auto_t *status = runtime_dir_read_open_exit(exit_file) ?: runtime_dir_read_exit(dir, name);
     const bool has_exit = status != NULL;
     if (!has_exit) // --rm may have removed the machine
         status = json_pack("{s:s, s:s}", "name", name, "reason", "killed");
@@ -126,6 +164,7 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
     if (o->ready)
         return wait_until_ready(dir, name, o, err);
     auto_close int command = command_record_open(dir, name);
+    auto_close int exit_file = runtime_dir_open_exit(dir, name);
     auto_report struct run_report report = {0};
     if (o->report && (run_report_open_named(&report, o->report, o->common.runtime_dir, name, err) ||
                       machine_report_follow(&report, dir, name, o->deadline_ns, err)))
@@ -141,7 +180,7 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
     while (command_record_is_busy(command))
         if (!retry_pause(&retry))
             return wait_give_up(o, name, err);
-    return wait_report(dir, name, command, opaque, err);
+    return wait_report(dir, name, command, exit_file, opaque, err);
 }
 
 static int wait_check_end(void *opaque, const json_t *machine, struct error *err)

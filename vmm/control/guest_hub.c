@@ -48,7 +48,7 @@ struct guest_hub {
     bool has_started;
     bool is_open;     // the port, as the clients know it
     bool has_dropped; // clients must send frames again when the queue is empty
-    bool must_kill, has_had_client;
+    bool must_kill, has_succeeded, has_had_client;
     struct guest_port_output output;
     struct hub_route {
         uint64_t session;
@@ -297,6 +297,7 @@ static void hub_read_client(struct guest_hub *hub, struct hub_peer *client)
     user_stream_fill(&client->stream);
     while (hub_peer_next(client, &frame)) {
         client->socket.ends_machine |= frame.type == GUEST_FRAME_OWN;
+        hub->has_succeeded |= frame.type == GUEST_FRAME_KILL && frame.number == 1;
         if (frame.type < GUEST_FRAME_READY || frame.type == GUEST_FRAME_GONE)
             hub_take_session_frame(hub, client, &frame);
         else if (frame.type == GUEST_FRAME_KILL)
@@ -343,12 +344,18 @@ void guest_hub_serve(struct guest_hub *hub)
         hub->machine->kill(hub->opaque);
     } else if (hub->must_kill && hub->link && !hub->link->is_switching) {
         hub->must_kill = false;
-        hub_send_to_guest(hub, &(struct guest_frame){.type = GUEST_FRAME_KILL});
+        hub_send_to_guest(
+            hub, &(struct guest_frame){.type = GUEST_FRAME_KILL, .number = hub->has_succeeded});
     }
     hub_flush(hub);
 }
 
 // ---- the machine's calls ----
+
+bool guest_hub_has_succeeded(const struct guest_hub *hub)
+{
+    return hub && hub->has_succeeded;
+}
 
 struct guest_hub *guest_hub_create(const struct guest_hub_machine *machine, void *opaque)
 {

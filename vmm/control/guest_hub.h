@@ -58,3 +58,5 @@ void guest_hub_forward(int socket);
 
 // Queues a frame on a client's socket.
 void guest_hub_put(struct user_stream *stream, const struct guest_frame *frame);
+// Whether a client has killed the machine because its command has succeeded. NULL is allowed.
+bool guest_hub_has_succeeded(const struct guest_hub *hub);

@@ -113,13 +113,14 @@ static bool run_machine_keeps_disk(const struct runtime_dir *dir, const char *na
 // `client` may be NULL. `process` is a pidfd of the machine, or -1: after a restart, the name
 // belongs to another process. Prints a warning if the machine may still run.
 static void run_end_machine(struct guest_client *client, int process, const struct runtime_dir *dir,
-                            const char *runtime_dir, const struct machine_config *config)
+                            const char *runtime_dir, const struct machine_config *config,
+                            bool has_succeeded)
 {
     struct error err = {0};
     const char *name = config->name;
     bool has_ended = false;
     for (unsigned i = 0; client && !has_ended && i < END_MS / END_CHECK_MS; i++) {
-        has_ended = guest_client_kill_machine(client, END_CHECK_MS);
+        has_ended = guest_client_kill_machine(client, has_succeeded, END_CHECK_MS);
         if (!has_ended && run_machine_keeps_disk(dir, name)) {
             fprintf(stderr,
                     "warning: '%s' stays paused, because it has the only copy of a deleted disk: "
@@ -301,7 +302,7 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
     // The user sees this failure, so no restart policy should start the machine again.
     if (command->is_saved && command->ready >= 0 && recorded_process_outlasts(process, 0))
         machine_client_call(&dir, config->name, "kill", NULL, &err);
-    run_end_machine(client, process, &dir, runtime_dir, config);
+    run_end_machine(client, process, &dir, runtime_dir, config, status == STATUS_OK);
     command_record_close(&record);
     guest_client_close(client);
     runtime_dir_close(&dir);

@@ -16,12 +16,12 @@ ferry pause web && scribble "$work/disk" 1 && ferry resume web
 says "a write during a pause doesn't" 0 "*changed while the machine was paused*" back_up web
 ferry pause web && scribble "$work/disk" 1
 says "also if the pause goes on" 0 "*changed while the machine was paused*" back_up web
-scribble "$work/disk" 1 && ferry kill web && await is_state web ended && ferry start web
+scribble "$work/disk" 1 && ferry kill web && ferry start web
 says "or if the machine ends in it" 0 "*changed while the machine was paused*" back_up web
 for block in 4 5 6 7; do scribble "$work/disk" $((block * 512 * 3)) && back_up web >/dev/null 2>&1; done
 for _ in 1 2 3; do back_up web >/dev/null 2>&1; done
 check "the spot checks find each other write within their cycle" restic_has "$work/disk"
-ferry kill web && await is_state web ended
+ferry kill web
 
 # ---- damage ----
 for block in 20 22; do
@@ -54,7 +54,7 @@ if [ "$(id -u)" = 0 ] || [ "$(cat /proc/sys/kernel/yama/ptrace_scope 2>/dev/null
     check "a deleted disk comes from the machine's process" eval 'restic dump latest /disk1/disk1.raw | cmp - "$work/cd.kept"'
     check "and so does its kernel" eval 'restic dump latest /kernel | cmp - "$GUEST"'
 fi
-ferry kill cd && await is_state cd ended
+ferry kill cd
 says "a stopped machine's backup names the missing files" 0 "*is complete except for kernel, disk1, disk2*" back_up cd
 says "it is intact" 0 "*is intact" ferry backup verify cd
 says "and so does its restore" 0 "*lacks its kernel*lacks its disk1*lacks its disk2*is restored*" ferry backup restore cd --name rest

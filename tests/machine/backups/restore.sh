@@ -45,7 +45,7 @@ says "as a detached disk" 0 "*web/disk1.2*detached*" ferry disk ls
 check "the next backup reads the new disk" json_is '.disks[1].why_everything != null' ferry backup web --to "$repository"
 
 run pair idle --disk "$work/left,size=1M" --disk "$work/right,size=1M" >/dev/null
-ferry backup pair --to "$repository" >/dev/null && ferry kill pair >/dev/null && await is_state pair ended
+ferry backup pair --to "$repository" >/dev/null && ferry kill pair >/dev/null
 ferry set pair --remove disk0 >/dev/null && ferry set pair --disk "$work/new,size=2M" >/dev/null && ferry set pair --disk "$work/left" >/dev/null
 echo later | dd of="$work/left" conv=notrunc status=none
 says "a disk is found by its UUID" 0 "*disk0 is the machine's disk2*" ferry backup restore pair --disk disk0

@@ -27,6 +27,12 @@ check "is shown" [ "$(state brief)" = running ]
 ferry kill brief >/dev/null
 check "and leaves nothing either" no_trace brief
 run brief idle --rm >/dev/null
+ferry wait brief >"$work/waited" 2>&1 &
+await sh -c "ls -l /proc/$!/fd | grep -q pidfd"
+ferry kill brief >/dev/null
+wait $!
+says "ferry wait still says how it has ended" 0 "brief: killed" cat "$work/waited"
+run brief idle --rm >/dev/null
 kill -9 "$(pid_of brief)"
 check "nor does one whose process was killed" await no_trace brief
 says "a temporary machine isn't started again" 2 "*--rm removes the machine*" run brief idle --rm --restart always
@@ -38,7 +44,7 @@ says "is restarted" 0 "*was killed*web" ferry restart web --timeout 1s
 check "in a new process" runs_again web "$pid"
 ferry kill web >/dev/null
 says "restart starts an ended machine" 0 web ferry restart web
-says "a machine without a description stays" 1 "*no description of 'nobody'*" ferry restart nobody
+says "but no missing one" 1 "*no machine named 'nobody'*" ferry restart nobody
 ferry kill web >/dev/null && ferry rm web
 
 cp "$GUEST" "$work/kernel"
@@ -111,7 +117,7 @@ printf '#!/bin/sh\ntouch "%s"\nexec "%s" "$@"\n' "$work/updated" "$(command -v f
 chmod +x "$work/bin/ferry-machine"
 check "and after an update" comes_back
 check "by the new version" test -e "$work/updated"
-ferry kill kept >/dev/null && await is_state kept ended && ferry rm kept >/dev/null
+ferry kill kept >/dev/null && ferry rm kept >/dev/null
 
 # ---- --restart ----
 says "a policy needs a name" 2 "*--restart needs a machine with a name*" ferry run --kernel "$GUEST" --detach --restart always
@@ -134,7 +140,7 @@ if [ -e /etc/systemd/system/multi-user.target.wants/ferry-machines.service ] || 
 else
     says "it says if nothing starts the machine after a reboot" 0 "*systemctl enable ferry-machines*" \
         run always idle --restart always
-    ferry kill always >/dev/null && await is_state always ended && ferry rm always >/dev/null
+    ferry kill always >/dev/null && ferry rm always >/dev/null
 fi
 check "always" run always idle --restart always
 pid=$(pid_of always)
@@ -166,12 +172,24 @@ crash_restarts() { grep -q "restart 2" "$FERRY_RUNTIME_DIR/crash/log"; }
 check "is started again and again" await crash_restarts
 restarting() { ferry ps --format json | grep -q '"restarting"'; }
 check "which ferry ps shows" await restarting
-check "until it is stopped" await ferry stop crash --timeout 1s
+check "until it is stopped" ferry stop crash --timeout 1s
+check "which ferry ps shows at once" is_state crash ended
 run loop "crash mode=triple" --restart always >/dev/null
 await restarting
 check "one that waits for its next start can be removed" await ferry rm loop
 loop_is_gone() { [ ! -e "$FERRY_RUNTIME_DIR/loop" ] && no_supervisor; }
 check "then nothing is left of it" await loop_is_gone
+# ends_loop DELAY COMMAND...: the command meets the machine at any moment between its starts and its crashes.
+ends_loop() {
+    run loop "crash mode=triple" --restart always && sleep "$1" && shift && ferry "$@" loop &&
+        ! ferry ps -q | grep loop && ferry rm -f loop
+}
+for delay in 0 0.1 0.15 0.3; do
+    for command in "stop --timeout 1s" kill "rm -f"; do
+        # shellcheck disable=SC2086 # several words
+        check "$command ends a loop of crashes after $delay s" ends_loop $delay $command
+    done
+done
 check "one that may fail once more" run twice "crash mode=triple" --restart on-failure:1
 twice_ended() { grep -q "restart 1" "$FERRY_RUNTIME_DIR/twice/log" && no_supervisor; }
 check "is started once more" await twice_ended

@@ -8,7 +8,6 @@ start() { ferry run --name "$1" --detach --kernel "$GUEST" --append test=idle --
 says "a machine with a name" 0 web start web
 says "starting a running machine changes nothing" 0 "web" ferry start web
 check "it is stopped" ferry kill web
-check "its process has ended" await sh -c '! ferry ps --format json | grep -q web'
 says "a stopped machine has a description" 0 '*"memory": 33554432*' ferry inspect web
 uuid=$(ferry inspect web | jq -r .uuid)
 says "it starts again" 0 web ferry start web
@@ -34,7 +33,6 @@ says "with --force it does" 0 web ferry start --force web
 
 # The machine's process dies in the middle of a migration.
 ferry kill web >/dev/null
-check "its process has ended once more" await sh -c '! ferry ps --format json | grep -q web'
 printf 'migrating\n' >"$FERRY_RUNTIME_DIR/.machines/web/migration"
 says "a machine that may run elsewhere does not start" 1 "*in the middle of a migration*" ferry start web
 
@@ -52,13 +50,12 @@ says "a machine that travels" 0 there start there
 ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
 check "it leaves" ferry migrate there "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
 says "it does not start at home now" 1 "*'there' was migrated to another host*" ferry start there
-ferry receive --listen tcp://127.0.0.1:0 --insecure --detach >"$work/receive" 2>&1
-check "it comes back" ferry migrate there "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)" --runtime-dir "$work/other"
+place=$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)
+check "the receiver's port is free again" ferry receive --listen "$place" --insecure --detach
+check "it comes back" ferry migrate there "$place" --runtime-dir "$work/other"
 ferry kill there >/dev/null
-check "it has ended" await sh -c '! ferry ps --format json | grep -q there'
 says "then it starts at home again" 0 there ferry start there
 ferry kill there >/dev/null
-check "it has ended again" await sh -c '! ferry ps --format json | grep -q there'
 check "it is removed" ferry rm there
 
 check "rm removes it" ferry rm web
@@ -81,26 +78,22 @@ check "a machine with a new disk" ferry run --name disk --detach --kernel "$GUES
     --disk "$work/new.img,size=1M"
 check "which stays as it is with the next start" [ -z "$(ferry inspect disk 2>&1 >/dev/null)" ]
 ferry kill disk >/dev/null
-check "its process ends" await is_state disk ended
 mv "$work/new.img" "$work/away.img"
 says "it does not start without its disk" 1 "*new.img*No such file*" ferry start disk
 check "and gets no empty one" [ ! -e "$work/new.img" ]
 mv "$work/away.img" "$work/new.img"
 check "it starts with it" ferry start disk
 ferry kill disk >/dev/null
-check "its process ends again" await is_state disk ended
 check "and it is removed" ferry rm disk
 
 start own >/dev/null
 ferry kill own >/dev/null
-check "its process has ended at last" await is_state own ended
 touch "$FERRY_RUNTIME_DIR/.machines/own/disk"
 says "a new machine replaces none with a disk" 1 "*there is already a machine named 'own'*" start own
 ferry run --name user --detach --kernel "$GUEST" --append test=idle --memory 32M \
     --disk "$FERRY_RUNTIME_DIR/.machines/own/disk,size=1M" >/dev/null
 says "it stays while its disk is in use" 1 "*'user' needs '*own/disk'*" ferry rm own
 ferry kill user >/dev/null
-check "which ends" await is_state user ended
 check "and is removed" ferry rm user
 check "ferry rm does" ferry rm own --yes
 

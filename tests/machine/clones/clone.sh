@@ -59,7 +59,7 @@ both() {
 check "two commands clone a snapshot at once" both
 says "and share one template" 0 web/ready templates '.[].source'
 ferry kill t2 >/dev/null
-check "--rm removes a clone" await not test -e "$machines/t2"
+check "--rm removes a clone" not test -e "$machines/t2"
 check "a clone has snapshots" ferry snapshot t1 first
 check "and migrates" ferry migrate t1 b --downtime 10s --vsock "cid=3,socket=$work/vsock.b"
 ferry rm t1 2>/dev/null

@@ -59,6 +59,19 @@ says "and no longer" 0 "ended try 3" echo "$(state job)" "$(ferry logs job)"
 require "ferry start runs it once more" sh -c 'ferry set job --restart no && ferry start job'
 says "and ferry wait has the new status" 1 "job: exited 1" ferry wait job
 
+require "a server fails five times" ferry run $command_image -d --name flaky --restart always \
+    sh -c "$counts"'; [ $n -gt 5 ] && exec sleep 1000' /root/flaky
+has_failed() { [ "$(wc -l <"$guest_home/flaky")" -ge "$1" ]; }
+await has_failed 5
+ferry wait --timeout 2s flaky >/dev/null 2>&1
+says "wait --ready outlasts the pause before a restart" 0 "*flaky: ready" ferry wait --ready flaky
+says "the policy can go at once" 0 "*restart no: now" ferry set flaky --restart no
+kill -KILL "$(ferry ps --format json | jq '.[] | select(.name == "flaky") | .pid')"
+ferry wait flaky >/dev/null 2>&1
+says "then no restart follows" 1 "*" ferry wait --ready flaky
+await not pgrep -f "^$build/ferry-machine flaky"
+check "so it stays ended" is_state flaky ended
+
 value=private$$
 require "a value is an argument" ferry run $command_image -d --name keeper -e "KEY=$value" --disk data,size=1M \
     sh -c 'echo "$KEY"; until [ -e /root/done ]; do sleep 0.1; done'

@@ -54,7 +54,6 @@ client=$!
 await test -e "$guest_home/waits"
 kill -STOP $client
 require "a machine migrates while its client is suspended" ferry migrate suspended b --disks copy --downtime 10s
-await is_at a suspended ended
 : >"$guest_home/go"
 kill -CONT $client
 wait $client
@@ -65,10 +64,22 @@ rm "$guest_home/go"
 require "a command runs in the background" ferry run $command_image -d --name back -- \
     sh -c 'echo early; until [ -e go ]; do sleep 0.1; done; echo late; exit 5'
 require "its machine migrates" ferry migrate back b --disks copy --downtime 10s
-await is_at a back ended
 FERRY_IMAGE_DIR=$work/b/.images
 require "and returns" at b ferry migrate back a --disks copy --downtime 10s
 : >"$guest_home/go"
 says "the first host still has the status" 5 "back: exited 5" ferry wait back
 says "and the output" 0 "early?late" ferry logs back
+
+rm "$guest_home/go"
+FERRY_IMAGE_DIR=$work/a/.images
+require "a job has a restart policy" ferry run $command_image -d --name again --restart on-failure -e WORD=hush -- \
+    sh -c 'until [ -e go ]; do sleep 0.1; done; echo "$WORD" | tee -a runs'
+require "it migrates" ferry migrate again b --disks copy --downtime 10s
+: >"$guest_home/go"
+says "and succeeds" 0 "again: exited 0" ferry wait again
+FERRY_IMAGE_DIR=$work/b/.images
+says "so the target doesn't start it again" 1 "*is not running*" at b ferry wait --ready again
+require "but its user can" at b ferry start again
+says "with its command and variables" 0 hush at b ferry logs -f again
+says "which has then run twice" 0 "hush?hush" cat "$guest_home/runs"
 finish

@@ -74,7 +74,7 @@ says "is restored with disk and base" 0 one ferry restore --detach --disk "disk0
 ferry resume one >/dev/null
 receive b
 says "the machine migrates with its overlay" 0 "*one migrated to*" ferry migrate one "$place"
-check "and goes on there" await is_at b one running
+check "and goes on there" is_at b one running
 check "the guest still finds what it has written" await loops b one
 check "without an error" sh -c "! grep -q 'blk error' '$work/b/one/console.log'"
 at b ferry kill one >/dev/null

@@ -37,7 +37,6 @@ check "the report of a killed process says that it is incomplete" has '.complete
 require "a machine writes to its disk" run web "blk mode=loop" --disk "$work/disk,size=1M,iops=500" --report "$report"
 await grep -q "blk loop" "$work/a/web/console.log"
 check "it migrates" ferry migrate web b --downtime 5s
-await is_state web ended
 check "the source's report ends there" has '.end.reason == "migrated" and .totals.disk_writes > 0 and .totals.migrations == 0'
 before=$(jq -c .totals "$report")
 at b ferry kill web >/dev/null

@@ -54,7 +54,6 @@ check "so the disk is compared" have_contents after-removal
 says "a migration that fails" 1 "*" ferry migrate web tcp://127.0.0.1:1
 goes_on
 ferry kill web >/dev/null
-await is_state web ended
 ferry start web >/dev/null
 goes_on
 [ ! -r /proc/self/io ] || check "the next snapshot doesn't read the disk" [ "$(reads ferry snapshot web restarted --disks-only)" -lt 8 ]
@@ -83,7 +82,6 @@ check "the next snapshot completes it, and can have the name" take compared --di
 check "nothing is lost" have_contents after-removal compared
 says "rm needs something to do" 2 "*name a snapshot, or say --wait*" ferry snapshot rm web
 ferry kill web >/dev/null
-await is_state web ended
 check "the machine goes with its snapshots" ferry rm web
 
 # ---- a full file system, which has the disk, too ----
@@ -103,7 +101,6 @@ goes_on
 take first --disks-only >/dev/null
 for number in 2 3; do # it is started again, so that it has no marks
     ferry kill web >/dev/null
-    await is_state web ended
     change "$number"
     ferry start web >/dev/null
     take "with$number" --disks-only >/dev/null

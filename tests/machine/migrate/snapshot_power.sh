@@ -47,7 +47,7 @@ are_whole() {
 }
 # The next start completes an interrupted restore.
 starts_from() { # MOMENT...: one of them
-    ferry start web && ferry kill web && await is_state web ended || return
+    ferry start web && ferry kill web || return
     for moment in "$@"; do
         cat "$store/one" "$store/two" | cmp - "$work/$moment.expected" && return
     done
