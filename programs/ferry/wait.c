@@ -85,11 +85,12 @@ static bool wait_for_restart(const struct runtime_dir *dir, const char *runtime_
 static int wait_open_guest(struct guest_access *access, const struct runtime_dir *dir,
                            const char *name, const struct wait_options *o, struct error *err)
 {
+    struct retry retry = retry_begin(RETRY_FOREVER, RESTART_POLL_MS);
     for (;;) {
         const int r = guest_access_open(access, &o->common, name, err);
         if (!dir || (r != -ESRCH && r != -EAGAIN && r != -ECONNRESET && r != -EPIPE))
             return r;
-        clock_sleep_ns(RESTART_POLL_MS * NSEC_PER_MSEC);
+        retry_pause(&retry);
         if (wait_for_restart(dir, o->common.runtime_dir, name)) {
             *err = (struct error){0};
         } else if (stop_signals_status()) {
