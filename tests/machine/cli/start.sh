@@ -70,7 +70,7 @@ check "with all its files" [ ! -e "$FERRY_RUNTIME_DIR/.machines/half" ]
 
 mkdir "$work/mine" && touch "$work/mine/file" "$work/mine/description.json"
 ln -s "$work/mine" "$FERRY_RUNTIME_DIR/.machines/link"
-says "rm follows no symbolic link" 1 "*removing*" ferry rm link
+says "rm refuses a link to a directory with other files" 1 "*ferry has not made*" ferry rm link
 check "and removes no files there" [ -e "$work/mine/file" ]
 rm "$FERRY_RUNTIME_DIR/.machines/link"
 
