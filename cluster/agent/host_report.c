@@ -50,9 +50,8 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
     if (!driver->options->about.client)
         host_report_choose_key(entry, self->incarnation, driver->options->about.heartbeat_key);
     struct host_record about = driver->options->about;
-    about.storage = driver->storage.text;
-    if (!about.storage && entry && entry->host.mod)
-        about.storage = entry->host.storage;
+    // cppcheck-suppress nullPointerRedundantCheck ; a known host has an entry
+    about.storage = driver->storage.text || !known ? driver->storage.text : entry->host.storage;
     if (known && !drain_is_old && same_about(&entry->host, &about))
         return;
     driver->busy = true;

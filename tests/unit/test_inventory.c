@@ -250,7 +250,7 @@ START_TEST(a_file_is_known_by_its_inode_and_its_birth)
     ck_assert(!inventory_is_other_file(web, disk));
     disk->file.inode++;
     ck_assert(inventory_is_other_file(web, disk));
-    disk->file = (struct inventory_file_id){now.inode, now.born_ns + 1};
+    disk->file = (struct inventory_file_id){.inode = now.inode, .born_ns = now.born_ns + 1};
     ck_assert(inventory_is_other_file(web, disk));
     // Version 0.3.0 has recorded no file, so the time of the last start decides.
     disk->file = (struct inventory_file_id){0};
