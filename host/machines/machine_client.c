@@ -12,8 +12,11 @@
 #include "base/wait_ready.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/run_record.h"
+#include "vmm/helpers/port_forward.h"
 #include "vmm/recorded_process.h"
 #include "vmm/sched/cpu_cgroup.h"
+
+enum { PORTS_RELEASE_MS = 10000 };
 
 static bool machine_client_describe_migration(const json_t *end, const char *name,
                                               struct error *note)
@@ -134,6 +137,10 @@ bool machine_client_await_end(const struct runtime_dir *dir, const char *name, i
         // While a machine starts or ends, only its lock shows that it is alive.
         retry_pause(&retry);
     }
+    retry = retry_begin(PORTS_RELEASE_MS, 1);
+    while (port_forwards_are_marked(dir->fd, name) && !runtime_dir_may_run(dir, name) &&
+           retry_pause(&retry))
+        continue;
     return true;
 }
 

@@ -30,7 +30,8 @@ int machine_client_call(const struct runtime_dir *dir, const char *name, const c
 // unresponsive. `pid` may be NULL.
 int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid);
 // Waits until the machine's process has ended, which releases its lock. Waits at most `timeout_ms`
-// (-1: without limit). Returns true if the process has ended.
+// (-1: without limit). Returns true if the process has ended. Then it also waits, for some seconds
+// at most, until the published ports of `--net user` are free.
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);
 // Whether a migration of the machine to another host is under way.
 bool machine_client_is_migrating(struct control_client *client);

@@ -61,6 +61,7 @@ struct user_net_helper {
     int guard;                         // to ferry-net-guard; -1 while there is none
     unsigned free_sockets;             // how many more the relay can take for those ports
     int control;                       // to the machine's process; -1 while there is none
+    int mark;                          // of port_forwards_mark()
     int machine_end;                   // a copy of the machine's socket to the relay, or -1
     // Where the last migration reached this host. The family is 0 after the address was used.
     struct sockaddr_in6 arrival;
@@ -679,6 +680,7 @@ static void helper_user_net_replace_guard(struct user_net_helper *h)
 static void helper_user_net_serve(struct user_net_helper *h)
 {
     while (h->control >= 0 || h->is_forwarding || h->is_waiting) {
+        port_forwards_mark(&h->mark, h->arguments->machine_path, h->control >= 0);
         helper_user_net_reap_last_engine(h);
         helper_user_net_start_guard(h);
         struct pollfd fds[] = {{.fd = h->relay.socket, .events = POLLIN},
@@ -710,6 +712,7 @@ static void helper_user_net_end_both(struct user_net_helper *h)
     if (h->is_forwarding || h->is_waiting)
         helper_user_net_log_end(h);
     helper_child_close(&h->relay);
+    port_forwards_mark(&h->mark, h->arguments->machine_path, false);
     helper_user_net_close(&h->machine_end);
     helper_user_net_end_engine(h);
     helper_user_net_stop_forwarding(h);
@@ -732,6 +735,7 @@ static int helper_user_net_run_for(const struct user_net_arguments *arguments, i
     struct user_net_helper h = {.arguments = arguments,
                                 .control = control,
                                 .guard = -1,
+                                .mark = -1,
                                 .machine_end = -1,
                                 .listener = -1,
                                 .ender = -1};

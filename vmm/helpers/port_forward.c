@@ -3,6 +3,8 @@
 #include <arpa/inet.h>
 #include <ctype.h>
 #include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
 #include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -250,6 +252,40 @@ bool port_forwards_cover(const char *given, const char *wanted)
             !text_list_has(given, ',', entry))
             return false;
     return entries != NULL;
+}
+
+// ---- the mark of open ports ----
+
+// The mark is a lock on one byte of the runtime directory, because `--rm` removes the machine's own
+// directory at once. The byte's offset is a hash (FNV-1a) of the machine's name.
+static struct flock port_forwards_describe_mark(const char *name, short type)
+{
+    uint64_t hash = 0xcbf29ce484222325;
+    for (; *name; name++)
+        hash = (hash ^ (uint8_t)*name) * 0x100000001b3;
+    return (struct flock){.l_type = type, .l_start = (off_t)(hash >> 2), .l_len = 1};
+}
+
+void port_forwards_mark(int *mark, const char *machine_path, bool are_open)
+{
+    char directory[PATH_MAX];
+    const char *slash = strrchr(machine_path, '/');
+    if (!are_open) {
+        cleanup_close(mark);
+        *mark = -1;
+    } else if (*mark < 0 && slash) {
+        struct flock lock = port_forwards_describe_mark(slash + 1, F_RDLCK);
+        snprintf(directory, sizeof(directory), "%.*s/", (int)(slash - machine_path), machine_path);
+        *mark = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        if (*mark >= 0)
+            fcntl(*mark, F_OFD_SETLK, &lock);
+    }
+}
+
+bool port_forwards_are_marked(int runtime_dir, const char *name)
+{
+    struct flock lock = port_forwards_describe_mark(name, F_WRLCK);
+    return fcntl(runtime_dir, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
 }
 
 // ---- ports that collide ----

@@ -52,6 +52,11 @@ uint16_t port_forwards_find_ssh(const char *forwards);
 // Whether the list `given` has each entry of `wanted`. Commas separate the entries, and NULL is an
 // empty list. The port for `ferry ssh` doesn't count, because each host chooses its own.
 bool port_forwards_cover(const char *given, const char *wanted);
+// A helper closes the published ports only after its machine's process has ended. It sets this mark
+// while they are open for that process, so that commands can wait for them. *mark is a descriptor,
+// or -1. `machine_path` is the machine's directory in the runtime directory.
+void port_forwards_mark(int *mark, const char *machine_path, bool are_open);
+bool port_forwards_are_marked(int runtime_dir, const char *name);
 // Whether a socket at the address `outer` also occupies `inner`. "" means all addresses.
 bool port_forward_address_covers(const char *outer, const char *inner);
 // Returns 0, or -EINVAL with a message if two entries of such a list need the same port.
