@@ -278,7 +278,8 @@ static void tree_limit_space(struct tree_receiver *t, const char *path)
     if (r && r != -ENODATA)
         return;
     t->bytes_left = r ? UINT64_MAX : space.available / 10 * 9;
-    t->entries_left = space.files_available / 10 * 9;
+    // Some FUSE file systems never report free inodes. One that really has none refuses by itself.
+    t->entries_left = space.files_available ? space.files_available / 10 * 9 : UINT64_MAX;
 }
 
 // Like open(), but the wait for a FIFO's reader obeys signals and the deadline.

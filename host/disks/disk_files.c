@@ -178,9 +178,15 @@ static int disk_files_copy_attributes(int from, int to)
 
 int disk_files_give_access(int from, int to)
 {
-    struct stat st;
-    if (fstat(from, &st) != 0 || fchown(to, st.st_uid, st.st_gid) != 0 ||
-        fchmod(to, st.st_mode & 0777) != 0)
+    struct stat st, now;
+    if (fstat(from, &st) != 0 || fstat(to, &now) != 0)
+        return -errno;
+    // Some file systems give all files the same owner and mode, and refuse each request to set
+    // them.
+    if ((now.st_uid != st.st_uid || now.st_gid != st.st_gid) &&
+        fchown(to, st.st_uid, st.st_gid) != 0)
+        return -errno;
+    if ((now.st_mode & 07777) != (st.st_mode & 0777) && fchmod(to, st.st_mode & 0777) != 0)
         return -errno;
     return disk_files_copy_attributes(from, to);
 }

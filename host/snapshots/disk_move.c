@@ -175,6 +175,8 @@ static int disk_move_write_copy(void *opaque, int raw, struct error *err)
     if (r)
         return r;
     r = disk_files_give_access(from, raw);
+    if (r == -EPERM || r == -ENOTSUP) // as with mv: exFAT, for example, has no owners
+        return 0;
     return r ? error_set_errno(err, -r, "giving the copy the owner and the mode of '%s'", path) : 0;
 }
 

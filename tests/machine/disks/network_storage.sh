@@ -49,4 +49,24 @@ check "with all data" cmp "$work/plain" "$work/exported"
 truncate -s 1M "$storage/scratch"
 says "a guest lets its disk write zeros" 1 "*result=pass*" \
     ferry run --kernel "$GUEST" --append test=blk --memory 32M --debug-exit --disk "$storage/scratch"
+if [ "${1:-}" != mounted ]; then
+    mkdir "$work/fixed"
+    require "a file system has fixed owners and modes" env -u LD_PRELOAD bindfs --chmod-deny --chown-deny --chgrp-deny -p 700 "$work/real" "$work/fixed"
+    at_exit "kill_machines; umount -l $work/fixed"
+    require "a machine has its disk there" run fixed idle --disk "$work/fixed/disk,size=1M"
+    check "and returns to a snapshot" sh -c 'ferry snapshot fixed now && ferry restore fixed now --yes'
+    chmod 640 "$storage/plain"
+    ferry kill plain >/dev/null
+    check "a disk with another mode moves there" ferry disk move plain/disk0 "$work/fixed/moved-here"
+
+    # Some FUSE file systems never report free inodes, so only the file system can refuse a copy for that reason.
+    . tests/lib/guest_program.sh
+    start_guest_programs
+    mkdir "$work/no-inodes"
+    require "a file system reports no free inodes" mount -t tmpfs -o nr_inodes=1 tmpfs "$work/no-inodes"
+    at_exit "umount $work/no-inodes"
+    # shellcheck disable=SC2086 # several options
+    require "a machine has files" ferry run $command_image --name files --detach -- sleep 600
+    says "a copy is tried there" 1 "*No space left*" ferry cp files:/etc/passwd "$work/no-inodes/"
+fi
 finish
