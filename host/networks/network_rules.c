@@ -436,7 +436,9 @@ static void rules_note_probes(FILE *out, const struct network *network)
 }
 
 // The packets of all guests with --net user come from the host itself: from the relay, whose
-// sockets belong to `nobody` (vmm/helpers/helper_user_net.c).
+// sockets belong to `nobody` (vmm/helpers/helper_user_net.c). dnsmasq is `nobody`, too, but
+// unlike the relay it has one of the system's groups. It must reach a guest that is the host's DNS
+// server.
 static void rules_exclude_user_nets(FILE *out, const struct network *network)
 {
     rules_begin_hook(out, "from_host", "filter", "output", "filter");
@@ -445,6 +447,7 @@ static void rules_exclude_user_nets(FILE *out, const struct network *network)
             "udp sport 67 udp dport 68 accept\n" // dnsmasq may have the same user
             "ct direction reply accept\n"
             "ct status dnat accept\n"
+            "meta l4proto { tcp, udp } th dport 53 meta skgid 1-999 accept\n"
             "meta skuid " NOBODY " drop\n}\n",
             network->bridge);
 }

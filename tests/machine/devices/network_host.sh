@@ -115,6 +115,15 @@ check "ferry why explains the filter's drops" await explains
 quiet ferry kill stray
 
 # ---- published ports ----
+require "a machine has a port in the default network" run slow idle --net user -p 8006:7/udp --rm
+helpers=$(pgrep --ns $$ --nslist net -x 'ferry-(user-net|relay)')
+# shellcheck disable=SC2086 # several processes
+{
+    require "its helpers are slow" kill -STOP $helpers
+    { sleep 1 && kill -CONT $helpers; } 2>/dev/null &
+}
+quiet ferry kill slow
+check "the port is free when the machine has ended" [ -z "$(ss -Hnlu sport = 8006)" ]
 if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's address
     echoes() { [ "$(echo hello | socat -t 1 - "$1")" = hello ]; }
     steady=udp:192.168.4.10:8007,sourceport=3000 # a client that keeps its socket
@@ -139,6 +148,18 @@ if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's
     quiet ferry pause heir
     check "but doesn't get its clients" await echoes $steady
     quiet ferry kill heir
+
+    # The host's DNS server is a guest. It is enough that queries leave for its address.
+    echo "nameserver 10.6.0.53" >"$work/resolv.conf"
+    require "the host has another DNS server" mount --bind "$work/resolv.conf" /etc/resolv.conf
+    require "which is in a network" ferry net create names --nat --subnet 10.6.0.0/24
+    nft 'table ip queries { chain sent { type filter hook postrouting priority 0; ip daddr 10.6.0.53 udp dport 53 counter; }; }'
+    asks() { printf '\1\1\1\0\0\1\0\0\0\0\0\0\1a\7example\0\0\1\0\1' | "$@"; }
+    check "the sockets of --net user don't reach it" not asks setpriv --reuid 65534 --regid 65534 --clear-groups socat -u - udp:10.6.0.53:53
+    is_passed_on() { asks socat -u - udp:10.6.0.1:10053 && nft list table ip queries | grep -q 'packets [1-9]'; }
+    check "but the queries of a named network do" await is_passed_on
+    quiet ferry net rm names
+    umount /etc/resolv.conf
 fi
 
 check "the network is removed" await ferry net rm lan
