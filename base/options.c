@@ -458,6 +458,9 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
     char *first = NULL; // the first argument, with `takes_command`
     const char *texts[OPTIONS_LIMIT] = {0};
     build_tables(command, &tables);
+    // With this variable, getopt would take the options after an argument for more arguments.
+    if (!command->options_first && !command->takes_command)
+        unsetenv("POSIXLY_CORRECT");
     opterr = 0;
     optind = 0; // makes glibc's getopt start again
     for (;;) {

@@ -66,9 +66,13 @@ static void confined_program_add_proxies(char **environment)
     *environment = NULL;
 }
 
+// A lower hard limit of the user stays.
 static int confined_program_limit(int resource, uint64_t value)
 {
-    struct rlimit limits = {.rlim_cur = value, .rlim_max = value};
+    struct rlimit limits;
+    if (getrlimit(resource, &limits) != 0)
+        return -errno;
+    limits.rlim_cur = limits.rlim_max = value < limits.rlim_max ? value : limits.rlim_max;
     return setrlimit(resource, &limits) != 0 ? -errno : 0;
 }
 

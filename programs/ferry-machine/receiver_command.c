@@ -1,9 +1,11 @@
 #include "programs/ferry-machine/receiver_command.h"
 
+#include <dirent.h>
 #include <fcntl.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -95,6 +97,20 @@ static int receive_many(struct receiver *receiver)
     return STATUS_FAILED;
 }
 
+// The caller's descriptors may hold its locks, as under flock(1). Only they lack FD_CLOEXEC.
+static void receiver_command_close_inherited(void)
+{
+    DIR *list = opendir("/proc/self/fd");
+    if (!list)
+        return;
+    for (const struct dirent *entry; (entry = readdir(list));) {
+        const int fd = (int)strtol(entry->d_name, NULL, 10);
+        if (fd > STDERR_FILENO && fcntl(fd, F_GETFD) == 0)
+            close(fd);
+    }
+    closedir(list);
+}
+
 int receiver_command_run(struct receiver *receiver, struct error *err)
 {
     if (receiver->stdio)
@@ -110,6 +126,8 @@ int receiver_command_run(struct receiver *receiver, struct error *err)
     if (!receiver->request.offline && cpu_host_check_kvm(err))
         return STATUS_FAILED;
     receive_print_address(&receiver->params);
+    if (receiver->detach)
+        receiver_command_close_inherited();
     pid_t child = receiver->detach ? program_fork_detached() : 0;
     if (child != 0)
         return child < 0 ? STATUS_FAILED : STATUS_OK;

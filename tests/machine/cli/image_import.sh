@@ -24,6 +24,7 @@ ferry image rm signed >/dev/null
 head -c 100000 "$work/disk.gzip" >"$work/half.gz"
 says "half a gzip file" 1 "*gzip reports: *unexpected end of file" imports "$work/half.gz"
 xz -c "$work/disk.qcow2" >"$work/disk.qcow2.xz"
+check "under a hard limit of the user" prlimit --cpu=30 ferry image import -q "$work/disk.qcow2" --name limited --image-dir "$work/limited"
 check "qcow2, with xz" imports "$work/disk.qcow2.xz" --name both
 check "both: the same disk" is_image both "$work/disk.qcow2"
 says "inspect" 0 "*\"name\": \"vmdk\"*\"path\": *" ferry image inspect vmdk

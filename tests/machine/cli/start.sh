@@ -21,7 +21,8 @@ rm -r "$FERRY_RUNTIME_DIR/web"
 says "ps -a shows it after a reboot" 0 "*web*ended*" ferry ps -a
 says "it starts after a reboot" 0 web ferry start web
 
-ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
+flock "$work/lock" ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
+check "a receiver in the background doesn't keep its caller's lock" flock --nonblock "$work/lock" true
 target=$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)
 check "it migrates" ferry migrate web "$target"
 says "it does not start here as well" 1 "*'web' was migrated to another host*" ferry start web

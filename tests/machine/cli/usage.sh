@@ -60,6 +60,7 @@ says "missing value" 2 "ferry: run: option --kernel needs a value*" ferry run --
 says "value where none belongs" 2 "ferry: run: option --detach takes no value*" ferry run --detach=yes
 says "too many arguments" 2 "ferry: logs: unexpected argument 'b'*" ferry logs a b
 says "missing argument" 2 "ferry: pause: an argument is missing*" ferry pause
+says "options may follow arguments, also with POSIXLY_CORRECT" 0 "Usage: ferry rm *" env POSIXLY_CORRECT=1 ferry rm web --help
 says "options may be shortened" 2 "ferry: run: --memory: '3x'*" ferry run --mem 3x
 says "ambiguous beginning" 2 "ferry: run: option --on is ambiguous*" ferry run --on exit
 
