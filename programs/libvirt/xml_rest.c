@@ -89,6 +89,7 @@ const struct xml_rest_rule xml_rest_rules[] = {
     {XML_REFUSED, "devices/tpm", .text = "ferry has no TPM"},
     {XML_IMPLIED, "rng|memballoon|disk/@model", .when = {"", "virtio*"}},
     {XML_DROPPED, "rng/backend", .when = {"@model", "random|builtin"}},
+    {XML_DROPPED, .path = "rng/rate"},
     {XML_DROPPED, .path = "rng|memballoon|video|interface/driver"},
     {XML_DROPPED, .path = "memballoon/stats|@autodeflate|@freePageReporting"},
     {XML_IMPLIED, "panic/@model", .when = {"", "isa|pvpanic"}},
@@ -158,6 +159,7 @@ const struct xml_rest_rule xml_rest_rules[] = {
     {XML_IMPLIED, "filesystem/@type|@accessmode", .when = {"", "mount|passthrough"}},
     {XML_IMPLIED, .path = "filesystem/binary"},
     {XML_DROPPED, .path = "filesystem/driver|binary/@queue|@path|sandbox|thread_pool"},
+    {XML_DROPPED, "binary/cache", .when = {"@mode", "always"}},
 
     // ---- the console and the agent ----
     {XML_CHANGED, "devices/serial|console", .when = {"@type", "file"}, .text = IN_LOGS},
@@ -184,6 +186,7 @@ const struct xml_rest_rule xml_rest_rules[] = {
     {XML_CHANGED, "video/model/@type", .text = "the guest gets ferry's graphics card instead"},
     {XML_IMPLIED, "video/model/@heads", .when = {"", "1"}},
     {XML_DROPPED, .path = "video/model/@primary|@ram|@vram|@vram64|@vgamem|@blob"},
+    {XML_CHANGED, "video/model/resolution", .text = "the screen starts with ferry's size instead"},
     {XML_DROPPED, "video/model/acceleration", .when = {"@accel3d", "|no"}},
     {XML_DROPPED, .path =
                       "graphics/@keymap|@sharePolicy|@websocket|@connected|@powerControl|@tlsPort|"

@@ -124,8 +124,11 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
     };
     if (xml_take_if(node, "blockio/@logical_block_size", "512|4096"))
         disk.sector_size = xml_is(node, "blockio/@logical_block_size", "512") ? 512 : 4096;
-    if (disk.read_only)
-        xml_take(node, "@snapshot"); // no snapshot has such a disk
+    if (disk.read_only) { // these settings only concern writes
+        xml_take(node, "@snapshot");
+        xml_take(node, "shareable");
+        xml_take_if(node, "driver/@cache", "writethrough|directsync");
+    }
     if (xml_take_if(node, "driver/@cache", "none"))
         disk.cache = BLOCK_CACHE_NONE;
     else if (xml_take_if(node, "driver/@cache", "unsafe"))

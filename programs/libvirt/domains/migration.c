@@ -55,6 +55,7 @@ struct libvirt_migration {
     struct migration_keys keys;
     int receiver; // the target's receiver waits while this socket is open; 0: none
     json_t *labels;
+    json_t *live_disks; // the IDs of the disks that the source's saved definition lacks
     bool is_transient;
 };
 
@@ -79,6 +80,7 @@ static void transfer_forget(const struct libvirt_call *call, const char *machine
     if (migration->receiver)
         close(migration->receiver);
     json_decref(migration->labels);
+    json_decref(migration->live_disks);
     free(migration);
 }
 
@@ -135,6 +137,32 @@ static const char *transfer_split_uri(struct libvirt_call *call, const char *uri
 
 // ---- the source ----
 
+// The target only saves the disks that arrive, and libvirt's protocol has no place for a warning.
+static int transfer_check_saved_disks(struct libvirt_call *call, const struct domain *domain)
+{
+    for (unsigned i = 0; domain->is_persistent && i < domain->saved->config.disk_count; i++) {
+        const struct disk_config *disk = &domain->saved->config.disks[i];
+        if (!disk->read_only && !machine_config_find_path(&domain->running->config, disk->path))
+            return libvirt_fail(
+                call, LIBVIRT_WRONG_STATE,
+                "the domain would lose '%s', which is only in its saved definition: "
+                "attach that disk with --live, or detach it with --config",
+                disk->path);
+    }
+    return 0;
+}
+
+static json_t *transfer_list_live_disks(const struct domain *domain)
+{
+    json_t *ids = json_array();
+    for (unsigned i = 0; domain->is_persistent && i < domain->running->config.disk_count; i++) {
+        const struct disk_config *disk = &domain->running->config.disks[i];
+        if (!machine_config_find_path(&domain->saved->config, disk->path))
+            json_array_append_new(ids, json_string(DISK_ID(disk->number)));
+    }
+    return ids;
+}
+
 static int transfer_begin(struct libvirt_call *call, struct domain *domain)
 {
     const char *key;
@@ -145,6 +173,8 @@ static int transfer_begin(struct libvirt_call *call, struct domain *domain)
                 key))
             return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
                                 "ferry's migration has no parameter '%s'", key);
+    if (transfer_check_saved_disks(call, domain))
+        return -EINVAL;
     struct libvirt_migration *migration = transfer_add(call, domain->machine);
     if (!migration)
         return -ENOMEM;
@@ -163,8 +193,9 @@ static int transfer_begin(struct libvirt_call *call, struct domain *domain)
     }
     json_object_update(details, request->details);
     json_auto_t *cookie =
-        json_pack("{s:O, s:s, s:O, s:b}", "request", details, "name", domain->name, "labels",
-                  domain->labels, "transient", !domain->is_persistent);
+        json_pack("{s:O, s:s, s:O, s:b, s:o}", "request", details, "name", domain->name, "labels",
+                  domain->labels, "transient", !domain->is_persistent, "live_disks",
+                  transfer_list_live_disks(domain));
     struct xml_writer xml = {0};
     r = transfer_put_cookie(call, cookie);
     if (r)
@@ -413,6 +444,7 @@ static int transfer_prepare(struct libvirt_call *call)
     if (!migration)
         return -ENOMEM;
     migration->labels = json_incref(json_object_get(cookie, "labels"));
+    migration->live_disks = json_incref(json_object_get(cookie, "live_disks"));
     migration->is_transient = json_is_true(json_object_get(cookie, "transient")) &&
                               !(call->flags & MOVE_PERSISTENT) &&
                               !transfer_is_defined(call, machine);
@@ -420,6 +452,24 @@ static int transfer_prepare(struct libvirt_call *call)
     if (r)
         transfer_forget(call, machine);
     return r;
+}
+
+// The receiver has saved all disks that have arrived. This does what `virsh detach-disk --config`
+// does for those that were only attached with --live.
+static int transfer_unsave_disks(struct libvirt_call *call, const char *machine, const json_t *ids)
+{
+    auto_domain struct domain domain = {0};
+    auto_domain_config struct domain_config next = {0};
+    if (!json_array_size(ids))
+        return 0;
+    int r = domain_open(call, machine, false, &domain); // the caller has the lock
+    if (r || !domain.saved)
+        return r;
+    r = domain_config_copy(&next, domain.saved, call->err);
+    for (size_t i = 0; i < json_array_size(ids) && !r; i++)
+        r = machine_config_remove_device(
+            &next.config, json_string_value(json_array_get(ids, i)) ?: "", call->err);
+    return r ? r : definition_save(call, &domain, &next);
 }
 
 static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migration *migration,
@@ -434,7 +484,8 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
         vnc_port_admit_labels(migration->labels);
         json_object_update(domain.labels, migration->labels);
         transient_set(&domain, migration->is_transient && domain.is_persistent);
-        r = domain_save_labels(call, &domain, NULL);
+        r = domain_save_labels(call, &domain, NULL)
+                ?: transfer_unsave_disks(call, domain.machine, migration->live_disks);
     }
     if (!r && transient_is_set(domain.labels))
         transient_await_end(call, domain.machine);

@@ -5,6 +5,7 @@
 #include <stdarg.h>
 
 #include "base/utf8.h"
+#include "programs/libvirt/rpc/flag_names.h"
 
 enum { LIST_LIMIT = 16384 };
 
@@ -136,11 +137,12 @@ int libvirt_call_decode(struct libvirt_call *call, struct byte_reader *in)
     if (in->failed || byte_reader_left(in))
         return libvirt_fail(call, LIBVIRT_INVALID_MESSAGE,
                             "the arguments of vir%s are malformed, or not UTF-8", procedure->name);
-    if (call->flags & ~procedure->flags)
-        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
-                            "unsupported flags (0x%x) in vir%s: ferry lacks one of the options",
-                            call->flags & ~procedure->flags, procedure->name);
-    return 0;
+    char refused[256];
+    libvirt_flags_format(procedure->name, call->flags & ~procedure->flags, refused,
+                         sizeof(refused));
+    return *refused ? libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
+                                   "unsupported flags (%s) in vir%s", refused, procedure->name)
+                    : 0;
 }
 
 // ---- results ----

@@ -51,6 +51,19 @@ says "whose stale file can't be defined again" 1 "*old copies*" virsh define "$w
 check "it returns" virsh -c "$b" migrate --live Web "$a" $to --undefinesource
 says "to that file" 0 "*vdd*$work/disks/own*" virsh domblklist Web
 
+truncate -s 1M "$work/later" "$work/live" "$work/disks/live"
+virsh -q "define $(domain_xml plugged disks); start plugged; attach-disk plugged $work/later vda --config"
+await has_printed plugged 'disks ready'
+says "a disk that only the saved definition has would be lost" 1 "*would lose*/later*" virsh migrate --live plugged "$b" $to
+virsh -q "attach-disk plugged $work/later vda; attach-disk plugged $work/live vdc; attach-disk plugged $work/disks/live vde"
+check "disks that were attached with --live migrate" virsh migrate --live plugged "$b" $to
+says "with their targets" 0 "*vda*/later*vdc*/live*vde*/data-b/*" virsh -c "$b" domblklist plugged
+says "but aren't saved" 0 " vda *$work/later" virsh -q -c "$b" domblklist plugged --inactive
+check "they return" virsh -c "$b" migrate --live plugged "$a" $to --undefinesource
+says "to their files" 0 "*vdc*$work/live*vde*$work/disks/live*" virsh domblklist plugged
+says "and aren't saved there either" 0 " vda *$work/later" virsh -q domblklist plugged --inactive
+virsh destroy plugged >/dev/null
+
 ip link add br0 up type bridge
 echo "<network><name>lan</name><forward mode='bridge'/><bridge name='br0'/></network>" >"$work/lan.xml"
 for host in "$a" "$b"; do virsh -c "$host" net-define "$work/lan.xml" >/dev/null; done

@@ -21,6 +21,11 @@ refuses "nested virtualisation" "vmx" "" "<cpu><feature policy='require' name='v
 refuses "a NUMA layout" "<numa>" "" "<cpu><numa><cell cpus='0' memory='32768'/></numa></cpu>"
 refuses "a limit" "<quota>" "" "<cputune><quota>1000</quota></cputune>"
 refuses "a second serial port" "one serial port" "<serial type='pty'/><serial type='pty'/>"
+check "a read-only disk may have settings for writes" virsh define "$(domain_xml reader idle \
+    "$(disk_with "<driver cache='writethrough'/><readonly/><shareable/>")")"
+check "settings that a guest can do without" virsh define "$(domain_xml tuned idle "<rng model='virtio'><rate bytes='1024'/></rng>
+    <video><model type='qxl'><resolution x='1920' y='1080'/></model></video>")"
+says "an option is refused by its name" 1 "*unsupported flags (--autodestroy, --reset-nvram)*" virsh start web --autodestroy --reset-nvram
 network_with() { echo "<network><name>lan</name>$1</network>" | virsh net-define /dev/stdin; }
 says "so is a network's MTU" 1 "*<mtu size='9000'>*" network_with "<mtu size='9000'/>"
 says "and its DNS domain" 1 "*<domain name='example.org'>*" network_with "<domain name='example.org'/>"
