@@ -123,6 +123,10 @@ const struct xml_rest_rule xml_rest_rules[] = {
                       "disk/driver/@name|@io|@discard|@detect_zeroes|@discard_no_unref|@iothread|"
                       "iothreads|@queues|@queue_size|@ioeventfd|@event_idx|@copy_on_read|"
                       "metadata_cache|@iommu|@ats|@packed|@page_per_vq"},
+    {XML_CHANGED, "disk/source/@startupPolicy", .when = {"", "optional|requisite"},
+     .text = "the domain doesn't start without this file"},
+    {XML_CHANGED, "disk/target/@tray", .when = {"", "open"},
+     .text = "the guest can read the medium"},
     {XML_DROPPED, .path = "disk/source/@index|@startupPolicy|@mode"},
     {XML_DROPPED, .path = "disk/target/@tray|@removable|@rotation_rate"},
     {XML_IMPLIED, "blockio/@physical_block_size", .when = {"", "512"}},

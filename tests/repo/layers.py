@@ -240,6 +240,7 @@ OTHER_FORMATS = {
     "programs/ferry/report/conditions.c": "kernel initrd",
     "programs/ferry/text/migration_plan.c": "disks nets vsock",
     "programs/ferry/text/migration_progress.c": "disks",
+    "programs/libvirt/domains/migration.c": "disks",
     "cluster/agent/host_networks.c": "nets",
     "cluster/agent/network_driver.c": "nets",
     "cluster/agent/preparation.c": "disks",

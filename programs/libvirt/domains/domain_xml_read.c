@@ -19,6 +19,7 @@ struct reading {
     struct domain_xml *xml;
     struct machine_config *config; // that of xml->described
     struct error *err;
+    bool has_vnc;
     uint64_t addresses[MACHINE_DISKS_LIMIT];     // from the targets, in the order of the disks
     uint64_t pci_addresses[MACHINE_DISKS_LIMIT]; // by the numbers of the disks; 0: none
 };
@@ -341,6 +342,9 @@ static int reading_graphics(struct reading *reading, const struct xml_node *node
         xml_take_whole(node);
         return 0;
     }
+    if (is_vnc && reading->has_vnc) // or one password would replace the other
+        return error_set(reading->err, ENOTSUP, "a domain has one <graphics type='vnc'>");
+    reading->has_vnc |= is_vnc;
     const int port = reading_port_of(reading->xml, node);
     if (port > 0 && port < VNC_FIRST_PORT)
         return error_set(reading->err, ENOTSUP, "<graphics port>: VNC's ports begin at %d",

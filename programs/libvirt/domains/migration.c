@@ -55,7 +55,8 @@ struct libvirt_migration {
     struct migration_keys keys;
     int receiver; // the target's receiver waits while this socket is open; 0: none
     json_t *labels;
-    json_t *live_disks; // the IDs of the disks that the source's saved definition lacks
+    json_t *live_disks;    // those that the source's saved definition lacks, each with its "id"
+    json_t *planned_disks; // of the target's plan
     bool is_transient;
 };
 
@@ -81,6 +82,7 @@ static void transfer_forget(const struct libvirt_call *call, const char *machine
         close(migration->receiver);
     json_decref(migration->labels);
     json_decref(migration->live_disks);
+    json_decref(migration->planned_disks);
     free(migration);
 }
 
@@ -158,7 +160,7 @@ static json_t *transfer_list_live_disks(const struct domain *domain)
     for (unsigned i = 0; domain->is_persistent && i < domain->running->config.disk_count; i++) {
         const struct disk_config *disk = &domain->running->config.disks[i];
         if (!machine_config_find_path(&domain->saved->config, disk->path))
-            json_array_append_new(ids, json_string(DISK_ID(disk->number)));
+            json_array_append_new(ids, json_pack("{s:s}", "id", DISK_ID(disk->number)));
     }
     return ids;
 }
@@ -407,6 +409,8 @@ static int transfer_listen(struct libvirt_call *call, struct libvirt_migration *
             call, json_object_get(json_object_get(answer, "plan"), "obstacles"), "target") ||
         transfer_put_cookie(call, answer))
         return -EIO;
+    migration->planned_disks =
+        json_incref(json_object_get(json_object_get(answer, "plan"), "disks"));
     // libvirt's protocol has no place for warnings.
     const json_t *notes = json_object_get(json_object_get(answer, "plan"), "notes");
     for (size_t i = 0; i < json_array_size(notes); i++)
@@ -455,20 +459,28 @@ static int transfer_prepare(struct libvirt_call *call)
 }
 
 // The receiver has saved all disks that have arrived. This does what `virsh detach-disk --config`
-// does for those that were only attached with --live.
-static int transfer_unsave_disks(struct libvirt_call *call, const char *machine, const json_t *ids)
+// does for those that were only attached with --live. A writable disk that was copied stays,
+// because its file on the source is out of date until the disk returns with the domain.
+static int transfer_unsave_disks(struct libvirt_call *call,
+                                 const struct libvirt_migration *migration)
 {
     auto_domain struct domain domain = {0};
     auto_domain_config struct domain_config next = {0};
-    if (!json_array_size(ids))
+    if (!json_array_size(migration->live_disks))
         return 0;
-    int r = domain_open(call, machine, false, &domain); // the caller has the lock
+    int r = domain_open(call, migration->machine, false, &domain); // the caller has the lock
     if (r || !domain.saved)
         return r;
     r = domain_config_copy(&next, domain.saved, call->err);
-    for (size_t i = 0; i < json_array_size(ids) && !r; i++)
-        r = machine_config_remove_device(
-            &next.config, json_string_value(json_array_get(ids, i)) ?: "", call->err);
+    for (unsigned i = 0; i < domain.saved->config.disk_count && !r; i++) {
+        const struct disk_config *disk = &domain.saved->config.disks[i];
+        const char *id = DISK_ID(disk->number);
+        const char *action =
+            json_field_text(json_list_find(migration->planned_disks, "id", id), "action");
+        if (json_list_find(migration->live_disks, "id", id) &&
+            (disk->read_only || strcmp(action, "use") == 0))
+            r = machine_config_remove_device(&next.config, id, call->err);
+    }
     return r ? r : definition_save(call, &domain, &next);
 }
 
@@ -484,8 +496,7 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
         vnc_port_admit_labels(migration->labels);
         json_object_update(domain.labels, migration->labels);
         transient_set(&domain, migration->is_transient && domain.is_persistent);
-        r = domain_save_labels(call, &domain, NULL)
-                ?: transfer_unsave_disks(call, domain.machine, migration->live_disks);
+        r = domain_save_labels(call, &domain, NULL) ?: transfer_unsave_disks(call, migration);
     }
     if (!r && transient_is_set(domain.labels))
         transient_await_end(call, domain.machine);

@@ -58,10 +58,11 @@ says "a disk that only the saved definition has would be lost" 1 "*would lose*/l
 virsh -q "attach-disk plugged $work/later vda; attach-disk plugged $work/live vdc; attach-disk plugged $work/disks/live vde"
 check "disks that were attached with --live migrate" virsh migrate --live plugged "$b" $to
 says "with their targets" 0 "*vda*/later*vdc*/live*vde*/data-b/*" virsh -c "$b" domblklist plugged
-says "but aren't saved" 0 " vda *$work/later" virsh -q -c "$b" domblklist plugged --inactive
+saved_targets() { virsh -q -c "$1" domblklist plugged --inactive | awk '{ printf "%s ", $1 }'; }
+says "but only the one that was copied is saved" 0 "vda vde " saved_targets "$b"
 check "they return" virsh -c "$b" migrate --live plugged "$a" $to --undefinesource
 says "to their files" 0 "*vdc*$work/live*vde*$work/disks/live*" virsh domblklist plugged
-says "and aren't saved there either" 0 " vda *$work/later" virsh -q domblklist plugged --inactive
+says "and the shared one isn't saved there either" 0 "vda vde " saved_targets "$a"
 virsh destroy plugged >/dev/null
 
 ip link add br0 up type bridge

@@ -21,6 +21,9 @@ refuses "nested virtualisation" "vmx" "" "<cpu><feature policy='require' name='v
 refuses "a NUMA layout" "<numa>" "" "<cpu><numa><cell cpus='0' memory='32768'/></numa></cpu>"
 refuses "a limit" "<quota>" "" "<cputune><quota>1000</quota></cputune>"
 refuses "a second serial port" "one serial port" "<serial type='pty'/><serial type='pty'/>"
+refuses "a second screen without the password" "one <graphics" "<graphics type='vnc' passwd='secret'/><graphics type='vnc'/>"
+says "an optional medium and an open tray get messages" 0 "*start without*can read the medium*" virsh "define $(domain_xml optional idle \
+    "<disk device='cdrom'><source file='$work/seed.iso' startupPolicy='optional'/><target dev='sda' tray='open'/></disk>"); dominfo optional"
 check "a read-only disk may have settings for writes" virsh define "$(domain_xml reader idle \
     "$(disk_with "<driver cache='writethrough'/><readonly/><shareable/>")")"
 check "settings that a guest can do without" virsh define "$(domain_xml tuned idle "<rng model='virtio'><rate bytes='1024'/></rng>
