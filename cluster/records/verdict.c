@@ -205,6 +205,12 @@ struct verdict verdict_of_machine(const struct record_view *view, const struct m
         return verdict_make(VERDICT_STUCK, "%s; %s", process.reason, disks.reason);
     if (disks.kind)
         return disks;
+    if (process.kind == VERDICT_STUCK && entry->owner.restored && entry->owner.holder.host[0] &&
+        entry->owner.stage != OWNER_NONE)
+        return verdict_make(VERDICT_STUCK,
+                            "%s; if it has migrated after the cluster's backup, `ferry disk check "
+                            "--cluster` finds its disks",
+                            process.reason);
     const struct verdict rules = verdict_of_rules(view, &entry->machine);
     if (rules.kind && verdict_is_bad(process.kind))
         return verdict_make(VERDICT_STUCK, "%s; %s", rules.reason, process.reason);

@@ -246,6 +246,20 @@ static bool survey_is_elsewhere(const struct survey *survey, const json_t *use)
            json_field_text(expected, "holder")[0];
 }
 
+// Whether the file may be its machine's disk although the records name another host. The records of
+// a restored cluster lack the migrations after their backup, until the machine has run again. And a
+// file with the machine's last epoch is the disk itself if hosts share a pool that is called local.
+static bool finding_may_be_the_disk(const struct finding *f)
+{
+    const struct disk_evidence *evidence = &f->evidence;
+    if (!f->is_copy || evidence->status != DISK_EVIDENCE_CLAIMED)
+        return false;
+    if (f->expected.is_restored)
+        return evidence->copy != DISK_COPY_OLD && evidence->copy != DISK_COPY_INCOMPLETE;
+    return !evidence->copy && evidence->epoch >= f->expected.record.epoch &&
+           f->facts.state != DISK_STATE_DETACHED;
+}
+
 // Whether the file's machine needs it although no description names it: the machine's present
 // snapshots, or a copy that is arriving.
 static bool finding_is_in_use(const struct finding *f)
@@ -263,7 +277,7 @@ static json_t *finding_list_users(const struct finding *f, const struct survey *
     json_t *users = json_array();
     const json_t *use;
     size_t i;
-    if (finding_is_in_use(f))
+    if (finding_is_in_use(f) || finding_may_be_the_disk(f))
         json_array_append(users, json_object_get(f->machine, "name"));
     json_array_foreach (json_object_get(f->entry, "uses"), i, use) {
         const json_t *machine = survey_machine_of(survey, use);
@@ -346,6 +360,8 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
     else if (f->is_copy)
         f->facts = disk_evidence_judge_copy(&f->evidence, &f->expected,
                                             (unsigned)json_field_number(f->use, "number"));
+    else if (f->use && f->expected.is_restored && f->evidence.copy == DISK_COPY_OLD)
+        f->facts.state = DISK_STATE_OLD; // the machine has left this host after the backup
     else
         f->facts.state = f->use ? DISK_STATE_CURRENT : finding_state_of_stray(f);
     json_auto_t *users = finding_list_users(f, survey);
@@ -390,8 +406,16 @@ static void finding_check(const struct finding *f, struct error *problem)
 {
     if (finding_is_file(f) && block_image_refuse_unfilled(f->file, problem))
         return;
-    if (f->facts.state == DISK_STATE_CURRENT)
+    if (f->facts.state == DISK_STATE_CURRENT || (f->use && !f->is_copy))
         finding_check_current(f, problem);
+    else if (finding_may_be_the_disk(f) && !f->expected.is_restored)
+        error_set(problem, ESTALE,
+                  "the file may be the machine's disk itself: a pool that hosts share mustn't be "
+                  "'local'. If it is a copy, it can be removed after the machine's next start");
+    else if (finding_may_be_the_disk(f))
+        error_set(problem, ESTALE,
+                  "the machine may have migrated here after the cluster's backup: if so, stop it, "
+                  "bind it to this host with `ferry set --host`, and start it");
     else if (f->has_snapshots && f->machine && f->facts.state == DISK_STATE_DETACHED)
         error_set(
             problem, ESTALE,
@@ -493,6 +517,33 @@ static int finding_delete(const struct finding *f, struct error *err)
                : pool_delete_volume(f->file, &f->machine_uuid, &f->facts, err);
 }
 
+// Whether the file is a copy that isn't known to be old. Its machine may then be running from a
+// backup, so the snapshots beside the file may be the only ones.
+static bool finding_is_in_doubt(const struct finding *f)
+{
+    return f->is_copy && !f->is_missing &&
+           (f->facts.state == DISK_STATE_DIVERGED || f->facts.state == DISK_STATE_UNKNOWN);
+}
+
+// Whether one of the machine's files on this host passes the test.
+static bool survey_has_file(const struct survey *survey, const json_t *machine,
+                            bool (*test)(const struct finding *f))
+{
+    const char *key;
+    json_t *entry;
+    json_object_foreach (survey->files, key, entry) {
+        const json_t *uses = json_object_get(entry, "uses");
+        struct finding f;
+        if (!json_list_find(uses, "machine",
+                            json_field_text(json_object_get(machine, "expected"), "machine")))
+            continue;
+        finding_make(&f, survey, entry, NULL, NULL);
+        if (test(&f))
+            return true;
+    }
+    return false;
+}
+
 // Finds and locks the file that the request names. Fails if a machine needs the file.
 static int survey_find_unused(const struct survey *survey, struct finding *f, int *lock,
                               struct error *err)
@@ -509,6 +560,11 @@ static int survey_find_unused(const struct survey *survey, struct finding *f, in
     if (!entry || (f->has_snapshots && f->is_missing))
         return error_set(err, ENOENT, "this host has no disk '%s' (ferry disk ls --cluster)", path);
     json_auto_t *users = finding_list_users(f, survey);
+    if (finding_may_be_the_disk(f) ||
+        (f->has_snapshots && survey_has_file(survey, f->machine, finding_may_be_the_disk)))
+        return error_set(err, EBUSY,
+                         "'%s' may need '%s' on this host: see `ferry disk check --cluster`",
+                         json_field_text(f->machine, "name"), path);
     if (f->facts.is_needed)
         return error_set(err, EBUSY, "'%s' needs '%s': remove the disk from that machine first",
                          json_array_size(users) ? json_string_value(json_array_get(users, 0)) : "?",
@@ -566,35 +622,15 @@ static int survey_outdate(const struct survey *survey, json_t **result, struct e
     return r;
 }
 
-// Whether this host has a copy of one of the machine's disks that isn't known to be old. The
-// machine may then be running from a backup, so the snapshots here may be the only ones.
-static bool survey_has_doubt(const struct survey *survey, const json_t *machine)
-{
-    const char *key;
-    json_t *entry;
-    json_object_foreach (survey->files, key, entry) {
-        const json_t *uses = json_object_get(entry, "uses");
-        struct finding f;
-        if (!json_list_find(uses, "machine",
-                            json_field_text(json_object_get(machine, "expected"), "machine")))
-            continue;
-        finding_make(&f, survey, entry, NULL, NULL);
-        if (f.is_copy && !f.is_missing &&
-            (f.facts.state == DISK_STATE_DIVERGED || f.facts.state == DISK_STATE_UNKNOWN))
-            return true;
-    }
-    return false;
-}
-
 // With "old", the user confirms that the current versions of snapshots and of stopped machines'
 // disks exist, so their old copies may be deleted. The holder must also be alive: otherwise an old
 // copy may be all that is left.
 static bool finding_may_be_pruned(struct finding *f, const struct survey *survey)
 {
-    f->facts.is_requested = f->is_copy && f->facts.state == DISK_STATE_OLD &&
-                            survey_flag(survey->request, "old") &&
-                            survey_flag(f->machine, "alive") &&
-                            !(f->has_snapshots && survey_has_doubt(survey, f->machine));
+    f->facts.is_requested =
+        f->is_copy && f->facts.state == DISK_STATE_OLD && survey_flag(survey->request, "old") &&
+        survey_flag(f->machine, "alive") &&
+        !(f->has_snapshots && survey_has_file(survey, f->machine, finding_is_in_doubt));
     return finding_is_listed(f) && !disk_rules_refuse_deletion(&f->facts);
 }
 

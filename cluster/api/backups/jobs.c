@@ -409,7 +409,10 @@ int api_vm_backup_status(struct api_call *call)
         {0},
     });
     json_object_set(call->result, "progress", json_object_get(checked, "progress"));
-    if (backup_judge_disks(&call->view, entry) != DISKS_AVAILABLE)
+    // After a restore, each host has a new data directory. That says nothing about its pools.
+    const struct host_entry *holder = record_view_host(&call->view, entry->owner.holder.host);
+    const bool has_rejoined = entry->owner.restored && holder && !holder->status.fenced;
+    if (!has_rejoined && backup_judge_disks(&call->view, entry) != DISKS_AVAILABLE)
         json_object_set_new(call->result, "loss",
                             backup_status_describe_loss(call, entry, call->result));
     return call->result ? 0 : error_set(&call->err, ENOMEM, "out of memory");

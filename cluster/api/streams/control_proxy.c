@@ -221,7 +221,7 @@ static const struct api_method_entry *control_proxy_find_method(const struct con
         return NULL;
     }
     if (proxy->caller.read_only && makes_change(found, params)) {
-        error_set(err, EACCES, "a read-only certificate doesn't allow this (%s)", name);
+        error_set(err, EACCES, "a tenant's or read-only certificate doesn't allow this (%s)", name);
         return NULL;
     }
     // Only ferryd's methods count a tenant's changes for its budget.

@@ -1,0 +1,51 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# A cluster is restored from a backup that is older than the migration of a local disk. The records then name the wrong
+# host. The real disk is kept, and the operator learns where it is. So is a disk in a "local" pool that the hosts share.
+security=
+. tests/lib/hosts.sh
+lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms"
+
+mkdir "$work/nfs"
+for i in 1 2; do
+    mkdir "$work/own$i"
+    facts "$i" --host-pool "own=$work/own$i,local" --host-pool "nfs=$work/nfs,local"
+done
+require "two hosts form a cluster" hosts_start 2 1
+create() { # NAME [POOL]
+    quiet on 1 vm create "$1" --wait --kernel "$guest" --append test=idle --memory 32M --host h2 --disk "${2:-own}:1M" &&
+        quiet on 1 vm set "$1" --any-host
+}
+require "two machines have local disks" eval 'create db && create spare && quiet on 1 kill spare'
+require "a backup is made" on 1 cluster backup "$work/saved"
+require "one of them migrates, with a snapshot" eval 'quiet on 1 snapshot db first && quiet on 1 migrate db h1'
+disk=$work/own1/$(machine_field db 'description.disks[0].path[4:]')
+printf newest | dd of="$disk" conv=notrunc 2>/dev/null
+
+for i in 1 2; do
+    daemons_kill "$i"
+    mv "$work/data$i" "$work/old$i"
+done
+ferryd_start 1
+require "the backup is restored" await on 1 cluster restore "$work/saved"
+ferryd_start 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+require "the machine fails on its former host" await status_warns "'db' is stuck: it keeps failing"
+
+check "the status says how to find the disk" status_warns "'db'.*ferry disk check --cluster"
+says "and that command names the host" 1 "*db/disk0 on h1: the machine may have migrated here*" on 1 disk check --cluster
+state_on() { on 1 disk ls --cluster --format json | jq -r ".[] | select(.name == \"db/disk0\" and .host == \"$1\") | .state"; }
+check "the copy that was left behind isn't called current" test "$(state_on h2)" = old
+check "the real disk can't be removed" refuses "'db' may need" on 1 disk rm db/disk0 --host h1
+check "nor its snapshots" refuses "'db' may need" on 1 disk rm db/snapshots --host h1
+check "nor the old copy, which the records name" refuses "'db' needs" on 1 disk rm db/disk0 --host h2
+check "the host of the stopped machine isn't called lost" not eval 'on 1 why spare 2>&1 | grep "is lost"'
+check "the machine starts where its disk is" eval 'quiet on 1 stop db && quiet on 1 set db --host h1 && quiet on 1 start db'
+invariant "with its newest data" test "$(head -c 6 "$disk")" = newest
+
+require "a stopped machine has its disk in the pool that the hosts share" eval 'create web nfs && quiet on 1 kill web'
+says "the check doubts the other host's copy" 1 "*web/disk0 on h1: *may be the machine's disk itself*" on 1 disk check --cluster
+check "which can't be outdated" refuses "'web' may need" on 1 disk outdate web/disk0 --host h1
+check "or removed" refuses "'web' may need" on 1 disk rm web/disk0 --host h1
+invariant "so the machine still starts" quiet on 1 start web
+check "no machine ran twice" check_traces
+finish
