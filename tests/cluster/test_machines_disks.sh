@@ -55,7 +55,7 @@ check "and the snapshot is still restored on request" quiet on 1 restore web fir
 check "with the other disk's contents" has all/b.img "at the snapshot"
 require "it starts" quiet on 1 start web
 says "the snapshot is verified" 0 "first: intact" on 2 snapshot verify web
-check "a disk that is in use isn't exported" refuses "stop the machine" on 2 disk export web/disk1 "$work/export"
+check "a disk that is in use isn't exported" refuses "stop the writer" on 2 disk export web/disk1 "$work/export"
 check "its snapshot is, from another host" quiet on 2 disk export web/disk1 "$work/export" --snapshot first
 check "with all contents" cmp "$work/export" "$work/all/b.img"
 printf damage 1<>"$(echo "$work"/all/a.img.ferry-*/snapshots/first/1)"
