@@ -154,16 +154,16 @@ class Process:
         descriptor = self.file.fileno()
         return os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode(errors="replace")
 
-    def wait(self, until=lambda: False, meanwhile=None):
+    def wait(self, until=lambda: False, meanwhile=None, since=None):
         """Waits for the command's end, or until the first function returns true. Returns the longest stall, in which
-        the time of a call of the second function counts."""
-        stall, ended = 0, False
+        the time of a call of the second function counts. `since` is a time of CLOCK_BOOTTIME from which stalls count."""
+        stall, ended, now = 0, False, since or time.clock_gettime(time.CLOCK_BOOTTIME)
         while not ended and not until():
-            before = time.clock_gettime(time.CLOCK_BOOTTIME)
             ended = self.ended.wait(POLL_SECONDS)
             if meanwhile:
                 meanwhile()
-            stall = max(stall, time.clock_gettime(time.CLOCK_BOOTTIME) - before - POLL_SECONDS)
+            before, now = now, time.clock_gettime(time.CLOCK_BOOTTIME)
+            stall = max(stall, now - before - POLL_SECONDS)
         return stall
 
     def close(self):
@@ -187,6 +187,7 @@ class OnHost(Process):
     """One test on this computer."""
 
     def __init__(self, job):
+        self.begun = time.clock_gettime(time.CLOCK_BOOTTIME)
         super().__init__(job.command, BACKGROUND_NICENESS if "background" in job.needs else 0)
         self.has_leases = "leases" in job.needs
 
@@ -198,7 +199,7 @@ class OnHost(Process):
                     probe.write(b".")
                     os.fsync(probe.fileno())
 
-            stall = self.wait(meanwhile=sync_probe if self.has_leases else None)
+            stall = self.wait(meanwhile=sync_probe if self.has_leases else None, since=self.begun)
         return Outcome(self.output(), self.child.returncode, stall)
 
     def current_output(self):
