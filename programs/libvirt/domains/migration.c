@@ -14,6 +14,7 @@
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "base/text/text_list.h"
+#include "devices/net/net_mac.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
@@ -139,8 +140,8 @@ static const char *transfer_split_uri(struct libvirt_call *call, const char *uri
 
 // ---- the source ----
 
-// The target only saves the disks that arrive, and libvirt's protocol has no place for a warning.
-static int transfer_check_saved_disks(struct libvirt_call *call, const struct domain *domain)
+// The target only saves the devices that arrive, and libvirt's protocol has no place for a warning.
+static int transfer_check_saved_devices(struct libvirt_call *call, const struct domain *domain)
 {
     for (unsigned i = 0; domain->is_persistent && i < domain->saved->config.disk_count; i++) {
         const struct disk_config *disk = &domain->saved->config.disks[i];
@@ -150,6 +151,18 @@ static int transfer_check_saved_disks(struct libvirt_call *call, const struct do
                 "the domain would lose '%s', which is only in its saved definition: "
                 "attach that disk with --live, or detach it with --config",
                 disk->path);
+    }
+    for (unsigned i = 0; domain->is_persistent && i < domain->saved->config.net_count; i++) {
+        const struct net_config *card = &domain->saved->config.nets[i];
+        char mac[NET_MAC_TEXT_SIZE];
+        net_mac_format(card->mac, mac);
+        if (card->kind != NET_NONE &&
+            !machine_config_find_net(&domain->running->config, card->number))
+            return libvirt_fail(
+                call, LIBVIRT_WRONG_STATE,
+                "the domain would lose the card %s, which is only in its saved definition: "
+                "restart the domain, or detach that card with --config",
+                mac);
     }
     return 0;
 }
@@ -175,7 +188,7 @@ static int transfer_begin(struct libvirt_call *call, struct domain *domain)
                 key))
             return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
                                 "ferry's migration has no parameter '%s'", key);
-    if (transfer_check_saved_disks(call, domain))
+    if (transfer_check_saved_devices(call, domain))
         return -EINVAL;
     struct libvirt_migration *migration = transfer_add(call, domain->machine);
     if (!migration)

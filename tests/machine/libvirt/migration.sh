@@ -56,6 +56,9 @@ virsh -q "define $(domain_xml plugged disks); start plugged; attach-disk plugged
 await has_printed plugged 'disks ready'
 says "a disk that only the saved definition has would be lost" 1 "*would lose*/later*" virsh migrate --live plugged "$b" $to
 virsh -q "attach-disk plugged $work/later vda; attach-disk plugged $work/live vdc; attach-disk plugged $work/disks/live vde"
+virsh -q attach-interface plugged network default --mac 52:54:00:00:00:07 --config
+says "and so would such a card" 1 "*would lose*52:54:00:00:00:07*" virsh migrate --live plugged "$b" $to
+virsh -q detach-interface plugged network --config
 check "disks that were attached with --live migrate" virsh migrate --live plugged "$b" $to
 says "with their targets" 0 "*vda*/later*vdc*/live*vde*/data-b/*" virsh -c "$b" domblklist plugged
 saved_targets() { virsh -q -c "$1" domblklist plugged --inactive | awk '{ printf "%s ", $1 }'; }
