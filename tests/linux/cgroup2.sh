@@ -30,9 +30,12 @@ check "a machine with settings" spin c --cpus 2 --cpu-weight 200 --cpu-cap 50% -
 check "uses this backend" sh -c 'ferry stats c --format json | jq -e ".cpu.backend == \"cgroup2\""'
 group=$own/ferry-$(pid_of c)
 check "the machine is in a group of its own" grep -qx "$(pid_of c)" "$group/cgroup.procs"
+# as_its_user TEXT FILE: writes to a file of the machine's group.
+as_its_user() { setpriv --reuid "$(stat -c %u "/proc/$(pid_of c)")" sh -c "echo $1 >$group/$2"; }
+check "its user can change the group" as_its_user 400 cpu.weight
 sleep 100 &
-setpriv --reuid "$(stat -c %u "/proc/$(pid_of c)")" sh -c "echo $! >$group/cgroup.procs" 2>/dev/null
-check "its user can't move another process there" not grep -qx $! "$group/cgroup.procs"
+check "but can't move another process there" not as_its_user $! cgroup.procs
+check "which stays where it was" not grep -qx $! "$group/cgroup.procs"
 kill $!
 check "its threads are in groups below" has vcpu0/cgroup.type threaded
 check "one each" grep -q '^vcpu1' "/proc/$(pid_of c)/task/$(thread_of 1)/comm"
@@ -62,6 +65,18 @@ check "the next one" spin d --cpu-backend cgroup2 --cpu-weight 100
 check "removes what the dead one left" [ ! -e "$group" ]
 ferry kill d >/dev/null
 ferry rm --all >/dev/null
+
+# ---- a group of its own, like a scope of systemd ----
+mkdir "$own/scope"
+check "a machine is alone in a group" sh -c "echo \$\$ >$own/scope/cgroup.procs && exec \"\$@\"" sh \
+    ferry run --name e --detach --kernel "$GUEST" --append test=idle --memory 32M --cpus 2 --cpu-backend cgroup2 --cpu-weight 100
+group=$own/scope/ferry-$(pid_of e)
+check "its user makes the groups of the vCPUs when they are needed" ferry cpu e --cpu-weight 1=50 --cpu-cap 0=10%
+check "with their weights" has vcpu1/cpu.weight 50
+check "and caps" has vcpu0/cpu.max "2000 20000"
+check "the outer group gets the sum" has ../cpu.weight 150
+ferry rm --force e >/dev/null
+await find "$own/scope" -depth -type d -exec rmdir {} +
 
 # ---- a group with other processes ----
 mkdir "$own/shared"
