@@ -17,4 +17,7 @@ qemu-img create -q -f qcow2 "$work/disk.qcow2" 1M
 require "a machine has a qcow2 disk and a shared folder" run web idle --disk "$work/disk.qcow2" --share "$work/folder"
 check "qemu-nbd has a limit" has_limit qemu-nbd
 check "and so has virtiofsd" has_limit virtiofsd
+with_large_stacks() { (prlimit --pid "$(exec sh -c 'echo $PPID')" --stack=1073741824: && "$@"); }
+qemu-img create -q -f qcow2 "$work/second.qcow2" 1M
+check "a large \`ulimit -s\` doesn't use up the limit" with_large_stacks run second idle --disk "$work/second.qcow2"
 finish
