@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/files/path_links.h"
 #include "host/images/work_files.h"
 
 enum { FILE_LIMIT = 64 * 1024 };
@@ -50,7 +51,11 @@ int login_keys_add(struct login_keys *keys, const char *path, struct error *err)
     char *text, *rest;
     size_t length;
     unsigned found = 0;
-    int r = work_file_read(AT_FDCWD, path, FILE_LIMIT, &text, &length);
+    char resolved[PATH_MAX];
+    int r = path_links_resolve(path, resolved, NULL, err);
+    if (r)
+        return r;
+    r = work_file_read(AT_FDCWD, resolved, FILE_LIMIT, &text, &length);
     if (r)
         return error_set_errno(err, -r, "SSH key '%s'", path);
     bool is_private = strncmp(text, "-----BEGIN ", 11) == 0;

@@ -9,6 +9,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/named_file.h"
 #include "base/ids.h"
 #include "base/library.h"
 #include "base/net/byte_pump.h"
@@ -82,8 +83,10 @@ static int vnc_login_load(const struct vnc_login *login, struct tls_credentials 
 static int vnc_login_read_password(struct vnc_login *login, const char *path, struct error *err)
 {
     char line[VNC_PASSWORD_LENGTH + 3] = "";
-    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0 || read(fd, line, sizeof(line) - 1) < 0)
+    auto_close int fd = named_file_open(path, err);
+    if (fd < 0)
+        return fd;
+    if (read(fd, line, sizeof(line) - 1) < 0)
         return error_set_errno(err, errno, "reading '%s'", path);
     bool fits = strcspn(line, "\r\n") == VNC_PASSWORD_LENGTH;
     memcpy(login->password, line, VNC_PASSWORD_LENGTH);

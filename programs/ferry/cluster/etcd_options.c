@@ -1,13 +1,13 @@
 #include "programs/ferry/cluster/etcd_options.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
+#include "base/files/named_file.h"
 #include "base/net/host_port.h"
 
 enum { FILE_MAX = 256 << 10 };
@@ -20,9 +20,9 @@ static int etcd_options_read_text(json_t *location, const char *name, const char
     if (!path)
         return 0;
     auto_free char *text = NULL;
-    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    auto_close int fd = named_file_open(path, err);
     if (fd < 0)
-        return error_set_errno(err, errno, "'%s' can't be read", path);
+        return fd;
     int r = bounded_read(fd, FILE_MAX, &text, NULL);
     if (r)
         return error_set_errno(err, -r, "'%s' can't be read", path);

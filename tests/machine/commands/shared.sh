@@ -23,6 +23,9 @@ says "it reads no variables through a link" 2 "*symbolic link in a shared folder
 says "nor does it read a description through a link" 2 "*symbolic link in a shared folder*" ferry run --config input
 says "a cluster's backup goes through none" 1 "*symbolic link in a shared folder*" ferry cluster backup dist/key
 says "nor does a password come through one" 1 "*symbolic link in a shared folder*" ferry backup ls --from "$work/none" --password-file input
+says "nor an SSH key" 2 "*symbolic link in a shared folder*" ferry run tiny --ssh-key input
+says "nor etcd's password" 1 "*symbolic link in a shared folder*" \
+    ferry cluster init --store etcd://127.0.0.1:1/ferry --store-user ferry --store-password input
 says "and a benchmark writes through none" 125 "*symbolic link in a shared folder*" ferry bench tiny --export-csv input -- true
 echo "{\"shares\": [{\"path\": \"$guest_home\"}]}" >description
 says "a guest can't choose its next description" 2 "*a guest could change it*" ferry run --config description

@@ -42,6 +42,8 @@ says "a port is no socket" 2 "*use --listen 5900*" ferry screen pc --socket 5900
 says "other addresses than loopback need TLS" 2 "*add --tls-cert*" ferry screen pc --listen '*:0'
 echo secret >"$work/password"
 says "a short password is refused" 1 "*must have 8 characters*" ferry screen pc --listen 0 --password-file "$work/password"
+mkdir "$work/folder" && ferry run "$GUEST" --append test=hello --memory 32M --share "$work/folder" >/dev/null && ln -s ../password "$work/folder/link"
+says "and so is a guest's link" 1 "*symbolic link in a shared folder*" ferry screen pc --listen 0 --password-file "$work/folder/link"
 serve plain --listen 0
 await grep -q 'password is ........$' "$log"
 password=$(sed -n 's/^Its password is //p' "$log")
