@@ -353,7 +353,7 @@ class World:
         self.ferry("restore", machine, name, *options)
         for disk in machine.disks.values():
             disk.data[:] = machine.snapshots[name].get(disk, disk.data)
-        self.await_boot(machine)
+        self.boot(machine)  # it stays stopped, because the snapshot has no memory
 
     @operation(2)
     def export(self, dice):
