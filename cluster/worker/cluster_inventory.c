@@ -1,6 +1,7 @@
 #include "cluster/worker/cluster_inventory.h"
 
 #include <fcntl.h>
+#include <libgen.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -46,6 +47,7 @@ struct finding {
     bool is_missing;
     bool is_copy;       // a copy of the disk in `use`, which another host holds
     bool has_snapshots; // the file is a snapshot directory
+    bool is_stranded;   // such a directory where its machine no longer has a disk
 };
 
 static bool survey_flag(const json_t *object, const char *name)
@@ -260,13 +262,34 @@ static bool finding_may_be_the_disk(const struct finding *f)
            f->facts.state != DISK_STATE_DETACHED;
 }
 
+// A machine only finds snapshots in the directory of a disk. The restore of a backup puts the disks
+// elsewhere, so the earlier snapshots stay behind for good, and may be the only ones.
+static bool finding_is_stranded(const struct finding *f, const struct survey *survey)
+{
+    char machine[UUID_TEXT_SIZE], parent[PATH_MAX], other[PATH_MAX];
+    const json_t *use;
+    size_t i;
+    if (!f->has_snapshots || !f->machine || !survey_flag(f->entry, "local"))
+        return false;
+    uuid_format(&f->machine_uuid, machine);
+    snprintf(parent, sizeof(parent), "%s", f->file);
+    const char *directory = dirname(parent);
+    json_array_foreach (json_object_get(survey->request, "uses"), i, use) {
+        snprintf(other, sizeof(other), "%s", json_field_text(use, "file"));
+        if (strcmp(json_field_text(use, "machine"), machine) == 0 && survey_flag(use, "writes") &&
+            inventory_is_same_file(dirname(other), directory))
+            return false;
+    }
+    return true;
+}
+
 // Whether the file's machine needs it although no description names it: the machine's present
 // snapshots, or a copy that is arriving.
 static bool finding_is_in_use(const struct finding *f)
 {
     const bool is_busy = survey_flag(f->machine, "busy");
     if (f->has_snapshots)
-        return f->machine &&
+        return f->machine && !f->is_stranded &&
                (is_busy || survey_flag(f->machine, "home") || !survey_flag(f->entry, "local"));
     return is_busy && f->evidence.copy == DISK_COPY_INCOMPLETE;
 }
@@ -315,10 +338,12 @@ static void finding_judge_snapshots(struct finding *f)
     f->is_missing = lstat(f->file, &f->status) != 0 || !S_ISDIR(f->status.st_mode);
     f->is_copy = f->machine && !finding_is_in_use(f);
     f->facts.made_by_ferry = true;
-    f->facts.state = finding_is_in_use(f)                    ? DISK_STATE_CURRENT
-                     : f->expected.is_restored               ? DISK_STATE_UNKNOWN
-                     : snapshot_transfer_has_sent_all(&home) ? DISK_STATE_OLD
-                                                             : DISK_STATE_DETACHED;
+    json_auto_t *stranded = f->is_stranded ? snapshot_list_names(&home, &(struct error){0}) : NULL;
+    f->facts.state = finding_is_in_use(f)      ? DISK_STATE_CURRENT
+                     : f->expected.is_restored ? DISK_STATE_UNKNOWN
+                     : !json_array_size(stranded) && snapshot_transfer_has_sent_all(&home)
+                         ? DISK_STATE_OLD
+                         : DISK_STATE_DETACHED;
 }
 
 // A machine that the cluster doesn't know was deleted, or belongs to another cluster.
@@ -353,6 +378,7 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
     }
     finding_choose_machine(f, survey);
     f->is_copy = survey_is_elsewhere(survey, f->use);
+    f->is_stranded = finding_is_stranded(f, survey);
     if (f->has_snapshots)
         finding_judge_snapshots(f);
     else if (json_object_get(entry, "pool"))
@@ -416,7 +442,8 @@ static void finding_check(const struct finding *f, struct error *problem)
         error_set(problem, ESTALE,
                   "the machine may have migrated here after the cluster's backup: if so, stop it, "
                   "bind it to this host with `ferry set --host`, and start it");
-    else if (f->has_snapshots && f->machine && f->facts.state == DISK_STATE_DETACHED)
+    else if (f->has_snapshots && f->machine && !f->is_stranded &&
+             f->facts.state == DISK_STATE_DETACHED)
         error_set(
             problem, ESTALE,
             "snapshots were left behind: the machine gets them back when it returns to this host");

@@ -78,6 +78,8 @@ check "with its UUID and address" test "$(machine_field db uuid) $(mac_of db)" =
 quiet on 1 cluster undrain h1
 
 # ---- its host is lost ----
+quiet on 1 snapshot db early
+require "a snapshot is on both hosts" eval 'quiet on 1 vm migrate db h1 --wait && quiet on 1 vm migrate db h2 --wait'
 quiet on 1 device add db --disk data:1M
 scribble db
 newer=$(disk_of db)
@@ -93,12 +95,16 @@ says "after the declaration, the machine starts from its backup" 0 "*lacks disk2
     on 1 vm backup restore db --from "$nas"
 check "as the same machine" test "$(machine_field db uuid) $(host_of db)" = "$uuid 1"
 check "with the backup's data" cmp "$work/saved" "$(disk_of db)"
+lists_snapshots() { on 1 disk ls --cluster --host h1 | grep -q '^db/snapshots  *h1  *detached'; }
+check "the last copy of its former snapshots is listed" lists_snapshots
 host_boot 2
 check "the host returns" await hosts_alive 2
 invariant "and keeps its newer disk" cmp "$work/newer" "$newer"
 says "for an operator" 0 "*$(basename "$(dirname "$newer")")*" on 1 api disk.list host=h2
 check "which is no obstacle to a migration" quiet on 1 vm migrate db --wait
 invariant "and outlasts it" cmp "$work/newer" "$newer"
+quiet on 1 disk prune --cluster --old
+check "the former snapshots aren't pruned" lists_snapshots
 
 # ---- it is replaced outside the cluster ----
 alone() { FERRY_DATA_DIR=$work/alone-data "$ferry" backup "$@" --runtime-dir "$work/alone" --password-file "$work/password"; }
