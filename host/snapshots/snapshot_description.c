@@ -6,6 +6,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "devices/block/block_image.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
@@ -97,13 +98,26 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
 static bool describe_has_foreign_data(const struct snapshot_home *home,
                                       const struct inventory_disk *disk)
 {
-    const uint64_t written_ns = inventory_read_file_id(disk->path).written_ns;
-    if (disk->number < 0 || !written_ns || !disk->file.written_ns ||
-        written_ns == disk->file.written_ns)
+    struct stat st;
+    if (disk->number < 0 || !disk->file.written_ns || stat(disk->path, &st) != 0 ||
+        !S_ISREG(st.st_mode))
+        return false;
+    const struct file_stamp now = file_stamp_of(&st);
+    if (now.mtime_ns == disk->file.written_ns)
         return false;
     auto_close int changes = saved_changes_open(home, false);
-    return changes >= 0 &&
-           !change_file_may_have_written(changes, (unsigned)disk->number, written_ns);
+    return changes >= 0 && !change_file_may_have_written(changes, &now, disk->file.written_ns);
+}
+
+// Whether the disk was copied with its machine's directory. Its record then describes the original.
+static bool describe_is_in_copied_directory(const struct inventory_machine *machine,
+                                            const struct inventory_disk *disk)
+{
+    struct statx st;
+    return inventory_is_inside(machine, disk->path) &&
+           statx(AT_FDCWD, machine->directory, 0, STATX_BTIME, &st) == 0 &&
+           (st.stx_mask & STATX_BTIME) &&
+           (uint64_t)st.stx_btime.tv_sec * NSEC_PER_SEC + st.stx_btime.tv_nsec > disk->file.born_ns;
 }
 
 // Refuses to overwrite a file or data that has taken the place of a disk. The caller has checked
@@ -119,7 +133,10 @@ static int describe_check_same_file(const struct snapshot_home *home,
     const struct inventory_disk *known = inventory_find_file(machine, disk->path);
     if (r || !known)
         return r;
-    if (inventory_is_other_file(machine, known))
+    const bool is_other_file = inventory_is_other_file(machine, known);
+    if (is_other_file && describe_is_in_copied_directory(machine, known))
+        return 0;
+    if (is_other_file)
         return error_set(
             err, EEXIST,
             "'%s' is another file than the one that the machine has had as disk%u: move "

@@ -127,26 +127,32 @@ static void change_file_load_map(struct tracked_disk *disk, const struct change_
 }
 
 struct change_record {
-    uint32_t loss;
+    uint32_t number, loss;
     struct change_stamp stamp;
     const uint8_t *map;
     size_t length; // of the map
 };
 
+static bool change_file_next(struct byte_reader *r, struct change_record *record)
+{
+    if (!byte_reader_left(r))
+        return false;
+    record->number = byte_reader_u32(r);
+    record->loss = byte_reader_u32(r);
+    record->stamp.file.size = byte_reader_u64(r);
+    record->stamp.file.mtime_ns = byte_reader_u64(r);
+    record->stamp.file.ctime_ns = byte_reader_u64(r);
+    record->stamp.file.inode = byte_reader_u64(r);
+    record->stamp.overlay = byte_reader_u64(r);
+    record->map = byte_reader_blob(r, CHANGE_FILE_LIMIT, &record->length);
+    return !r->failed;
+}
+
 static bool change_file_find(struct byte_reader r, unsigned number, struct change_record *record)
 {
-    while (byte_reader_left(&r)) {
-        const uint32_t found = byte_reader_u32(&r);
-        record->loss = byte_reader_u32(&r);
-        record->stamp.file.size = byte_reader_u64(&r);
-        record->stamp.file.mtime_ns = byte_reader_u64(&r);
-        record->stamp.file.ctime_ns = byte_reader_u64(&r);
-        record->stamp.file.inode = byte_reader_u64(&r);
-        record->stamp.overlay = byte_reader_u64(&r);
-        record->map = byte_reader_blob(&r, CHANGE_FILE_LIMIT, &record->length);
-        if (!r.failed && found == number)
+    while (change_file_next(&r, record))
+        if (record->number == number)
             return true;
-    }
     return false;
 }
 
@@ -181,20 +187,28 @@ void change_file_load(int fd, struct tracked_disk *disks, unsigned count)
             continue;
         disks[i].loss =
             record.loss < CHANGE_LOSSES ? (enum change_loss)record.loss : CHANGES_UNKNOWN;
+        disks[i].loaded = record.stamp;
         if (record.length)
             change_file_load_map(&disks[i], &record.stamp, record.map, record.length);
     }
 }
 
-bool change_file_may_have_written(int fd, unsigned number, uint64_t mtime_ns)
+bool change_file_may_have_written(int fd, const struct file_stamp *file, uint64_t noted_ns)
 {
     auto_free char *data = NULL;
     struct byte_reader records;
     struct change_record record;
-    if (change_file_read(fd, &data, &records) != CHANGES_UNKNOWN)
+    struct stat st;
+    if (change_file_read(fd, &data, &records) != CHANGES_UNKNOWN || fstat(fd, &st) != 0)
         return true;
-    return change_file_find(records, number, &record) &&
-           (!record.stamp.file.mtime_ns || record.stamp.file.mtime_ns == mtime_ns);
+    bool has_record = false;
+    while (change_file_next(&records, &record)) {
+        if (record.stamp.file.mtime_ns == file->mtime_ns)
+            return true;
+        has_record |= record.stamp.file.inode == file->inode;
+    }
+    // A disk that was removed during the run has no record, and another one may have its number.
+    return !has_record && st.st_size && noted_ns <= file_stamp_of(&st).mtime_ns;
 }
 
 // ---- saving ----
@@ -211,7 +225,9 @@ static void change_file_save_disk(const struct tracked_disk *disk, struct byte_w
 {
     const bool is_durable = disk->map && fsync(disk->image_fd) == 0;
     const bool is_final = disk->map ? is_durable : disk->loss != CHANGES_WRITE_FAILED;
-    const struct change_stamp stamp = is_final ? change_file_stamp(disk) : (struct change_stamp){0};
+    const struct change_stamp stamp = disk->image_fd < 0 ? disk->loaded
+                                      : is_final         ? change_file_stamp(disk)
+                                                         : (struct change_stamp){0};
     if (is_durable)
         change_stamp_settle(&stamp);
     byte_writer_u32(w, disk->number);

@@ -46,6 +46,32 @@ ferry snapshot db running >/dev/null && stop db
 says "nor does a snapshot of the running machine" 1 "*is another file*" ferry restore db running --yes
 mv "$work/away" "$work/db"
 
+random first && random second && random third
+require "a machine with two disks" run pair disks --disk "$work/first" --disk "$work/second"
+ferry snapshot pair good --disks-only >/dev/null
+for next in "" third; do
+    ferry start pair >/dev/null 2>&1
+    await sh -c "ferry logs pair | grep -q 'disks ready'"
+    echo guest 1<>"$work/second"
+    require "loses one while it runs" ferry device remove pair disk1
+    [ -z "$next" ] || require "and gets another one" ferry device add pair --disk "$work/$next"
+    stop pair
+    check "the writes to the removed disk were the machine's own" ferry restore pair good --yes
+done
+ferry set pair --remove disk1 --disk "$work/second,backup=off" >/dev/null
+ferry start pair >/dev/null && stop pair && cp "$work/foreign" "$work/second"
+require "a backup leaves a disk out" ferry backup pair --to "$work/repository"
+says "so other data in that disk is still kept" 1 "*another program has written*" ferry restore pair good --yes
+ferry rm pair --yes >/dev/null 2>&1
+
+require "a machine from an image" from_image copied
+ferry snapshot copied good >/dev/null
+cp -r "$machines/copied" "$work/copied" && rm -r "$machines/copied" && mv "$work/copied" "$machines"
+check "a copy of its directory is restored" ferry restore copied good --yes
+cp "$machines/copied/disk" "$work/copied" && mv "$work/copied" "$machines/copied/disk"
+says "but not another file in that directory" 1 "*is another file*" ferry restore copied good --yes
+ferry rm copied --yes >/dev/null 2>&1
+
 # ---- copies ----
 mkdir "$work/exports"
 step=0
