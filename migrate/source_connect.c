@@ -90,6 +90,8 @@ int source_open(struct migration_source *s, struct channel *channel, enum migrat
                              query ? NULL : &s->cancelled, err);
     if (rc == -ECANCELED)
         return source_interruption(s, err);
+    if (rc == -EPIPE && s->arbiter.present) // the connector is a thread of ferryd
+        return error_set(err, EPIPE, "ferryd on the source's host ended while the migration began");
     if (rc < 0)
         return rc;
     pthread_mutex_lock(&s->lock); // a cancel must either find the channel or be noticed here
@@ -216,12 +218,14 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
         channel_address_set_port(&s->params.target, port);
     for (unsigned i = 0; i < s->params.streams; i++) {
         int rc = source_open(s, &s->data[i], MIGRATE_ROLE_DATA, i, SILENCE_LIMIT, err);
-        if (rc < 0 && rc != -ECANCELED && i > 0)
+        if (rc == -ECANCELED || rc == -EPIPE)
+            return rc;
+        if (rc < 0 && i > 0)
             return error_prefix(err,
                                 "only %u of %u connections for data could be opened (if a firewall "
                                 "limits their number, leave --streams out)",
                                 i, s->params.streams);
-        if (rc < 0 && rc != -ECANCELED && has_second_port)
+        if (rc < 0 && has_second_port)
             return error_prefix(
                 err, "the target wants the data at port %u, which must be open under that number",
                 port);
@@ -256,8 +260,7 @@ struct channel *source_add_stream(void *source, unsigned index)
         channel_set_limit(channel, SILENCE_LIMIT);
         return channel;
     }
-    log_info("migration: the target or a firewall admits no more connections: the data uses %u",
-             index);
+    log_info("migration: another connection can't be opened: the data uses %u", index);
     channel_shutdown(channel);
     return NULL;
 }

@@ -132,6 +132,12 @@ json_t *migration_source_status(struct migration_source *s)
     uint64_t end = s->ended_ns ? s->ended_ns : clock_monotonic_ns();
     json_t *status = json_pack("{s:s, s:s}", "phase", source_phase_names[s->phase], "target",
                                s->params.target.text);
+    if (s->params.has_id) {
+        struct uuid id;
+        char text[UUID_TEXT_SIZE];
+        memcpy(id.bytes, s->params.id, sizeof(id.bytes));
+        json_object_set_new(status, "migration_id", json_string(uuid_format(&id, text)));
+    }
     const struct migration_result result = source_result(s, end);
     migration_result_describe(&result, status);
     source_add_progress(s, end, status);

@@ -167,7 +167,7 @@ int connector_connect(int socket, uint16_t port, uint64_t limit_ns, const atomic
         if (fd >= 0) // the answer to a request that was given up
             close(fd);
         if (n == 0 || (n < 0 && n != -EAGAIN))
-            return n < 0 ? (int)n : -EPIPE;
+            return -EPIPE;
     }
     return -ETIMEDOUT;
 }

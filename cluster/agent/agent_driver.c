@@ -253,6 +253,10 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     // next step aborts the migration.
     snprintf(slot->migrating_id, sizeof(slot->migrating_id), "%s", owner->migration.id);
     slot->migration_failure[0] = 0;
+    // An earlier ferryd may have begun the migration. A second attempt would hide why it has
+    // failed.
+    if (local_knows_migration(&driver->local, slot->uuid, owner->migration.id))
+        return;
     const struct local_start start = {.uuid = slot->uuid,
                                       .description = entry->machine.description,
                                       .path_policy = entry->machine.path_policy};

@@ -199,10 +199,12 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
 void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record *owner,
                              const char *reason)
 {
-    if (strncmp(reason, slot->migration_failure, RECORD_TEXT_SIZE - 1) != 0)
+    char fitted[RECORD_TEXT_SIZE];
+    record_text_fit(fitted, sizeof(fitted), reason);
+    if (strcmp(fitted, slot->migration_failure) != 0)
         log_warning("machine %s: its migration to '%s' failed: %s", slot->uuid,
                     owner->migration.target, reason);
-    snprintf(slot->migration_failure, sizeof(slot->migration_failure), "%s", reason);
+    strcpy(slot->migration_failure, fitted);
 }
 
 void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record *owner)

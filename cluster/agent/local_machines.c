@@ -720,11 +720,19 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
     if (r == 0) {
         snprintf(phase, 24, "%s", json_field_text(status, "phase"));
         const char *text = json_string_value(json_object_get(status, "error"));
-        snprintf(reason, RECORD_TEXT_SIZE, "%s", text ? text : "");
+        record_text_fit(reason, RECORD_TEXT_SIZE, text ? text : "");
         if (!text)
             describe_progress(status, reason);
     }
     json_decref(status);
+}
+
+bool local_knows_migration(struct local_machines *machines, const char *uuid, const char *id)
+{
+    json_auto_t *status = NULL;
+    return local_call(machines, uuid, "migrate.status", NULL, CALL_TIMEOUT_MS, &status,
+                      &(struct error){0}) == 0 &&
+           strcmp(json_field_text(status, "migration_id"), id) == 0;
 }
 
 int local_press_power(struct local_machines *machines, const char *uuid, bool resumes,

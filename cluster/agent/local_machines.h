@@ -119,6 +119,8 @@ int local_cancel(struct local_machines *machines, const char *uuid, struct error
 // The phase is "none" if there was no migration, and "" if the machine doesn't answer.
 void local_migration(struct local_machines *machines, const char *uuid, char phase[24],
                      char reason[RECORD_TEXT_SIZE]);
+// Whether the machine's last migration has this ID. False if the machine doesn't answer.
+bool local_knows_migration(struct local_machines *machines, const char *uuid, const char *id);
 // Lets a machine whose deadline has passed continue under a new epoch. `not_started` is an epoch
 // that may have claimed its disks but has never run, or 0.
 int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t epoch,

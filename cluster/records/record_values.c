@@ -42,25 +42,35 @@ const char *migration_stage_describe(enum migration_stage stage)
     return texts[stage];
 }
 
+void record_text_fit(char *out, size_t size, const char *text)
+{
+    static const char gap[] = " ... ";
+    const size_t length = strlen(text);
+    if (length < size) {
+        memmove(out, text, length + 1);
+        return;
+    }
+    size_t tail = length - size / 5, head = size - size / 5 - sizeof(gap);
+    // JSON only holds valid UTF-8, so no character is split.
+    while (head && (text[head] & 0xc0) == 0x80)
+        head--;
+    while ((text[tail] & 0xc0) == 0x80)
+        tail++;
+    snprintf(out, size, "%.*s%s%s", (int)head, text, gap, text + tail);
+}
+
 void migration_abort(struct migration_record *migration, const char *reason)
 {
     migration->stage = MIGRATION_ABORTED;
-    snprintf(migration->reason, sizeof(migration->reason), "%s", reason);
+    record_text_fit(migration->reason, sizeof(migration->reason), reason);
 }
 
 void migration_describe_failure(const struct migration_record *migration, char *text, size_t size)
 {
-    const char *reason =
-        migration->reason[0] ? migration->reason : "see the log of ferryd on its host";
-    int length =
-        snprintf(text, size, "its migration to '%s' failed: %s", migration->target, reason);
-    if ((size_t)length < size)
-        return;
-    // Drop the last character, which may be incomplete: JSON only holds valid UTF-8.
-    size_t end = size - 2;
-    while (end && (text[end] & 0xc0) == 0x80)
-        end--;
-    text[end] = 0;
+    char whole[sizeof(migration->target) + sizeof(migration->reason) + 32];
+    snprintf(whole, sizeof(whole), "its migration to '%s' failed: %s", migration->target,
+             migration->reason[0] ? migration->reason : "see the log of ferryd on its host");
+    record_text_fit(text, size, whole);
 }
 
 const char *desired_state_name(enum desired_state state)

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <sys/param.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
@@ -29,6 +30,8 @@ static int forwarding_send(const char *directory, const char *file,
         return -1;
     snprintf(path, sizeof(path), "%s/%s", directory, file);
     int fd = local_socket_connect_now(path);
+    if (fd == -ECONNREFUSED) // the helper was killed
+        unlink(path);
     if (fd < 0)
         return -1;
     descriptor_message_send(fd, &request, sizeof(request), &passed, passed >= 0, 0);

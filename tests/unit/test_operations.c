@@ -148,12 +148,17 @@ START_TEST(test_machine_is_gone)
 }
 END_TEST
 
-START_TEST(test_failure_is_not_cut_within_a_character)
+START_TEST(test_long_failure_keeps_its_cause_and_whole_characters)
 {
-    const struct migration_record migration = {.target = "b", .reason = "zw\xc3\xb6lf"};
-    char text[sizeof("its migration to 'b' failed: zw") + 1];
+    struct migration_record migration = {.target = "b"};
+    char text[RECORD_TEXT_SIZE], reason[400];
+    snprintf(reason, sizeof(reason), "connecting%*s: Connection refused", 300, "");
+    migration_abort(&migration, reason);
     migration_describe_failure(&migration, text, sizeof(text));
-    ck_assert_str_eq(text, "its migration to 'b' failed: zw");
+    ck_assert_ptr_eq(strstr(text, "its migration to 'b' failed: connecting"), text);
+    ck_assert_ptr_nonnull(strstr(text, ": Connection refused"));
+    record_text_fit(text, 16, "the zw\xc3\xb6lf, from \xc3\xb6st");
+    ck_assert_str_eq(text, "the zw ... st");
 }
 END_TEST
 
@@ -165,7 +170,7 @@ int main(void)
                         sizeof(cases) / sizeof(cases[0]));
     tcase_add_test(tcase, test_machine_that_was_on_the_target_keeps_its_memory);
     tcase_add_test(tcase, test_machine_is_gone);
-    tcase_add_test(tcase, test_failure_is_not_cut_within_a_character);
+    tcase_add_test(tcase, test_long_failure_keeps_its_cause_and_whole_characters);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }

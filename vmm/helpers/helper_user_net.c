@@ -433,7 +433,15 @@ static bool helper_user_net_listen(struct user_net_helper *h)
     if (h->listener < 0 && *machine && random_bytes(&number, sizeof(number)) == 0) {
         snprintf(h->path, sizeof(h->path), "%.*s" FORWARDING_SOCKET_PREFIX "%08x",
                  (int)(basename(machine) - machine), machine, number);
-        h->listener = local_socket_listen(h->path, &(struct error){0});
+        // Commands remove a socket that refuses them, so it gets its name once it listens.
+        char early[sizeof(h->path)];
+        strcpy(early, h->path);
+        *strrchr(early, '-') = '_';
+        h->listener = local_socket_listen(early, &(struct error){0});
+        if (h->listener >= 0 && rename(early, h->path) != 0) {
+            unlink(early);
+            helper_user_net_close(&h->listener);
+        }
     }
     return h->listener >= 0;
 }

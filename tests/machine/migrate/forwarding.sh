@@ -68,6 +68,10 @@ says "the end of the machine isn't silent" 0 "*1 former host no longer forwards*
 for host in 1 2 3; do
     check "with the machine, all helpers of host $host end" await has_no_helpers $host
 done
+socat -u "UNIX-LISTEN:$work/2/.fwd-killed,unlink-close=0,accept-timeout=0.01" /dev/null 2>/dev/null
+require "a killed helper leaves its socket" test -S "$work/2/.fwd-killed"
+on 2 ps >/dev/null
+check "which the next command removes" test ! -e "$work/2/.fwd-killed"
 check "the old host's log says so, too" grep -q "forwarding by this host has ended" "$work/1/web/log"
 
 touch "$work/only-ssh"
