@@ -286,6 +286,7 @@ static int cluster_disk_make_copy(struct preparation *p, struct error *err)
 static void cluster_disk_cancel_restore(int signal_number)
 {
     signal(SIGXFSZ, SIG_IGN);
+    // NOLINTNEXTLINE(bugprone-signal-handler): it is only a system call
     setrlimit(RLIMIT_FSIZE, &(struct rlimit){0});
 }
 

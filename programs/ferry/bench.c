@@ -312,6 +312,7 @@ static int bench_main(const struct subcommand *command, int argc, char **argv)
                                 : options_parse(command, argc, argv, &o, &o.common.arguments);
     if (status != OPTIONS_GO)
         return status == STATUS_USAGE ? bench_usage_status(command) : status;
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): a usage error is never OPTIONS_GO
     const bool has_scripts = o.common.arguments[1],
                has_command = json_object_get(request, "command");
     if (!compares && has_scripts == has_command)

@@ -200,6 +200,7 @@ START_TEST(test_methods_for_tenants)
         "vm.delete",
         "vm.set",
         "vm.explain",
+        "vm.device.list",
         "vm.check_restart",
         "vm.events",
         "event.list",
