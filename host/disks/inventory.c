@@ -166,7 +166,6 @@ static const struct record_field inventory_fields[] = {
     {.key = "slot", RECORD_U32, AT(slot)},
     {.key = "inode", RECORD_U64, AT(file.inode)},
     {.key = "born_ns", RECORD_U64, AT(file.born_ns)},
-    {.key = "written_ns", RECORD_U64, AT(file.written_ns)},
     {.key = "forgotten", RECORD_BOOL, AT(is_forgotten)},
     {.key = "outdated", RECORD_BOOL, AT(is_outdated)},
     {.key = "next_state", RECORD_U32, AT(next_state)},

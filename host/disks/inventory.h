@@ -26,8 +26,7 @@
 // unknown.
 struct inventory_file_id {
     uint64_t inode;
-    uint64_t born_ns;    // since 1970, because inodes are reused; 0: the file system doesn't say
-    uint64_t written_ns; // its modification time when ferry noted the file; no part of the identity
+    uint64_t born_ns; // since 1970, because inodes are reused; 0: the file system doesn't say
 };
 
 // One copy of a disk.

@@ -12,18 +12,14 @@ struct inventory_file_id inventory_read_file_id(const char *path)
 {
     struct statx st;
     auto_close int fd = path[0] == '/' ? path_open(path, O_PATH | O_CLOEXEC, 0) : -1;
-    if (fd < 0 ||
-        statx(fd, "", AT_EMPTY_PATH, STATX_TYPE | STATX_INO | STATX_BTIME | STATX_MTIME, &st) !=
-            0 ||
+    if (fd < 0 || statx(fd, "", AT_EMPTY_PATH, STATX_TYPE | STATX_INO | STATX_BTIME, &st) != 0 ||
         !S_ISREG(st.stx_mode))
         return (struct inventory_file_id){0};
     const uint64_t born_ns = (uint64_t)st.stx_btime.tv_sec * NSEC_PER_SEC + st.stx_btime.tv_nsec;
-    const uint64_t written_ns = (uint64_t)st.stx_mtime.tv_sec * NSEC_PER_SEC + st.stx_mtime.tv_nsec;
     // JSON has no larger integers.
     return (struct inventory_file_id){.inode = st.stx_ino & INT64_MAX,
                                       .born_ns =
-                                          st.stx_mask & STATX_BTIME ? born_ns & INT64_MAX : 0,
-                                      .written_ns = written_ns & INT64_MAX};
+                                          st.stx_mask & STATX_BTIME ? born_ns & INT64_MAX : 0};
 }
 
 static bool inventory_file_id_equal(struct inventory_file_id a, struct inventory_file_id b)
@@ -47,8 +43,7 @@ static bool inventory_update_files(const struct inventory_machine *machine, cons
             (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_SHARED))
             continue;
         const struct inventory_file_id now = inventory_read_file_id(disk->path);
-        if (!now.inode ||
-            (inventory_file_id_equal(now, disk->file) && now.written_ns == disk->file.written_ns))
+        if (!now.inode || inventory_file_id_equal(now, disk->file))
             continue;
         disk->file = now;
         has_changed = true;

@@ -14,7 +14,6 @@
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
-#include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshots.h"
 
 // `client` is NULL if the machine doesn't run.
@@ -37,9 +36,6 @@ static int machine_snapshot_copy(const struct machine_snapshot *request,
                 ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze, err)
                 : snapshot_copy_stopped(&copy, err);
     r = snapshot_copy_end(&copy, r, err);
-    if (!r && !client) // each run then records there how it has left the disks
-        cleanup_close(
-            &(int){saved_changes_open(SNAPSHOTS_OF(request->runtime_dir, request->machine), true)});
     if (!r && (!client || running_disks_check_same_files(&descriptions.now, NULL) == 0))
         saved_machine_note_files(request->runtime_dir, request->machine);
     if (!r && *descriptions.note && request->note)

@@ -12,13 +12,11 @@
 #include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
 #include "host/machines/saved_machine.h"
-#include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
 #include "vmm/config/card_changes.h"
 #include "vmm/config/machine_slots.h"
-#include "vmm/disks/change_file.h"
 #include "vmm/machine_migration.h"
 
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
@@ -94,21 +92,6 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
     return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 
-// Whether another program is known to have written to the disk's file, as `cp` onto it does.
-static bool describe_has_foreign_data(const struct snapshot_home *home,
-                                      const struct inventory_disk *disk)
-{
-    struct stat st;
-    if (disk->number < 0 || !disk->file.written_ns || stat(disk->path, &st) != 0 ||
-        !S_ISREG(st.st_mode))
-        return false;
-    const struct file_stamp now = file_stamp_of(&st);
-    if (now.mtime_ns == disk->file.written_ns)
-        return false;
-    auto_close int changes = saved_changes_open(home, false);
-    return changes >= 0 && !change_file_may_have_written(changes, &now, disk->file.written_ns);
-}
-
 // Whether the disk was copied with its machine's directory. Its record then describes the original.
 static bool describe_is_in_copied_directory(const struct inventory_machine *machine,
                                             const struct inventory_disk *disk)
@@ -120,8 +103,8 @@ static bool describe_is_in_copied_directory(const struct inventory_machine *mach
            (uint64_t)st.stx_btime.tv_sec * NSEC_PER_SEC + st.stx_btime.tv_nsec > disk->file.born_ns;
 }
 
-// Refuses to overwrite a file or data that has taken the place of a disk. The caller has checked
-// the files of a running machine by their locks.
+// Refuses to overwrite a file that has taken the place of a disk. The caller has checked the files
+// of a running machine by their locks.
 static int describe_check_same_file(const struct snapshot_home *home,
                                     const struct disk_config *disk, struct error *err)
 {
@@ -131,23 +114,13 @@ static int describe_check_same_file(const struct snapshot_home *home,
     int r = saved_machine_inventory(home->runtime_dir, home->machine, 0, &inventory, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, home->machine);
     const struct inventory_disk *known = inventory_find_file(machine, disk->path);
-    if (r || !known)
+    if (r || !known || !inventory_is_other_file(machine, known) ||
+        describe_is_in_copied_directory(machine, known))
         return r;
-    const bool is_other_file = inventory_is_other_file(machine, known);
-    if (is_other_file && describe_is_in_copied_directory(machine, known))
-        return 0;
-    if (is_other_file)
-        return error_set(
-            err, EEXIST,
-            "'%s' is another file than the one that the machine has had as disk%u: move "
-            "it away, or overwrite it with --force",
-            disk->path, disk->number);
-    if (describe_has_foreign_data(home, known))
-        return error_set(err, EEXIST,
-                         "another program has written to '%s' since the machine has stopped: keep "
-                         "those contents with `ferry snapshot %s`, or overwrite them with --force",
-                         disk->path, home->machine);
-    return 0;
+    return error_set(err, EEXIST,
+                     "'%s' is another file than the one that the machine has had as disk%u: move "
+                     "it away, or overwrite it with --force",
+                     disk->path, disk->number);
 }
 
 // Gives a disk that the machine no longer has its former file, as clients of libvirt expect. The

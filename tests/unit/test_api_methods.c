@@ -201,6 +201,8 @@ START_TEST(test_methods_for_tenants)
         "vm.set",
         "vm.explain",
         "vm.device.list",
+        "vm.hello",
+        "vm.events.subscribe",
         "vm.check_restart",
         "vm.events",
         "event.list",

@@ -126,89 +126,47 @@ static void change_file_load_map(struct tracked_disk *disk, const struct change_
     disk->loss = CHANGES_DAMAGED;
 }
 
-struct change_record {
-    uint32_t number, loss;
-    struct change_stamp stamp;
-    const uint8_t *map;
-    size_t length; // of the map
-};
-
-static bool change_file_next(struct byte_reader *r, struct change_record *record)
+static void change_file_load_disk(struct byte_reader r, struct tracked_disk *disk)
 {
-    if (!byte_reader_left(r))
-        return false;
-    record->number = byte_reader_u32(r);
-    record->loss = byte_reader_u32(r);
-    record->stamp.file.size = byte_reader_u64(r);
-    record->stamp.file.mtime_ns = byte_reader_u64(r);
-    record->stamp.file.ctime_ns = byte_reader_u64(r);
-    record->stamp.file.inode = byte_reader_u64(r);
-    record->stamp.overlay = byte_reader_u64(r);
-    record->map = byte_reader_blob(r, CHANGE_FILE_LIMIT, &record->length);
-    return !r->failed;
-}
-
-static bool change_file_find(struct byte_reader r, unsigned number, struct change_record *record)
-{
-    while (change_file_next(&r, record))
-        if (record->number == number)
-            return true;
-    return false;
-}
-
-// `records` points into *data, which the caller frees. Returns CHANGES_UNKNOWN for an intact or
-// empty file.
-static enum change_loss change_file_read(int fd, char **data, struct byte_reader *records)
-{
-    size_t length = 0;
-    *records = (struct byte_reader){0};
-    if (bounded_read(fd, CHANGE_FILE_LIMIT, data, &length) != 0)
-        return CHANGES_DAMAGED;
-    const char *bytes = *data;
-    if (length >= MAGIC_SIZE && memcmp(bytes, in_use_magic, MAGIC_SIZE) == 0)
-        return CHANGES_CRASHED;
-    if (length < HEADER_SIZE + CRC_SIZE || memcmp(bytes, saved_magic, MAGIC_SIZE) != 0 ||
-        bytes_get_u32(bytes + MAGIC_SIZE) != VERSION ||
-        bytes_get_u32(bytes + length - CRC_SIZE) != crc32c(0, bytes, length - CRC_SIZE))
-        return length ? CHANGES_DAMAGED : CHANGES_UNKNOWN;
-    byte_reader_init(records, bytes + HEADER_SIZE, length - HEADER_SIZE - CRC_SIZE);
-    return CHANGES_UNKNOWN;
+    while (byte_reader_left(&r)) {
+        const uint32_t number = byte_reader_u32(&r), loss = byte_reader_u32(&r);
+        struct change_stamp saved;
+        size_t length;
+        saved.file.size = byte_reader_u64(&r);
+        saved.file.mtime_ns = byte_reader_u64(&r);
+        saved.file.ctime_ns = byte_reader_u64(&r);
+        saved.file.inode = byte_reader_u64(&r);
+        saved.overlay = byte_reader_u64(&r);
+        const uint8_t *map = byte_reader_blob(&r, CHANGE_FILE_LIMIT, &length);
+        if (r.failed || number != disk->number)
+            continue;
+        disk->loss = loss < CHANGE_LOSSES ? (enum change_loss)loss : CHANGES_UNKNOWN;
+        if (length)
+            change_file_load_map(disk, &saved, map, length);
+        return;
+    }
 }
 
 void change_file_load(int fd, struct tracked_disk *disks, unsigned count)
 {
     auto_free char *data = NULL;
-    struct byte_reader records;
-    const enum change_loss loss = change_file_read(fd, &data, &records);
+    struct byte_reader records = {0};
+    enum change_loss loss = CHANGES_UNKNOWN;
+    size_t length = 0;
+    const bool is_read = bounded_read(fd, CHANGE_FILE_LIMIT, &data, &length) == 0;
+    if (is_read && length >= MAGIC_SIZE && memcmp(data, in_use_magic, MAGIC_SIZE) == 0)
+        loss = CHANGES_CRASHED;
+    else if (is_read && length >= HEADER_SIZE + CRC_SIZE &&
+             memcmp(data, saved_magic, MAGIC_SIZE) == 0 &&
+             bytes_get_u32(data + MAGIC_SIZE) == VERSION &&
+             bytes_get_u32(data + length - CRC_SIZE) == crc32c(0, data, length - CRC_SIZE))
+        byte_reader_init(&records, data + HEADER_SIZE, length - HEADER_SIZE - CRC_SIZE);
+    else if (!is_read || length)
+        loss = CHANGES_DAMAGED;
     for (unsigned i = 0; i < count; i++) {
-        struct change_record record;
         disks[i].loss = loss;
-        if (!change_file_find(records, disks[i].number, &record))
-            continue;
-        disks[i].loss =
-            record.loss < CHANGE_LOSSES ? (enum change_loss)record.loss : CHANGES_UNKNOWN;
-        disks[i].loaded = record.stamp;
-        if (record.length)
-            change_file_load_map(&disks[i], &record.stamp, record.map, record.length);
+        change_file_load_disk(records, &disks[i]);
     }
-}
-
-bool change_file_may_have_written(int fd, const struct file_stamp *file, uint64_t noted_ns)
-{
-    auto_free char *data = NULL;
-    struct byte_reader records;
-    struct change_record record;
-    struct stat st;
-    if (change_file_read(fd, &data, &records) != CHANGES_UNKNOWN || fstat(fd, &st) != 0)
-        return true;
-    bool has_record = false;
-    while (change_file_next(&records, &record)) {
-        if (record.stamp.file.mtime_ns == file->mtime_ns)
-            return true;
-        has_record |= record.stamp.file.inode == file->inode;
-    }
-    // A disk that was removed during the run has no record, and another one may have its number.
-    return !has_record && st.st_size && noted_ns <= file_stamp_of(&st).mtime_ns;
 }
 
 // ---- saving ----
@@ -224,12 +182,9 @@ int change_file_mark_in_use(int fd)
 static void change_file_save_disk(const struct tracked_disk *disk, struct byte_writer *w)
 {
     const bool is_durable = disk->map && fsync(disk->image_fd) == 0;
-    const bool is_final = disk->map ? is_durable : disk->loss != CHANGES_WRITE_FAILED;
-    const struct change_stamp stamp = disk->image_fd < 0 ? disk->loaded
-                                      : is_final         ? change_file_stamp(disk)
-                                                         : (struct change_stamp){0};
-    if (is_durable)
-        change_stamp_settle(&stamp);
+    const struct change_stamp stamp =
+        is_durable ? change_file_stamp(disk) : (struct change_stamp){0};
+    change_stamp_settle(&stamp);
     byte_writer_u32(w, disk->number);
     byte_writer_u32(w, disk->map && !is_durable ? CHANGES_WRITE_FAILED : disk->loss);
     byte_writer_u64(w, stamp.file.size);

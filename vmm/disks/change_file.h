@@ -51,13 +51,9 @@ struct tracked_disk {
     uint64_t backing;       // change_stamp_sum_backing()
     struct change_map *map; // NULL: none
     enum change_loss loss;
-    struct change_stamp loaded; // saved again for a disk that isn't open
 };
 // Sets `map`, which the caller then owns, and `loss` of disks that have no map yet.
 void change_file_load(int fd, struct tracked_disk *disks, unsigned count);
-// Whether the machine's last run may have given a disk's file its modification time, which ferry
-// last knew to be `noted_ns`. After a crash, that holds for any time.
-bool change_file_may_have_written(int fd, const struct file_stamp *file, uint64_t noted_ns);
 // Voids the file durably. Call it before a guest writes: a power failure may keep the new data of a
 // disk, and lose the file's new times. Returns 0 or -errno.
 int change_file_mark_in_use(int fd);

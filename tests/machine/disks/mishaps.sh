@@ -20,16 +20,10 @@ from_image() {
 random db && random foreign
 require "a machine" stopped db idle --disk "$work/db"
 ferry snapshot db good >/dev/null
+good=$(cksum <"$work/db")
 cp "$work/foreign" "$work/db"
-says "a restore keeps what cp has written into the disk" 1 "*another program has written*" ferry restore db good --yes
-check "unless it is forced" ferry restore db good --yes --force
-check "its own writes don't count" ferry restore db good --yes
-ferry start db >/dev/null && echo guest 1<>"$work/db" && stop db
-check "nor do those during a run" ferry restore db good --yes
-ferry start db >/dev/null && stop db && cp -p "$work/foreign" "$work/db"
-says "it notices a copy with an older time after a run" 1 "*another program has written*" ferry restore db good --yes
-ferry snapshot db kept >/dev/null
-check "a snapshot saves those contents" ferry restore db good --yes
+check "a restore undoes what another program has written into the disk" ferry restore db good --yes
+check "completely" [ "$(cksum <"$work/db")" = "$good" ]
 export RESTIC_PASSWORD=open-sesame
 tests/lib/restic_repository.py "$work/repository" $RESTIC_PASSWORD
 require "a backup" ferry backup db --to "$work/repository"
@@ -45,24 +39,6 @@ mv "$work/db" "$work/away" && cp "$work/foreign" "$work/db"
 ferry snapshot db running >/dev/null && stop db
 says "nor does a snapshot of the running machine" 1 "*is another file*" ferry restore db running --yes
 mv "$work/away" "$work/db"
-
-random first && random second && random third
-require "a machine with two disks" run pair disks --disk "$work/first" --disk "$work/second"
-ferry snapshot pair good --disks-only >/dev/null
-for next in "" third; do
-    ferry start pair >/dev/null 2>&1
-    await sh -c "ferry logs pair | grep -q 'disks ready'"
-    echo guest 1<>"$work/second"
-    require "loses one while it runs" ferry device remove pair disk1
-    [ -z "$next" ] || require "and gets another one" ferry device add pair --disk "$work/$next"
-    stop pair
-    check "the writes to the removed disk were the machine's own" ferry restore pair good --yes
-done
-ferry set pair --remove disk1 --disk "$work/second,backup=off" >/dev/null
-ferry start pair >/dev/null && stop pair && cp "$work/foreign" "$work/second"
-require "a backup leaves a disk out" ferry backup pair --to "$work/repository"
-says "so other data in that disk is still kept" 1 "*another program has written*" ferry restore pair good --yes
-ferry rm pair --yes >/dev/null 2>&1
 
 require "a machine from an image" from_image copied
 ferry snapshot copied good >/dev/null

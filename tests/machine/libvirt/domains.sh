@@ -95,7 +95,7 @@ says "are ferry's" 0 "*cold-1-0*warm*" ferry snapshot ls web
 says "an external one is refused" 1 "*no external snapshots*" virsh snapshot-create-as web outer --disk-only
 virsh destroy web >/dev/null
 echo changed | dd of="$work/a" conv=notrunc status=none
-says "revert" 0 "*running*warm*" virsh 'snapshot-revert web warm --force; domstate web; snapshot-current web --name'
+says "revert" 0 "*running*warm*" virsh 'snapshot-revert web warm; domstate web; snapshot-current web --name'
 check "brings the disk back" cmp "$work/a" "$work/c"
 says "to a stopped state" 0 "*shut off*" virsh 'snapshot-revert web "Cold 1.0"; domstate web'
 says "undefine spares snapshots" 1 "*has snapshots*" virsh undefine web
