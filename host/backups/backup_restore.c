@@ -1,5 +1,4 @@
 #include "host/backups/backup_restore.h"
-#include "host/machines/saved_command.h"
 
 #include <fcntl.h>
 #include <string.h>
@@ -22,6 +21,7 @@
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/removal_proof.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/disk_export.h"
