@@ -125,7 +125,7 @@ static void wait_ms(uint64_t ms)
 // The file RESTART_LOCK, which is held until this process ends.
 static int restart_lock = -1;
 
-// The file is empty until somebody cancels the restart.
+// The file is empty until supervisor_cancel_restart() enlarges it.
 static bool restart_is_cancelled(int lock)
 {
     struct stat st;

@@ -91,7 +91,7 @@ if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's
     flock "$work/data/networks" kill -STOP $watchers
     nft flush ruleset
     check "without the rules, localhost still answers" await echoes udp:127.0.0.1:8007
-    check "but the relay lets nobody else pose as the host" not echoes tcp:192.168.4.10:8007,connect-timeout=2
+    check "but the relay lets no other client pose as the host" not echoes tcp:192.168.4.10:8007,connect-timeout=2
     check "also by UDP" not echoes udp:192.168.4.10:8007,sourceport=3000
     # shellcheck disable=SC2086
     kill -CONT $watchers
