@@ -16,7 +16,7 @@ static const struct library_entry {
     // Sandboxed threads ask for the library again. They may not open files, so a failure is final.
     bool is_tried_once;
 } libraries[LIBRARY_COUNT] = {
-    [LIBRARY_ARCHIVE] = {"libarchive.so.13", "libarchive13", .need = "reading archives needs"},
+    [LIBRARY_ARCHIVE] = {"libarchive.so.13", "libarchive13", .need = "archives need"},
     // The layout of cs_insn differs between versions, so only that of the header will do.
     [LIBRARY_CAPSTONE] = {"libcapstone.so." LIBRARY_VERSION(CS_API_MAJOR),
                           "libcapstone" LIBRARY_VERSION(CS_API_MAJOR),

@@ -231,21 +231,6 @@ int path_make_directory(const char *path, mode_t mode)
     return mkdirat(parent, *name ? name : ".", mode) != 0 ? -errno : 0;
 }
 
-int path_make_unique_directory(char *template)
-{
-    char anchored[PATH_MAX];
-    const char *name;
-    auto_close int parent = path_open_parent(template, &name);
-    if (parent < 0)
-        return parent;
-    if (snprintf(anchored, sizeof(anchored), "/proc/self/fd/%d/%s", parent, name) >= PATH_MAX)
-        return -ENAMETOOLONG;
-    if (!mkdtemp(anchored))
-        return -errno;
-    memcpy(template + (name - template), basename(anchored), strlen(name));
-    return 0;
-}
-
 static int path_unlink(const char *path, int flags)
 {
     const char *name;

@@ -18,8 +18,6 @@ int path_open(const char *path, int flags, mode_t mode);
 int path_open_parent(const char *path, const char **name);
 // Makes the directory of a path, unless it exists. Returns 0, -EEXIST or another -errno.
 int path_make_directory(const char *path, mode_t mode);
-// Like mkdtemp(3). Returns 0 or -errno.
-int path_make_unique_directory(char *template);
 // Like unlink(2). Returns 0 or -errno.
 int path_remove(const char *path);
 // Like rmdir(2). Returns 0 or -errno.

@@ -43,22 +43,29 @@ struct unnamed_file {
     char partial[NAME_MAX + 1]; // its name meanwhile, if the file system needs one; or ""
 };
 
+// Chooses a name beside `name`, which a signal removes. Returns 0 or -errno.
+static int unnamed_file_choose_name(struct unnamed_file *file, const char *name)
+{
+    uint32_t number;
+    if (random_bytes(&number, sizeof(number)))
+        return -EIO;
+    snprintf(file->partial, sizeof(file->partial), "%.200s.partial-%08x", name, number);
+    whole_file_remove_at_signal(file->directory, file->partial);
+    return 0;
+}
+
 // Returns 0 or -errno. NFS and most FUSE file systems lack O_TMPFILE.
 static int unnamed_file_open(struct unnamed_file *file, int directory, const char *name)
 {
-    uint32_t number;
     *file = (struct unnamed_file){
         .fd = openat(directory, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600), .directory = directory};
     if (file->fd >= 0 || errno != EOPNOTSUPP)
         return file->fd < 0 ? -errno : 0;
-    if (random_bytes(&number, sizeof(number)))
-        return -EIO;
-    snprintf(file->partial, sizeof(file->partial), "%.200s.partial-%08x", name, number);
+    const int r = unnamed_file_choose_name(file, name);
+    if (r)
+        return r;
     file->fd = openat(directory, file->partial, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (file->fd < 0)
-        return -errno;
-    whole_file_remove_at_signal(directory, file->partial);
-    return 0;
+    return file->fd < 0 ? -errno : 0;
 }
 
 static void unnamed_file_drop_name(struct unnamed_file *file)
@@ -98,6 +105,25 @@ static int unnamed_file_publish(const struct unnamed_file *file, const char *pat
     return r ? error_set_errno(err, -r, "exporting to '%s'", path) : 0;
 }
 
+// Like unnamed_file_publish(), but replaces an existing file in one step.
+static int unnamed_file_replace(struct unnamed_file *file, const char *path, struct error *err)
+{
+    char partial[PATH_MAX + NAME_MAX];
+    const char *name = basename(path);
+    int r = fsync(file->fd) == 0 ? 0 : -errno;
+    if (!r && !file->partial[0]) {
+        r = unnamed_file_choose_name(file, name);
+        snprintf(partial, sizeof(partial), "%.*s%s", (int)(name - path), path, file->partial);
+        if (!r)
+            r = path_link_unnamed(file->fd, partial);
+    }
+    if (!r && renameat(file->directory, file->partial, file->directory, name) != 0)
+        r = -errno;
+    if (!r)
+        r = sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "exporting to '%s'", path) : 0;
+}
+
 static int disk_export_convert(const struct export_format *format, int raw, int converted,
                                struct error *err)
 {
@@ -113,29 +139,52 @@ int disk_export_written(disk_export_writer *write_raw, void *opaque, const char 
     return disk_export_as(file, write_raw, opaque, file, err);
 }
 
+// Fills `result`, a new file in the directory of `file`. The caller closes it also after a failure.
+static int disk_export_produce(const char *extension, disk_export_writer *write_raw, void *opaque,
+                               int directory, const char *file, struct unnamed_file *result,
+                               struct error *err)
+{
+    const struct export_format *format = disk_export_format_of(extension);
+    struct unnamed_file spare = {.fd = -1}, *raw = format ? &spare : result;
+    int r = directory < 0 ? directory : unnamed_file_open(raw, directory, basename(file));
+    if (!r && format) {
+        unnamed_file_drop_name(raw);
+        r = unnamed_file_open(result, directory, basename(file));
+    }
+    r = r ? error_set_errno(err, -r, "exporting to '%s'", file) : write_raw(opaque, raw->fd, err);
+    if (r == -ENOSPC && raw->fd >= 0)
+        error_prefix(err, "writing '%s'", file);
+    if (!r && format)
+        r = disk_export_convert(format, raw->fd, result->fd, err);
+    unnamed_file_close(&spare);
+    return r;
+}
+
 int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
                    const char *file, struct error *err)
 {
-    const struct export_format *format = disk_export_format_of(extension);
     const char *name;
     if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return error_set(err, EEXIST, "'%s' exists: remove it, or choose another name", file);
     auto_close int directory = path_open_parent(file, &name);
-    struct unnamed_file raw = {.fd = -1}, converted = {.fd = -1};
-    int r = directory < 0 ? directory : unnamed_file_open(&raw, directory, name);
-    if (!r && format) {
-        unnamed_file_drop_name(&raw);
-        r = unnamed_file_open(&converted, directory, name);
-    }
-    r = r ? error_set_errno(err, -r, "exporting to '%s'", file) : write_raw(opaque, raw.fd, err);
-    if (r == -ENOSPC && raw.fd >= 0)
-        error_prefix(err, "writing '%s'", file);
-    if (!r && format)
-        r = disk_export_convert(format, raw.fd, converted.fd, err);
+    struct unnamed_file result = {.fd = -1};
+    int r = disk_export_produce(extension, write_raw, opaque, directory, file, &result, err);
     if (!r)
-        r = unnamed_file_publish(format ? &converted : &raw, file, err);
-    unnamed_file_close(&raw);
-    unnamed_file_close(&converted);
+        r = unnamed_file_publish(&result, file, err);
+    unnamed_file_close(&result);
+    return r;
+}
+
+int disk_export_replacing(disk_export_writer *write, void *opaque, const char *file,
+                          struct error *err)
+{
+    const char *name;
+    auto_close int directory = path_open_parent(file, &name);
+    struct unnamed_file result = {.fd = -1};
+    int r = disk_export_produce("", write, opaque, directory, file, &result, err);
+    if (!r)
+        r = unnamed_file_replace(&result, file, err);
+    unnamed_file_close(&result);
     return r;
 }
 
@@ -144,15 +193,27 @@ static int disk_export_write_layers(void *layers, int raw, struct error *err)
     return snapshot_layers_extract(layers, raw, err);
 }
 
-int disk_export_reader(const struct block_reader *disk, const char *file, struct error *err)
+int disk_export_unnamed(const char *extension, const struct block_reader *disk, const char *beside,
+                        struct error *err)
 {
-    return disk_export_written(disk_export_write_layers, &(struct snapshot_layers){.reader = *disk},
-                               file, err);
+    const char *name;
+    auto_close int directory = path_open_parent(beside, &name);
+    struct unnamed_file result = {.fd = -1};
+    const int r = disk_export_produce(extension, disk_export_write_layers,
+                                      &(struct snapshot_layers){.reader = *disk}, directory, beside,
+                                      &result, err);
+    if (r) {
+        unnamed_file_close(&result);
+        return r;
+    }
+    unnamed_file_drop_name(&result);
+    return result.fd;
 }
 
 static int disk_export_to_file(void *file, struct block_reader *disk, struct error *err)
 {
-    return disk_export_reader(disk, file, err);
+    return disk_export_written(disk_export_write_layers, &(struct snapshot_layers){.reader = *disk},
+                               file, err);
 }
 
 int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink, void *opaque,

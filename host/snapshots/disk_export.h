@@ -1,7 +1,7 @@
 // Writes a disk as its guest sees it to one file that other programs can read.
 //
 // The file's extension chooses the format: .qcow2, .vmdk, .vdi or .vhdx, which need qemu-img, or
-// else raw. The file appears when it is complete, and never replaces another one.
+// else raw. The file appears when it is complete, and usually replaces no other one.
 //
 // Functions return 0 or -errno with a message.
 #pragma once
@@ -14,8 +14,10 @@ int disk_export(const struct snapshot_home *home, const char *snapshot, const ch
                 const char *file, struct error *err);
 // Exports a disk to which nobody writes.
 int disk_export_files(const struct disk_config *disk, const char *file, struct error *err);
-// Exports an open disk.
-int disk_export_reader(const struct block_reader *disk, const char *file, struct error *err);
+// Exports an open disk in the format of `extension`, to a file without a name in the directory of
+// `beside`. Returns its descriptor, which the caller closes.
+int disk_export_unnamed(const char *extension, const struct block_reader *disk, const char *beside,
+                        struct error *err);
 
 // ---- the two halves of disk_export(), for a disk on another host ----
 
@@ -35,3 +37,6 @@ int disk_export_written(disk_export_writer *write_raw, void *opaque, const char 
 // written.
 int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
                    const char *file, struct error *err);
+// Like disk_export_as() with "", but replaces an existing file, which the caller has checked.
+int disk_export_replacing(disk_export_writer *write, void *opaque, const char *file,
+                          struct error *err);

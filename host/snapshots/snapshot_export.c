@@ -1,17 +1,20 @@
 #include "host/snapshots/snapshot_export.h"
 
+#include <archive.h>
+#include <archive_entry.h>
 #include <fcntl.h>
 #include <string.h>
+#include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
-#include "base/files/sync_directory.h"
+#include "base/files/file_range.h"
 #include "base/files/whole_file.h"
-#include "base/process/run_program.h"
+#include "base/library.h"
 #include "base/text/text_list.h"
 #include "host/images/digest.h"
-#include "host/images/store_internal.h"
 #include "host/machines/login.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
@@ -23,11 +26,14 @@
 #define DESCRIPTION "vm.ovf"
 #define MANIFEST    "vm.mf"
 
+enum { DESCRIPTION_AT, MANIFEST_AT, FILES_AT, PIECE = 256 << 10 };
+
+// The members are files without names, so an interrupted export leaves nothing behind.
 struct snapshot_archive {
     struct snapshot_source source;
-    char folder[PATH_MAX];    // a temporary directory for the archive's members
-    char path[PATH_MAX + 32]; // the result of export_path()
+    const char *file;
     struct snapshot_ovf ovf;
+    int members[FILES_AT + MACHINE_DISKS_LIMIT + APPLIANCE_FILES]; // owned, or -1
     json_t *settings;
     char *omitted;
 };
@@ -37,19 +43,20 @@ static int export_fail(const char *path, struct error *err)
     return error_set_errno(err, errno, "exporting '%s'", path);
 }
 
-static const char *export_path(struct snapshot_archive *e, const char *name)
+static const char *export_member_name(const struct snapshot_archive *e, unsigned index)
 {
-    snprintf(e->path, sizeof(e->path), "%s/%.30s", e->folder, name);
-    return e->path;
+    if (index >= FILES_AT)
+        return e->ovf.files[index - FILES_AT].name;
+    return index == DESCRIPTION_AT ? DESCRIPTION : MANIFEST;
 }
 
-// Returns the path to which the caller writes the file.
-static const char *export_add_file(struct snapshot_archive *e, const char *name, uint64_t capacity)
+// Takes ownership of `fd`.
+static void export_add_file(struct snapshot_archive *e, const char *name, uint64_t capacity, int fd)
 {
+    e->members[FILES_AT + e->ovf.file_count] = fd;
     struct snapshot_ovf_file *file = &e->ovf.files[e->ovf.file_count++];
     snprintf(file->name, sizeof(file->name), "%s", name);
     file->capacity = capacity;
-    return export_path(e, name);
 }
 
 // ---- disks and other files ----
@@ -59,7 +66,11 @@ static int export_write_disk(void *opaque, struct block_reader *disk, struct err
     struct snapshot_archive *e = opaque;
     char name[24];
     snprintf(name, sizeof(name), "disk%u.vmdk", e->ovf.file_count);
-    return disk_export_reader(disk, export_add_file(e, name, disk->size), err);
+    const int fd = disk_export_unnamed(name, disk, e->file, err);
+    if (fd < 0)
+        return fd;
+    export_add_file(e, name, disk->size, fd);
+    return 0;
 }
 
 // Snapshots don't contain read-only disks, so these come from the machine. The seed is left out,
@@ -111,14 +122,21 @@ static int export_boot_files(struct snapshot_archive *e, struct error *err)
         [APPLIANCE_KERNEL] = checked->kernel, [APPLIANCE_INITRD] = checked->initrd};
     if (source->then.kernel && !checked->kernel)
         return error_set(err, ENOENT, "the machine no longer has the kernel of this snapshot");
-    int r = 0;
-    for (unsigned i = 0; i <= APPLIANCE_INITRD && source->then.kernel && !r; i++)
-        if (paths[i])
-            r = snapshot_copy_file(paths[i], export_add_file(e, appliance_file_names[i], 0), err);
-    if (r || !snapshot_source_has_variables(source))
-        return r;
-    const char *to = export_add_file(e, appliance_file_names[APPLIANCE_VARIABLES], 0);
-    return snapshot_source_copy_file(source, source->then.firmware_vars, to, err);
+    for (unsigned i = 0; i <= APPLIANCE_INITRD && source->then.kernel; i++) {
+        if (!paths[i])
+            continue;
+        const int fd = path_open(paths[i], O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0);
+        if (fd < 0)
+            return export_fail(paths[i], err);
+        export_add_file(e, appliance_file_names[i], 0, fd);
+    }
+    if (!snapshot_source_has_variables(source))
+        return 0;
+    const int fd = memfd_create("variables", MFD_CLOEXEC);
+    if (fd < 0)
+        return export_fail(e->file, err);
+    export_add_file(e, appliance_file_names[APPLIANCE_VARIABLES], 0, fd);
+    return snapshot_source_read_file(source, source->then.firmware_vars, fd, err);
 }
 
 // ---- the description ----
@@ -193,11 +211,11 @@ static int export_describe(struct snapshot_archive *e, struct error *err)
     auto_free char *settings = json_dumps(e->settings, JSON_COMPACT | JSON_ENSURE_ASCII);
     if (!settings || strlen(settings) >= APPLIANCE_SETTINGS_SIZE)
         return error_set(err, E2BIG, "the command line and the SMBIOS strings are too long");
-    const int fd =
-        path_open(export_path(e, DESCRIPTION), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    e->members[DESCRIPTION_AT] = memfd_create(DESCRIPTION, MFD_CLOEXEC);
+    const int fd = fcntl(e->members[DESCRIPTION_AT], F_DUPFD_CLOEXEC, 0);
     FILE *out = fd < 0 ? NULL : fdopen(fd, "w");
     if (!out) {
-        export_fail(e->path, err);
+        export_fail(e->file, err);
         cleanup_close(&(int){fd});
         return -err->code;
     }
@@ -207,55 +225,97 @@ static int export_describe(struct snapshot_archive *e, struct error *err)
     ovf.omitted = e->omitted;
     snapshot_ovf_write(&ovf, out);
     const bool failed = ferror(out);
-    return fclose(out) != 0 || failed ? export_fail(e->path, err) : 0;
+    return fclose(out) != 0 || failed ? export_fail(e->file, err) : 0;
 }
 
 // ---- the archive ----
 
 static int export_write_manifest(struct snapshot_archive *e, struct error *err)
 {
-    auto_close int out = path_open(export_path(e, MANIFEST), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
-    int r = out < 0 ? export_fail(e->path, err) : 0;
-    for (unsigned i = 0; i <= e->ovf.file_count && !r; i++) {
-        const char *name = i ? e->ovf.files[i - 1].name : DESCRIPTION;
+    const int out = e->members[MANIFEST_AT] = memfd_create(MANIFEST, MFD_CLOEXEC);
+    int r = out < 0 ? export_fail(e->file, err) : 0;
+    for (unsigned i = 0; i < FILES_AT + e->ovf.file_count && !r; i++) {
         char digest[IMAGE_DIGEST_SIZE] = "";
-        auto_close int fd = path_open(export_path(e, name), O_RDONLY | O_CLOEXEC, 0);
-        r = fd < 0 ? export_fail(e->path, err)
-                   : digest_file(&(struct digest_request){.fd = fd}, digest,
-                                 &(struct image_report){0}, err);
-        if (!r && dprintf(out, "SHA256(%s)= %s\n", name, digest) < 0)
-            r = export_fail(MANIFEST, err);
+        if (i == MANIFEST_AT)
+            continue;
+        r = digest_file(&(struct digest_request){.fd = e->members[i]}, digest,
+                        &(struct image_report){0}, err);
+        if (!r && dprintf(out, "SHA256(%s)= %s\n", export_member_name(e, i), digest) < 0)
+            r = export_fail(e->file, err);
     }
     return r;
 }
 
-static int export_pack(struct snapshot_archive *e, const char *file, struct error *err)
+#define TAR_FUNCTIONS(X)                                                                           \
+    X(archive_entry_free)                                                                          \
+    X(archive_entry_new)                                                                           \
+    X(archive_entry_set_mode)                                                                      \
+    X(archive_entry_set_mtime)                                                                     \
+    X(archive_entry_set_pathname)                                                                  \
+    X(archive_entry_set_size)                                                                      \
+    X(archive_errno)                                                                               \
+    X(archive_write_close)                                                                         \
+    X(archive_write_data)                                                                          \
+    X(archive_write_free)                                                                          \
+    X(archive_write_header)                                                                        \
+    X(archive_write_new)                                                                           \
+    X(archive_write_open_fd)                                                                       \
+    X(archive_write_set_format_gnutar)
+
+static struct {
+    TAR_FUNCTIONS(LIBRARY_MEMBER)
+} tar;
+
+static int export_tar_error(struct archive *archive)
 {
-    enum { FIXED = 7 };
-    const char *pack[FIXED + MACHINE_DISKS_LIMIT + APPLIANCE_FILES + 1] = {
-        "tar", "-C", PROGRAM_INPUT, "-cf", "-", DESCRIPTION, MANIFEST};
-    for (unsigned i = 0; i < e->ovf.file_count; i++)
-        pack[FIXED + i] = e->ovf.files[i].name;
-    auto_close int folder = path_open(e->folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
-    const int flags = O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC;
-    auto_close int archive = folder < 0 ? -1 : openat(folder, "archive", flags, 0600);
-    if (archive < 0)
-        return export_fail(file, err);
-    int r = run_program_on_files(pack, "tar", folder, archive, err);
-    if (r)
-        return r;
-    const char *name;
-    auto_close int parent = path_open_parent(file, &name);
-    r = parent;
-    if (parent >= 0)
-        r = fsync(archive) != 0 || renameat(folder, "archive", parent, name) != 0
-                ? -errno
-                : sync_directory_of(file);
-    return r ? error_set_errno(err, -r, "exporting '%s'", file) : 0;
+    const int code = tar.archive_errno(archive);
+    return code > 0 ? -code : -EIO;
 }
 
-static int export_fill_folder(struct snapshot_archive *e, const char *runtime_dir,
-                              struct error *err)
+// Returns 0 or -errno.
+static int export_pack_member(struct archive *archive, const char *name, int fd)
+{
+    struct stat st;
+    if (fstat(fd, &st) != 0)
+        return -errno;
+    auto_free char *piece = malloc(PIECE);
+    struct archive_entry *entry = piece ? tar.archive_entry_new() : NULL;
+    if (!entry)
+        return -ENOMEM;
+    tar.archive_entry_set_pathname(entry, name);
+    tar.archive_entry_set_mode(entry, S_IFREG | 0600);
+    tar.archive_entry_set_mtime(entry, st.st_mtime, 0);
+    tar.archive_entry_set_size(entry, st.st_size);
+    int r = tar.archive_write_header(archive, entry) == ARCHIVE_OK ? 0 : export_tar_error(archive);
+    tar.archive_entry_free(entry);
+    for (off_t at = 0; at < st.st_size && !r; at += PIECE) {
+        const size_t length = (size_t)MIN(st.st_size - at, PIECE);
+        r = file_range_read_all(fd, piece, length, (uint64_t)at);
+        if (!r && tar.archive_write_data(archive, piece, length) != (ssize_t)length)
+            r = export_tar_error(archive);
+    }
+    return r;
+}
+
+static int export_pack(void *opaque, int out, struct error *err)
+{
+    const struct snapshot_archive *e = opaque;
+    struct archive *archive = tar.archive_write_new();
+    if (!archive)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = 0;
+    if (tar.archive_write_set_format_gnutar(archive) || tar.archive_write_open_fd(archive, out))
+        r = export_tar_error(archive);
+    for (unsigned i = 0; i < FILES_AT + e->ovf.file_count && !r; i++)
+        r = export_pack_member(archive, export_member_name(e, i), e->members[i]);
+    if (!r && tar.archive_write_close(archive) != ARCHIVE_OK)
+        r = export_tar_error(archive);
+    tar.archive_write_free(archive);
+    return r ? error_set_errno(err, -r, "packing the snapshot") : 0;
+}
+
+static int export_gather_members(struct snapshot_archive *e, const char *runtime_dir,
+                                 struct error *err)
 {
     int r = export_disks(e, err);
     export_add_login(e, runtime_dir);
@@ -272,10 +332,9 @@ int snapshot_export(const char *runtime_dir, const char *machine, const char *sn
                     const char *file, char omitted[SNAPSHOT_OMITTED_SIZE], struct error *err)
 {
     json_auto_t *settings = json_pack("{s:s}", "name", machine);
-    struct snapshot_archive e = {.settings = settings, .omitted = omitted};
+    struct snapshot_archive e = {
+        .file = file, .members = {-1, -1}, .settings = settings, .omitted = omitted};
     *omitted = 0;
-    if (snprintf(e.folder, sizeof(e.folder), "%s.XXXXXX", file) >= (int)sizeof(e.folder))
-        return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
     int r = snapshot_source_open(&e.source, SNAPSHOTS_OF(runtime_dir, machine), snapshot, err);
     if (!r) // an imported machine boots, so it gets the settings for the next start
         r = machine_config_take(&e.source.then, &e.source.next, CONFIG_ALL & ~CONFIG_DISKS, err);
@@ -283,14 +342,14 @@ int snapshot_export(const char *runtime_dir, const char *machine, const char *sn
         r = whole_file_check_kind(file, DESCRIPTION, "snapshot archive", err);
     if (!r)
         r = whole_file_check_path(file, err);
-    const int made = r ? r : path_make_unique_directory(e.folder);
     if (!r)
-        r = made ? error_set_errno(err, -made, "exporting '%s'", file)
-                 : export_fill_folder(&e, runtime_dir, err);
+        r = library_load(LIBRARY_ARCHIVE, TAR_FUNCTIONS(LIBRARY_NAME), &tar, err);
     if (!r)
-        r = export_pack(&e, file, err);
-    if (!made)
-        image_remove_tree(AT_FDCWD, e.folder);
+        r = export_gather_members(&e, runtime_dir, err);
+    if (!r)
+        r = disk_export_replacing(export_pack, &e, file, err);
+    for (unsigned i = 0; i < FILES_AT + e.ovf.file_count; i++)
+        cleanup_close(&e.members[i]);
     snapshot_source_close(&e.source);
     return r;
 }

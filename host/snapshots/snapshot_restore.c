@@ -576,7 +576,7 @@ int snapshot_restore_check(const struct snapshot_home *home, const char *name, s
         if (plan.from[i])
             r = snapshot_source_copy_disk(&source, plan.from[i], NULL, NULL, &base, err);
     if (!r && snapshot_source_has_variables(&source))
-        r = snapshot_source_copy_file(&source, source.then.firmware_vars, NULL, err);
+        r = snapshot_source_read_file(&source, source.then.firmware_vars, -1, err);
     if (!r)
         r = snapshot_source_check_space(&source, plan.from, &plan.config, err);
     machine_config_free(&plan.config);

@@ -117,9 +117,16 @@ int snapshot_source_copy_file(const struct snapshot_source *source, const char *
     int r = snapshot_tree_open(source->snapshots, source->name, path, &file, err);
     if (r)
         return r;
-    r = to ? snapshots_write_file(&file, to, json_field_number(entry, "changed_ns"), err)
-           : snapshot_layers_extract(&file, -1, err);
+    r = snapshots_write_file(&file, to, json_field_number(entry, "changed_ns"), err);
     return source_explain(source, path, r, err);
+}
+
+int snapshot_source_read_file(const struct snapshot_source *source, const char *path, int to,
+                              struct error *err)
+{
+    auto_layers struct snapshot_layers file = {0};
+    const int r = snapshot_tree_open(source->snapshots, source->name, path, &file, err);
+    return r ? r : source_explain(source, path, snapshot_layers_extract(&file, to, err), err);
 }
 
 int snapshot_source_open_state(const struct snapshot_source *source, struct snapshot_layers *state,
@@ -209,7 +216,9 @@ int snapshot_source_copy_disk(const struct snapshot_source *source, const struct
     auto_overlay struct source_overlay overlay;
     int r = source_open_overlay(source, then, &overlay, err);
     *base = overlay.base;
-    if (!r && overlay.base && to)
+    if (!r && !to)
+        return snapshot_source_read_file(source, then->path, -1, err);
+    if (!r && overlay.base)
         r = snapshot_source_copy_file(source, overlay.map_path, map_to, err);
     return r ? r : snapshot_source_copy_file(source, then->path, to, err);
 }
@@ -247,7 +256,7 @@ int snapshot_verify(const struct snapshot_home *home, const char *name, struct e
         block_reader_close(&disk);
     }
     if (!r && snapshot_source_has_variables(&source))
-        r = snapshot_source_copy_file(&source, source.then.firmware_vars, NULL, err);
+        r = snapshot_source_read_file(&source, source.then.firmware_vars, -1, err);
     if (!r && source.has_memory)
         r = snapshot_source_check_state(&source, err);
     if (r)

@@ -49,12 +49,15 @@ int snapshot_source_open_state(const struct snapshot_source *source, struct snap
 int snapshot_source_check_state(const struct snapshot_source *source, struct error *err);
 
 // Writes the copy of the file `path` to the new file `to`, durably, and with its original
-// modification time. If `to` is NULL, the copy is only checked.
+// modification time.
 int snapshot_source_copy_file(const struct snapshot_source *source, const char *path,
                               const char *to, struct error *err);
-// The same for a writable disk. If it is an overlay, its map is written to `map_to`, and *base
-// receives the path of its base, which is checked, and belongs to `source`. Otherwise *base is
-// NULL.
+// Writes that copy to the open file `to`. If `to` is -1, the copy is only checked.
+int snapshot_source_read_file(const struct snapshot_source *source, const char *path, int to,
+                              struct error *err);
+// Like snapshot_source_copy_file(), for a writable disk. If it is an overlay, its map is written to
+// `map_to`, and *base receives the path of its base, which is checked, and belongs to `source`.
+// Otherwise *base is NULL.
 int snapshot_source_copy_disk(const struct snapshot_source *source, const struct disk_config *then,
                               const char *to, const char *map_to, const char **base,
                               struct error *err);

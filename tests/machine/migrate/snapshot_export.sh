@@ -32,6 +32,10 @@ for special in pipe stdout; do
 done
 limited() (ulimit -f 8 && exec "$@")
 says "a limit for file sizes is an error" 1 "*File too large*" limited ferry disk export web/disk0 "$work/large" --snapshot now
+mkdir "$work/out"
+says "an export is killed" 137 "*" strace -o /dev/null -e trace=fsync -e inject=fsync:signal=KILL ferry snapshot export web now "$work/out/web.ova"
+says "and leaves nothing" 0 "" ls -A "$work/out"
+check "an export replaces an earlier one" ferry snapshot export web now "$work/web.ova"
 ferry kill web web-2 web-2-2 >/dev/null && ferry rm web >/dev/null
 rm "$work/kernel"
 says "the name is the default" 0 "*web" ferry snapshot import "$work/web.ova" --on-reboot restart --append test=idle --net none
