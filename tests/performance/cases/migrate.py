@@ -67,7 +67,7 @@ def ferry(rate, work, streams, tls=False):
                         f"{'tls' if tls else 'tcp'}://{ADDRESSES[1]}:0", *(keys or ["--insecure"]), stdout=out, stderr=out)
         place = wait_for(said, r"listening at (\S+)\n")[0].group(1)
         warm_memory(work.memory)
-        began = time.monotonic_ns()
+        before, began = console_text(consoles[0]), time.monotonic_ns()
         status = json.loads(run(*hosts.command(
             0, FERRY, "migrate", "bench", place, "--runtime-dir", hosts.sides[0], "--downtime",
             f"{work.downtime_ms}ms", "--timeout", "100s", "--format", "json", *keys,
@@ -76,7 +76,7 @@ def ferry(rate, work, streams, tls=False):
                          (time.monotonic_ns() - began) / 1e6, rate)
         if work.asked:
             wait_for(consoles[1], REPORT)
-            result.update(work.written(*[console_text(path) for path in consoles]))
+            result.update(work.written(before, console_text(consoles[1])))
         return result
     finally:
         for side in hosts.sides:
@@ -96,11 +96,12 @@ def qemu(rate, work, streams, tls=False, converge=False):
         daemons.start(work.append, work.memory)
         wait_for(daemons.consoles[0], work.ready, FILL_LIMIT)
         warm_memory(work.memory)
+        before = console_text(daemons.consoles[0])
         stats = daemons.move(**options)
         result = figures(stats["data_processed"], stats["qemu_ms"], stats["downtime"], stats["call_ms"], rate)
         if work.asked:
             wait_for(daemons.consoles[1], REPORT)
-            result.update(work.written(*[console_text(path) for path in daemons.consoles]))
+            result.update(work.written(before, console_text(daemons.consoles[1])))
         return result
     finally:
         hosts.close()
@@ -115,7 +116,8 @@ def idle(size, memory, downtime_ms=300):
 
 
 def writer(megabytes_a_second):
-    return Work(f"test=dirty size=256M rate={megabytes_a_second} seconds=0", "512M", r"(dirty ms=[^\n]*\n[^\n]*){4}",
+    return Work(f"test=dirty fill=random size=256M rate={megabytes_a_second} seconds=0", "512M",
+                r"(dirty ms=[^\n]*\n[^\n]*){4}",
                 asked=megabytes_a_second)
 
 
