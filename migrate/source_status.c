@@ -62,7 +62,9 @@ static void source_add_progress(struct migration_source *s, uint64_t now, json_t
             bandwidth = (uint64_t)((unsigned __int128)totals.plain_bytes * NSEC_PER_SEC /
                                    ((now - s->rounds_ns) | 1));
     }
-    const uint64_t stalled_ns = source_stalled_ns(s, totals.bytes, now);
+    // A slow link is busy with the sockets' buffers long after the last write.
+    const uint64_t acknowledged = s->sender ? ram_sender_acknowledged_bytes(s->sender) : 0;
+    const uint64_t stalled_ns = source_stalled_ns(s, totals.bytes + acknowledged, now);
     if (s->phase == PHASE_ROUNDS && atomic_load(&s->awaits_storage)) {
         json_object_set_new(status, "waits_for_storage", json_true());
     } else if (stalled_ns) {

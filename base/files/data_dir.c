@@ -130,7 +130,11 @@ static int data_dir_find(char top[PATH_MAX], char part[CLAIM_SIZE], struct error
     bool is_chosen = environment && *environment, is_in_home = !is_chosen && geteuid() != 0;
     int n;
     *part = 0;
-    if (!is_in_home)
+    // Helpers and other programs work in other directories, so they need an absolute path.
+    auto_free char *current = is_chosen && *environment != '/' ? getcwd(NULL, 0) : NULL;
+    if (current)
+        n = snprintf(top, PATH_MAX, "%s/%s", current, environment);
+    else if (!is_in_home)
         n = snprintf(top, PATH_MAX, "%s", is_chosen ? environment : "/var/lib/ferry");
     else if (xdg && *xdg == '/')
         n = snprintf(top, PATH_MAX, "%s/ferry", xdg);

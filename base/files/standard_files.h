@@ -2,8 +2,8 @@
 #pragma once
 
 // Opens /dev/null for each of the three that is closed. Otherwise the next file that is opened,
-// such as a log or a disk, would get its number, and printed text would go into that file. main()
-// calls this first.
+// such as a log or a disk, would get its number, and printed text would go into that file. Output
+// to a pipe waits when the pipe is full, whatever the caller has set. main() calls this first.
 void standard_files_occupy(void);
 // Flushes standard output, and prints an error if some of it could not be written. Returns the exit
 // status, which is a failure then. main() calls this last.

@@ -166,7 +166,7 @@ static int target_read_password(struct backup_target *target, const char *path, 
         return error_set_errno(err, -r, "reading the password from '%s'", path);
     return strlen(text) == length
                ? backup_target_set_password(target, text, err)
-               : error_set(err, EINVAL, "the password in '%s' must be text", path);
+               : error_set(err, EINVAL, "the password in '%s' must be text in UTF-8", path);
 }
 
 static int target_load_password(struct backup_target *target, const char *directory,

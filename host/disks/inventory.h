@@ -180,6 +180,7 @@ int inventory_check_bases(const char *root, const struct machine_config *config,
 
 // ---- mount points (inventory_mounts.c) ----
 
+bool inventory_is_mount_point(const char *path);
 // Sets `mount` of the machine's disks, and returns whether one has changed. A disk whose storage
 // isn't mounted keeps its mount point.
 bool inventory_update_mounts(const struct inventory_machine *machine);

@@ -467,6 +467,9 @@ int inventory_check_removal(const struct inventory *inventory,
                           "directory, or delete it",
                           disk->path);
     }
+    if (!r && inventory_is_mount_point(machine->directory))
+        r = error_set(err, EBUSY, "'%s' is a mount point: unmount it, and repeat the command",
+                      machine->directory);
     return r ? r : inventory_check_strays(machine, err);
 }
 

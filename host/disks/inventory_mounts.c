@@ -11,7 +11,7 @@
 #include "base/cleanup.h"
 #include "host/disks/inventory.h"
 
-static bool inventory_is_mount_point(const char *path)
+bool inventory_is_mount_point(const char *path)
 {
     struct statx st;
     return statx(AT_FDCWD, path, 0, 0, &st) == 0 && (st.stx_attributes & STATX_ATTR_MOUNT_ROOT);

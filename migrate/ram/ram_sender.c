@@ -623,6 +623,14 @@ struct ram_sender_totals ram_sender_totals(const struct ram_sender *s)
     };
 }
 
+uint64_t ram_sender_acknowledged_bytes(struct ram_sender *s)
+{
+    pthread_mutex_lock(&s->lock);
+    const uint64_t bytes = ram_sender_measure(s).bytes;
+    pthread_mutex_unlock(&s->lock);
+    return bytes;
+}
+
 void ram_sender_cancel(struct ram_sender *s)
 {
     send_rate_cancel(&s->rate);

@@ -58,6 +58,9 @@ void ram_sender_note_drain(struct ram_sender *sender, uint64_t ns);
 unsigned ram_sender_active_streams(const struct ram_sender *sender);
 // Any thread. The numbers need not match each other exactly.
 struct ram_sender_totals ram_sender_totals(const struct ram_sender *sender);
+// Returns how many bytes the target's TCP has acknowledged; 0 for other transports. Any thread may
+// call it.
+uint64_t ram_sender_acknowledged_bytes(struct ram_sender *sender);
 // Any thread. Makes the current round fail soon; the caller must also shut down the channels.
 void ram_sender_cancel(struct ram_sender *sender);
 // Ends the threads. NULL is allowed.

@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
+#include <sched.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -608,6 +609,12 @@ static int cpu_cgroup_write_outer_weight(const struct cpu_cgroup *g, unsigned we
     return write(g->outer_weight_fd, text, (size_t)length) < 0 && errno != EPERM ? -errno : 0;
 }
 
+static bool cpu_cgroup_is_real_time(pid_t tid)
+{
+    const int policy = sched_getscheduler(tid) & ~SCHED_RESET_ON_FORK;
+    return policy == SCHED_FIFO || policy == SCHED_RR;
+}
+
 int cpu_cgroup_apply(struct cpu_cgroup *g, const struct cpu_settings *settings, const pid_t *tids,
                      unsigned count, struct error *err)
 {
@@ -622,6 +629,10 @@ int cpu_cgroup_apply(struct cpu_cgroup *g, const struct cpu_settings *settings, 
         struct sched_params params;
         cpu_settings_resolve(settings, i, &params);
         int r = apply_vcpu(g, i, &params, settings->vcpu[i].cap, tids[i]);
+        if (r == -EINVAL && cpu_cgroup_is_real_time(tids[i]))
+            return error_set(err, EINVAL,
+                             "CPU weights and caps don't apply to real-time threads: start the "
+                             "machine without chrt, or without these settings");
         if (r < 0)
             return error_set_errno(err, -r, "setting the control group of vCPU %u", i);
         sum += params.weight;

@@ -90,8 +90,18 @@ full_disk() {
         cat /dev/zero >"$1/filler" 2>/dev/null
         ferry start full && ferry kill full' - "$work/small" "$GUEST"
 }
+# shellcheck disable=SC2016
+own_file_system() {
+    unshare --map-root-user --mount sh -ec '
+        ferry run --name own --detach --kernel "$2" --append test=idle --memory 32M && ferry kill own
+        cp -a "$1/own" "$1.copy" && mount -t tmpfs -o mode=700 none "$1/own" && cp -a "$1.copy/." "$1/own"
+        ferry rm own 2>&1 | grep "mount point"
+        ferry start own && ferry kill own
+        umount "$1/own" && ferry rm own' - "$machines" "$GUEST"
+}
 if unshare --map-root-user --mount true 2>/dev/null; then
     check "a machine starts although the disk is full" full_disk
+    check "rm deletes nothing in a machine's directory that is a mount point" own_file_system
 else
     skip "a machine starts although the disk is full" "no mount namespace can be made"
 fi

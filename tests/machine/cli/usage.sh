@@ -61,6 +61,22 @@ says "value where none belongs" 2 "ferry: run: option --detach takes no value*" 
 says "too many arguments" 2 "ferry: logs: unexpected argument 'b'*" ferry logs a b
 says "missing argument" 2 "ferry: pause: an argument is missing*" ferry pause
 says "options may follow arguments, also with POSIXLY_CORRECT" 0 "Usage: ferry rm *" env POSIXLY_CORRECT=1 ferry rm web --help
+full_pipe() {
+    /usr/bin/python3 -Sc '
+import contextlib, os, subprocess, sys
+reader, writer = os.pipe2(os.O_NONBLOCK)
+with contextlib.suppress(BlockingIOError):
+    while True:
+        os.write(writer, bytes(4096))
+command = subprocess.Popen(sys.argv[1:], stdout=writer)
+os.close(writer)
+with contextlib.suppress(subprocess.TimeoutExpired):
+    command.wait(0.5)
+os.set_blocking(reader, True)
+print(open(reader, "rb").read().lstrip(bytes(1)).decode())
+sys.exit(command.wait())' "$@"
+}
+says "output waits for a full pipe that doesn't block" 0 "Usage: ferry *" full_pipe ferry --help
 says "options may be shortened" 2 "ferry: run: --memory: '3x'*" ferry run --mem 3x
 says "ambiguous beginning" 2 "ferry: run: option --on is ambiguous*" ferry run --on exit
 

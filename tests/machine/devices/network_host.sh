@@ -18,7 +18,7 @@ ip route add default via 192.168.4.1
 ip route add 10.0.0.0/8 via 100.64.0.1 table 52
 says "a part of the LAN is refused" 1 "*192.168.6.0/24 is in use*192.168.4.0/22 at eth0*" ferry net create one --subnet 192.168.6.0/24
 says "and so is a part of a VPN's table" 1 "*10.0.0.0/8 at vpn0, in the routing table 52*" ferry net create one --subnet 10.1.0.0/24
-require "ferry chooses a subnet" ferry net create one
+require "ferry chooses a subnet, with a relative data directory" env -C "$work" FERRY_DATA_DIR=data ferry net create one
 says "outside of both" 0 "*one *up *192.168.0.0/24*" ferry net ls
 card wlan0 192.168.0.77/24
 says "a LAN that comes later is reported" 0 "*one *impaired*overlaps*wlan0*" ferry net ls
