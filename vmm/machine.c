@@ -93,6 +93,11 @@ static void machine_end_by_guest(struct machine *m, enum machine_stop_reason rea
     machine_emit(m, MACHINE_EVENT_PAUSED);
 }
 
+bool machine_has_booted(const struct machine *m)
+{
+    return m->has_booted;
+}
+
 bool machine_guest_has_ended(const struct machine *m)
 {
     return m->guest_has_ended;
@@ -690,6 +695,7 @@ int machine_start(struct machine *m, struct error *err)
     if (rc < 0)
         return rc;
     m->state = MACHINE_RUNNING;
+    m->has_booted = true;
     m->started_ns = clock_monotonic_ns();
     machine_emit(m, MACHINE_EVENT_RUNNING);
     vcpus_unpark(&m->vcpus);

@@ -118,6 +118,8 @@ int machine_start(struct machine *machine, struct error *err);
 // Pauses the machine, or does nothing if it is paused already. Returns -EBUSY if its state does not
 // allow a pause.
 int machine_pause(struct machine *machine, struct error *err);
+// Whether this process has booted its guest, instead of continuing a saved or migrated one.
+bool machine_has_booted(const struct machine *machine);
 // Whether the guest has shut down or crashed, and the machine is only paused because it has the
 // only copy of a disk whose file was deleted.
 bool machine_guest_has_ended(const struct machine *machine);

@@ -144,6 +144,7 @@ struct machine {
     struct lease lease;            // without a deadline unless a cluster manages the machine
     struct machine_lease *managed; // NULL for an unmanaged machine
 
+    bool has_booted;          // it was started without a saved state
     uint64_t started_ns;      // CLOCK_MONOTONIC; 0 before the start
     json_t *earlier_counters; // from before its last migration (machine_counters.h), or NULL
 

@@ -370,9 +370,9 @@ static int control_client_send_request(struct control_client *client, const char
 const char *control_client_find_code(const char *code)
 {
     static const char *const codes[] = {
-        "wrong-state", "not-found", "not-allowed",    "not-supported",  "in-use",    "no-memory",
-        "changed",     "exists",    "invalid-params", "no-migration",   "compacted", "busy",
-        "quota",       "no-room",   "too-large",      "unknown-method",
+        "wrong-state", "not-found", "not-allowed",    "not-supported",  "in-use",     "no-memory",
+        "changed",     "exists",    "invalid-params", "no-migration",   "compacted",  "busy",
+        "quota",       "no-room",   "too-large",      "unknown-method", "no-storage",
     };
     for (size_t i = 0; code && i < sizeof(codes) / sizeof(codes[0]); i++)
         if (strcmp(codes[i], code) == 0)

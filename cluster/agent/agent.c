@@ -419,6 +419,7 @@ static enum agent_action commit_ran(struct step *s)
         struct machine_record *machine =
             &change_put(s->change, RECORD_MACHINE, s->entry->uuid)->machine;
         *machine = *old;
+        owner->restore_has_booted = s->local->has_booted;
         machine->restore[0] = 0;
         machine->restore_force = false;
         machine->restore_mode = RESTORE_AND_START;
@@ -591,6 +592,9 @@ static enum agent_action step_deadline(struct step *s)
     if (action == DEADLINE_LIMIT)
         return AGENT_LIMIT;
     agent_change_owner(s)->unbounded = action == DEADLINE_FORBID_TAKEOVER;
+    // A client that has just freed the machine from this host relies on the deadline that it saw.
+    if (action == DEADLINE_FORBID_TAKEOVER)
+        change_compare(s->change, RECORD_MACHINE, s->entry->uuid, s->entry->machine.mod);
     return agent_commit(s);
 }
 

@@ -63,6 +63,7 @@ struct local_view {
     bool awaits_storage;            // the directory of a new disk is being marked and proved
     bool is_tidying;                // stale disk copies are being removed (stale_copies.h)
     bool ran;                       // the guest has started running
+    bool has_booted;                // with `ran`: the guest hasn't continued from saved memory
     bool migrating;                 // its migration has started, and hasn't failed
     bool unprepared;                // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)
     bool has_files;     // with LOCAL_NONE: a deleted machine still has files (preparation.h)

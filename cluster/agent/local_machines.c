@@ -280,6 +280,7 @@ static void take_query(const json_t *query, struct local_report *report)
     report->is_blocked = report->reason[0];
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
+    report->view.has_booted = json_is_true(json_object_get(query, "has_booted"));
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(lease, "stopped_ns"));
     report->view.can_lift = json_object_get(lease, "revision") != NULL;
     report->view.is_lifted = !json_object_get(lease, "deadline_ns");

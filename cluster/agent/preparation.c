@@ -121,11 +121,13 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
 
 // Describes what is to be removed: the "directory" of a machine from an image, and "pools" that
 // have volumes of the machine. The tombstone has a line for each, as POOL:DIRECTORY and POOL:.
-// "disks" lists the disks to release for use by other machines.
+// "disks" lists the disks to release for use by other machines, and "outside" those of them that
+// aren't in a pool.
 static json_t *describe_removal(const struct local_machines *machines, const char *files)
 {
-    json_t *pools = json_array(), *disks = json_array();
-    json_t *removal = json_pack("{s:O, s:O}", "pools", pools, "disks", disks);
+    json_auto_t *pools = json_array(), *disks = json_array(), *outside = json_array();
+    json_t *removal =
+        json_pack("{s:O, s:O, s:O}", "pools", pools, "disks", disks, "outside", outside);
     char line[RECORD_FILES_SIZE], directory[PATH_MAX];
     struct error ignored = {0};
     while (*files) {
@@ -139,6 +141,8 @@ static json_t *describe_removal(const struct local_machines *machines, const cha
             (*disk == '/' || pool_name_length(disk))) {
             if (facts_resolve(machines->facts, disk, directory, &ignored) == 0)
                 json_array_append_new(disks, json_string(directory));
+            if (*disk == '/')
+                json_array_append_new(outside, json_string(disk));
         } else if (strcmp(line, TOMBSTONE_ALL_POOLS) == 0)
             json_object_set(removal, "pools", json_object_get(machines->facts, "pools"));
         else if (pool && !line[pool + 1])
@@ -146,8 +150,6 @@ static json_t *describe_removal(const struct local_machines *machines, const cha
         else if (facts_resolve(machines->facts, line, directory, &ignored) == 0)
             json_object_set_new(removal, "directory", json_string(directory));
     }
-    json_decref(pools);
-    json_decref(disks);
     return removal;
 }
 

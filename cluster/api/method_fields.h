@@ -48,6 +48,10 @@ enum { OPTIONAL = true };
      "how long the guest may take to shut down; 0 kills it (the host's `stop-timeout`). Fails "    \
      "with `not-supported` while a host runs version 0.3.0",                                       \
      OPTIONAL, .max = INT64_C(86400000000000)}
+#define LACKS_FAILOVER                                                                             \
+    {"lacks_failover", API_BOOLEAN,                                                                \
+     "the change allows other hosts, but the machine's host hasn't confirmed that in time",        \
+     OPTIONAL}
 #define UNTRIED {"untried", API_STRING, "what the trial start couldn't try, or \"\"", OPTIONAL}
 #define REFILL                                                                                     \
     {                                                                                              \

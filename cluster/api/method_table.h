@@ -345,7 +345,7 @@ const struct api_method_entry api_methods[] = {
              "also delete its detached disks and diverged copies; always true for tenants",
              OPTIONAL}),
      RESULT(OPERATION)},
-    {"vm.set", METHOD(api_vm_set), API_OPERATOR, .for_tenants = true, .verb = "PATCH",
+    {"vm.set", METHOD(api_vm_set), API_OPERATOR, .slow = true, .for_tenants = true, .verb = "PATCH",
      .path = "/v1/machines/{name}",
      .summary =
          "Changes a machine's description. The caller must also apply `now` to the running "
@@ -357,8 +357,8 @@ const struct api_method_entry api_methods[] = {
           "devices, and devices that an earlier `next` has added or removed; null removes a field",
           OPTIONAL},
          {"next", API_OBJECT, "fields that take effect at the next start", OPTIONAL}, USE_ROOM),
-     RESULT({"running", API_BOOLEAN, "the machine has a host"})},
-    {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .verb = "PATCH",
+     RESULT({"running", API_BOOLEAN, "the machine has a host"}, LACKS_FAILOVER)},
+    {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .slow = true, .verb = "PATCH",
      .path = "/v1/machines/{name}/rules",
      .summary =
          "Changes where a machine may run, and its restart policy. The change takes effect "
@@ -369,7 +369,8 @@ const struct api_method_entry api_methods[] = {
             {"restart", API_STRING, "the restart policy", OPTIONAL,
              .values = "always|on-failure|never"},
             {"placement", API_OBJECT,
-             "placement requirements, as for `vm.create`; null removes a field", OPTIONAL})},
+             "placement requirements, as for `vm.create`; null removes a field", OPTIONAL}),
+     RESULT(LACKS_FAILOVER)},
     {"vm.migrate", CHANGE(api_vm_migrate, api_read_machine_and_hosts), API_OPERATOR, .verb = "POST",
      .path = "/v1/machines/{name}/migrate", .operation = true,
      .summary = "Migrates a machine. Fails with `wrong-state` if the machine isn't running, is "

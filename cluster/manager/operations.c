@@ -39,10 +39,7 @@ static struct operation_status done(void)
 static bool has_state(const struct record_view *view, const struct machine_entry *entry,
                       const char *name)
 {
-    const struct state_record *state = &entry->state;
-    return entry->owner.stage == OWNER_STARTED && !record_view_owner_is_over(view, &entry->owner) &&
-           state->mod && strcmp(state->host, entry->owner.host) == 0 &&
-           strcmp(state->state, name) == 0;
+    return entry->owner.stage == OWNER_STARTED && strcmp(machine_state_of(view, entry), name) == 0;
 }
 
 static bool runs(const struct record_view *view, const struct machine_entry *entry)
@@ -123,6 +120,11 @@ static struct operation_status operations_check_power(const struct record_view *
                                          : check_stop(entry);
     status.has_cut_power = status.state == OPERATION_DONE && operation->had_guest &&
                            entry->owner.last_end == GUEST_POWER_CUT;
+    if (status.state == OPERATION_DONE && strcmp(operation->method, "vm.restore") == 0 &&
+        entry->owner.restore_has_booted)
+        snprintf(status.text, sizeof(status.text),
+                 "the guest has booted from the snapshot's disks, because the snapshot has no "
+                 "memory that fits the machine's present size, devices and read-only disks");
     return status;
 }
 
@@ -255,8 +257,8 @@ struct operation_status operation_check(const struct record_view *view,
         return deletes ? done() : operations_say(OPERATION_CANCELLED, "the machine was deleted");
     if (deletes)
         return operations_say_ending(entry, "deleting");
-    if (strcmp(method, "vm.migrate") == 0)
-        return operations_check_migration(view, entry, operation);
+    if (strcmp(method, "vm.migrate") == 0) // without a target, the machine was to stay
+        return operation->host[0] ? operations_check_migration(view, entry, operation) : done();
     return operations_check_power(view, entry, operation);
 }
 

@@ -303,6 +303,25 @@ unsigned placement_gather(struct placement *p, uint64_t now_ms, struct placement
     return g.count;
 }
 
+bool placement_find_split_group(struct placement *p, const char *names[2])
+{
+    if (!placement_influential(p))
+        return false;
+    placement_link_machines(p);
+    for (struct known_machine *m = placement_influential(p); m; m = m->next_influential) {
+        for (unsigned i = 0; m->traits.should_run && i < m->rule_count; i++) {
+            struct known_machine *partner = group_find_absent(p, m, &m->rules[i]);
+            if (!partner || !host_is_usable(m->at) || !host_is_usable(partner->at) ||
+                group_choose_host(p, m) || group_choose_host(p, partner))
+                continue;
+            names[0] = placement_word_text(p, m->name);
+            names[1] = placement_word_text(p, partner->name);
+            return true;
+        }
+    }
+    return false;
+}
+
 // ---- members that wait for their turn to migrate ----
 
 // Reserves its group's host for a machine on a drained host. Returns whether that host has room.

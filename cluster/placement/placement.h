@@ -213,6 +213,9 @@ struct placement_request {
 // without a host.
 unsigned placement_gather(struct placement *placement, uint64_t now_ms,
                           struct placement_request *requests, unsigned limit);
+// Whether two machines that must be together are on different hosts, and no host takes their whole
+// group. `names` then returns their names, which belong to the placement.
+bool placement_find_split_group(struct placement *placement, const char *names[2]);
 // Writes a summary such as "no host fits: 3 are draining, 5 lack memory". Returns `out`.
 char *placement_summary(const struct placement_decision *decision, char *out, size_t size);
 

@@ -44,7 +44,7 @@ const char *migration_stage_describe(enum migration_stage stage)
 
 void record_text_fit(char *out, size_t size, const char *text)
 {
-    static const char gap[] = " ... ";
+    static const char gap[] = RECORD_TEXT_GAP;
     const size_t length = strlen(text);
     if (length < size) {
         memmove(out, text, length + 1);
@@ -325,6 +325,7 @@ static const struct field owner_fields[] = {
     FIELD("offline", owner_record, offline, FIELD_BOOL, true),
     FIELD("holder", owner_record, holder.host, FIELD_TEXT, true),
     FIELD("holder_identity", owner_record, holder.identity, FIELD_TEXT, true),
+    FIELD("restore_has_booted", owner_record, restore_has_booted, FIELD_BOOL, true),
     FIELD("copied", owner_record, copied, FIELD_BOOL, true),
     FIELD("restored", owner_record, restored, FIELD_BOOL, true),
     FIELD("place", owner_record, pid_ns, FIELD_TEXT, true),

@@ -425,6 +425,7 @@ struct owner_record {
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
     bool stopped_with_cluster; // `ferry cluster stop` has taken it from that host
     enum guest_end last_end;
+    bool restore_has_booted; // its last restore has booted the guest, without saved memory
     // The machine is stopped. It has this owner only for an offline migration: its processes are
     // paused from their start, and end with the migration.
     bool offline;
@@ -815,6 +816,7 @@ int cluster_restart_parse(const char *text, enum cluster_restart *policy);
 // Copies `text` into the `size` bytes of `out`, at least 16. A longer text loses its middle,
 // because an error often ends with its cause.
 void record_text_fit(char *out, size_t size, const char *text);
+#define RECORD_TEXT_GAP " ... " // stands for the part that record_text_fit() has left out
 // Sets the stage and the reason together, so that no reader sees an earlier migration's reason.
 void migration_abort(struct migration_record *migration, const char *reason);
 // Writes a sentence for users about an aborted migration into the `size` bytes of `text`.

@@ -399,13 +399,16 @@ static int cluster_disk_remove_snapshots(const struct machine_removal *removal, 
 }
 
 // Releases the machine's claims on its disks. A copy that cluster_disk_check_data() protects keeps
-// its epoch file, so that a repeated removal protects it again.
+// its epoch file, so that a repeated removal protects it again. A path `outside` the pools may be
+// one that the host has refused, so only a claim proves that the machine has used it.
 static int cluster_disk_give_up(const struct machine_removal *removal, const json_t *disks,
-                                struct error *err)
+                                const json_t *outside, struct error *err)
 {
     int r = 0;
     for (size_t i = 0; i < json_array_size(disks); i++) {
         const char *path = json_string_value(json_array_get(disks, i));
+        if (path && json_list_has(outside, path) && !disk_epoch_exists(path))
+            continue;
         if (!path || (pool_volume_key(path) && cluster_disk_check_data(removal, path, NULL) != 0))
             continue;
         if (volumes_give_up(path, &removal->volumes.machine, err) != 0)
@@ -442,6 +445,6 @@ int cluster_disk_remove(json_t *made, struct error *err)
         failed |= pool_remove_directory(directory, &removal.volumes, err);
     failed |= volumes_remove(json_object_get(made, "pools"), &removal.volumes, err);
     failed |= volumes_remove_stale_copies(json_object_get(made, "copies"), &removal.expected, err);
-    failed |= cluster_disk_give_up(&removal, disks, err);
+    failed |= cluster_disk_give_up(&removal, disks, json_object_get(made, "outside"), err);
     return failed ? -err->code : 0;
 }

@@ -104,8 +104,10 @@ static void survey_add_marked(struct survey *survey, const json_t *pool, const c
     json_t *entry = survey_add(survey, path, file, !survey_flag(pool, "shared"));
     json_object_set_new(entry, "marked", json_true());
     json_object_set_new(entry, "snapshots", json_boolean(has_snapshots));
-    if (made_for)
-        json_object_set_new(entry, "made_for", json_string(made_for));
+    if (!made_for)
+        return;
+    json_object_set_new(entry, "made_for", json_string(made_for));
+    json_object_set_new(entry, "path", json_string(path)); // a machine may use a link to the volume
 }
 
 // Machines from images have directories of their own, one level below the pool.
@@ -446,7 +448,8 @@ static void finding_check(const struct finding *f, struct error *problem)
              f->facts.state == DISK_STATE_DETACHED)
         error_set(
             problem, ESTALE,
-            "snapshots were left behind: the machine gets them back when it returns to this host");
+            "snapshots were left behind, and the machine gets them back when it returns. Or they "
+            "have migrated, and this pool was too full to record that (see `ferry snapshot ls`)");
     else if (f->facts.state == DISK_STATE_UNKNOWN && f->evidence.change == DISK_TOUCHED)
         error_set(
             problem, ESTALE,

@@ -20,6 +20,7 @@
 #include "cluster/worker/cluster_trial.h"
 #include "devices/block/block_image.h"
 #include "host/disks/managed_disks.h"
+#include "host/disks/storage_marker.h"
 #include "host/guest/machine_freeze.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
@@ -144,6 +145,24 @@ static int job_write(int job, const char *kind, const char *text)
     return n < 0 ? -errno : -ENOSPC;
 }
 
+// Whether the last job is a restore that still runs, or was killed.
+static bool job_is_open_restore(int job)
+{
+    static const char wanted[] = "busy restoring ";
+    char line[sizeof(wanted)] = {0};
+    return pread(job, line, sizeof(line) - 1, 0) > 0 && strcmp(line, wanted) == 0;
+}
+
+// Locks the job's file, and removes what a killed restore has left. Returns 0 or -errno.
+static int job_lock(const struct snapshot_dir *location, int job)
+{
+    if (fcntl(job, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) != 0)
+        return -errno;
+    if (job_is_open_restore(job))
+        snapshot_remove_uncommitted_copies(&location->home);
+    return 0;
+}
+
 // Returns the locked file, or -errno with a message. Unlike flock() of a directory, this lock also
 // holds for other hosts.
 static int job_begin(const struct snapshot_dir *location, const char *verb, const char *name,
@@ -157,9 +176,9 @@ static int job_begin(const struct snapshot_dir *location, const char *verb, cons
     if (job < 0)
         return error_set_errno(err, -job, "the directory for snapshots, '%s'", location->directory);
     snprintf(doing, sizeof(doing), "%s the snapshot '%s'", verb, name);
-    r = fcntl(job, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) != 0
-            ? -errno
-            : job_write(job, "busy", doing);
+    r = job_lock(location, job);
+    if (!r)
+        r = job_write(job, "busy", doing);
     if (!r)
         return job;
     close(job);
@@ -212,6 +231,17 @@ json_t *snapshot_op_describe_job(const struct snapshot_dir *location)
 
 // ---- making and removing ----
 
+// Returns -ENOMEDIUM with a message if the directory of a disk isn't the cluster's storage, as when
+// it is an empty mount point.
+static int snapshot_op_check_storage(const struct snapshot_op *op, struct error *err)
+{
+    struct error why = {0};
+    if (storage_markers_check(&op->config, json_object_get(op->request, "storage"), &why) !=
+        -ESTALE)
+        return 0;
+    return error_set(err, ENOMEDIUM, "%s", why.message);
+}
+
 // Fails if this host doesn't have the files that the machine last used, for example because a mount
 // is missing.
 static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *err)
@@ -225,7 +255,7 @@ static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *e
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (!(new_disks & 1u << i) && managed_disk_is_file(&config->disks[i]))
             r = disk_epoch_read(config->disks[i].path, &config->uuid, &epoch, err);
-    return r;
+    return r ? snapshot_op_check_storage(op, err) ?: r : 0;
 }
 
 static enum freeze_choice snapshot_op_freeze_choice(const struct snapshot_op *op)
@@ -640,6 +670,8 @@ int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
     struct snapshot_op op;
     int r = snapshot_op_open(&op, request, err);
     if (!r)
+        r = snapshot_op_check_storage(&op, err);
+    if (!r)
         r = snapshot_op_carry_out(&op, request, result, err);
     snapshot_op_close(&op);
     return r;
@@ -768,6 +800,13 @@ int cluster_restore_disks(const struct machine_config *config, const char *reque
     return job_end(job, restore_replace(&location, job, name, epoch, runtime_dir, err), err);
 }
 
+static void restore_clean_up(const struct snapshot_dir *location)
+{
+    auto_close int job = job_open(location, O_RDWR);
+    if (job >= 0 && job_is_open_restore(job) && job_lock(location, job) == 0)
+        job_write(job, "failed", "the last restore was interrupted");
+}
+
 int cluster_restore_before_start(const struct machine_config *config, const char *request,
                                  char state[PATH_MAX], struct error *err)
 {
@@ -778,6 +817,7 @@ int cluster_restore_before_start(const struct machine_config *config, const char
     *state = 0;
     if (snapshot_dir_find(&location, config, config->name, NULL))
         return 0;
+    restore_clean_up(&location);
     int r = snapshot_restore_finish(&location.home, err);
     if (r || !request || !restore_parse(request, name, &epoch))
         return r;

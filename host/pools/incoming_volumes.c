@@ -42,6 +42,13 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
         .count = disk_identity_is_set(&disk->identity),
         .disks = {{disk->number, disk_identity_state(&disk->identity), disk->identity.uuid}}};
     const struct disk_facts facts = disk_evidence_judge_copy(&found, &expected, disk->number);
+    // No migration has left this file behind, and the machine has claimed it in its last epoch.
+    if (facts.state == DISK_STATE_DIVERGED && !found.copy && found.epoch >= expected.record.epoch)
+        return error_set(
+            err, EEXIST,
+            "'%s' on this host may be the disk itself: a pool that hosts share mustn't "
+            "be 'local'. Rename the file only if it is a copy",
+            basename(disk->path));
     r = incoming_volumes_refuse(disk->path, &facts, err);
     if (r)
         return r;

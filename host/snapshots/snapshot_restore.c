@@ -134,6 +134,17 @@ void snapshot_remove_copies_of(const char *path)
     }
 }
 
+void snapshot_remove_uncommitted_copies(const struct snapshot_home *home)
+{
+    char marker[PATH_MAX];
+    if (snapshots_path(home, RESTORING, marker, NULL) != 0 || access(marker, F_OK) == 0 ||
+        errno != ENOENT)
+        return;
+    for (unsigned i = 0; i < home->config->disk_count; i++)
+        if (!home->config->disks[i].read_only)
+            snapshot_remove_copies_of(home->config->disks[i].path);
+}
+
 // For a marker of ferry 0.2, whose description is from the time of the snapshot: takes only the
 // paths and bases of the writable disks from it.
 static int take_disk_paths(struct machine_config *config, void *opaque, struct error *err)

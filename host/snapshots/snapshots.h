@@ -160,6 +160,9 @@ int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,
 void snapshot_restore_end(struct snapshot_restore *restore);
 // Removes the copies that killed restores in a cluster have left beside a file.
 void snapshot_remove_copies_of(const char *path);
+// Does that for all writable disks of a cluster's machine, unless a committed restore needs the
+// copies. The caller keeps other restores out.
+void snapshot_remove_uncommitted_copies(const struct snapshot_home *home);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
 // Like snapshot_restore_finish(), for a caller that doesn't hold the machine's migration record,

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/process/terminal.h"
@@ -267,21 +268,35 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
     return r;
 }
 
-// `machine` is from vm.show. The hosts decide by their files, so they may keep more.
+// ---- machines of a cluster ----
+
+enum { NOTICE_MS = 3000 }; // how long a host may take for an answer that the removal doesn't need
+
+// Returns a new array with the paths of the volumes that are deleted with the machine `own_name`.
+static json_t *rm_list_volumes(const struct machine_config *config, const char *own_name)
+{
+    json_t *volumes = json_array();
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const char *path = config->disks[i].path;
+        if (pool_volume_key(path) && tombstone_is_named_for(path, own_name))
+            json_array_append_new(volumes, json_string(path));
+    }
+    return volumes;
+}
+
+// `machine` is from vm.show.
 static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
-                                   const json_t *machine, const struct machine_config *config)
+                                   const json_t *machine, const struct machine_config *config,
+                                   const json_t *volumes)
 {
     json_auto_t *lost =
         output_text_of(machine, "host")[0] ? vm_list_deleted_disks(&o->vm.common, name) : NULL;
-    const char *own_name = basename(json_field_text(machine, "name")); // without a tenant
     for (unsigned i = 0; i < config->disk_count; i++) {
-        const char *path = config->disks[i].path;
-        json_auto_t *shown = json_pack("{s:s}", "path", path);
-        const bool is_deleted =
-            !o->vm.keep_disks && pool_volume_key(path) && tombstone_is_named_for(path, own_name);
+        json_auto_t *shown = json_string(config->disks[i].path);
+        const bool is_deleted = json_list_has_value(volumes, shown);
         if (is_deleted || (!config->disks[i].read_only && !lost))
             fprintf(stderr, "%s: %s the disk %s\n", name, is_deleted ? "deleting" : "keeping",
-                    output_text_of(shown, "path"));
+                    output_text(shown));
     }
     for (size_t i = 0; i < json_array_size(lost); i++)
         fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,
@@ -292,36 +307,87 @@ static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
 }
 
 // Says what will be deleted, and asks if necessary. A machine can be deleted while its host is
-// lost, so it is no error if the snapshots can't be listed.
+// lost, so it is no error if the snapshots can't be listed. If the host has answered, *awaited
+// returns a new array with the volumes that it is to delete.
 static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
-                                 const json_t *machine, struct error *err)
+                                 const json_t *machine, json_t **awaited, struct error *err)
 {
-    enum { QUESTION_MS = 30000, NOTICE_MS = 3000 }; // how long the list of snapshots may take
+    enum { QUESTION_MS = 30000 };
     const bool can_ask = !o->yes && isatty(STDIN_FILENO);
     json_auto_t *list = NULL;
-    if (!can_ask && o->vm.common.format != OUTPUT_TEXT)
-        return 0;
+    struct error why = {0};
     auto_description struct cluster_description now = {0}, next = {0};
     cluster_description_read(&now, json_object_get(machine, "description"), NULL);
     cluster_description_read(&next, json_object_get(machine, "next"), NULL);
-    rm_print_cluster_disks(o, name, machine, next.given ? &next.config : &now.config);
+    const struct machine_config *config = next.given ? &next.config : &now.config;
+    json_auto_t *volumes =
+        o->vm.keep_disks ? NULL : rm_list_volumes(config, json_field_text(machine, "name"));
     if (now.config.disk_count)
         daemon_call_for(&o->vm.common, can_ask ? QUESTION_MS : NOTICE_MS, "vm.snapshot.list",
-                        json_pack("{s:s}", "name", name), &list, &(struct error){0});
+                        json_pack("{s:s}", "name", name), &list, &why);
+    if (error_is(&why, "no-storage") && json_array_size(volumes) &&
+        json_is_true(json_object_get(machine, "has_run"))) {
+        if (!o->yes)
+            return error_set(err, ENODEV,
+                             "%s. Or say --yes to remove '%s' and leave its disks behind",
+                             why.message, name);
+        fprintf(stderr, "warning: %s: the disks in missing storage stay: %s\n", name, why.message);
+        return 0;
+    }
+    *awaited = list ? json_incref(volumes) : NULL;
+    if (!can_ask && o->vm.common.format != OUTPUT_TEXT)
+        return 0;
+    rm_print_cluster_disks(o, name, machine, config, volumes);
     const json_t *names = json_object_get(list, "names");
     rm_print_snapshots(name, names);
     return can_ask && json_array_size(names) ? rm_ask(err) : 0;
 }
 
+static int rm_check_cleanup(void *host, const json_t *machine, struct error *err)
+{
+    if (!machine)
+        return !error_is(err, "not-found");
+    return json_list_has_value(json_object_get(machine, "pending_cleanup"), host);
+}
+
+// The host decides by its files: it keeps each volume that another machine reaches by any path.
+static void rm_report_kept_volumes(const struct rm_options *o, const char *name,
+                                   const json_t *machine, const json_t *volumes)
+{
+    json_t *host = json_object_get(machine, "last_host") ?: json_object_get(machine, "host");
+    json_auto_t *list = NULL;
+    const json_t *disk;
+    size_t i;
+    if (daemon_await(&o->vm.common, o->vm.timeout ?: 10 * NSEC_PER_SEC, "vm.show",
+                     json_pack("{s:s}", "name", json_field_text(machine, "uuid")), rm_check_cleanup,
+                     host, &(struct error){0})) {
+        fprintf(stderr, "note: %s: host '%s' hasn't finished deleting the disks yet\n", name,
+                output_text(host));
+        return;
+    }
+    daemon_call_for(&o->vm.common, NOTICE_MS, "disk.list", json_pack("{s:O}", "host", host), &list,
+                    &(struct error){0});
+    json_array_foreach (json_object_get(list, "disks"), i, disk) {
+        const json_t *user = json_array_get(json_object_get(disk, "used_by"), 0);
+        if (!json_list_has_value(volumes, json_object_get(disk, "path")) ||
+            json_is_true(json_object_get(disk, "missing")))
+            continue;
+        fprintf(stderr, "warning: %s: the disk %s stays", name, output_text_of(disk, "path"));
+        if (user)
+            fprintf(stderr, ", because '%s' needs it", output_text(user));
+        fprintf(stderr, " (see `ferry disk ls --cluster`)\n");
+    }
+}
+
 static int rm_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct rm_options *o = opaque;
-    json_auto_t *machine = NULL;
+    json_auto_t *machine = NULL, *volumes = NULL;
     int r = daemon_call(&o->vm.common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
     if (!r && !o->stops && strcmp(output_text_of(machine, "desired"), "running") == 0)
         r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
     if (!r)
-        r = rm_confirm_in_cluster(o, name, machine, err);
+        r = rm_confirm_in_cluster(o, name, machine, &volumes, err);
     if (r)
         return r;
     const struct vm_request request = {
@@ -330,10 +396,15 @@ static int rm_in_cluster(const char *name, void *opaque, struct error *err)
                             "all_disks", o->vm.all_disks ? json_true() : NULL),
         .wait_ns = o->vm.timeout};
     r = vm_operate(&o->vm, name, &request, NULL, err);
-    if (!r)
-        output_name(name, o->vm.no_wait ? "deleting" : "deleted", o->vm.common.format);
-    return r;
+    if (r)
+        return r;
+    if (!o->vm.no_wait && json_array_size(volumes))
+        rm_report_kept_volumes(o, name, machine, volumes);
+    output_name(name, o->vm.no_wait ? "deleting" : "deleted", o->vm.common.format);
+    return 0;
 }
+
+// ---- the command ----
 
 struct removal {
     const struct runtime_dir *dir;

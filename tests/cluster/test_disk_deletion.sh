@@ -28,8 +28,10 @@ require "other machines name its volumes by other paths" create new --host h1 --
 create reader --stopped --disk "$work/link,ro" --disk "$work/overlay,base=$work/all/$base"
 require "and so does one of the host's own" quiet on 1 run "$guest" --name local -d --memory 32M --append test=idle --disk "$work/all/$lent,ro"
 quiet on 1 kill local
-check "it is deleted" quiet on 1 vm delete old --wait
-check "with the volume that no other machine needs" await is_gone "$work/all/$unused"
+check "it is deleted" eval 'on 1 vm delete old --wait >"$work/said" 2>&1'
+check "with the volume that no other machine needs" is_gone "$work/all/$unused"
+says "the command names the other volumes" 0 4 grep -c "^warning: old: the disk all:.* stays, because" "$work/said"
+check "and who needs them" grep -q "$linked stays, because 'reader' needs it" "$work/said"
 check "the others stay" ls "$work/all/$written" "$work/all/$linked" "$work/all/$base" "$work/all/$lent"
 check "and the successor starts" quiet on 1 start new
 check "disk rm knows the host's own machines, too" refuses "'local' needs" on 1 disk rm "all:$lent" --host h1
@@ -43,6 +45,12 @@ quiet on 1 vm set reader --disk "$(on 1 inspect maker | jq -r '.disks[0].path'),
 check "ferry rm asks the cluster" refuses "the cluster's machine 'reader' needs" on 1 rm maker --yes
 quiet on 1 vm delete reader new --wait
 check "and goes on when no machine needs the disk" quiet on 1 rm maker local --yes
+
+touch "$work/foreign.epoch"
+require "a machine names a file that it can't use" create stray --host h1 --disk "$work/foreign"
+await machine_is stray failed
+has_no_trace() { ! on 1 vm ls --all | grep stray; }
+check "its deletion leaves the files beside that one alone" eval 'quiet on 1 vm delete stray && await has_no_trace && test -e "$work/foreign.epoch"'
 
 # ---- old copies ----
 filled() { # NAME HOST SIZE
@@ -61,4 +69,15 @@ require "a small machine" filled small 2 2M
 check "leaves the old copy alone" test -e "$work/own2/$(volume large 0)"
 require "another large one" filled second 2 14M
 check "has taken its space" is_gone "$work/own2/$(volume large 0)"
+
+# ---- a pool that isn't mounted ----
+in_host2() { nsenter --target "$(cat "$work/init2")" --mount "$@"; }
+quiet on 1 kill small
+require "an empty directory takes the place of a pool" in_host2 mount -t tmpfs -o size=1m empty "$work/own2"
+echo secret >"$work/password"
+check "a snapshot says that the storage is missing" refuses "mount the storage" on 1 snapshot small first
+check "and so does a backup" refuses "mount the storage" on 1 backup small --to "$work/backups" --password-file "$work/password"
+check "neither leaves anything in the mount point" test -z "$(in_host2 ls -A "$work/own2")"
+check "rm refuses to leave the disk behind" refuses "mount the storage.*--yes" on 1 rm small </dev/null
+says "unless it is told to" 0 "warning: small: the disks in missing storage stay*" on 1 rm small --yes
 finish

@@ -55,6 +55,7 @@ check "one that is down can't take a place" refuses "doesn't have the requested 
     on "$ask" cluster voter replace "h$old" "h$free" --timeout 2s
 check "and whose place it is to take stays" sh -c \
     "'$ferry' cluster status --runtime-dir '$work/run$ask' | grep -q 'store     3 voters (.*h$old'"
+check "the status shows the pending change" status_warns "voters waits until 'h$free'" "$ask"
 host_boot "$free"
 is_replaced() {
     status_says "h$old: learner" && status_says "store     3 voters (.*h$free"

@@ -26,7 +26,7 @@ head -c 256K /dev/urandom | tee "$work/near1/cd.iso" >"$work/base"
 require "a machine has an overlay and a read-only disk" create moved --disk "near:over.img,base=$work/base" --disk near:cd.iso,ro
 quiet on 1 snapshot moved before
 require "it migrates" quiet on 1 migrate moved h2
-check "its snapshot is restored there" quiet on 1 restore moved before --yes
+says "its snapshot is restored there, without a note" 0 moved on 1 restore moved before --yes
 check "with its memory" continues moved
 check "it returns to the host that has its older snapshot" quiet on 1 migrate moved h1
 check "where that is restored, too" quiet on 1 restore moved before --yes
@@ -67,6 +67,9 @@ check "unless it is called raw" quiet on 1 device add based --disk data:raw.img,
 quiet on 1 vm set based --disk data:new.img,base=data:base.qcow2
 says "a restart refuses such a base" 1 "*couldn't start again*must be raw*" on 1 restart based
 says "and so does a start" 1 "*must be raw*" eval 'on 1 kill based && on 1 start based --timeout 10s'
+says "a migration to its own host doesn't say that it runs" 0 "*'based' is on 'h1' already, and its state is '[fs]*" \
+    eval 'quiet on 1 stop based && quiet on 1 set based --host h1 && quiet on 1 start based --no-wait &&
+        await machine_is based failed && on 1 migrate based h1'
 check "no overlay was made" test ! -e "$work/pool/new.img"
 delete based
 
@@ -100,4 +103,9 @@ if in_host1 mount -t tmpfs -o size=16M tmpfs "$work/near1"; then
     check "a restart needs some space, too" refuses "couldn't start again" on 1 restart large
     check "so the machine runs on" machine_is large running
 fi
+
+# ---- the host has just died ----
+require "a machine runs on the second host" quiet on 1 vm create last --wait --kernel "$guest" --append test=idle --memory 32M --host h2
+power_off 2
+says "a restart doesn't say that it runs" 1 "*'last' is left as it is*can't be tried on host 'h2'*" on 1 restart last
 finish

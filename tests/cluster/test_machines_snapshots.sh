@@ -173,10 +173,11 @@ check "a disk of the snapshot isn't left out silently" refuses "has disk1, which
 check "no new disk gets the ID of one that is still plugged in" refuses "ID of disk1" on 1 device add varies --disk data:3M
 check "nothing of this has stopped the machine" test "$(machine_field varies state) $(machine_field varies epoch)" = "running $epoch"
 check "the other disks can be restored" quiet on 1 restore varies old --yes --force
-quiet on 1 snapshot varies newer
+quiet on 1 start varies && quiet on 1 snapshot varies newer
 quiet on 1 kill varies
 head -c 2M /dev/urandom >"$work/pool/cd.iso"
-check "a machine whose read-only disk has changed boots from the snapshot" quiet on 1 restore varies newer --yes
+says "a machine whose read-only disk has changed boots from the snapshot" 0 "*note: varies: the guest has booted*" \
+    on 1 restore varies newer --yes
 quiet on 1 kill varies
 quiet on 1 set varies --disk data:2M
 check "a snapshot needs all disks" refuses "start the machine first" on 1 snapshot varies early

@@ -22,7 +22,13 @@ has_deadline() { machine_runs_with "$1" ".deadline == $2"; }
 # ---- a full pool, with another mode ----
 require "a machine has a disk in the shared pool" create web h2 all:1M
 require "and so has a second one" create db h3 all:1M
-await has_deadline web true && await has_deadline db true
+check "each has its deadline as soon as it may run on any host" eval 'has_deadline db true && has_deadline web true'
+quiet on 1 vm set web --host h2
+await has_deadline web false
+ferryd_stop 2
+says "a change that the machine's host doesn't confirm says so" 0 "*'web' has no failover yet*" on 1 vm set web --any-host
+ferryd_continue 2
+await has_deadline web true
 cat /dev/zero >"$work/all/filler" 2>/dev/null
 check "a machine migrates while the pool is full" quiet on 1 migrate web h1
 check "and runs there" machine_runs_off web h2 1
@@ -91,6 +97,14 @@ kill -CONT "$worker" 2>/dev/null
 check "the restore fails" not wait "$client"
 check "and removes its copy" await not has_copy
 check "the machine starts again" quiet on 1 start files
+require "a third restore is under way" await hold_restore
+power_off 2
+quiet on 1 stop files --no-wait
+wait "$client"
+host_boot 2
+await machine_is files stopped
+require "it was cancelled while its host was down, and has left its copy" has_copy
+check "the next start removes that copy" eval 'quiet on 1 start files && not has_copy'
 
 # ---- ferryd without the local pool ----
 facts 2 --host-pool "all=$work/all"

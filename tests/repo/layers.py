@@ -238,6 +238,7 @@ OTHER_FORMATS = {
     "programs/ferry/report/conditions.c": "kernel initrd",
     "programs/ferry/text/migration_plan.c": "disks nets vsock",
     "programs/ferry/text/migration_progress.c": "disks",
+    "programs/ferry/rm.c": "disks",
     "programs/libvirt/domains/migration.c": "disks",
     "cluster/agent/host_networks.c": "nets",
     "cluster/agent/network_driver.c": "nets",

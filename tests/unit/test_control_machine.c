@@ -63,6 +63,11 @@ bool machine_is_held(const struct machine *machine)
 {
     return false;
 }
+bool machine_has_booted(const struct machine *machine)
+{
+    return true;
+}
+
 bool machine_guest_has_ended(const struct machine *machine)
 {
     return false;

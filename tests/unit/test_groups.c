@@ -408,6 +408,33 @@ START_TEST(test_a_new_drain_tries_again)
 }
 END_TEST
 
+static void put_running(const char *name, const char *host, bool is_bound, char *rules)
+{
+    struct machine_record machine = {
+        .desired = DESIRED_RUNNING, .cpus = 1, .memory = 1, .placement = rules};
+    struct owner_record owner = {.stage = OWNER_STARTED, .incarnation = 1};
+    strcpy(machine.name, name);
+    strcpy(machine.host, is_bound ? host : "");
+    strcpy(owner.host, host);
+    put_machine(name, machine);
+    put_owner(record_view_machine(&view, name), owner);
+}
+
+START_TEST(test_a_group_that_no_host_takes_is_found)
+{
+    char rules[] = "{\"rules\":[{\"with\":\"machine:db\"}]}";
+    const char *names[2] = {0};
+    create_cluster();
+    put_running("db", "a", true, NULL);
+    put_running("app", "b", _i, rules);
+    ck_assert(placer_update(placement, &view));
+    ck_assert_int_eq(placement_find_split_group(placement, names), _i);
+    ck_assert_pstr_eq(names[0], _i ? "app" : NULL);
+    ck_assert_pstr_eq(names[1], _i ? "db" : NULL);
+    destroy_cluster();
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("groups");
@@ -415,6 +442,7 @@ int main(void)
     tcase_set_timeout(tc, 300);
     tcase_add_loop_test(tc, test_rules_hold_in_a_settled_cluster, 0, 2);
     tcase_add_test(tc, test_a_new_drain_tries_again);
+    tcase_add_loop_test(tc, test_a_group_that_no_host_takes_is_found, 0, 2);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -111,6 +111,8 @@ static json_t *machine_summary(const struct control *control)
                   (json_int_t)(uptime / NSEC_PER_MSEC), "version", FERRY_VERSION);
     if (summary && machine_is_managed(control->machine)) {
         json_object_set_new(summary, "lease", lease_summary(control->machine));
+        json_object_set_new(summary, "has_booted",
+                            json_boolean(machine_has_booted(control->machine)));
         json_object_set_new(summary, "disk_identities", control_list_disk_identities(config));
     }
     if (summary)

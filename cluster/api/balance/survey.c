@@ -305,18 +305,29 @@ int api_cluster_balance(struct api_call *call)
 
 // ---- the status ----
 
+static json_t *survey_warn_of_split_group(struct survey *survey)
+{
+    const char *names[2];
+    if (!placement_find_split_group(survey->placement, names))
+        return NULL;
+    return json_sprintf("'%s' must be with '%s', but no host takes their whole group (`ferry vm "
+                        "explain %s`): make room, or change their rules",
+                        names[0], names[1], names[0]);
+}
+
 static json_t *survey_compute(struct api_call *call)
 {
     auto_survey struct survey survey = {0};
     auto_free struct balance_plan *plan = calloc(1, sizeof(*plan));
     if (survey_begin(&survey, call))
         return NULL;
+    json_t *warning = survey_warn_of_split_group(&survey);
     json_t *room = survey_room(&survey);
     // The status matters most when the store is in trouble, so it does without the loads then.
     if (plan && !call->records.stale && survey_plan(&survey, NULL, plan))
         plan->move_count = plan->overload_count = 0;
     call->err = (struct error){0};
-    json_t *result = json_pack("{s:o, s:o}", "room", room, "balance",
+    json_t *result = json_pack("{s:o*, s:o, s:o}", "warning", warning, "room", room, "balance",
                                plan ? survey_describe_plan(&survey, plan) : NULL);
     if (!result)
         survey_no_memory(call);

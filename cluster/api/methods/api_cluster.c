@@ -24,7 +24,9 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/restored.h"
 #include "cluster/records/shared_view.h"
+#include "cluster/records/storage_proofs.h"
 #include "cluster/store/client/store_admin.h"
+#include "host/disks/storage_marker.h"
 
 // ---- init ----
 
@@ -359,6 +361,46 @@ static void api_cluster_warn_of_voters(const json_t *members, const json_t *verd
                 list, json_sprintf(
                           "the store's voter '%s' doesn't answer: check that host and its network",
                           name));
+        if (!api_member_votes(member) &&
+            strcmp(json_field_text(member, "desired_role"), "voter") == 0)
+            json_array_append_new(
+                list,
+                json_sprintf("a change of the voters waits until '%s' is up and has copied the "
+                             "store (`ferry cluster voter` can undo the change)",
+                             name));
+    }
+}
+
+// Two hosts that have the same marker file reach the same directory.
+static void api_cluster_warn_of_shared_pools(const struct record_view *view, json_t *list)
+{
+    json_auto_t *by_marker = json_object();
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        json_auto_t *directories = host->status.fenced ? NULL : storage_directories_of(host);
+        const char *key;
+        json_t *entry;
+        json_object_foreach (directories, key, entry) {
+            if (!storage_entry_holds(entry) || !json_is_true(json_object_get(entry, "local")))
+                continue;
+            const char *marker = json_field_text(entry, "marker");
+            const json_t *first = json_object_get(by_marker, marker);
+            json_object_set_new(entry, "host", json_string(host->name));
+            if (!first)
+                json_object_set(by_marker, marker, entry);
+            if (!first || strcmp(json_field_text(first, "host"), host->name) == 0 ||
+                storage_marker_is_copy(json_field_text(entry, "stamp"),
+                                       json_field_text(first, "stamp")))
+                continue;
+            json_array_append_new(
+                list,
+                json_sprintf(
+                    "hosts '%s' and '%s' share their local pool '%.*s': remove \",local\" from "
+                    "their ferryd.conf. If one is a clone, delete its " STORAGE_MARKER_NAME
+                    ", and run `ferry cluster adopt-storage`",
+                    json_field_text(first, "host"), host->name, (int)strcspn(key, ":"), key));
+            return;
+        }
     }
 }
 
@@ -370,6 +412,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members, const
     api_lease_add_warnings(call, members, list);
     api_cluster_warn_of_voters(
         json_object_get(members, "etcd") ?: json_object_get(members, "members"), verdicts, list);
+    api_cluster_warn_of_shared_pools(&call->view, list);
     if (!json_object_get(members, "etcd"))
         api_maintenance_check_voters(&call->view, json_object_get(members, "members"), list);
     if (lost)
@@ -416,7 +459,10 @@ static int api_cluster_add_survey(struct api_call *call, const json_t *needed_me
     api_cluster_mark_needed(json_object_get(survey, "room"), needed_members);
     if (keeps_room)
         survey_add_warning(survey, json_object_get(call->result, "warnings"));
+    json_array_append(json_object_get(call->result, "warnings"),
+                      json_object_get(survey, "warning"));
     json_object_update(call->result, survey);
+    json_object_del(call->result, "warning");
     return 0;
 }
 

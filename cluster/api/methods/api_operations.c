@@ -138,7 +138,7 @@ static void read_change(struct operation_record *operation, const struct change 
 int api_operation_add(struct api_call *call, struct change *change)
 {
     struct operation_record *operation = &call->operation;
-    const char *host = api_text(call, "host"), *to = api_text(call, "to");
+    const char *host = api_text(call, "host"), *to = json_field_text(call->result, "to");
     char key[RECORD_NAME_SIZE];
     if (!call->id[0])
         return 0;
@@ -147,7 +147,7 @@ int api_operation_add(struct api_call *call, struct change *change)
     if (call->result && !operation->result)
         return error_set(&call->err, ENOMEM, "out of memory");
     snprintf(operation->method, sizeof(operation->method), "%s", call->method->name);
-    snprintf(operation->host, sizeof(operation->host), "%s", to ? to : "");
+    snprintf(operation->host, sizeof(operation->host), "%s", to);
     if (!operation->uuid[0] && host) {
         snprintf(operation->name, sizeof(operation->name), "%s", host);
         const struct host_entry *entry = record_view_host(&call->view, host);

@@ -231,7 +231,8 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
     if (api_restart_try(call, &restarted, &plan->trial))
         return -call->err.code;
     if (plan->trial.obstacle.code)
-        return error_set(&call->err, EBUSY, "'%s' runs, and couldn't start again: %s",
+        return error_set(&call->err, EBUSY,
+                         "'%s' is left as it is, because it couldn't start again: %s",
                          entry->machine.name, plan->trial.obstacle.message);
     return 0;
 }

@@ -6,13 +6,18 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
+#include "cluster/agent/deadline.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/record_rules.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
+#include "cluster/records/own_disks.h"
+#include "cluster/records/storage_proofs.h"
 #include "vmm/config/machine_slots.h"
 
 // Whether a description has the device with this index of `from`, in which the cards follow the
@@ -286,6 +291,49 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
     return r;
 }
 
+// ---- the deadline ----
+
+// Whether another host could take the running machine over, but its own host hasn't given it a
+// deadline yet (cluster/agent/deadline.h). An error counts as true.
+static bool api_set_lacks_deadline(struct api_call *call)
+{
+    if (api_read_machine(call))
+        return true;
+    const struct machine_entry *entry = record_view_machine(&call->view, call->operation.uuid);
+    if (!entry || !entry->owner.unbounded || entry->machine.no_ha ||
+        machine_record_ends_guest(&entry->machine) ||
+        record_view_owner_is_over(&call->view, &entry->owner))
+        return false;
+    const struct host_entry *host = record_view_host(&call->view, entry->owner.host);
+    json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    if (!host || own_disks_lack_pool(entry, host->name, facts) ||
+        deadline_machine_is_bound(&entry->machine, host->name, facts))
+        return false;
+    json_auto_t *directories = storage_directories_of(host);
+    auto_free char *description = strdup(entry->machine.description);
+    if (!description || api_read_hosts(call))
+        return true;
+    json_auto_t *survey = storage_survey(&call->view);
+    return !storage_use_of(directories, survey, description, 0).is_alone;
+}
+
+// A change that frees a machine from its host is only complete when the machine has its failover.
+static void api_set_await_deadline(struct api_call *call)
+{
+    enum { LIMIT_MS = 5000, POLL_MS = 20 };
+    struct retry retry = retry_begin(LIMIT_MS, POLL_MS);
+    retry.longest_pause_ns = NSEC_PER_SEC / 2;
+    bool lacks;
+    while ((lacks = api_set_lacks_deadline(call)) && !api_is_stopping(call->api) &&
+           retry_pause(&retry))
+        continue;
+    call->err = (struct error){0};
+    if (!call->result)
+        call->result = json_object();
+    if (lacks)
+        json_object_set_new(call->result, "lacks_failover", json_true());
+}
+
 // ---- vm.cpu ----
 
 static int fill_cpu_time(struct api_call *call, struct change *change)
@@ -327,6 +375,8 @@ int api_vm_set(struct api_call *call)
     if (!r)
         r = api_change(call, api_set_fill_set);
     api_set_free_texts(&changed);
+    if (!r && config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS)
+        api_set_await_deadline(call);
     return r;
 }
 
@@ -433,5 +483,7 @@ int api_vm_rules(struct api_call *call)
     call->changed = &changed;
     int r = api_change(call, fill_rules);
     free(changed.placement);
+    if (!r)
+        api_set_await_deadline(call);
     return r;
 }

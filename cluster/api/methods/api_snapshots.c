@@ -12,6 +12,7 @@
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/reach.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/storage_proofs.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
@@ -54,6 +55,9 @@ json_t *api_snapshots_make_request(struct api_call *call, const struct machine_e
         {"description", description},
         {"runs", json_boolean(entry->owner.stage == OWNER_STARTED)},
         {"expected", disk_expectation_to_json(&expected)},
+        // As for new disks: each directory must have its marker, but needs no proof.
+        {"storage", storage_expect(&call->view, entry, call->api->host, entry->machine.description,
+                                   UINT32_MAX, false)},
         {"new_disks", json_integer(entry->owner.ran ? entry->owner.new_disks : UINT32_MAX)},
         {0},
     });
@@ -77,6 +81,8 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
     }
     json_object_update_missing(request, (json_t *)(uintptr_t)call->params);
     call->result = api_ask_worker(call, "snapshots", request, "reading the machine's pool");
+    if (!call->result && call->err.code == ENOMEDIUM)
+        call->err.answer = "no-storage";
     return call->result ? 0 : -call->err.code;
 }
 

@@ -84,10 +84,12 @@ static unsigned answer_status_of(const char *code)
         const char *code;
         unsigned status;
     } statuses[] = {
-        {"invalid-params", 400}, {"not-allowed", 403}, {"not-found", 404}, {"unknown-method", 404},
-        {"exists", 409},         {"wrong-state", 409}, {"changed", 412},   {"compacted", 410},
-        {"no-migration", 404},   {"quota", 409},       {"no-room", 409},   {"too-large", 413},
-        {"not-supported", 501},  {"busy", 503},        {"in-use", 503},    {"no-memory", 503},
+        {"invalid-params", 400}, {"not-allowed", 403},   {"not-found", 404},
+        {"unknown-method", 404}, {"exists", 409},        {"no-storage", 409},
+        {"wrong-state", 409},    {"changed", 412},       {"compacted", 410},
+        {"no-migration", 404},   {"quota", 409},         {"no-room", 409},
+        {"too-large", 413},      {"not-supported", 501}, {"busy", 503},
+        {"in-use", 503},         {"no-memory", 503},
     };
     for (size_t i = 0; i < sizeof(statuses) / sizeof(statuses[0]); i++)
         if (strcmp(statuses[i].code, code) == 0)

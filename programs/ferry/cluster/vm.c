@@ -197,6 +197,21 @@ static int vm_check_migration(void *opaque, const json_t *operation, struct erro
     return code == EAGAIN ? 1 : -code;
 }
 
+// Records shorten long texts. The source's process still has the whole error, if that was the
+// cause.
+static void vm_complete_error(const struct vm_options *o, const char *name, struct error *err)
+{
+    enum { ASK_MS = 1000 };
+    json_auto_t *status = NULL;
+    const char *gap = strstr(err->message, RECORD_TEXT_GAP);
+    if (!gap || daemon_call_for(&o->common, ASK_MS, "vm.migration",
+                                json_pack("{s:s}", "name", name), &status, &(struct error){0}))
+        return;
+    const char *whole = output_text_of(status, "error");
+    if (strstr(whole, gap + strlen(RECORD_TEXT_GAP)))
+        error_set(err, err->code, "its migration failed: %s", whole);
+}
+
 // Adds where the machine is to the error of a migration that was aborted, or is still queued.
 static void vm_explain_migration(const struct vm_options *o, const char *name, const char *to,
                                  struct error *err)
@@ -211,12 +226,14 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, c
     const char *place = host[0] ? host : output_text_of(machine, "last_host");
     if (cause.code == EIO && strcmp(place, to) == 0)
         return; // it has arrived without its memory
-    if (cause.code == EIO)
-        error_set(err, ECANCELED, "%s; '%s' %s on '%s' as before", cause.message, name,
-                  host[0] ? "runs" : "is", place);
+    const char *state = output_text_of(machine, "state");
+    if (cause.code == EIO && strcmp(state, "running") == 0)
+        error_set(err, ECANCELED, "%s; '%s' runs on '%s' as before", cause.message, name, place);
+    else if (cause.code == EIO)
+        error_set(err, ECANCELED, "%s; '%s' is on '%s' as before, and its state is '%s'",
+                  cause.message, name, place, state);
     else if (waits[0])
-        error_set(err, cause.code, "the machine is %s on '%s', and waits %s",
-                  output_text_of(machine, "state"), place, waits);
+        error_set(err, cause.code, "the machine is %s on '%s', and waits %s", state, place, waits);
 }
 
 // A stopped machine reports no progress, so its record has to tell.
@@ -244,8 +261,10 @@ static int vm_await_migration(const struct vm_options *o, const char *name, cons
                          vm_check_migration, &watch, err);
     } while (r == -ETIMEDOUT && !o->timeout &&
              (o->offline ? vm_copies_offline(o, name) : watch.is_copying));
-    if (!r && o->common.format != OUTPUT_JSON && json_object_get(result, "to"))
+    if (!r && o->common.format != OUTPUT_JSON)
         vm_report_migration(&watch, true);
+    if (r == -EIO)
+        vm_complete_error(o, name, err);
     if (r == -EIO || r == -ETIMEDOUT)
         vm_explain_migration(o, name, output_text_of(result, "to"), err);
     if (r == -ETIMEDOUT)
@@ -270,18 +289,22 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
         r = daemon_call(&o->common, "vm.migrate", params, &result, err);
     else
         json_decref(params);
-    if (!r && !json_object_get(result, "to"))
-        fprintf(stderr, "note: '%s' is on '%s' already\n", name, o->host);
-    else if (!r && !o->offline)
+    if (r)
+        return r;
+    const char *state = output_text_of(machine, "state");
+    if (!json_object_get(result, "to")) {
+        fprintf(stderr, "note: '%s' is on '%s' already, and its state is '%s'\n", name, o->host,
+                state);
+        output_name(name, state, o->common.format);
+        return 0;
+    }
+    if (!o->offline)
         cluster_net_warn_of_nat(&o->common, machine);
-    if (!r && !o->no_wait)
-        r = vm_await_migration(o, name, result, err);
+    if (!o->offline && strcmp(state, "paused") != 0)
+        state = "running";
+    r = o->no_wait ? 0 : vm_await_migration(o, name, result, err);
     if (!r)
-        output_name(name,
-                    o->no_wait   ? "migrating"
-                    : o->offline ? "stopped"
-                                 : "running",
-                    o->common.format);
+        output_name(name, o->no_wait ? "migrating" : state, o->common.format);
     return r;
 }
 

@@ -158,8 +158,12 @@ static int vm_check_operation(void *opaque, const json_t *operation, struct erro
     const char *state = output_text_of(operation, "state");
     const char *message = output_text_of(operation, "message");
     wait->has_cut_power = json_is_true(json_object_get(operation, "power_cut"));
-    if (strcmp(state, "done") == 0)
+    if (strcmp(state, "done") == 0) {
+        status_line_keep(&wait->awaited.line);
+        if (message[0])
+            fprintf(stderr, "note: %s: %s\n", wait->name, message);
         return 0;
+    }
     if (strcmp(state, "running") == 0)
         return vm_explain_wait(wait, message, err);
     return error_set(err, strcmp(state, "failed") == 0 ? EIO : ECANCELED, "%s", message);

@@ -17,6 +17,15 @@
 
 enum { TRIES = 10 }; // other clients may change the machine at the same time
 
+static void vm_set_warn_of_failover(const char *name, const json_t *result)
+{
+    if (json_is_true(json_object_get(result, "lacks_failover")))
+        fprintf(stderr,
+                "warning: '%s' has no failover yet, because its host hasn't confirmed the change "
+                "(see \"deadline\" in `ferry vm show %s`)\n",
+                name, name);
+}
+
 // ---- the record ----
 
 // Returns the members of the next start's description that the options change, or NULL with a
@@ -64,6 +73,7 @@ static int vm_set_record(const struct set_options *o, const char *name, bool *ru
     int r = -EAGAIN;
     for (int i = 0; r && i < TRIES && (!i || error_is(err, "changed")); i++)
         r = change_once(o, name, &result, err);
+    vm_set_warn_of_failover(name, result);
     *running = json_is_true(json_object_get(result, "running"));
     return r;
 }
@@ -116,7 +126,9 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
                             json_string(o->placement.host ? o->placement.host : ""));
     if (o->restart)
         json_object_set_new(params, "restart", json_string(vm_restart_policy(o->restart)));
-    return daemon_call(&o->common, "vm.rules", params, &result, err);
+    const int r = daemon_call(&o->common, "vm.rules", params, &result, err);
+    vm_set_warn_of_failover(name, result);
+    return r;
 }
 
 // ---- the command ----
