@@ -134,7 +134,7 @@ static void disk_rescue_print_advice(const char *runtime_dir, const char *name, 
 }
 
 static int disk_rescue_save(struct control_client *machine, const char *runtime_dir,
-                            const char *name, const json_t *disk, struct error *err)
+                            const char *name, const json_t *disk, json_t *notes, struct error *err)
 {
     const char *id = json_field_text(disk, "id"), *path = json_field_text(disk, "path");
     char file[PATH_MAX], stem[PATH_MAX];
@@ -148,16 +148,17 @@ static int disk_rescue_save(struct control_client *machine, const char *runtime_
                             "'%s' keeps the only copy of its deleted %s until you export it (ferry "
                             "disk export %s/%s FILE) and end the machine (ferry kill %s)",
                             name, id, name, id, name);
-    fprintf(stderr,
-            "warning: %s: a file of %s was deleted or replaced, so the disk is saved as '%s'", name,
-            id, file);
+    json_auto_t *note = json_sprintf(
+        "a file of %s was deleted or replaced, so the disk is saved as '%s'", id, file);
+    json_array_append(notes, note);
+    fprintf(stderr, "warning: %s: %s", name, json_string_value(note) ?: file);
     disk_rescue_print_advice(runtime_dir, name, id, file);
     fprintf(stderr, "\n");
     return 0;
 }
 
 int disk_rescue_all(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
-                    struct error *err)
+                    json_t *notes, struct error *err)
 {
     json_auto_t *disks = running_disks_list_deleted_of(dir, name), *summary = NULL;
     struct control_client *machine = NULL;
@@ -170,7 +171,7 @@ int disk_rescue_all(const struct runtime_dir *dir, const char *runtime_dir, cons
     if (!r && was_running)
         r = control_client_call(machine, "pause", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
     for (size_t i = 0; i < json_array_size(disks) && !r; i++)
-        r = disk_rescue_save(machine, runtime_dir, name, json_array_get(disks, i), err);
+        r = disk_rescue_save(machine, runtime_dir, name, json_array_get(disks, i), notes, err);
     control_client_close(machine);
     if (r && was_running)
         machine_client_call(dir, name, "resume", NULL, &(struct error){0});

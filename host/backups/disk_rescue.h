@@ -12,7 +12,7 @@ int disk_rescue_export(struct control_client *machine, const char *runtime_dir, 
                        const char *id, const char *file, struct error *err);
 // Saves all deleted disks of a machine that is about to end, and leaves it paused. Each goes to a
 // raw file beside its former path, or else into ferry's data directory. Prints a warning with
-// the name of each file. After a failure, the machine is as it was. Does nothing without such
-// disks.
+// the name of each file, and adds such a sentence to the array `notes`, which may be NULL. After a
+// failure, the machine is as it was. Does nothing without such disks.
 int disk_rescue_all(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
-                    struct error *err);
+                    json_t *notes, struct error *err);

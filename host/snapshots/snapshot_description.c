@@ -303,7 +303,7 @@ static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_s
     const struct disk_config *shared =
         then->read_only ? describe_find_read_only(source, then) : NULL;
     if (then->read_only && !shared)
-        return error_set(err, ENOENT, "the read-only disk '%s' is gone", then->path);
+        return error_set(err, ENOMEDIUM, "the read-only disk '%s' is gone", then->path);
     int r = shared ? snapshot_describe_disk(&plan->config, shared, seen->number, err)
                    : describe_writable_disk(plan, source, then, notes, err);
     if (r)

@@ -114,7 +114,7 @@ static bool stop_press_until_paused(const struct runtime_dir *dir, const char *n
 static int stop_save_and_kill(const struct runtime_dir *dir, const char *runtime_dir,
                               const char *name, struct error *err)
 {
-    int r = disk_rescue_all(dir, runtime_dir, name, err);
+    int r = disk_rescue_all(dir, runtime_dir, name, NULL, err);
     return r ? r : kill_machine(dir, name, err);
 }
 

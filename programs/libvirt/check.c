@@ -42,7 +42,7 @@ static void check_disks(struct libvirt_call *call, struct domain_xml *xml, json_
         const struct disk_config *disk = &config->disks[i];
         auto_config struct machine_config one = {0};
         int r = machine_config_append_disk(&one, disk, disk->number, call->err)
-                    ?: storage_resolve_disks(call, &one, xml->sources)
+                    ?: storage_resolve_disks(call, &one, xml->sources, json_object_get(xml->labels, "messages"))
                     ?: storage_complete_disks(call, &one, 0) ?: check_disk(call, &one.disks[0]);
         check_note(call, report, r);
     }

@@ -7,6 +7,7 @@
 #include "programs/libvirt/domains/definition.h"
 #include "programs/libvirt/domains/metadata.h"
 #include "programs/libvirt/procedures.h"
+#include "vmm/config/machine_slots.h"
 
 enum { BOTH = DOMAIN_LIVE | DOMAIN_CONFIG, MAXIMUM = 4, FORCE = 4, RESIZE_IN_BYTES = 1 };
 
@@ -31,16 +32,19 @@ struct change_device {
     const char *key;
     char name[DOMAIN_TARGET_SIZE];
     uint64_t boot_order; // 0: none
+    json_t *drives;      // has the drive, if the device is one
     bool replaces;       // it is a medium for a drive that the domain has
 };
 
 // `described` has the device of `xml`.
-static struct change_device change_get_device(const struct domain *domain,
+static struct change_device change_get_device(const struct libvirt_call *call,
+                                              const struct domain *domain,
                                               const struct domain_xml *xml,
                                               const struct domain_config *described)
 {
-    struct change_device device = {.key = "target", .boot_order = xml->boot_orders[0]};
-    void *drive = json_object_iter(json_object_get(xml->labels, "drives"));
+    struct change_device device = {
+        .key = "target", .boot_order = xml->boot_orders[0], .drives = xml->described.drives};
+    void *drive = json_object_iter(device.drives);
     if (described->config.disk_count) {
         device.disk = &described->config.disks[0];
         memcpy(device.name, described->targets[device.disk->number], sizeof(device.name));
@@ -52,7 +56,8 @@ static struct change_device change_get_device(const struct domain *domain,
         net_mac_format(device.card->mac, device.name);
     }
     device.replaces =
-        drive && json_object_get(json_object_get(domain->labels, "drives"), device.name);
+        drive && json_object_get(domain_description(domain, !(call->flags & DOMAIN_LIVE))->drives,
+                                 device.name);
     return device;
 }
 
@@ -90,15 +95,31 @@ static void change_order_disk(struct domain_config *next)
     config->disks[at] = disk;
 }
 
-// Gives a device that is both plugged in and saved one slot that is free in both descriptions.
-static void change_share_slot(const struct domain *domain, struct machine_config *saved,
-                              struct machine_config *added)
+// Chooses the slot of the device in `added`, and in `saved`, which is NULL if the device isn't
+// saved. That is one slot for both descriptions, unless the order of the targets forbids it.
+static void change_choose_slot(const struct domain *domain, struct machine_config *saved,
+                               struct machine_config *added)
 {
-    device_choose_slots(domain->client, saved, &domain->saved->config);
-    if (added->disk_count)
-        added->disks[0].slot = machine_config_find_disk(saved, added->disks[0].number)->slot;
-    else
-        added->nets[0].slot = machine_config_find_net(saved, added->nets[0].number)->slot;
+    const uint32_t used = domain->running ? machine_slots_used(&domain->running->config) : 0;
+    struct disk_config *disk = added->disk_count ? &added->disks[0] : NULL;
+    unsigned *slot = disk ? &disk->slot : &added->nets[0].slot;
+    // A disk after an ISO image would get another name in the guest when that image is removed.
+    const uint32_t of_media = UINT32_MAX << (LAST_SLOT - MEDIA_SLOTS + 1);
+    const uint32_t reserved = disk && disk->read_only && of_media >> *slot & 1 ? 0 : of_media;
+    if (saved) {
+        machine_slots_update(saved, &domain->saved->config, used | reserved);
+        *slot = disk ? machine_config_find_disk(saved, disk->number)->slot
+                     : machine_config_find_net(saved, added->nets[0].number)->slot;
+    }
+    if (!disk || !domain->running || (*slot && !((used | reserved) >> *slot & 1)))
+        return;
+    struct machine_config running = domain->running->config; // shares the strings
+    if (running.disk_count == MACHINE_DISKS_LIMIT)
+        return;
+    *slot = 0;
+    running.disks[running.disk_count++] = *disk;
+    machine_slots_update(&running, &domain->running->config, reserved);
+    *slot = running.disks[running.disk_count - 1].slot;
 }
 
 static void change_add_to_boot(struct machine_config *config, const struct change_device *device)
@@ -121,6 +142,7 @@ static int change_add(struct libvirt_call *call, const struct domain_config *des
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "%s %s already exists", device->key,
                             device->name);
     int r = domain_config_copy(next, described, call->err);
+    json_object_update(next->drives, device->drives);
     if (!r && exists)
         r = machine_config_remove_device(&next->config, id, call->err);
     if (!r && device->disk) {
@@ -169,29 +191,33 @@ static int change_attach(struct libvirt_call *call, struct domain *domain, bool 
     char id[DEVICE_ID_SIZE];
     if (change_choose(call, domain) || domain_xml_read_device(call, call->arguments[1].text, &xml))
         return -EINVAL;
-    if (is_update && !change_get_device(domain, &xml, &xml.described).replaces)
+    if (is_update && !change_get_device(call, domain, &xml, &xml.described).replaces)
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "ferry only updates the medium of a CD-ROM drive that the domain has: "
                             "detach and attach other devices");
     if (definition_complete_device(call, domain, &xml, &added))
         return -EINVAL;
-    const struct change_device device = change_get_device(domain, &xml, &added);
+    const struct change_device device = change_get_device(call, domain, &xml, &added);
     const bool is_live = call->flags & DOMAIN_LIVE, is_saved = call->flags & DOMAIN_CONFIG;
     if ((is_saved && change_add(call, domain->saved, &device, &saved)) ||
         (is_live && change_add(call, domain->running, &device, &running)))
         return -EINVAL;
-    if (is_live && is_saved && (device.disk || device.card))
-        change_share_slot(domain, &saved.config, &added.config);
+    if (device.disk || device.card)
+        change_choose_slot(domain, is_saved ? &saved.config : NULL, &added.config);
     int r = is_live ? change_plug(call, domain, &device, &added.config) : 0;
     if (r || !domain->saved)
         return r;
-    json_auto_t *labels = json_pack("{s:O, s:O}", "drives", json_object_get(xml.labels, "drives"),
-                                    "filters", json_object_get(xml.labels, "filters"));
+    json_auto_t *labels = json_pack("{s:O}", "filters", json_object_get(xml.labels, "filters"));
     json_object_update_recursive(domain->labels, labels);
+    const json_t *messages = json_object_get(xml.labels, "messages");
+    for (size_t i = 0; i < json_array_size(messages); i++)
+        domain_add_message(domain, json_string_value(json_array_get(messages, i)));
+    if (is_live)
+        domain_name_run(domain, domain_names_of(&running));
     if (is_saved)
         r = definition_save(call, domain, &saved);
     else
-        r = domain_save_labels(call, domain, &running)
+        r = domain_save_labels(call, domain, NULL)
                 ?: device_record_disks(call->runtime_dir, &added.config, call->err);
     if (r && is_live && change_find(&running, &device, id))
         device_call_remove(domain->client, id, true, DEVICE_REMOVE_NS, &(struct error){0});
@@ -217,7 +243,7 @@ static int change_detach(struct libvirt_call *call, struct domain *domain)
         change_choose(call, domain) ?: domain_xml_read_device(call, call->arguments[1].text, &xml);
     if (r)
         return r;
-    const struct change_device device = change_get_device(domain, &xml, &xml.described);
+    const struct change_device device = change_get_device(call, domain, &xml, &xml.described);
     const bool is_live = call->flags & DOMAIN_LIVE, is_saved = call->flags & DOMAIN_CONFIG;
     const bool unplugs = is_live && change_find(domain->running, &device, plugged);
     const bool removes = is_saved && change_find(domain->saved, &device, saved);
@@ -225,14 +251,20 @@ static int change_detach(struct libvirt_call *call, struct domain *domain)
         return libvirt_fail(call, LIBVIRT_NO_DEVICE, "no device has the %s '%s'", device.key,
                             device.name);
     // The other disks keep their targets, also if no client has chosen them.
-    if (unplugs && domain->saved && domain_save_labels(call, domain, domain->running))
+    if (is_live)
+        domain_name_run(domain, domain_names_of(domain->running));
+    if (is_live && domain->saved && domain_save_labels(call, domain, domain->saved))
         return -EIO;
     if (unplugs && device_call_remove(domain->client, plugged, false, DEVICE_REMOVE_NS, call->err))
         return error_prefix(call->err, "ferry device remove");
     if (!is_saved)
         return 0;
-    json_object_del(json_object_get(domain->labels, "drives"), device.name);
+    if (is_live) {
+        json_object_del(domain->running->drives, device.name);
+        domain_name_run(domain, domain_names_of(domain->running));
+    }
     r = domain_config_copy(&next, domain->saved, call->err);
+    json_object_del(next.drives, device.name);
     if (!r && removes)
         r = machine_config_remove_device(&next.config, saved, call->err);
     if (!r)

@@ -20,10 +20,6 @@
 #include "vmm/config/machine_slots.h"
 #include "vmm/cpu/cpu_model.h"
 
-// ISO images get the last PCI slots. So the cards keep their slots, and their names in the guest,
-// when the installer is removed.
-enum { LAST_SLOT = 30, MEDIA_SLOTS = 4 };
-
 // ---- networks and volumes ----
 
 // Replaces the names of volumes, networks and bridges.
@@ -45,7 +41,9 @@ static int definition_resolve(struct libvirt_call *call, struct domain_xml *xml)
             r = machine_config_set_text(&card->interface,
                                         network_xml_derive_name(card->interface, name), call->err);
     }
-    return r ? r : storage_resolve_disks(call, config, xml->sources);
+    return r ? r
+             : storage_resolve_disks(call, config, xml->sources,
+                                     json_object_get(xml->labels, "messages"));
 }
 
 int definition_provide_network(struct libvirt_call *call, const struct net_config *card)
@@ -96,7 +94,8 @@ static int definition_inherit_disk(struct disk_config *disk, const struct disk_c
     disk->size = before->size;
     disk->no_links = before->no_links;
     disk->no_backup = before->no_backup;
-    disk->sector_size = disk->sector_size ?: before->sector_size;
+    if (!disk->sector_size && before->sector_size == 512) // `dumpxml` only shows 4096
+        disk->sector_size = 512;
     disk->limits = before->limits;
     disk->reconnect_delay = before->reconnect_delay;
     if (before->base && (!disk->base || strcmp(disk->base, before->base) == 0))
@@ -324,6 +323,8 @@ static int definition_complete(struct libvirt_call *call, const struct domain *d
     // Clients expect to get their paths back as they have sent them.
     if (host_path_record_machine(config, domain->saved ? &domain->saved->config : NULL, call->err))
         return -call->err->code;
+    json_decref(result->drives);
+    result->drives = json_copy(xml->described.drives);
     definition_number(&m);
     definition_order_boot(&m);
     int r = storage_complete_disks(call, config, m.known_backing) ?: definition_identify(&m);

@@ -4,6 +4,10 @@
 
 #include "programs/libvirt/domains/domain_xml.h"
 
+// ISO images get the last PCI slots. So the cards keep their slots, and their names in the guest,
+// when the installer is removed.
+enum { LAST_SLOT = 30, MEDIA_SLOTS = 4 };
+
 // Applies the XML to the domain's saved description, if it has one, and replaces `merged` by the
 // result. What XML can't express stays as it is, such as limits and the bases of overlays.
 int definition_merge(struct libvirt_call *call, const struct domain *domain, struct domain_xml *xml,

@@ -15,7 +15,9 @@
 #include "host/machines/saved_memory.h"
 #include "programs/libvirt/domains/definition.h"
 #include "programs/libvirt/domains/transient.h"
+#include "programs/libvirt/xml_take.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/machine_lease.h"
 
 #define LABELS_FILE "description.libvirt"
 
@@ -104,13 +106,21 @@ static bool domain_has_twin(const struct machine_config *config, const struct di
     return false;
 }
 
-int domain_describe(struct domain_config *described, const struct machine_config *config,
-                    const json_t *labels, struct error *err)
+static void domain_copy_drives(struct domain_config *described, json_t *drives)
 {
-    const json_t *targets = json_object_get(labels, "targets");
+    json_decref(described->drives);
+    described->drives = json_object();
+    json_object_update(described->drives, drives);
+}
+
+int domain_describe(struct domain_config *described, const struct machine_config *config,
+                    const json_t *names, struct error *err)
+{
+    const json_t *targets = json_object_get(names, "targets");
     struct machine_config *own = &described->config;
     char uuid[UUID_TEXT_SIZE];
     memset(described->targets, 0, sizeof(described->targets));
+    domain_copy_drives(described, json_object_get(names, "drives"));
     int r = machine_config_copy(own, config, err);
     if (r)
         return r;
@@ -140,6 +150,7 @@ int domain_config_copy(struct domain_config *described, const struct domain_conf
                        struct error *err)
 {
     memcpy(described->targets, from->targets, sizeof(described->targets));
+    domain_copy_drives(described, from->drives);
     return machine_config_copy(&described->config, &from->config, err);
 }
 
@@ -191,13 +202,11 @@ json_t *domain_read_labels(const char *runtime_dir, const char *machine, const s
                : json_object();
 }
 
-// Adds the targets of `described`, which may be NULL, to the labels.
-static void domain_note_targets(json_t *labels, const struct domain_config *described)
+json_t *domain_names_of(const struct domain_config *described)
 {
     char uuid[UUID_TEXT_SIZE];
-    json_object_update_missing_new(labels, json_pack("{s:{}}", "targets"));
-    json_t *targets = json_object_get(labels, "targets");
-    for (unsigned i = 0; described && i < described->config.disk_count; i++) {
+    json_t *targets = json_object();
+    for (unsigned i = 0; i < described->config.disk_count; i++) {
         const struct disk_config *disk = &described->config.disks[i];
         const char *target = described->targets[disk->number];
         if (disk_identity_is_set(&disk->identity))
@@ -205,6 +214,36 @@ static void domain_note_targets(json_t *labels, const struct domain_config *desc
                                 json_string(target));
         json_object_set_new(targets, DISK_ID(disk->number), json_string(target));
     }
+    return json_pack("{s:o, s:o}", "targets", targets, "drives",
+                     json_copy(described->drives) ?: json_object());
+}
+
+void domain_adopt_targets(json_t *labels, const json_t *names)
+{
+    json_object_update_missing_new(labels, json_pack("{s:{}}", "targets"));
+    json_object_update_missing(json_object_get(labels, "targets"),
+                               json_object_get(names, "targets"));
+}
+
+static json_t *domain_identify_process(const struct domain *domain)
+{
+    char boot[LEASE_BOOT_ID_SIZE] = "";
+    machine_lease_boot_id(boot, sizeof(boot));
+    return json_sprintf("%s/%d", boot, domain->id);
+}
+
+void domain_name_run(const struct domain *domain, json_t *names)
+{
+    json_object_set_new(names, "process", domain_identify_process(domain));
+    json_object_set_new(domain->labels, "run", names);
+}
+
+// Returns NULL while the running domain has no other names than the saved one.
+static const json_t *domain_find_run(const struct domain *domain)
+{
+    const json_t *names = json_object_get(domain->labels, "run");
+    json_auto_t *process = names ? domain_identify_process(domain) : NULL;
+    return json_equal(process, json_object_get(names, "process")) ? names : NULL;
 }
 
 int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
@@ -213,7 +252,13 @@ int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
     char directory[PATH_MAX], uuid[UUID_TEXT_SIZE];
     json_auto_t *news =
         json_pack("{s:s, s:s}", "uuid", uuid_format(&domain->uuid, uuid), "name", domain->name);
-    domain_note_targets(domain->labels, described);
+    if (domain->running && !domain_find_run(domain))
+        domain_name_run(domain, domain_names_of(domain->running));
+    if (described) { // a disk that was detached keeps its target, for the snapshots
+        json_object_del(domain->labels, "drives");
+        json_auto_t *names = domain_names_of(described);
+        json_object_update_recursive(domain->labels, names);
+    }
     int r = saved_machine_path(call->runtime_dir, domain->machine, NULL, directory, call->err);
     if (r)
         return r;
@@ -222,6 +267,12 @@ int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
                                : json_dumps(domain->labels, JSON_INDENT(2));
     r = text ? replace_file_in(directory, LABELS_FILE, text, 0600) : -ENOMEM;
     return r ? error_set_errno(call->err, -r, "writing '%s/" LABELS_FILE "'", directory) : 0;
+}
+
+void domain_add_message(const struct domain *domain, const char *text)
+{
+    json_object_update_missing_new(domain->labels, json_pack("{s:[]}", "messages"));
+    xml_note(json_object_get(domain->labels, "messages"), "%s", text);
 }
 
 // ---- opening ----
@@ -338,11 +389,12 @@ static int domain_read(struct libvirt_call *call, struct domain *domain)
         return error_set(call->err, ENOENT, "'%s' has migrated to another host", domain->machine);
     }
     if (domain->id >= 0 && domain_keep(&domain->running, domain->client ? &running : &saved,
-                                       domain->labels, call->err))
+                                       domain_find_run(domain) ?: domain->labels, call->err))
         return -ENOMEM;
-    // A target must mean the same disk in both descriptions, also if no client has chosen it.
+    // A disk whose target no client has chosen has the same one in both descriptions.
     json_auto_t *labels = json_deep_copy(domain->labels);
-    domain_note_targets(labels, domain->running);
+    json_auto_t *names = domain->running ? domain_names_of(domain->running) : NULL;
+    domain_adopt_targets(labels, names);
     if (!r && uuid_equal(&saved.uuid, &domain->uuid) &&
         domain_keep(&domain->saved, &saved, labels, call->err))
         return -ENOMEM;

@@ -16,6 +16,7 @@ enum domain_state { DOMAIN_NO_STATE, DOMAIN_RUNNING, DOMAIN_PAUSED = 3, DOMAIN_S
 struct domain_config {
     struct machine_config config;
     char targets[DOMAIN_DISK_NUMBERS][DOMAIN_TARGET_SIZE]; // by the numbers of the disks
+    json_t *drives; // the targets of the CD-ROM drives, and whether each boots first; may be NULL
     // The format of each disk's last backing file, after storage_trim_backing(); otherwise NULL.
     const char *last_formats[DOMAIN_DISK_NUMBERS];
 };
@@ -23,6 +24,8 @@ struct domain_config {
 static inline void domain_config_free(struct domain_config *described)
 {
     machine_config_free(&described->config);
+    json_decref(described->drives);
+    described->drives = NULL;
 }
 #define auto_domain_config __attribute__((cleanup(domain_config_free)))
 
@@ -90,9 +93,9 @@ bool domain_has_autostart(const struct domain *domain);
 
 // Returns the saved description if it is wanted and exists, or if the domain doesn't run.
 struct domain_config *domain_description(const struct domain *domain, bool wants_saved);
-// Both replace `described`. `labels` has the targets that clients have chosen.
+// Both replace `described`. `names` has the "targets" and "drives" that clients have chosen.
 int domain_describe(struct domain_config *described, const struct machine_config *config,
-                    const json_t *labels, struct error *err);
+                    const json_t *names, struct error *err);
 int domain_config_copy(struct domain_config *described, const struct domain_config *from,
                        struct error *err);
 // Whether vdb comes before vdc, and vdz before vdaa. Targets of different buses have no order.
@@ -111,6 +114,16 @@ const char *domain_card_target(const struct net_config *card, char buffer[DEVICE
 
 // Returns a new object, which is empty if the machine has no labels.
 json_t *domain_read_labels(const char *runtime_dir, const char *machine, const struct uuid *uuid);
-// Saves domain->labels, with the targets of the disks in `described`, which may be NULL.
+// Saves domain->labels, with the names of the saved description `described`, which may be NULL. A
+// running domain keeps its own names.
 int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
                        const struct domain_config *described);
+// Adds a sentence to domain->labels, which `virsh dominfo` shows until the next definition.
+void domain_add_message(const struct domain *domain, const char *text);
+// Returns a new object with the "targets" and "drives" of a description.
+json_t *domain_names_of(const struct domain_config *described);
+// Gives these names to the disks of the process domain->id, in domain->labels. Takes ownership of
+// `names`. They last as long as that process, whatever happens to the saved description.
+void domain_name_run(const struct domain *domain, json_t *names);
+// Adds the targets in `names` to those of the saved description, for the disks that have none.
+void domain_adopt_targets(json_t *labels, const json_t *names);

@@ -48,7 +48,7 @@ static uint64_t reading_boot_order(const struct xml_node *disk)
     if (appliance_parse_number(xml_take_text(disk, "boot/@order"), 1, &order))
         return order;
     for (const struct xml_node *boot = os ? os->children : NULL; boot; boot = boot->next) {
-        position++;
+        position += strcmp(boot->name, "boot") == 0;
         has_cdrom |= xml_is(boot, "@dev", "cdrom");
         if (!order && xml_is(boot, "@dev", kind))
             order = position;
@@ -173,7 +173,7 @@ static int reading_disk(struct reading *reading, const struct xml_node *node)
         return 0;
     xml_take(node, "@type");
     const char *target = xml_take_text(node, "target/@dev");
-    json_t *drives = json_object_get(xml->labels, "drives");
+    json_t *drives = xml->described.drives;
     const bool is_cdrom = xml_is(node, "@device", "cdrom");
     const bool is_empty = !*reading_file_of(node) && !*xml_text(node, "source/@volume") &&
                           !xml_is(node, "@type", "network");
@@ -579,7 +579,6 @@ static json_t *reading_labels(const char *text, const struct xml_node *root)
                               {"title", json_string(xml_take_text(root, "title"))},
                               {"description", json_string(xml_take_text(root, "description"))},
                               {"metadata", reading_metadata(text, root)},
-                              {"drives", json_object()},
                               {"filters", json_object()},
                               {"vnc", json_null()},
                               {"messages", json_array()},
@@ -597,6 +596,7 @@ static int reading_convert(struct libvirt_call *call, const char *text, const st
     if (!xml->labels)
         return error_set(err, EINVAL,
                          "<metadata> is not well-formed by itself: declare its namespaces there");
+    xml->described.drives = json_object();
     xml->dropped = json_array();
     xml->refused = json_array();
     if (!xml->refused || machine_config_init(reading.config) != 0)
@@ -635,7 +635,7 @@ int domain_xml_read_device(struct libvirt_call *call, const char *text, struct d
                                       declaration_end ? declaration_end + 2 : text);
     int r = domain_xml_read(call, json_string_value(whole) ?: "", xml);
     const struct machine_config *config = &xml->described.config;
-    const size_t drives = json_object_size(json_object_get(xml->labels, "drives"));
+    const size_t drives = json_object_size(xml->described.drives);
     const size_t disks = config->disk_count - xml->is_cdrom[0];
     if (!r && drives + disks + config->net_count != 1)
         return libvirt_fail(

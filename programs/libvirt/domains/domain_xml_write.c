@@ -75,20 +75,17 @@ static void dump_drive_target(struct xml_writer *xml, const char *target)
     xml_line(xml, "<target dev='%s' bus='%s'/>", target, *target == 'h' ? "ide" : "sata");
 }
 
-static bool dump_is_medium(const struct domain *domain, const struct domain_config *described,
-                           const struct disk_config *disk)
+static bool dump_is_medium(const struct domain_config *described, const struct disk_config *disk)
 {
-    return disk->read_only && json_object_get(json_object_get(domain->labels, "drives"),
-                                              described->targets[disk->number]);
+    return disk->read_only && json_object_get(described->drives, described->targets[disk->number]);
 }
 
 // Returns the target of an empty drive whose medium would boot first, or NULL.
-static const char *dump_find_boot_drive(const struct domain *domain,
-                                        const struct domain_config *described)
+static const char *dump_find_boot_drive(const struct domain_config *described)
 {
     const char *target;
     json_t *boots_first;
-    json_object_foreach (json_object_get(domain->labels, "drives"), target, boots_first)
+    json_object_foreach (described->drives, target, boots_first)
         if (json_is_true(boots_first) && !domain_find_target(described, target))
             return target;
     return NULL;
@@ -96,8 +93,7 @@ static const char *dump_find_boot_drive(const struct domain *domain,
 
 // Whether a reader finds the guest's order of disks by their targets alone. Hot plug can put vdb
 // after vdc.
-static bool dump_targets_tell_order(const struct domain *domain,
-                                    const struct domain_config *described)
+static bool dump_targets_tell_order(const struct domain_config *described)
 {
     const struct machine_config *config = &described->config;
     const char *previous = "";
@@ -105,7 +101,7 @@ static bool dump_targets_tell_order(const struct domain *domain,
     for (const struct disk_config *disk = config->disks; disk < config->disks + config->disk_count;
          disk++) {
         const char *target = described->targets[disk->number];
-        if (dump_is_medium(domain, described, disk))
+        if (dump_is_medium(described, disk))
             continue;
         if (has_bus[(uint8_t)*target] && !domain_target_comes_before(previous, target))
             return false;
@@ -119,8 +115,8 @@ static void dump_disk(struct xml_writer *xml, const struct domain *domain,
                       const struct domain_config *described, const struct disk_config *disk)
 {
     const char *target = described->targets[disk->number];
-    const bool is_medium = dump_is_medium(domain, described, disk);
-    const unsigned first_order = dump_find_boot_drive(domain, described) ? 2 : 1;
+    const bool is_medium = dump_is_medium(described, disk);
+    const unsigned first_order = dump_find_boot_drive(described) ? 2 : 1;
     xml_line(xml, "<disk type='%s' device='%s'>", dump_type_of(disk->path),
              is_medium ? "cdrom" : "disk");
     dump_files(xml, described, disk);
@@ -138,25 +134,24 @@ static void dump_disk(struct xml_writer *xml, const struct domain *domain,
             xml_line(xml, "<boot order='%u'/>", first_order + i);
     if (described == domain->running)
         xml_line(xml, "<alias name='%s'/>", DISK_ID(disk->number));
-    if (!is_medium && !dump_targets_tell_order(domain, described))
+    if (!is_medium && !dump_targets_tell_order(described))
         xml_line(xml,
                  "<address type='pci' domain='0x0000' bus='0x00' slot='0x%02x' function='0x0'/>",
                  disk->slot);
     xml_line(xml, "</disk>");
 }
 
-static void dump_empty_drives(struct xml_writer *xml, const struct domain *domain,
-                              const struct domain_config *described)
+static void dump_empty_drives(struct xml_writer *xml, const struct domain_config *described)
 {
     const char *target;
     json_t *boots_first;
-    json_object_foreach (json_object_get(domain->labels, "drives"), target, boots_first) {
+    json_object_foreach (described->drives, target, boots_first) {
         if (domain_find_target(described, target))
             continue;
         xml_line(xml, "<disk type='file' device='cdrom'>\n<driver name='qemu' type='raw'/>");
         dump_drive_target(xml, target);
         xml_line(xml, "<readonly/>");
-        if (target == dump_find_boot_drive(domain, described))
+        if (target == dump_find_boot_drive(described))
             xml_line(xml, "<boot order='1'/>");
         xml_line(xml, "</disk>");
     }
@@ -246,7 +241,7 @@ static void dump_devices(struct xml_writer *xml, const struct domain *domain,
     const struct machine_config *config = &described->config;
     for (unsigned i = 0; i < config->disk_count; i++)
         dump_disk(xml, domain, described, &config->disks[i]);
-    dump_empty_drives(xml, domain, described);
+    dump_empty_drives(xml, described);
     for (unsigned i = 0; i < config->share_count; i++)
         dump_share(xml, &config->shares[i]);
     for (unsigned i = 0; i < config->net_count; i++)
@@ -312,7 +307,7 @@ void domain_xml_write(struct xml_writer *xml, const struct domain *domain,
     xml_line(xml, "<currentMemory unit='KiB'>%" PRIu64 "</currentMemory>",
              is_live ? domain_current_memory(domain) >> 10 : memory);
     xml_line(xml, "<vcpu placement='static'>%u</vcpu>", config->cpus);
-    dump_boot(xml, config, dump_find_boot_drive(domain, described) != NULL);
+    dump_boot(xml, config, dump_find_boot_drive(described) != NULL);
     xml_line(xml, "<features>\n<acpi/>\n<apic/>\n</features>");
     if (strcmp(config->cpu_model, "host") == 0)
         xml_line(xml, "<cpu mode='host-passthrough'/>");

@@ -118,7 +118,13 @@ static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
     vnc_port_serve(call, domain->machine, labels, listener);
     const int process = machine_client_open_process(call->dir, domain->machine, &domain->id);
     cleanup_close(&process);
-    return 0;
+    if (!memory && (described == domain->saved || !domain->saved))
+        return 0;
+    domain_name_run(domain, memory ? json_copy(json_object_get(domain->labels, "run"))
+                                   : domain_names_of(described));
+    return domain_save_labels(call, domain, NULL)
+               ? error_prefix(call->err, "the domain runs, but then")
+               : 0;
 }
 
 static struct saved_memory lifecycle_memory_of(const struct libvirt_call *call,
@@ -179,21 +185,26 @@ static int lifecycle_create(struct libvirt_call *call)
     return r ? r : domain_reply(call, &domain);
 }
 
-// Clients can't be warned that data is lost, so a deleted disk is saved, as by `ferry stop`.
+// Clients can't be asked whether data may be lost, so a deleted disk is saved, as by `ferry stop`.
 static int lifecycle_destroy(struct libvirt_call *call, struct domain *domain)
 {
     auto_domain struct domain ended = {0};
+    json_auto_t *rescued = json_array();
     int r = domain->running
-                ? disk_rescue_all(call->dir, call->runtime_dir, domain->machine, call->err)
+                ? disk_rescue_all(call->dir, call->runtime_dir, domain->machine, rescued, call->err)
                 : 0;
     if (r)
         return r;
     r = domain->running ? kill_machine(call->dir, domain->machine, call->err)
                         : domain_check_running(call, domain);
     saved_machine_stop_restarts(call->runtime_dir, domain->machine);
-    if (!r && !domain->is_persistent)
-        domain_open(call, domain->machine, true, &ended); // removes the domain
-    return r;
+    if (r || (domain->is_persistent && !json_array_size(rescued)) ||
+        domain_open(call, domain->machine, true, &ended)) // removes a transient domain
+        return r;
+    for (size_t i = 0; i < json_array_size(rescued); i++)
+        domain_add_message(&ended, json_string_value(json_array_get(rescued, i)));
+    domain_save_labels(call, &ended, NULL);
+    return 0;
 }
 
 // ---- saved memory ----
@@ -208,6 +219,20 @@ static int lifecycle_check_file(struct libvirt_call *call, const struct libvirt_
                         : 0;
 }
 
+// virt-install deletes the ISO image of --cloud-init while the guest runs.
+static int lifecycle_check_media(struct libvirt_call *call, const struct domain_config *running)
+{
+    for (unsigned i = 0; i < running->config.disk_count; i++) {
+        const struct disk_config *disk = &running->config.disks[i];
+        if (disk->read_only && *disk->path == '/' && access(disk->path, F_OK) != 0)
+            return libvirt_fail(
+                call, LIBVIRT_WRONG_STATE,
+                "the guest couldn't continue, because '%s' is gone: eject or detach %s first",
+                disk->path, running->targets[disk->number]);
+    }
+    return 0;
+}
+
 static int lifecycle_save(struct libvirt_call *call, struct domain *domain)
 {
     struct saved_memory memory = lifecycle_memory_of(call, domain, call->arguments[1].text);
@@ -216,7 +241,10 @@ static int lifecycle_save(struct libvirt_call *call, struct domain *domain)
     if (!memory.path && !domain->is_persistent)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the domain is transient: define it first");
     char path[PATH_MAX];
-    int r = lifecycle_check_file(call, &call->arguments[1]);
+    int r = lifecycle_check_file(call, &call->arguments[1])
+                ?: lifecycle_check_media(call, domain->running);
+    if (!r && domain->saved) // the names of this run, for the next one
+        r = domain_save_labels(call, domain, NULL);
     if (!r && memory.path) {
         r = host_path_resolve_output(memory.path, call->runtime_dir, domain->machine, path,
                                      call->err);

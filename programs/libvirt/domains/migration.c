@@ -56,7 +56,7 @@ struct libvirt_migration {
     struct migration_keys keys;
     int receiver; // the target's receiver waits while this socket is open; 0: none
     json_t *labels;
-    json_t *live_disks;    // those that the source's saved definition lacks, each with its "id"
+    json_t *live_devices;  // those that the source's saved definition lacks, each with its "id"
     json_t *planned_disks; // of the target's plan
     bool is_transient;
 };
@@ -82,7 +82,7 @@ static void transfer_forget(const struct libvirt_call *call, const char *machine
     if (migration->receiver)
         close(migration->receiver);
     json_decref(migration->labels);
-    json_decref(migration->live_disks);
+    json_decref(migration->live_devices);
     json_decref(migration->planned_disks);
     free(migration);
 }
@@ -140,41 +140,86 @@ static const char *transfer_split_uri(struct libvirt_call *call, const char *uri
 
 // ---- the source ----
 
-// The target only saves the devices that arrive, and libvirt's protocol has no place for a warning.
+// Whether XML has asked for a change that waits for the next start.
+static bool transfer_disk_was_edited(const struct domain *domain, const struct disk_config *now,
+                                     const struct disk_config *later)
+{
+    return now->read_only != later->read_only || now->is_qcow2 != later->is_qcow2 ||
+           now->cache != later->cache || strcmp(now->serial, later->serial) != 0 ||
+           (later->sector_size && later->sector_size != (now->sector_size ?: 512)) ||
+           (!later->read_only && strcmp(domain->running->targets[now->number],
+                                        domain->saved->targets[later->number]) != 0);
+}
+
+static bool transfer_card_was_edited(const struct net_config *now, const struct net_config *later)
+{
+    return now->kind != later->kind || strcmp(now->interface ?: "", later->interface ?: "") != 0 ||
+           now->rules.is_router != later->rules.is_router ||
+           (later->rules.address && later->rules.address != now->rules.address);
+}
+
+static int transfer_refuse_edit(struct libvirt_call *call, const char *what)
+{
+    return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                        "the domain would lose the change of %s, which is only in its saved "
+                        "definition: restart the domain, or undo that change",
+                        what);
+}
+
+// The target saves the devices as they arrive, and libvirt's protocol has no place for a warning.
 static int transfer_check_saved_devices(struct libvirt_call *call, const struct domain *domain)
 {
-    for (unsigned i = 0; domain->is_persistent && i < domain->saved->config.disk_count; i++) {
-        const struct disk_config *disk = &domain->saved->config.disks[i];
-        if (!disk->read_only && !machine_config_find_path(&domain->running->config, disk->path))
+    const struct machine_config *running = &domain->running->config,
+                                *saved = &domain->saved->config;
+    for (const struct disk_config *disk = saved->disks; disk < saved->disks + saved->disk_count;
+         disk++) {
+        const struct disk_config *now = machine_config_find_disk(running, disk->number);
+        if (!now || strcmp(now->path, disk->path) != 0)
+            now = machine_config_find_path(running, disk->path);
+        if (!now && !disk->read_only)
             return libvirt_fail(
                 call, LIBVIRT_WRONG_STATE,
                 "the domain would lose '%s', which is only in its saved definition: "
                 "attach that disk with --live, or detach it with --config",
                 disk->path);
+        if (now && transfer_disk_was_edited(domain, now, disk))
+            return transfer_refuse_edit(call, domain->saved->targets[disk->number]);
     }
-    for (unsigned i = 0; domain->is_persistent && i < domain->saved->config.net_count; i++) {
-        const struct net_config *card = &domain->saved->config.nets[i];
+    for (const struct net_config *card = saved->nets; card < saved->nets + saved->net_count;
+         card++) {
+        const struct net_config *now = domain_find_card(domain->running, card->mac);
         char mac[NET_MAC_TEXT_SIZE];
         net_mac_format(card->mac, mac);
-        if (card->kind != NET_NONE &&
-            !machine_config_find_net(&domain->running->config, card->number))
+        if (!now)
             return libvirt_fail(
                 call, LIBVIRT_WRONG_STATE,
                 "the domain would lose the card %s, which is only in its saved definition: "
                 "restart the domain, or detach that card with --config",
                 mac);
+        if (transfer_card_was_edited(now, card))
+            return transfer_refuse_edit(call, mac);
     }
-    return 0;
+    if (saved->share_count > running->share_count)
+        return transfer_refuse_edit(call, "<filesystem>");
+    // A kernel that has come with a migration has no path.
+    const bool has_new_kernel = saved->kernel && running->kernel &&
+                                strcmp(saved->kernel, running->kernel) != 0 &&
+                                access(running->kernel, F_OK) == 0;
+    return saved->firmware != running->firmware || has_new_kernel
+               ? transfer_refuse_edit(call, "<os>")
+               : 0;
 }
 
-static json_t *transfer_list_live_disks(const struct domain *domain)
+static json_t *transfer_list_live_devices(const struct domain *domain)
 {
+    const struct machine_config *running = &domain->running->config;
     json_t *ids = json_array();
-    for (unsigned i = 0; domain->is_persistent && i < domain->running->config.disk_count; i++) {
-        const struct disk_config *disk = &domain->running->config.disks[i];
-        if (!machine_config_find_path(&domain->saved->config, disk->path))
-            json_array_append_new(ids, json_pack("{s:s}", "id", DISK_ID(disk->number)));
-    }
+    for (unsigned i = 0; domain->is_persistent && i < running->disk_count; i++)
+        if (!machine_config_find_path(&domain->saved->config, running->disks[i].path))
+            json_array_append_new(ids, json_pack("{s:s}", "id", DISK_ID(running->disks[i].number)));
+    for (unsigned i = 0; domain->is_persistent && i < running->net_count; i++)
+        if (!domain_find_card(domain->saved, running->nets[i].mac))
+            json_array_append_new(ids, json_pack("{s:s}", "id", NET_ID(running->nets[i].number)));
     return ids;
 }
 
@@ -188,7 +233,7 @@ static int transfer_begin(struct libvirt_call *call, struct domain *domain)
                 key))
             return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
                                 "ferry's migration has no parameter '%s'", key);
-    if (transfer_check_saved_devices(call, domain))
+    if (domain->is_persistent && transfer_check_saved_devices(call, domain))
         return -EINVAL;
     struct libvirt_migration *migration = transfer_add(call, domain->machine);
     if (!migration)
@@ -207,10 +252,11 @@ static int transfer_begin(struct libvirt_call *call, struct domain *domain)
         return -EINVAL;
     }
     json_object_update(details, request->details);
+    domain_name_run(domain, domain_names_of(domain->running));
     json_auto_t *cookie =
         json_pack("{s:O, s:s, s:O, s:b, s:o}", "request", details, "name", domain->name, "labels",
-                  domain->labels, "transient", !domain->is_persistent, "live_disks",
-                  transfer_list_live_disks(domain));
+                  domain->labels, "transient", !domain->is_persistent, "live_devices",
+                  transfer_list_live_devices(domain));
     struct xml_writer xml = {0};
     r = transfer_put_cookie(call, cookie);
     if (r)
@@ -389,7 +435,19 @@ static json_t *transfer_start_receiver(struct libvirt_call *call,
     return answer;
 }
 
-static int transfer_provide_networks(struct libvirt_call *call, const json_t *request)
+// After --dname, a domain could otherwise arrive beside its own old definition.
+static int transfer_check_twin(struct libvirt_call *call, struct domain *other, void *opaque)
+{
+    const struct domain *arriving = opaque;
+    if (!uuid_equal(&other->uuid, &arriving->uuid) ||
+        strcmp(other->machine, arriving->machine) == 0)
+        return 0;
+    return libvirt_fail(call, LIBVIRT_FAILED,
+                        "on the target, the domain '%s' has the same UUID: use that name (--dname)",
+                        other->name);
+}
+
+static int transfer_admit(struct libvirt_call *call, const char *machine, const json_t *request)
 {
     auto_offer struct machine_offer offer = {0};
     struct net_config card;
@@ -397,6 +455,9 @@ static int transfer_provide_networks(struct libvirt_call *call, const json_t *re
         machine_offer_read(&offer, json_object_get(request, "description"), ORIGIN_PEER, call->err);
     if (r)
         return error_prefix(call->err, "the source's description");
+    struct domain arriving = {.uuid = offer.uuid};
+    snprintf(arriving.machine, sizeof(arriving.machine), "%s", machine);
+    r = domain_each(call, transfer_check_twin, &arriving);
     for (unsigned i = 0; i < offer.hardware.card_count && !r; i++)
         if (machine_offer_plain_card(&offer, i, &card))
             r = definition_provide_network(call, &card);
@@ -411,7 +472,7 @@ static int transfer_listen(struct libvirt_call *call, struct libvirt_migration *
     char host[HOST_SIZE] = "", address[2 * HOST_SIZE];
     gethostname(host, sizeof(host) - 1);
     const char *port = *uri ? transfer_split_uri(call, uri, host) : "";
-    if (!port || transfer_provide_networks(call, request))
+    if (!port || transfer_admit(call, migration->machine, request))
         return -EINVAL;
     snprintf(address, sizeof(address),
              strchr(interface, ':') && *interface != '[' ? "tls://[%s]:%s" : "tls://%s:%s",
@@ -461,7 +522,7 @@ static int transfer_prepare(struct libvirt_call *call)
     if (!migration)
         return -ENOMEM;
     migration->labels = json_incref(json_object_get(cookie, "labels"));
-    migration->live_disks = json_incref(json_object_get(cookie, "live_disks"));
+    migration->live_devices = json_incref(json_object_get(cookie, "live_devices"));
     migration->is_transient = json_is_true(json_object_get(cookie, "transient")) &&
                               !(call->flags & MOVE_PERSISTENT) &&
                               !transfer_is_defined(call, machine);
@@ -471,15 +532,15 @@ static int transfer_prepare(struct libvirt_call *call)
     return r;
 }
 
-// The receiver has saved all disks that have arrived. This does what `virsh detach-disk --config`
+// The receiver has saved all devices that have arrived. This does what `virsh detach-disk --config`
 // does for those that were only attached with --live. A writable disk that was copied stays,
 // because its file on the source is out of date until the disk returns with the domain.
-static int transfer_unsave_disks(struct libvirt_call *call,
-                                 const struct libvirt_migration *migration)
+static int transfer_unsave_devices(struct libvirt_call *call,
+                                   const struct libvirt_migration *migration)
 {
     auto_domain struct domain domain = {0};
     auto_domain_config struct domain_config next = {0};
-    if (!json_array_size(migration->live_disks))
+    if (!json_array_size(migration->live_devices))
         return 0;
     int r = domain_open(call, migration->machine, false, &domain); // the caller has the lock
     if (r || !domain.saved)
@@ -490,8 +551,13 @@ static int transfer_unsave_disks(struct libvirt_call *call,
         const char *id = DISK_ID(disk->number);
         const char *action =
             json_field_text(json_list_find(migration->planned_disks, "id", id), "action");
-        if (json_list_find(migration->live_disks, "id", id) &&
+        if (json_list_find(migration->live_devices, "id", id) &&
             (disk->read_only || strcmp(action, "use") == 0))
+            r = machine_config_remove_device(&next.config, id, call->err);
+    }
+    for (unsigned i = 0; i < domain.saved->config.net_count && !r; i++) {
+        const char *id = NET_ID(domain.saved->config.nets[i].number);
+        if (json_list_find(migration->live_devices, "id", id))
             r = machine_config_remove_device(&next.config, id, call->err);
     }
     return r ? r : definition_save(call, &domain, &next);
@@ -508,8 +574,14 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
         snprintf(domain.name, sizeof(domain.name), "%s", name);
         vnc_port_admit_labels(migration->labels);
         json_object_update(domain.labels, migration->labels);
+        // A source with ferry 0.3.0 has one set of names.
+        json_t *names = json_object_get(migration->labels, "run") ?: migration->labels;
+        domain_name_run(&domain,
+                        json_pack("{s:O*, s:O*}", "targets", json_object_get(names, "targets"),
+                                  "drives", json_object_get(names, "drives")));
+        domain_adopt_targets(domain.labels, names);
         transient_set(&domain, migration->is_transient && domain.is_persistent);
-        r = domain_save_labels(call, &domain, NULL) ?: transfer_unsave_disks(call, migration);
+        r = domain_save_labels(call, &domain, NULL) ?: transfer_unsave_devices(call, migration);
     }
     if (!r && transient_is_set(domain.labels))
         transient_await_end(call, domain.machine);

@@ -48,7 +48,8 @@ enum { AS_COUNT, AS_NAMES, AS_REFERENCES, XML_SECURE = 1 };
 #define HOME_OF(call, domain) SNAPSHOTS_OF((call)->runtime_dir, (domain)->machine)
 
 // Returns the result of snapshot_list(), in which each snapshot also has its "label", which is its
-// name for clients, and its "description". The list lives as long as the call. NULL is an error.
+// name for clients, its "description", and the "names" of its disks. The list lives as long as the
+// call. NULL is an error.
 static const json_t *domain_snapshots_read(struct libvirt_call *call, const struct domain *domain)
 {
     json_t *list = domain->saved ? snapshot_list(HOME_OF(call, domain), call->err) : json_array(),
@@ -61,6 +62,7 @@ static const json_t *domain_snapshots_read(struct libvirt_call *call, const stru
         if (json_equal(json_object_get(labels, "created"), json_object_get(snapshot, "created"))) {
             json_object_set(snapshot, "label", json_object_get(labels, "label"));
             json_object_set(snapshot, "description", json_object_get(labels, "description"));
+            json_object_set(snapshot, "names", json_object_get(labels, "names"));
         }
     }
     return json_array_append_new(call->values, list) ? NULL : list;
@@ -188,7 +190,8 @@ static int domain_snapshots_get_xml(struct libvirt_call *call, struct domain *do
                                               json_field_text(snapshot, "name"), &config, call->err)
                               : NULL;
     auto_domain_config struct domain_config described = {0};
-    if (!record || domain_describe(&described, &config, domain->labels, call->err))
+    if (!record || domain_describe(&described, &config,
+                                   json_object_get(snapshot, "names") ?: domain->labels, call->err))
         return -EINVAL;
     const json_t *parent = domain_snapshots_parent(list, snapshot);
     const bool has_memory = json_is_true(json_object_get(snapshot, "memory"));
@@ -273,8 +276,10 @@ static int domain_snapshots_take(struct libvirt_call *call, struct domain *domai
         return -EINVAL;
     const json_t *made = json_list_find(domain_snapshots_read(call, domain), "name", name);
     json_auto_t *labels =
-        json_pack("{s:{s:{s:s, s:s, s:O}}}", "snapshots", name, "label", label, "description",
-                  description, "created", json_object_get(made, "created"));
+        json_pack("{s:{s:{s:s, s:s, s:O, s:o}}}", "snapshots", name, "label", label, "description",
+                  description, "created", json_object_get(made, "created"), "names",
+                  domain_names_of(domain_description(domain, false)));
+    json_object_del(json_object_get(domain->labels, "snapshots"), name);
     if (json_object_update_recursive(domain->labels, labels) ||
         domain_save_labels(call, domain, NULL)) {
         snapshot_remove(HOME_OF(call, domain), name, &(struct error){0});
@@ -295,18 +300,32 @@ static int domain_snapshots_create(struct libvirt_call *call, struct domain *dom
     return r;
 }
 
+// The disks get the targets and the drives of that time, too. `note` may be NULL.
+static int domain_snapshots_restore_names(struct libvirt_call *call, struct domain *domain,
+                                          const json_t *snapshot, const char *note)
+{
+    json_t *names = json_object_get(snapshot, "names");
+    json_object_update(json_object_get(domain->labels, "targets"),
+                       json_object_get(names, "targets"));
+    json_object_set(domain->labels, "drives", json_object_get(names, "drives"));
+    if (note)
+        domain_add_message(domain, note);
+    return domain_save_labels(call, domain, NULL)
+               ? error_prefix(call->err, "the domain is reverted, but then")
+               : 0;
+}
+
 static int domain_snapshots_restore(struct libvirt_call *call, struct domain *domain)
 {
     const json_t *snapshot = domain_snapshots_find(call, domain_snapshots_read(call, domain));
-    const struct machine_snapshot request = {.dir = call->dir,
-                                             .runtime_dir = call->runtime_dir,
-                                             .machine = domain->machine,
-                                             .name = json_field_text(snapshot, "name"),
-                                             .with_hardware = true,
-                                             .force = call->flags & REVERT_FORCE,
-                                             .stays_paused = call->flags & REVERT_PAUSED,
-                                             .will_boot =
-                                                 call->flags & (REVERT_RUNNING | REVERT_PAUSED)};
+    struct machine_snapshot request = {.dir = call->dir,
+                                       .runtime_dir = call->runtime_dir,
+                                       .machine = domain->machine,
+                                       .name = json_field_text(snapshot, "name"),
+                                       .with_hardware = true,
+                                       .force = call->flags & REVERT_FORCE,
+                                       .stays_paused = call->flags & REVERT_PAUSED,
+                                       .will_boot = call->flags & (REVERT_RUNNING | REVERT_PAUSED)};
     const struct start_request start = {.runtime_dir = call->runtime_dir,
                                         .paused = request.stays_paused};
     json_auto_t *notes = json_array();
@@ -315,12 +334,30 @@ static int domain_snapshots_restore(struct libvirt_call *call, struct domain *do
         return libvirt_fail(call, LIBVIRT_REVERT_RISKY,
                             "the revert would discard the domain's saved memory: use --force");
     int r = snapshot ? machine_snapshot_restore(&request, notes, call->err) : -EINVAL;
+    // The memory needs each read-only disk of its time, and virsh has no option --disks-only.
+    const bool lacks_medium = r == -ENOMEDIUM;
+    if (lacks_medium && !request.force)
+        return libvirt_fail(call, LIBVIRT_REVERT_RISKY,
+                            "the guest can't continue, because a CD or a read-only disk of the "
+                            "snapshot is gone: --force reverts the disks, and boots the guest");
+    if (lacks_medium) {
+        request.disks_only = request.will_boot = true;
+        r = machine_snapshot_restore(&request, notes, call->err);
+    }
     for (size_t i = 0; i < json_array_size(notes); i++)
         log_info("%s: %s", domain->machine, json_string_value(json_array_get(notes, i)));
     if (r == -EEXIST && !request.force)
         call->code = LIBVIRT_REVERT_RISKY;
-    if (r < 0 || !(call->flags & (REVERT_RUNNING | REVERT_PAUSED)))
-        return r < 0 ? r : 0;
+    if (r < 0)
+        return r;
+    if (domain_snapshots_restore_names(
+            call, domain, snapshot,
+            lacks_medium
+                ? "a revert has booted the guest, because a read-only disk of the snapshot is gone"
+                : NULL))
+        return -EIO;
+    if (!request.will_boot)
+        return 0;
     if (r == 0 && machine_spawn_saved(domain->machine, &start, call->err) != STATUS_OK) {
         error_prefix(call->err,
                      "the disks are reverted, but the domain is stopped, and can't start");

@@ -10,6 +10,7 @@
 #include "devices/block/overlay_mark.h"
 #include "host/images/image_format.h"
 #include "host/machines/saved_machine.h"
+#include "programs/libvirt/xml_take.h"
 
 int storage_open(struct libvirt_call *call, bool lock, struct storage *storage)
 {
@@ -92,10 +93,12 @@ int volume_record_format(struct libvirt_call *call, const char *path, enum volum
     json_object_update_missing_new(pool, json_pack("{s:{}}", "formats"));
     json_t *formats = json_object_get(pool, "formats");
     json_object_del(formats, basename(path));
-    if (format != VOLUME_UNKNOWN)
-        json_object_set_new(formats, basename(path),
-                            json_pack("{s:o, s:b, s:s*}", "file", volume_identify_file(path),
-                                      "qcow2", format == VOLUME_QCOW2, "backing", backing));
+    json_t *file = volume_identify_file(path),
+           *is_qcow2 = format == VOLUME_UNKNOWN ? NULL : json_boolean(format == VOLUME_QCOW2);
+    if (file)
+        json_object_set_new(
+            formats, basename(path),
+            json_pack("{s:o, s:o*, s:s*}", "file", file, "qcow2", is_qcow2, "backing", backing));
     return storage_pools_save(call, &pools);
 }
 
@@ -108,14 +111,13 @@ static const json_t *volume_find_record(const struct storage *storage, const cha
     return json_equal(file, json_object_get(record, "file")) ? record : NULL;
 }
 
-// Returns the format that a machine's description or the volume's creator has given.
-static enum volume_format volume_declared_format(const struct storage *storage, const char *path)
+enum volume_format volume_declared_format(const struct storage *storage, const char *path)
 {
     const struct inventory_disk *disk = storage_find_disk(storage, path);
     if (disk)
         return disk->backing ? VOLUME_QCOW2 : VOLUME_RAW;
     const json_t *record = volume_find_record(storage, path);
-    if (!record)
+    if (!json_object_get(record, "qcow2"))
         return VOLUME_UNKNOWN;
     return object_is(record, "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
 }
@@ -198,7 +200,7 @@ static bool volume_is_base_image(const struct storage *storage, const char *top,
     struct boot_disk found;
     enum image_format format;
     auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
-    return volume_declared_format(storage, path) != VOLUME_UNKNOWN ||
+    return disk || volume_find_record(storage, path) ||
            qcow2_header_read(fd, &(struct qcow2_header){0}, NULL) == 0 ||
            (image_format_find_in_file(fd, &found, &format, NULL) == 0 &&
             format == IMAGE_FORMAT_RAW);
@@ -239,8 +241,7 @@ int volume_allow_backing(const struct storage *storage, struct disk_config *disk
                 : libvirt_fail(storage->call, LIBVIRT_DENIED,
                                "'%s' names the backing file '%s', which isn't an unused disk image "
                                "in a pool that is write-protected (chmod a-w). If the guest may "
-                               "read that file, "
-                               "protect it, or name it in the disk's <backingStore>",
+                               "read that file, name it in the disk's <backingStore>",
                                disk->path, path);
     }
     return r;
@@ -274,13 +275,28 @@ static int storage_resolve_disk(const struct storage *storage, struct disk_confi
     return 0;
 }
 
+static void storage_note_old_copy(const struct storage *storage, const char *path, json_t *messages)
+{
+    for (size_t i = 0; i < storage->inventory.machine_count; i++) {
+        const struct inventory_disk *disk =
+            inventory_find_file(&storage->inventory.machines[i], path);
+        if (disk && disk->state == DISK_STATE_OLD && !disk->is_forgotten && !disk->is_missing)
+            xml_note(messages,
+                     "'%s' is an old copy, and lacks what its guest has written on another host "
+                     "(see `ferry disk ls`)",
+                     path);
+    }
+}
+
 int storage_resolve_disks(struct libvirt_call *call, struct machine_config *config,
-                          const struct disk_source *sources)
+                          const struct disk_source *sources, json_t *messages)
 {
     auto_storage struct storage storage = {0};
     int r = config->disk_count ? storage_open(call, false, &storage) : 0;
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
         r = storage_resolve_disk(&storage, &config->disks[i], &sources[config->disks[i].number]);
+        storage_note_old_copy(&storage, config->disks[i].path, messages);
+    }
     return r;
 }
 

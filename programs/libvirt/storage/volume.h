@@ -37,6 +37,8 @@ void volume_path(const json_t *pool, const char *name, char out[PATH_MAX]);
 bool volume_is_companion(const char *path);
 // Returns false for such files, too, and for directories.
 bool volume_exists(const char *path);
+// Returns the format that a machine's description or the volume's creator has given.
+enum volume_format volume_declared_format(const struct storage *storage, const char *path);
 // Describes any file. One that can't be read is empty and raw.
 void volume_describe(const struct storage *storage, const char *path,
                      struct storage_volume *volume);
@@ -47,7 +49,7 @@ int volume_find(const struct storage *storage, const char *pool, const char *nam
 int volume_open_argument(struct libvirt_call *call, bool lock, struct storage *storage,
                          struct storage_volume *volume);
 // Remembers the format and the backing file, or NULL, that a client has chosen. VOLUME_UNKNOWN
-// forgets both.
+// forgets both, and only remembers that a client has filled the file, if it exists.
 int volume_record_format(struct libvirt_call *call, const char *path, enum volume_format format,
                          const char *backing);
 // Adds the reference to the volume to the reply, and returns 0.
@@ -62,10 +64,11 @@ struct disk_source {
 };
 
 // Complete the disks that domain_xml_read() has found. The first function finds their paths and
-// formats; `sources` is indexed by their numbers. The second one finds the backing files of the
-// qcow2 disks that have none, and whose position has no bit in `known`.
+// formats; `sources` is indexed by their numbers, and `messages` gets warnings. The second one
+// finds the backing files of the qcow2 disks that have none, and whose position has no bit in
+// `known`.
 int storage_resolve_disks(struct libvirt_call *call, struct machine_config *config,
-                          const struct disk_source *sources);
+                          const struct disk_source *sources, json_t *messages);
 int storage_complete_disks(struct libvirt_call *call, struct machine_config *config,
                            unsigned known);
 // Reduces the allowed backing files of a qcow2 disk to those that it uses, in their order. Returns

@@ -8,6 +8,7 @@
 #include "base/files/directory_names.h"
 #include "base/process/run_program.h"
 #include "host/disks/disk_files.h"
+#include "host/images/image_format.h"
 #include "host/images/import/appliance_rules.h"
 #include "host/images/sparse.h"
 #include "host/snapshots/disk_export.h"
@@ -298,11 +299,19 @@ static int volume_resize(struct libvirt_call *call)
         return r;
     }
     auto_close int fd = volume_claim(&storage, volume.path, true);
-    if (fd >= 0 && lseek(fd, 0, SEEK_END) != volume.st.st_size)
+    if (fd < 0)
+        return fd;
+    const enum image_format found = image_format_of(fd);
+    if (!image_format_is_plain(found) &&
+        volume_declared_format(&storage, volume.path) == VOLUME_UNKNOWN)
+        return error_set(
+            call->err, EINVAL,
+            "'%s' begins like a file in the format %s: only raw and qcow2 volumes can be resized",
+            volume.path, image_format_name(found));
+    if (lseek(fd, 0, SEEK_END) != volume.st.st_size)
         return error_set(call->err, EBUSY, "'%s' has just got another size: try again",
                          volume.path);
-    return fd < 0 ? fd
-                  : volume_set_size(fd, size, call->flags & RESIZE_ALLOCATE ? size : 0, call->err);
+    return volume_set_size(fd, size, call->flags & RESIZE_ALLOCATE ? size : 0, call->err);
 }
 
 static int volume_delete(struct libvirt_call *call)

@@ -47,6 +47,10 @@ check "without leaving the old copy" not test -e "$work/data-b/machines/web"
 check "and paused" domain_is Web paused
 check "--undefinesource with a file of the user" virsh migrate --live Web "$b" $to --undefinesource
 check "undefines the domain" not virsh domstate Web
+virsh -q define "$(domain_xml second idle)"
+says "attach-disk warns of the old copy" 0 "*Messages*/own' is an old copy*" \
+    virsh "attach-disk second $work/disks/own vda --config; dominfo second"
+virsh -q undefine second
 says "whose stale file can't be defined again" 1 "*old copies*" virsh define "$work/Web.xml"
 check "it returns" virsh -c "$b" migrate --live Web "$a" $to --undefinesource
 says "to that file" 0 "*vdd*$work/disks/own*" virsh domblklist Web
@@ -66,18 +70,31 @@ says "but only the one that was copied is saved" 0 "vda vde " saved_targets "$b"
 check "they return" virsh -c "$b" migrate --live plugged "$a" $to --undefinesource
 says "to their files" 0 "*vdc*$work/live*vde*$work/disks/live*" virsh domblklist plugged
 says "and the shared one isn't saved there either" 0 "vda vde " saved_targets "$a"
+virsh -q dumpxml plugged --inactive >"$work/saved.xml"
+with_edit() { sed "$1" "$work/saved.xml" | virsh -q define /dev/stdin && virsh migrate --live plugged "$b" $to; }
+says "an edit of a disk would be lost" 1 "*would lose the change of vda*" with_edit "/'vda'/a <readonly/>"
+says "and so would another order" 1 "*would lose the change of vd*" with_edit "s/'vda'/'vdf'/; /<address/d"
 virsh destroy plugged >/dev/null
 
 ip link add br0 up type bridge
 echo "<network><name>lan</name><forward mode='bridge'/><bridge name='br0'/></network>" >"$work/lan.xml"
 for host in "$a" "$b"; do virsh -c "$host" net-define "$work/lan.xml" >/dev/null; done
 if virsh create "$(domain_xml open idle "<interface type='network'><source network='lan'/></interface>")" >/dev/null; then
+    virsh dumpxml open >"$work/saved.xml"
+    sed "/<source network/a <filterref filter='clean-traffic'/>" "$work/saved.xml" | virsh -q define /dev/stdin
+    says "an edit of a card would be lost" 1 "*would lose the change of ??:*" virsh migrate --live open "$b" $to
+    virsh -q "define $work/saved.xml; attach-interface open network lan --live"
     check "a card without a filter migrates into a network of libvirt" virsh migrate --live open "$b" $to
+    check "one that was attached with --live isn't saved" on_b sh -c 'ferry inspect --next open | jq -e ".nets | length == 1"'
     check "and has none there" on_b described open '.nets[0].router'
     virsh -c "$b" destroy open >/dev/null
 else
     skip "a card without a filter migrates" "no taps"
 fi
+
+virsh -q "define $(domain_xml first idle); start first; migrate --live first $b $to --dname renamed"
+says "a host has one domain with each UUID" 1 "*'first' has the same UUID*" virsh -c "$b" migrate --live renamed "$a" $to
+virsh -q -c "$b" destroy renamed
 
 virsh create "$(domain_xml brief idle)" >/dev/null
 check "a transient domain, with another name" virsh migrate --live brief "$b" $to --dname short

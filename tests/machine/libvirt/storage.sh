@@ -54,7 +54,15 @@ volume.upload(stream, 512, 4)
 stream.send(b"data")
 volume.resize(1 << 20)'
 
+qemu-img create -q -f vpc "$pool/foreign.vhd" 1M
+says "a file in another format doesn't grow" 1 "*only raw and qcow2*" volume resize foreign.vhd 9M
+rm "$pool/foreign.vhd"
+
 # ---- qcow2 ----
+volume create-as up 700k >/dev/null && volume upload up "$work/data.bin"
+virsh -q vol-create-as images above 1M --format qcow2 --backing-vol up --backing-vol-format raw
+check "an uploaded volume without a file system is a backing file" volume clone above whole
+rm "$pool/up" "$pool/above" "$pool/whole"
 check "an overlay" virsh vol-create-as images top 1M --format qcow2 --backing-vol b.img --backing-vol-format raw
 check "keeps its format under any name" has_format top qcow2
 check "and grows" volume resize top 2M

@@ -67,6 +67,8 @@ check "cards have the order of their addresses, too" described cards '.nets | so
 with_sectors() { define sectors idle "<disk><source file='$work/b'/><target dev='vda'/><blockio logical_block_size='$1'/></disk>" "<uuid>$(printf '%032d' 7)</uuid>"; }
 with_sectors 4096 >/dev/null && with_sectors 512 >/dev/null
 check "a sector size changes back" not eval 'virsh dumpxml sectors | grep 4096'
+with_sectors 4096 >/dev/null && virsh dumpxml sectors | sed /blockio/d | virsh -q define /dev/stdin
+check "also when the element is removed" not eval 'virsh dumpxml sectors | grep 4096'
 virsh "undefine cards; undefine sectors" >/dev/null
 
 # ---- a CD-ROM drive ----
@@ -143,4 +145,6 @@ echo precious >e && truncate -s 1M e
 virsh create "$(domain_xml orphan idle "$(disk_xml e vda)")" >/dev/null && rm e
 check "destroy" virsh destroy orphan
 check "saves the only copy" grep -q precious e.rescued
+truncate -s 1M e && define orphan idle "$(disk_xml e vda)" >/dev/null && virsh -q start orphan && rm e
+says "a domain that stays names that file" 0 "*saved as '$work/e.rescued.2'*" virsh "destroy orphan; dominfo orphan"
 finish
