@@ -302,7 +302,7 @@ bool path_links_are_stable(const json_t *links)
     return true;
 }
 
-// A link that is older than the sharing is the user's. Only a file server sets a ctime, and its
+// A file that is older than the sharing is the user's. Only a file server sets a ctime, and its
 // clock may be late.
 static json_int_t path_links_estimate_change(const char *location)
 {
@@ -312,6 +312,12 @@ static json_int_t path_links_estimate_change(const char *location)
     if (!path_links_is_local(directory) || !path_links_look_at(location, &st))
         return INT64_MAX;
     return st.stx_ctime.tv_sec * (json_int_t)NSEC_PER_SEC + st.stx_ctime.tv_nsec;
+}
+
+bool path_links_changed_since_shared(const char *resolved)
+{
+    json_auto_t *record = path_links_load();
+    return path_links_measure_shared(record, resolved, path_links_estimate_change(resolved)) != 0;
 }
 
 static const char *path_links_find_escape(const json_t *links, const char *resolved)

@@ -310,12 +310,27 @@ int host_path_check_description(const char *path, const struct machine_config *c
         return r;
     const bool is_shared = (config && host_path_is_shared(path, config)) ||
                            host_path_check_private(resolved, runtime_dir, NULL, NULL) == -EPERM;
-    if (!is_shared)
+    if (!is_shared && !path_links_changed_since_shared(resolved))
         return 0;
     return error_set(err, EPERM,
-                     "'%s' is in a shared folder, where a guest could change it to get any file of "
-                     "this host: check the description, and move it to another directory",
+                     "'%s' is in a folder that is or was shared, where a guest could change it to "
+                     "get any file of this host: check the description, and move it to another "
+                     "directory",
                      path);
+}
+
+int host_path_check_socket(const char *path, const char *runtime_dir, struct error *err)
+{
+    char resolved[PATH_MAX];
+    auto_free char *whole = strdup(path);
+    if (!whole)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = host_path_resolve(path, NULL, resolved, err);
+    if (!r)
+        r = host_path_make_absolute(&whole, err);
+    if (!r && host_path_check_private(whole, runtime_dir, NULL, NULL) == -EPERM)
+        r = host_path_refuse_socket(path, err);
+    return r;
 }
 
 void host_path_warn_of_shares(const struct machine_config *config, const char *runtime_dir)

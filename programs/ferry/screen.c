@@ -16,6 +16,7 @@
 #include "base/net/byte_pump.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
+#include "host/machines/host_path.h"
 #include "migrate/channel.h"
 #include "programs/ferry/access/screen_link.h"
 #include "programs/ferry/command.h"
@@ -267,6 +268,8 @@ static int screen_run(const struct subcommand *command, void *values, struct err
     struct screen_server server = {.command = command, .options = o, .tcp_listener = -1};
     char directory[] = "/tmp/ferry-screen.XXXXXX", path[sizeof(directory) + 4];
     int r = screen_check_options(&server);
+    if (r == 0 && o->socket)
+        r = host_path_check_socket(o->socket, o->common.runtime_dir, err);
     if (r == 0)
         r = command_run_on_machines(command, &o->common);
     if (r == 0 && o->listen)

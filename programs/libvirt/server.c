@@ -11,6 +11,7 @@
 #include "base/log.h"
 #include "base/process/process_spawn.h"
 #include "base/process/service_manager.h"
+#include "host/machines/host_path.h"
 #include "programs/libvirt/session.h"
 
 // Root's socket is outside of its private runtime directory, so that a group can be given access.
@@ -62,7 +63,9 @@ static int server_bind(const char *runtime_dir, const char *wanted, struct libvi
 {
     struct runtime_dir dir;
     char own[PATH_MAX + 16] = SOCKET_OF_ROOT;
-    int r = runtime_dir_open(&dir, runtime_dir, err);
+    int r = wanted ? host_path_check_socket(wanted, runtime_dir, err) : 0;
+    if (!r)
+        r = runtime_dir_open(&dir, runtime_dir, err);
     if (r)
         return r;
     if (strcmp(dir.path, RUNTIME_DIR_OF_ROOT) != 0)

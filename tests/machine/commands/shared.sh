@@ -6,6 +6,7 @@
 . tests/lib/guest_program.sh
 start_guest_programs
 mkdir "$work/private" && echo secret >"$work/private/key" && ln -s "$guest_home" "$work/own" && cd "$guest_home" || exit
+echo '{"kernel": "/no/kernel"}' >older
 once="ferry run $command_image --rm --share $guest_home:/root"
 is_untouched() { [ "$(ls -A "$work/private")" = key ] && [ "$(cat "$work/private/key")" = secret ]; }
 
@@ -29,6 +30,10 @@ says "nor etcd's password" 1 "*symbolic link in a shared folder*" \
 says "and a benchmark writes through none" 125 "*symbolic link in a shared folder*" ferry bench tiny --export-csv input -- true
 echo "{\"shares\": [{\"path\": \"$guest_home\"}]}" >description
 says "a guest can't choose its next description" 2 "*a guest could change it*" ferry run --config description
+echo {} >description
+says "nor can a guest that is gone" 2 "*a guest could change it*" ferry run --config description
+says "but a file from before the sharing is read" 1 "*/no/kernel*" ferry run --config older
+says "libvirt's socket follows no link" 1 "*symbolic link in a shared folder*" timeout 20 ferry libvirt serve --socket dist/socket
 echo HOME >variables
 says "nor variables of the host, also for another machine" 125 "*use -e NAME*" ferry run $command_image --rm --env-file variables true
 echo WORD=plain >variables
@@ -52,6 +57,8 @@ require "a machine shares the folder" ferry run $command_image --name web -d --n
 says "exec doesn't read through a link" 125 "*symbolic link in a shared folder*" ferry exec --in input web true
 echo {} >description
 says "its guest can't choose the description of another machine" 2 "*a guest could change it*" ferry run --config description
+says "a screen's socket follows no link" 1 "*symbolic link in a shared folder*" ferry screen web --socket dist/socket
+says "and isn't where the guest could make one" 1 "*socket*is in a shared folder*" ferry screen web --socket socket
 mkdir late
 says "nor write through one" 125 "*symbolic link in a shared folder*" \
     ferry exec --out late/key:/etc/passwd web sh -c "rmdir late; ln -s $work/private late"
