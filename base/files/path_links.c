@@ -21,7 +21,7 @@
 #include "base/files/replace_file.h"
 
 // {"links": {LOCATION: TARGET}, "upgrade": {"time": SECONDS},
-//  "shared": {DIRECTORY: {"inode": NUMBER, "since": NANOSECONDS}}}
+//  "shared": {DIRECTORY: {"inode": NUMBER, "born": NANOSECONDS, "since": NANOSECONDS}}}
 #define RECORD_FILE "links.json"
 #define RECORD_LOCK "links.lock"
 
@@ -162,10 +162,20 @@ static int path_links_add(const char *member, json_t *additions)
 static bool path_links_look_at(const char *path, struct statx *st)
 {
     const int flags = AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT | AT_SYMLINK_NOFOLLOW;
-    return statx(AT_FDCWD, path, flags, STATX_TYPE | STATX_INO | STATX_CTIME, st) == 0;
+    return statx(AT_FDCWD, path, flags, STATX_TYPE | STATX_INO | STATX_CTIME | STATX_BTIME, st) ==
+           0;
+}
+
+// Returns 0 if the file system keeps no time of birth.
+static json_int_t path_links_read_birth(const struct statx *st)
+{
+    if (!(st->stx_mask & STATX_BTIME))
+        return 0;
+    return st->stx_btime.tv_sec * (json_int_t)NSEC_PER_SEC + st->stx_btime.tv_nsec;
 }
 
 // Returns the entry of a shared directory, or NULL. A mount can show that directory at any path.
+// After a rename, its time of birth tells it from a new directory with the same inode number.
 static const json_t *path_links_find_shared(const json_t *record, const char *directory)
 {
     json_t *shared = json_object_get(record, "shared"), *entry = json_object_get(shared, directory);
@@ -173,11 +183,16 @@ static const json_t *path_links_find_shared(const json_t *record, const char *di
     const char *path;
     if (entry || !shared || !path_links_look_at(directory, &here))
         return entry;
-    json_object_foreach (shared, path, entry)
-        if ((uint64_t)json_integer_value(json_object_get(entry, "inode")) == here.stx_ino &&
-            path_links_look_at(path, &there) && there.stx_ino == here.stx_ino &&
+    const json_int_t born = path_links_read_birth(&here);
+    json_object_foreach (shared, path, entry) {
+        if ((uint64_t)json_integer_value(json_object_get(entry, "inode")) != here.stx_ino)
+            continue;
+        if (born && json_integer_value(json_object_get(entry, "born")) == born)
+            return entry;
+        if (path_links_look_at(path, &there) && there.stx_ino == here.stx_ino &&
             there.stx_dev_major == here.stx_dev_major && there.stx_dev_minor == here.stx_dev_minor)
             return entry;
+    }
     return NULL;
 }
 
@@ -415,15 +430,16 @@ int path_links_record_shared(const char *directory)
     if (r)
         return r;
     json_auto_t *record = path_links_load(), *additions = json_object();
-    const json_t *known = json_object_get(json_object_get(record, "shared"), resolved);
-    struct statx st;
-    const json_int_t inode = path_links_look_at(resolved, &st) ? (json_int_t)st.stx_ino : 0;
-    if (known && json_integer_value(json_object_get(known, "inode")) == inode)
-        return 0;
+    const json_t *known = path_links_find_shared(record, resolved);
+    struct statx st = {0};
+    path_links_look_at(resolved, &st);
     const json_int_t since = known ? json_integer_value(json_object_get(known, "since"))
                                    : (json_int_t)clock_realtime_ns();
-    if (json_object_set_new(additions, resolved,
-                            json_pack("{s:I, s:I}", "inode", inode, "since", since)) != 0)
+    json_auto_t *entry = json_pack("{s:I, s:I, s:I}", "inode", (json_int_t)st.stx_ino, "born",
+                                   path_links_read_birth(&st), "since", since);
+    if (json_equal(entry, json_object_get(json_object_get(record, "shared"), resolved)))
+        return 0;
+    if (json_object_set(additions, resolved, entry) != 0)
         return -EILSEQ;
     return path_links_add("shared", additions);
 }

@@ -34,6 +34,11 @@ echo {} >description
 says "nor can a guest that is gone" 2 "*a guest could change it*" ferry run --config description
 says "but a file from before the sharing is read" 1 "*/no/kernel*" ferry run --config older
 says "libvirt's socket follows no link" 1 "*symbolic link in a shared folder*" timeout 20 ferry libvirt serve --socket dist/socket
+if [ "$(stat -c %W .)" != 0 ]; then
+    mv "$guest_home" "$work/renamed"
+    says "the folder is known after a rename" 2 "*symbolic link in a shared folder*" ferry run --config "$work/renamed/input"
+    mv "$work/renamed" "$guest_home"
+fi
 echo HOME >variables
 says "nor variables of the host, also for another machine" 125 "*use -e NAME*" ferry run $command_image --rm --env-file variables true
 echo WORD=plain >variables
