@@ -134,6 +134,8 @@ static const char *making_why_everything(const struct making *m, const char *fil
         return m->why_everything;
     if (!json_object_get(m->last.files, file))
         return "the last backup doesn't have this disk";
+    if (json_field_number(m->last.files, file) > size)
+        return "it has become smaller, so check that no other program has truncated it";
     if (json_field_number(m->last.files, file) != size)
         return "its size has changed";
     return json_object_get(m->last.complete, file)
@@ -150,7 +152,14 @@ static int making_plan_disk(struct making *m, unsigned index, struct error *err)
         making_omit(m, DISK_ID(number), source->why_omitted);
         return 0;
     }
-    const char *why = making_why_everything(m, backup_disk_file(number, disk->file), source->size);
+    backup_disk_file(number, disk->file);
+    // No machine starts with an empty disk, so such a backup must not displace the good ones.
+    if (!source->size && json_field_number(m->last.files, disk->file))
+        return error_set(err, ENODATA,
+                         "disk%u ('%s') is empty, but had data at the last backup: restore the "
+                         "disk (ferry backup restore), or remove it from the machine",
+                         number, m->config->disks[index].path);
+    const char *why = making_why_everything(m, disk->file, source->size);
     const char *since = json_field_text(json_object_get(m->last.record, "points"), disk->file);
     int r = backup_source_plan(&m->source, index, why ? NULL : since, err);
     disk->why_everything = why ? why : source->why_everything;

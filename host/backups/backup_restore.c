@@ -321,15 +321,6 @@ static int restoring_name_disk(const struct restoring *s, const struct guest_dis
     return machine_config_set_text(path, file, err);
 }
 
-static void restoring_trim_boot_order(struct machine_config *config)
-{
-    unsigned kept = 0;
-    for (unsigned i = 0; i < config->boot_count; i++)
-        if (machine_config_find_disk(config, config->boot[i]))
-            config->boot[kept++] = config->boot[i];
-    config->boot_count = kept;
-}
-
 static int restoring_describe(struct restoring *s, struct error *err)
 {
     const struct guest_hardware *hardware = &s->hardware;
@@ -358,7 +349,7 @@ static int restoring_describe(struct restoring *s, struct error *err)
             config->disks[i].identity.needs_consent =
                 restoring_read_identity(s->backup, disk->number).needs_consent;
     }
-    restoring_trim_boot_order(config);
+    machine_config_trim_boot(config);
     if (!r)
         r = restoring_describe_cards(s, err);
     if (!r)
@@ -689,24 +680,30 @@ static int restoring_keep_former(const struct disk_restoring *s, struct error *e
     return r;
 }
 
-// An overlay loses its map first. After a crash, its machine then can't start with wrong data.
-static int restoring_put_in_place(const struct disk_restoring *s, const char *staged,
+// `restored` describes the disk, and has the path of its staged contents.
+static int restoring_put_in_place(const struct disk_restoring *s, struct disk_config restored,
                                   const struct disk_stamp *kept, struct error *err)
 {
-    const char *path = s->now->path;
-    auto_free char *target = disk_files_link_target(path);
+    const char *path = s->now->path, *staged = restored.path;
+    auto_config struct machine_config next;
+    if (machine_config_init(&next) != 0)
+        return error_set(err, ENOMEM, "out of memory");
     auto_close int fd = path_open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC, 0);
     int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
     if (r)
         return r;
     if (disk_stamp_compare(kept, path) != DISK_UNCHANGED)
         return error_set(err, ESTALE, "'%s' was changed during the restore: try again", path);
-    r = disk_files_check_restore(staged, path, err);
-    if (r)
-        return r;
-    r = disk_files_copy_access(path, staged) ?: disk_files_delete_map(path);
-    return r ? error_set_errno(err, -r, "replacing '%s'", path)
-             : disk_files_restore(staged, target ? target : path, true, err);
+    restored.path = s->now->path;
+    r = saved_machine_read(s->runtime_dir, s->name, &next, err);
+    if (!r)
+        r = restoring_exchange_disk(&next, &restored, err);
+    if (!r)
+        r = snapshot_restore_replace_disk(SNAPSHOTS_OF(s->runtime_dir, s->name), path, staged,
+                                          &next, err);
+    if (!r) // a former overlay's map now only says that the disk is whole
+        disk_files_delete_map(path);
+    return r;
 }
 
 // Replaces the raw file `staged` by a copy of the user's qcow2 file that has the same contents.
@@ -737,16 +734,14 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
     if (!r && s->now->is_qcow2)
         r = restoring_stage_qcow2(s->now, staged, err);
     if (!r)
-        r = restoring_put_in_place(s, staged, kept, err);
+        r = restoring_put_in_place(s, restored, kept, err);
     restoring_drop_file(s, &restored);
-    // The copy is needless if the file is as it was.
-    if (r && kept->size && disk_stamp_compare(kept, s->now->path) == DISK_UNCHANGED &&
-        (!s->now->base || block_overlay_has_map(s->now->path)))
+    // The copy is needless if the file is as it was, and no committed restore is left to change it.
+    if (r && kept->size &&
+        snapshot_restore_finish(SNAPSHOTS_OF(s->runtime_dir, s->name), &(struct error){0}) == 0 &&
+        disk_stamp_compare(kept, s->now->path) == DISK_UNCHANGED)
         restoring_drop_file(s, s->spare);
     restored.path = s->now->path;
-    if (r)
-        return r;
-    r = restoring_attach(s, &restored, err);
     if (r)
         return r;
     saved_machine_note_file(s->runtime_dir, s->name, restored.path);

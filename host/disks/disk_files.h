@@ -64,10 +64,10 @@ int disk_files_delete_map(const char *path);
 
 // Gives one file the contents of `staged`, which is in the same directory. Only for a snapshot
 // restore that a user has requested and that is already recorded. With `keep_links`, a file with
-// several hard links is overwritten. Returns 0, even if it has been done before, or -errno with a
-// message.
+// several hard links is overwritten, and so is one whose owner or group `staged` doesn't have.
+// Returns 0, even if it has been done before, or -errno with a message.
 int disk_files_restore(const char *staged, const char *path, bool keep_links, struct error *err);
-// Checks that there is enough free space to overwrite `path`, if it has several hard links.
+// Checks that there is enough free space to overwrite `path`, if a rename won't do.
 int disk_files_check_restore(const char *staged, const char *path, struct error *err);
 // Call this before disk_files_restore(). Returns a descriptor that keeps the current contents of
 // `path`, which is open as `fd`, or -errno. The contents have no file name afterwards, so a crash

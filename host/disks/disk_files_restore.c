@@ -15,24 +15,34 @@ void disk_files_delete_staged(const char *staged)
     path_remove(staged);
 }
 
+// A rename would separate the file from its other hard links, or give it another owner or group.
+static bool disk_files_needs_overwriting(const char *staged, const struct stat *now)
+{
+    struct stat next;
+    if (now->st_nlink > 1)
+        return true;
+    return stat(staged, &next) == 0 && (next.st_uid != now->st_uid || next.st_gid != now->st_gid);
+}
+
 int disk_files_check_restore(const char *staged, const char *path, struct error *err)
 {
     struct stat now, next;
     struct free_space space;
-    if (stat(path, &now) != 0 || now.st_nlink == 1)
+    if (stat(path, &now) != 0 || !disk_files_needs_overwriting(staged, &now))
         return 0; // a rename needs no space
     if (stat(staged, &next) != 0 || free_space_measure(-1, path, &space) != 0)
         return 0; // the need is unknown, so only the attempt can tell
     if (next.st_blocks - now.st_blocks <= (int64_t)(space.available / 512))
         return 0;
-    return error_set_errno(err, ENOSPC, "overwriting '%s', which has several hard links", path);
+    return error_set_errno(err, ENOSPC,
+                           "overwriting '%s', which has several hard links or another owner", path);
 }
 
 int disk_files_hold_contents(int fd, const char *staged, const char *path, bool keep_links)
 {
     struct stat st;
     const char *name;
-    if (!keep_links || (fstat(fd, &st) == 0 && st.st_nlink == 1)) {
+    if (!keep_links || (fstat(fd, &st) == 0 && !disk_files_needs_overwriting(staged, &st))) {
         int same = fcntl(fd, F_DUPFD_CLOEXEC, 1);
         return same < 0 ? -errno : same;
     }
@@ -64,8 +74,8 @@ int disk_files_restore(const char *staged, const char *path, bool keep_links, st
 {
     struct stat st;
     bool exists = lstat(path, &st) == 0;
-    int r = keep_links && exists && st.st_nlink > 1 ? disk_files_overwrite(staged, path)
-                                                    : path_rename(staged, path);
+    const bool overwrites = keep_links && exists && disk_files_needs_overwriting(staged, &st);
+    int r = overwrites ? disk_files_overwrite(staged, path) : path_rename(staged, path);
     // ENOENT means that an earlier attempt has moved `staged`, provided that `path` exists. If both
     // files are missing, their storage is unavailable.
     if (!r || (r == -ENOENT && exists))

@@ -52,17 +52,13 @@ static void next_start_merge_disks(struct machine_config *next,
                                    const struct machine_config *running,
                                    const struct machine_config *saved)
 {
-    unsigned kept = 0;
     for (unsigned i = 0; i < next->disk_count; i++) {
         const struct disk_config *now = machine_config_find_disk(running, next->disks[i].number);
         const struct disk_config *later = now ? next_start_find_disk(saved, now) : NULL;
         if (later && now->read_only == later->read_only)
             next_start_merge_disk(&next->disks[i], now, later);
     }
-    for (unsigned i = 0; i < next->boot_count; i++)
-        if (machine_config_find_disk(next, next->boot[i]))
-            next->boot[kept++] = next->boot[i];
-    next->boot_count = kept;
+    machine_config_trim_boot(next);
 }
 
 static int next_start_merge_card(struct net_config *next, const struct net_config *now,

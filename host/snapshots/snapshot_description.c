@@ -242,16 +242,6 @@ static int describe_former_hardware(struct machine_config *config,
     return r;
 }
 
-// Takes the disks that are gone out of the boot order.
-static void describe_prune_boot(struct machine_config *config)
-{
-    unsigned kept = 0;
-    for (unsigned i = 0; i < config->boot_count; i++)
-        if (machine_config_find_disk(config, config->boot[i]))
-            config->boot[kept++] = config->boot[i];
-    config->boot_count = kept;
-}
-
 // ---- the hardware that the memory needs ----
 
 static int describe_check_read_only(const struct snapshot_source *source,
@@ -428,7 +418,7 @@ static int describe_pending(struct machine_config *next, const struct machine_co
         r = machine_config_reset(next, CONFIG_VSOCK, err);
     if (!r && pending & CONFIG_NETS)
         r = describe_next_cards(next, continued, source, err);
-    describe_prune_boot(next);
+    machine_config_trim_boot(next);
     return r ? r : machine_config_check(next, err);
 }
 
@@ -474,7 +464,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
         describe_former_hardware(&plan->config, source, err))
         return -ENOMEM;
     int r = memory ? 0 : describe_disks_only(plan, source, notes, err);
-    describe_prune_boot(&plan->config);
+    machine_config_trim_boot(&plan->config);
     for (unsigned i = 0; i < source->present.disk_count && !r; i++)
         if (!machine_config_find_path(&plan->config, source->present.disks[i].path))
             json_array_append_new(

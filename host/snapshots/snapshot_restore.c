@@ -408,9 +408,14 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
     return home->config ? 0 : restore_write_record(restore, STAGING, err);
 }
 
-static int restore_copy_access(const char *path, const char *copy, struct error *err)
+// An ordinary user can't give a file away. The commit then overwrites `path`, which keeps its
+// owner.
+static int restore_copy_access(const struct snapshot_home *home, const char *path, const char *copy,
+                               struct error *err)
 {
     int r = disk_files_copy_access(path, copy);
+    if (r == -EPERM && !home->config)
+        return 0;
     return r ? error_set_errno(err, -r, "giving '%s' the owner and the mode of '%s'", copy, path)
              : 0;
 }
@@ -476,9 +481,10 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     if (!r && has_map && !base)
         r = restore_write_whole_map(map_copy, err);
     if (!r)
-        r = restore_copy_access(disk->path, image_copy, err);
+        r = restore_copy_access(&restore->home, disk->path, image_copy, err);
     if (!r && has_map)
-        r = restore_copy_access(kind == BLOCK_OVERLAY_NONE ? disk->path : map, map_copy, err);
+        r = restore_copy_access(&restore->home, kind == BLOCK_OVERLAY_NONE ? disk->path : map,
+                                map_copy, err);
     return r ? r : machine_config_set_text(&disk->base, base, err);
 }
 
@@ -524,7 +530,7 @@ static int restore_stage_qcow2(const struct snapshot_restore *restore, unsigned 
     if (!r)
         r = qcow2_contents_write(disk, copy, &contents, err);
     block_reader_close(&contents);
-    return r ? r : restore_copy_access(disk->path, copy, err);
+    return r ? r : restore_copy_access(&restore->home, disk->path, copy, err);
 }
 
 // The machine's files are locked.
@@ -554,7 +560,7 @@ static int restore_stage(struct snapshot_restore *restore, const struct snapshot
                          copy, err);
     if (!r)
         r = snapshot_source_copy_file(source, source->then.firmware_vars, copy, err);
-    return r ? r : restore_copy_access(variables, copy, err);
+    return r ? r : restore_copy_access(&restore->home, variables, copy, err);
 }
 
 static int restore_make_plan(struct restore_plan *plan, const struct snapshot_source *source,
@@ -611,6 +617,15 @@ static int restore_record_plan(struct snapshot_restore *restore,
     return r;
 }
 
+// Returns a marker without files. `snapshot` may be NULL.
+static json_t *restore_make_record(const char *snapshot, uint32_t attempt,
+                                   const struct machine_config *config)
+{
+    return json_pack("{s:s*, s:b, s:I, s:[], s:o}", "snapshot", snapshot, "planned", true,
+                     "attempt", (json_int_t)(attempt | 1u << 31), "files", "description",
+                     machine_config_to_json(config));
+}
+
 static int restore_prepare(struct snapshot_restore *restore, const struct snapshot_source *source,
                            struct error *err)
 {
@@ -625,9 +640,7 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
     if (machine_config_copy(&restore->before, &source->present, err))
         return -ENOMEM;
     restore->notes = json_array();
-    restore->record = json_pack("{s:s, s:b, s:I, s:[], s:o}", "snapshot", source->name, "planned",
-                                true, "attempt", (json_int_t)(attempt | 1u << 31), "files",
-                                "description", machine_config_to_json(&restore->before));
+    restore->record = restore_make_record(source->name, attempt, &restore->before);
     int r = restore->record ? restore_make_plan(&plan, source, restore->notes, err)
                             : error_set(err, ENOMEM, "out of memory");
     if (!r)
@@ -728,6 +741,42 @@ static void restore_release_claims(struct snapshot_restore *restore)
     restore->claims = NULL;
 }
 
+static int restore_adopt_file(struct snapshot_restore *restore, const char *path,
+                              const char *staged, struct error *err)
+{
+    char copy[PATH_MAX], map[PATH_MAX];
+    int r = restore_add_file(restore, path, false, copy, err);
+    if (!r)
+        r = disk_files_move(staged, copy, err);
+    if (!r)
+        r = restore_copy_access(&restore->home, path, copy, err);
+    if (r || !block_overlay_has_map(path) || block_overlay_map_path(path, map) != 0)
+        return r;
+    r = restore_add_file(restore, map, false, copy, err);
+    if (!r)
+        r = restore_write_whole_map(copy, err);
+    return r ? r : restore_copy_access(&restore->home, map, copy, err);
+}
+
+int snapshot_restore_replace_disk(const struct snapshot_home *home, const char *path,
+                                  const char *staged, const struct machine_config *next,
+                                  struct error *err)
+{
+    struct snapshot_restore restore = {.home = *home, .snapshots = snapshots_lock(home, err)};
+    if (restore.snapshots < 0)
+        return restore.snapshots;
+    restore_clear_staging(home);
+    restore.record = restore_make_record(NULL, crc32c(0, &next->uuid, sizeof(next->uuid)), next);
+    int r = restore.record ? restore_adopt_file(&restore, path, staged, err)
+                           : error_set(err, ENOMEM, "out of memory");
+    if (!r)
+        r = restore_check_space(&restore, err);
+    if (!r)
+        r = restore_apply(&restore, err);
+    snapshot_restore_end(&restore);
+    return r;
+}
+
 // ---- undoing it ----
 
 // A machine's files and state before its restore.
@@ -772,7 +821,7 @@ static int restore_stage_former(const struct snapshot_restore *restore,
     }
     int r = fd < 0 ? error_set_errno(err, -fd, "keeping a copy of '%s'", path)
                    : snapshot_copy_open_file(fd, copy, err);
-    return r ? r : restore_copy_access(path, copy, err);
+    return r ? r : restore_copy_access(&restore->home, path, copy, err);
 }
 
 // The undo is itself a restore, so after a crash the machine has either all old files or all new

@@ -163,6 +163,12 @@ void snapshot_remove_copies_of(const char *path);
 // Does that for all writable disks of a cluster's machine, unless a committed restore needs the
 // copies. The caller keeps other restores out.
 void snapshot_remove_uncommitted_copies(const struct snapshot_home *home);
+// Gives the user's file `path` the contents of the whole disk `staged`, which is beside it, and the
+// stopped machine the description `next`. After a crash, snapshot_restore_finish() completes both,
+// or neither has happened. The caller has locked the file. Returns 0 or -errno with a message.
+int snapshot_restore_replace_disk(const struct snapshot_home *home, const char *path,
+                                  const char *staged, const struct machine_config *next,
+                                  struct error *err);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
 // Like snapshot_restore_finish(), for a caller that doesn't hold the machine's migration record,

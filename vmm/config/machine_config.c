@@ -87,11 +87,11 @@ void config_clear_nets(struct machine_config *config)
 
 void machine_config_remove_disk(struct machine_config *config, unsigned index)
 {
-    config_forget_boot(config, config->disks[index].number);
     config_free_disk(&config->disks[index]);
     config->disk_count--;
     memmove(&config->disks[index], &config->disks[index + 1],
             (config->disk_count - index) * sizeof(config->disks[0]));
+    machine_config_trim_boot(config);
 }
 
 void machine_config_remove_net(struct machine_config *config, unsigned index)

@@ -255,6 +255,8 @@ config_members config_members_in(const json_t *object);
 
 // Parses the names of disks, as "disk1,disk0", into config->boot.
 int machine_config_set_boot(struct machine_config *config, const char *text, struct error *err);
+// Takes the disks that the machine doesn't have out of its boot order.
+void machine_config_trim_boot(struct machine_config *config);
 // Adds a copy of `text` to config->oem_strings.
 int machine_config_add_oem_string(struct machine_config *config, const char *text,
                                   struct error *err);

@@ -38,11 +38,11 @@ int machine_config_set_boot(struct machine_config *config, const char *text, str
     return r;
 }
 
-void config_forget_boot(struct machine_config *config, unsigned number)
+void machine_config_trim_boot(struct machine_config *config)
 {
     unsigned kept = 0;
     for (unsigned i = 0; i < config->boot_count; i++)
-        if (config->boot[i] != number)
+        if (machine_config_find_disk(config, config->boot[i]))
             config->boot[kept++] = config->boot[i];
     config->boot_count = kept;
 }

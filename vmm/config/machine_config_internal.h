@@ -17,8 +17,6 @@ void config_free_disk(struct disk_config *disk);
 int config_parse_id(const char *kind, const char *text);
 // Checks firmware, boot order and SMBIOS strings.
 int config_check_firmware(const struct machine_config *config, struct error *err);
-// Removes a disk from the boot order.
-void config_forget_boot(struct machine_config *config, unsigned number);
 void config_clear_shares(struct machine_config *config);
 int config_check_shares(const struct machine_config *config, struct error *err);
 int config_read_shares(struct machine_config *config, const json_t *value, struct error *err);

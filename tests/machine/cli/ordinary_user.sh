@@ -42,6 +42,14 @@ check "and started again" on a ferry start old
 require "a disk of a running machine is deleted" eval 'on a ferry set old --disk lost,size=1M && rm "$work/home/lost"'
 says "the user's stop saves it" 0 "*saved as*lost.rescued*" on a ferry stop old --timeout 0
 require "and the machine starts without it" eval 'on a ferry set old --remove disk0 && on a ferry start old'
+head -c 1M /dev/urandom >"$work/then" && install -m 666 "$work/then" "$work/home/theirs"
+require "a machine has a snapshot of another user's disk" on a sh -c 'ferry run testguest.elf --name db -m 32M --append test=idle -d \
+    --disk theirs,format=raw && ferry kill db && ferry snapshot db then'
+echo later 1<>"$work/home/theirs"
+check "the user restores it" on a ferry restore db "then" --yes --force
+check "with its data" cmp "$work/then" "$work/home/theirs"
+says "and the file keeps its owner" 0 "0 666" stat -c '%u %a' "$work/home/theirs"
+on a sh -c 'ferry kill db; ferry rm db --yes' >/dev/null 2>&1
 require "a new machine starts" start a web
 rm -r "$work/a/session/ferry"
 says "both are in reach after a logout" 0 "old=running web=running" list a

@@ -64,6 +64,31 @@ chmod 640 "$work/db" && ferry disk move db/disk0 "$other" >/dev/null
 says "a move to another file system keeps the mode" 0 640 stat -c %a "$other/db"
 ferry rm db --yes 2>/dev/null
 
+# ---- the restore of an overlay from a backup ----
+random base
+require "a machine has an overlay" stopped thin idle --disk "$work/thin,base=$work/base"
+require "and a backup" ferry backup thin --to "$work/repository"
+mkdir "$work/before" && cp -a "$machines/thin" "$work/before/machine" && cp -a "$work/thin" "$work/thin.map" "$work/before"
+has_its_data() { # the export completes a committed restore, as a start would
+    ferry disk export thin/disk0 "$work/exports/thin" && cmp "$work/base" "$work/exports/thin" && rm "$work/exports/thin"
+}
+survives_each_kill() {
+    step=0
+    until FERRY_DEBUG_KILL_AT_STEP=$step LD_PRELOAD="$build/tests/machine/disks/kill_at_step.so ${LD_PRELOAD:-}" \
+        ferry backup restore thin --disk disk0; do
+        echo "killed at step $step"
+        has_its_data && ferry backup restore thin --disk disk0 2>&1 | grep "restored to '$work/thin'" && has_its_data || return
+        [ "$(echo "$work"/thin*)" = "$work/thin" ] && [ $((step += 1)) -lt 200 ] || return
+        cp -a "$work/before/thin" "$work/before/thin.map" "$work" && rm -r "$machines/thin" && cp -a "$work/before/machine" "$machines/thin"
+    done
+    [ $step -gt 1 ]
+}
+check "a killed restore leaves a usable disk, and can be repeated" survives_each_kill
+: >"$work/thin"
+says "a disk that has become empty isn't backed up" 1 "*disk0*is empty*" ferry backup thin --to "$work/repository" --keep 1
+check "so the last good backup brings it back" eval 'ferry backup restore thin --disk disk0 && has_its_data'
+ferry rm thin --yes >/dev/null 2>&1
+
 # ---- a machine's directory is a link ----
 require "a machine from an image" from_image web
 mkdir "$work/ssd" && mv "$machines/web" "$work/ssd" && ln -s "$work/ssd/web" "$machines/web"
