@@ -535,6 +535,22 @@ int record_client_get(struct record_client *records, enum record_kind kind, cons
     return r;
 }
 
+int record_client_find_creation(struct record_client *records, enum record_kind kind,
+                                const char *name, uint64_t *revision, struct error *err)
+{
+    char key[RECORD_KEY_SIZE];
+    struct store_result result;
+    const struct record_key wanted = record_key_of(kind, name);
+    record_key_format(&wanted, key);
+    struct store_op op = {.kind = STORE_RANGE, .key = store_string(key)};
+    int r = record_client_run_txn(records, &op, 1, &result, err);
+    if (r)
+        return r;
+    *revision = result.ops[0].key_value_count ? result.ops[0].key_values[0].create_revision : 0;
+    store_result_free(&result);
+    return 0;
+}
+
 int record_client_list(struct record_client *records, enum record_kind kind, const char *after,
                        unsigned limit,
                        int (*take)(void *context, struct record *record, uint64_t written_ms),

@@ -66,6 +66,10 @@ int record_client_read_some(struct record_client *records, const struct record_k
 // Reads one record. If it doesn't exist, `record->value.mod` is 0. The caller releases the value.
 int record_client_get(struct record_client *records, enum record_kind kind, const char *name,
                       struct record *record, struct error *err);
+// Finds the revision in which a record was created, or 0 if the record doesn't exist. Returns 0 or
+// -errno with a message.
+int record_client_find_creation(struct record_client *records, enum record_kind kind,
+                                const char *name, uint64_t *revision, struct error *err);
 // Reads records of one kind in the order of their names, from the one after `after` on, and up to
 // `limit` of them. Calls `take` for each, which then owns its strings, and can stop the listing
 // with an error. `written_ms` is the time of the last change. Sets `more` if there are further

@@ -616,6 +616,7 @@ struct backup_record {
     // generation in which that happened, above all epochs of the machine. 0: no proof.
     uint64_t deleted_epoch;
     uint64_t deleted_ms, restores, restored_ms; // with a proof: its time, and the machine's lineage
+    char deleted_tenant[NAME_LIMIT + 1];        // with a proof: whose machine it was
 };
 
 struct verdict_record {
@@ -817,6 +818,9 @@ int cluster_restart_parse(const char *text, enum cluster_restart *policy);
 // because an error often ends with its cause.
 void record_text_fit(char *out, size_t size, const char *text);
 #define RECORD_TEXT_GAP " ... " // stands for the part that record_text_fit() has left out
+// Prepares a host's message for a tenant. Messages put names in quotes, so all from the first word
+// with a quotation mark or a slash to the last one becomes "...". Returns whether there was one.
+bool record_text_hide_names(char *text);
 // Sets the stage and the reason together, so that no reader sees an earlier migration's reason.
 void migration_abort(struct migration_record *migration, const char *reason);
 // Writes a sentence for users about an aborted migration into the `size` bytes of `text`.

@@ -63,6 +63,10 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, const char
         r = cluster_trial_describe_predecessor(request, next.name, &predecessor, err);
         trial.predecessor = &predecessor;
     }
+    if (cluster_trial_flag(request, "disks_only")) {
+        *result = json_pack("{s:s}", "replaced", r == -ESTALE ? err->message : "");
+        return 0;
+    }
     if (r)
         return r;
     struct disk_expectation expected;

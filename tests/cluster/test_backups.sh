@@ -77,6 +77,13 @@ check "a deleted machine is restored" quiet on 1 vm backup restore db
 check "with its UUID and address" test "$(machine_field db uuid) $(mac_of db)" = "$uuid 52:54:00:00:00:07"
 quiet on 1 cluster undrain h1
 
+order='{"boot": ["disk2", "disk0", "disk1"]}'
+require "a backup leaves a boot disk out" eval 'create some idle --disk data:1M,backup=off --disk data:1M --disk data:1M &&
+    quiet on 1 vm kill some && quiet on 1 api vm.set name=some "revision=$(machine_field some revision)" "next=$order" &&
+    quiet on 1 backup some --to "$nas" && quiet on 1 vm backup restore some --name rest'
+says "the other disks keep their order" 0 '*"disk2",*"disk1"*' machine_field rest description.boot
+quiet on 1 vm delete some rest --wait
+
 # ---- its host is lost ----
 quiet on 1 snapshot db early
 require "a snapshot is on both hosts" eval 'quiet on 1 vm migrate db h1 --wait && quiet on 1 vm migrate db h2 --wait'

@@ -77,15 +77,29 @@ offer() { # MEMBERS of a description [UUID]
         migration=00000000-0000-4000-8000-000000000002 "description={\"cpus\":1,\"memory\":67108864,$1}"
 }
 check "berlin can't name a tap of paris" refuses "other networks" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
+taken=00000000-0000-4000-8000-000000000003
+deleted_by() {
+    store_host=2 host_store put "ferry/backups/$taken" "$(jq -nc --arg tenant "$1" '{v: 1, job: "", host: "", repository: "", failure: "",
+        begun_ms: (now * 1000 | floor), deleted_epoch: 9, deleted_tenant: $tenant, deleted_ms: 1, restores: 0, restored_ms: 0}')"
+}
+quiet deleted_by other
+check "nor the UUID of another tenant's backups" refuses "belongs to the backups" offer '"debug_exit":true' $taken
+quiet deleted_by berlin
+check "which its own tenant may use again" refuses "debug-exit" offer '"debug_exit":true' $taken
 check "nor a test device" refuses "debug-exit" offer '"debug_exit":true'
 check "nor a socket" refuses "vsock" offer '"vsock":{"cid":3,"socket":"/run/x"}'
 check "nor a directory above that of the kernels" refuses "special characters" offer '"kernel":"/boot/.."'
 on 2 vm create shy --tenant berlin --kernel "$guest" --append test=idle --memory 64M --away machine:evil --wait >/dev/null
 check "rules of machines in paris bind one that arrives" refuses "no host there has" offer '"kernel":"/guest"'
 check "the UUID of a machine in paris is refused" refuses "has its UUID" offer '"kernel":"/guest"' "$(machine_field berlin/shy uuid 2)"
-on 2 vm delete berlin/shy --wait >/dev/null
+on 2 vm create former --kernel /nowhere --stopped >/dev/null
+former=$(machine_field former uuid 2)
+on 2 vm delete berlin/shy former --wait >/dev/null
 on 2 cluster tenant set berlin --accept-kernels /kernels >/dev/null # which no host offers, so no receiver waits
-offer '"kernel":"/etc/shadow","disks":[{"path":"/etc/passwd","base":"/etc/shadow","size":512}]' >"$work/output" 2>&1
+offer '"kernel":"/etc/shadow","disks":[{"path":"/etc/passwd","base":"/etc/shadow","size":512}]' "$former" >"$work/output" 2>&1
+in_berlin api event.list since_ms=1 --format json >"$work/events"
+check "the UUID of a deleted machine doesn't give its events" \
+    jq -e "[.events[] | select(.uuid == \"$former\") | .event] | index(\"desired\") and (index(\"gone\") | not)" "$work/events"
 paths_are_own() {
     on 2 vm show berlin/evil --format json | jq -e \
         '.description | .kernel == "/kernels/shadow" and (.disks[0] | (.path | test("^far:evil-.{8}/disk$")) and .base == null)' >/dev/null

@@ -161,6 +161,9 @@ own=$(find "$work/pool" -maxdepth 1 -name "varies-????????" -size 1024k)
 mv "$own" "$work/away" && cp "$work/away" "$own"
 check "a restart doesn't drop a disk whose path another file has taken" refuses "no longer the file" on 1 restart varies --timeout 1s
 check "nor does a restore overwrite that file" refuses "no longer the file" on 1 restore varies old --yes
+quiet on 1 vm set varies --host h1
+check "nor a restart on another host" refuses "no longer the file" on 1 restart varies --timeout 1s
+quiet on 1 vm set varies --host h2
 mv "$work/away" "$own"
 quiet on 1 set varies --disk data:typo.img
 check "a restore needs the disks of the next start" refuses "typo.img" on 1 restore varies old --yes

@@ -86,7 +86,15 @@ check "what is closed to tenants says so" refuses "tenant's certificate" tess sc
 on 1 cluster client-certificate vera --tenant apart --read-only --out "$work/vera" >/dev/null
 check "a tenant's viewer pauses nothing" refuses "" hub env FERRY_CLUSTER="$work/vera" "$ferry" pause reach
 quiet on 1 cluster client-revoke vera
-quiet on 1 vm delete apart/reach --wait
+says "an operator reads which file a start lacks" 1 "*no where/secret*" \
+    on 1 vm create broken --tenant apart --kernel "/no where/secret" --restart never --memory 32M --wait
+check "the tenant reads the cause" answers "No such file" tess vm show broken
+tess_reads_reasons() {
+    tess vm ls && tess vm ls --format json && tess vm why broken && tess api event.list since_ms=1 &&
+        tess api vm.show name=broken --format json | jq 'del(.description)'
+}
+check "but not the path" eval 'tess_reads_reasons >"$work/reasons" && ! grep secret "$work/reasons"'
+quiet on 1 vm delete apart/reach apart/broken --wait
 quiet on 1 cluster client-revoke tess
 quiet on 1 cluster tenant remove apart
 

@@ -274,11 +274,13 @@ leading_host() { # ASKED-HOST
     on "$1" cluster hosts --format json | jq -er '.[] | select(.role == "leader") | .name[1:]'
 }
 
-# `ferry store` at host 1's own socket. The command has that host's network and certificate, to follow a referral to the leader.
+# `ferry store` at the own socket of host $store_host (1). The command has that host's network and certificate, to follow a referral
+# to the leader.
 host_store() {
-    local tls="$work/data1/tls"
+    local i="${store_host:-1}"
+    local tls="$work/data$i/tls"
     [ ! -e "$tls/host.pem" ] || set -- "$@" --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
-    ip netns exec "$net-1" "$ferry" store "$@" --store "unix:$work/run1/.store.sock"
+    ip netns exec "$net-$i" "$ferry" store "$@" --store "unix:$work/run$i/.store.sock"
 }
 
 # Asks for the leadership, and succeeds if the host has it. Use it with await.

@@ -54,6 +54,7 @@ int backup_restore_note_deletion(struct api_call *call, const struct machine_ent
     backup->deleted_epoch = (owner->epoch > first ? owner->epoch : first) + EPOCH_MARGIN;
     const struct machine_lineage lineage = restore_lineage_of(entry);
     backup->deleted_ms = record_client_time_ms(&call->records);
+    memcpy(backup->deleted_tenant, entry->machine.tenant, sizeof(backup->deleted_tenant));
     backup->restores = lineage.restores;
     backup->restored_ms = lineage.restored_ms;
     change_compare(change, RECORD_BACKUP, entry->uuid, backup->mod);
@@ -378,9 +379,10 @@ static int restore_describe_disks(const struct restoring *restoring,
         else
             r = error_set(err, EBADMSG, "the backup lacks disk%u", disk.number);
     }
-    if (r || config->disk_count != restoring->hardware.disk_count)
-        return r;
-    return guest_hardware_apply(&restoring->hardware, CONFIG_BOOT, config, err);
+    if (!r)
+        r = guest_hardware_apply(&restoring->hardware, CONFIG_BOOT, config, err);
+    machine_config_trim_boot(config);
+    return r;
 }
 
 // Returns the path that the backup claims for its first writable disk, or "".

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "cluster/api/events/events.h"
 #include "cluster/api/methods.h"
 
@@ -15,13 +16,35 @@ struct history {
     uint64_t through; // the answer has all events up to this revision
     // Only events since this time (CLOCK_REALTIME), searching the store's whole history; 0: all.
     uint64_t since_ms;
-    uint64_t now_ms; // when the previous record was written; 0: unknown
-    json_t *own;     // set of UUIDs of the caller's tenant's machines
+    uint64_t now_ms;  // when the previous record was written; 0: unknown
+    json_t *own;      // set of UUIDs of the caller's tenant's machines
+    json_t *arrivals; // by UUID: the revision in which such a machine came from another cluster
 };
+
+// Another cluster chooses the UUID of its offer, which may be that of a deleted machine.
+static int history_find_arrivals(struct history *history)
+{
+    struct api_call *call = history->call;
+    for (size_t i = 0; call->caller->tenant[0] && i < call->view.machine_count; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        uint64_t revision;
+        if (!entry->machine.ticket[0] || !api_sees(call, entry->machine.tenant))
+            continue;
+        const int r = record_client_find_creation(&call->records, RECORD_MACHINE, entry->uuid,
+                                                  &revision, &call->err);
+        if (r)
+            return r;
+        if (!revision) // it has just been deleted
+            revision = entry->machine.mod;
+        if (json_object_set_new(history->arrivals, entry->uuid, json_integer((json_int_t)revision)))
+            return error_set(&call->err, ENOMEM, "out of memory");
+    }
+    return 0;
+}
 
 // Events of hosts are for callers who see all tenants. Most records of a machine don't say which
 // tenant owns it, but the machine record does, and comes first.
-static bool is_seen(struct history *history, const struct record *record)
+static bool is_seen(struct history *history, const struct record *record, uint64_t revision)
 {
     const struct api_call *call = history->call;
     const char *uuid = record->key.name, *tenant = NULL;
@@ -34,7 +57,7 @@ static bool is_seen(struct history *history, const struct record *record)
         tenant = record->value.machine.tenant;
     else if (record->key.kind == RECORD_TOMBSTONE && record->value.tombstone.name[0])
         tenant = record->value.tombstone.tenant;
-    else if (entry && entry->machine.mod)
+    else if (entry && entry->machine.mod && revision >= json_field_number(history->arrivals, uuid))
         tenant = entry->machine.tenant;
     if (tenant && api_sees(call, tenant))
         json_object_set_new(history->own, uuid, json_true());
@@ -85,7 +108,10 @@ static int api_events_add_event(struct history *history, bool gone,
                                          .written_ms = history->now_ms};
     const char *name, *tenant;
     find_names(history, &record, &name, &tenant);
-    json_t *event = is_seen(history, &record) ? event_describe(&change, name, tenant) : NULL;
+    if (!tenant[0]) // a tenant sees only its own machines, also among the deleted ones
+        tenant = history->call->caller->tenant;
+    json_t *event =
+        is_seen(history, &record, kv->mod_revision) ? event_describe(&change, name, tenant) : NULL;
     int r = event && json_array_append_new(history->events, event) ? -ENOMEM : 0;
     record_free(record.key.kind, &record.value);
     return r;
@@ -179,9 +205,11 @@ int api_vm_events(struct api_call *call)
         .through = api_number(call, "since", since_ms ? 0 : call->view.revision),
         .since_ms = since_ms,
         .own = json_object(),
+        .arrivals = json_object(),
     };
     if (history.through < call->view.revision)
-        r = read_history(&history);
+        r = history_find_arrivals(&history) ?: read_history(&history);
+    json_decref(history.arrivals);
     json_decref(history.own);
     call->result =
         json_pack("{s:o, s:I, s:b}", "events", history.events, "revision",

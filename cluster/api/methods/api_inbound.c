@@ -217,6 +217,24 @@ static int inbound_fill_repetition(struct api_call *call, const struct machine_e
     return 1;
 }
 
+// Backups are found by their machine's UUID. With that of another tenant's deleted machine, the
+// offered one would take over those backups.
+static int inbound_check_deleted(struct api_call *call, const char *uuid, struct change *change)
+{
+    struct record record;
+    const struct backup_record *backup = &record.value.backup;
+    int r = record_client_get(&call->records, RECORD_BACKUP, uuid, &record, &call->err);
+    if (r)
+        return r;
+    change_compare(change, RECORD_BACKUP, uuid, backup->mod);
+    if (backup->deleted_epoch && strcmp(backup->deleted_tenant, call->caller->tenant) != 0)
+        r = error_refuse(&call->err, "exists", EEXIST,
+                         "its UUID belongs to the backups of a machine that was deleted there: "
+                         "migrate a clone instead");
+    record_free(RECORD_BACKUP, &record.value);
+    return r;
+}
+
 static int inbound_fill_offer(struct api_call *call, struct change *change)
 {
     struct machine_record *machine = call->changed;
@@ -235,8 +253,8 @@ static int inbound_fill_offer(struct api_call *call, struct change *change)
     if (api_search_machine(call, machine->name))
         return error_refuse(&call->err, "exists", EEXIST, "there is a machine named '%s' there",
                             machine->name);
-    if (inbound_describe(call, machine) || api_reserve(call, uuid, machine, change) ||
-        inbound_choose_host(call, uuid, host))
+    if (inbound_check_deleted(call, uuid, change) || inbound_describe(call, machine) ||
+        api_reserve(call, uuid, machine, change) || inbound_choose_host(call, uuid, host))
         return -call->err.code;
     record_name_of(machine->tenant, machine->name, name);
     change_compare(change, RECORD_NAME, name, 0);

@@ -122,19 +122,24 @@ static void restart_try_here(struct api_call *call, const struct machine_entry *
 {
     json_t *request = api_restart_describe_trial(call, entry);
     json_object_set_new(request, "restore", json_boolean(trial->is_restore));
+    json_object_set_new(request, "disks_only", json_boolean(trial->is_of_disks));
     json_auto_t *result =
         request ? api_ask_worker(call, "trial", request, "trying the machine's start") : NULL;
-    if (!result)
-        error_set(&trial->obstacle, EBUSY, "on host '%s': %s", call->api->host, call->err.message);
+    const char *why = json_field_text(result, "replaced");
+    if (!result && !trial->is_of_disks)
+        why = call->err.message;
+    if (why[0])
+        error_set(&trial->obstacle, EBUSY, "on host '%s': %s", call->api->host, why);
     snprintf(trial->untried, sizeof(trial->untried), "%s", json_field_text(result, "untried"));
 }
 
 static void restart_ask_host(struct api_call *call, const struct machine_entry *entry,
                              struct restart_trial *trial)
 {
-    const int r = reach_host(call, trial->host, "vm.check_restart",
-                             json_pack("{s:s, s:b, s:b}", "name", entry->uuid, "here", true,
-                                       "restore", trial->is_restore));
+    const int r =
+        reach_host(call, trial->host, "vm.check_restart",
+                   json_pack("{s:s, s:b, s:b, s:b}", "name", entry->uuid, "here", true, "restore",
+                             trial->is_restore, "disks_only", trial->is_of_disks));
     json_auto_t *answer = call->result;
     call->result = NULL;
     snprintf(trial->untried, sizeof(trial->untried), "%s", json_field_text(answer, "untried"));
@@ -150,6 +155,26 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
         snprintf(trial->untried, sizeof(trial->untried),
                  "the whole start, because host '%s' can't be asked: %.250s", trial->host,
                  call->err.message);
+}
+
+static void restart_try_on_host(struct api_call *call, const struct machine_entry *entry,
+                                struct restart_trial *trial)
+{
+    if (strcmp(trial->host, call->api->host) == 0)
+        restart_try_here(call, entry, trial);
+    else
+        restart_ask_host(call, entry, trial);
+}
+
+// Only the host that runs the machine can tell whether the files at its disks' paths are still
+// those that it writes to. If that host can't tell, the restart may be the way to leave it.
+static void restart_check_open_disks(struct api_call *call, const struct machine_entry *entry,
+                                     struct error *obstacle)
+{
+    struct restart_trial own = {.is_of_disks = true};
+    snprintf(own.host, sizeof(own.host), "%s", entry->owner.host);
+    restart_try_on_host(call, entry, &own);
+    *obstacle = own.obstacle;
 }
 
 // Whether the machine has a guest that a failed restart would cost. Its host may be silent.
@@ -174,16 +199,16 @@ static int restart_find_obstacle(struct api_call *call, const struct machine_ent
     }
     if (!restart_has_guest(&call->view, entry))
         return 0;
+    const bool chooses_host = !trial->host[0];
     const int r =
-        trial->host[0] ? 0 : restart_check_placement(call, entry, trial->host, &trial->obstacle);
+        chooses_host ? restart_check_placement(call, entry, trial->host, &trial->obstacle) : 0;
     if (r || trial->obstacle.code || !trial->host[0])
         return r;
     if (trial->is_tried_on_own_host && strcmp(trial->host, entry->owner.host) == 0)
         return 0;
-    if (strcmp(trial->host, call->api->host) == 0)
-        restart_try_here(call, entry, trial);
-    else
-        restart_ask_host(call, entry, trial);
+    restart_try_on_host(call, entry, trial);
+    if (chooses_host && !trial->obstacle.code && strcmp(trial->host, entry->owner.host) != 0)
+        restart_check_open_disks(call, entry, &trial->obstacle);
     return 0;
 }
 
@@ -204,8 +229,9 @@ int api_restart_try(struct api_call *call, const struct machine_entry *entry,
 
 int api_vm_check_restart(struct api_call *call)
 {
-    struct restart_trial trial = {.is_restore =
-                                      json_is_true(json_object_get(call->params, "restore"))};
+    struct restart_trial trial = {
+        .is_restore = json_is_true(json_object_get(call->params, "restore")),
+        .is_of_disks = json_is_true(json_object_get(call->params, "disks_only"))};
     if (json_is_true(json_object_get(call->params, "here")))
         snprintf(trial.host, sizeof(trial.host), "%s", call->api->host);
     const struct machine_entry *entry =

@@ -20,7 +20,8 @@ bool api_restart_still_fits(struct api_call *call, const struct machine_entry *e
                             const char *host);
 
 struct restart_trial {
-    bool is_restore;           // a snapshot replaces the disks, so they may be missing
+    bool is_restore;  // a snapshot replaces the disks, so they may be missing
+    bool is_of_disks; // only compares the files that the machine has open with its disks' paths
     bool is_tried_on_own_host; // the caller has run the trial on the machine's present host
     bool needs_answer;         // a host that can't be asked is an obstacle
     // Where the machine starts next. If it is "", the trial chooses a host. It stays "" if the

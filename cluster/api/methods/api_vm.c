@@ -91,6 +91,14 @@ static const char *machine_reason(const struct machine_entry *entry, const char 
     return stale ? "" : entry->state.reason;
 }
 
+static void machine_show_reason(const struct waits *waits, const struct machine_entry *entry,
+                                const char *state, char reason[RECORD_TEXT_SIZE])
+{
+    snprintf(reason, RECORD_TEXT_SIZE, "%s", machine_reason(entry, state));
+    if (waits->hidden)
+        record_text_hide_names(reason);
+}
+
 static json_t *machine_json(struct waits *waits, const struct machine_entry *entry)
 {
     const struct verdict verdict = waits_judge(waits, entry);
@@ -99,6 +107,8 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     const struct state_record *state = &entry->state;
     const char *now = machine_state_of(&waits->call->view, entry);
     const char *host = owner->offline ? "" : owner->host;
+    char reason[RECORD_TEXT_SIZE];
+    machine_show_reason(waits, entry, now, reason);
     return json_from_fields((struct json_field[]){
         {"name", json_string(machine->name)},
         {"tenant", json_string(machine->tenant)},
@@ -114,7 +124,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"restart", json_string(cluster_restart_name(machine->restart))},
         {"ha", json_boolean(!machine->no_ha)},
         {"deadline", json_boolean(owner->stage == OWNER_STARTED && !owner->unbounded)},
-        {"reason", json_string(machine_reason(entry, now))},
+        {"reason", json_string(reason)},
         {"since_ms", json_integer(state->since_ms)},
         {"restarts", json_integer(state->restarts)},
         {"keeps_deleted_disk", json_boolean(host[0] && state->keeps_deleted_disk)},
@@ -219,7 +229,9 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
         row_add_field(rows, verdict.reason, '\n');
         return;
     }
-    row_add_field(rows, text[0] ? text : machine_reason(entry, state), '\n');
+    if (!text[0])
+        machine_show_reason(waits, entry, state, text);
+    row_add_field(rows, text, '\n');
 }
 
 // One page of a list of machines.
@@ -683,6 +695,8 @@ int api_vm_explain(struct api_call *call)
     const char *state = machine_state_of(&call->view, entry);
     if (!text[0] && (strcmp(state, "starting") == 0 || strcmp(state, "failed") == 0))
         snprintf(text, sizeof(text), "%s", entry->state.reason);
+    if (hidden)
+        record_text_hide_names(text);
     call->result =
         json_pack("{s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
                   "host", entry->owner.host, "best", decision.host && !hidden ? decision.host : "",

@@ -195,7 +195,10 @@ static bool waits_text(struct waits *waits, const struct machine_entry *entry,
 
 struct verdict waits_judge(struct waits *waits, const struct machine_entry *entry)
 {
-    const struct verdict verdict = verdict_of_machine(&waits->call->view, entry);
+    struct verdict verdict = verdict_of_machine(&waits->call->view, entry);
+    // Verdicts end with the reason that a host has reported.
+    if (waits->hidden && entry->state.reason[0])
+        record_text_hide_names(verdict.reason);
     waits->is_stuck = waits_text(waits, entry, waits->text);
     if (!waits->text[0] || verdict_is_bad(verdict.kind))
         return verdict;
