@@ -13,21 +13,12 @@ import inputs
 import one_run
 import results
 from errors import Failure, UsageError
+from files import open_resolved, read_text, write_whole
 from machines import Machines
 from measuring.rounds import interleave
 from tables import label_of, printable
 
 OWN_FILES = ("results.json", "report.html", "summary.csv", "runs.csv", "runs")
-
-
-def write_whole(path, text):
-    partial = path.with_name(path.name + ".partial")
-    partial.unlink(missing_ok=True)  # in a shared folder, it may be a guest's link
-    with open(partial, "x", encoding="utf-8") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    partial.replace(path)
 
 
 def show_progress(text, stays=False):
@@ -52,7 +43,7 @@ def remaining_time(durations, pending):
 
 class Experiment:
     def __init__(self, request, plan, directory):
-        self.request, self.plan, self.directory = request, plan, directory.absolute()
+        self.request, self.plan, self.directory = request, plan, directory.resolve()
         directory.mkdir(parents=True, exist_ok=True)
         try:
             fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -122,7 +113,7 @@ class Experiment:
         record = one_run.measure(self.machines, self.templates[index], combination, self.plan, folder)
         write_whole(folder / "run.json", json.dumps({"round": number + 1, "folder": f"runs/{folder.name}", **record}))
         for name in ("stdout", "stderr") * (self.request["show-output"] and record["exit_status"] is not None):
-            with open(folder / name, encoding="utf-8", errors="replace") as output:
+            with open_resolved(folder / name, "r") as output:
                 for line in output:
                     show_progress(line.rstrip().expandtabs(), stays=True)
         if "error" in record:
@@ -161,7 +152,7 @@ class Experiment:
             report = report or own
             combinations.append({**combination, **self.state["templates"][self.templates[index]], "machine": own.get("machine"),
                                  "disks": inputs.describe_disks(combination, own.get("machine") or {}),
-                                 "runs": [json.loads((folder / "run.json").read_text()) for folder in folders]})
+                                 "runs": [json.loads(read_text(folder / "run.json")) for folder in folders]})
         title = shlex.join(self.request.get("command", [])) or " vs ".join(self.request["arguments"][1:])
         return results.analyse({**self.plan, "kind": "results", "format": results.FORMAT, "combinations": combinations,
                                 "baseline": baseline, "title": title, "command_line": shlex.join(["ferry", *self.request["line"]]),

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 
 from errors import Failure, UsageError
+from files import read_text
 
 # What the guest measures of each command. `key` is the member of the run's report.
 TIME = {"name": "time", "better": "lower", "unit": "s", "key": "elapsed_s"}
@@ -62,7 +63,7 @@ class Output:
         path = self.folder / stream
         if self.guest[f"{stream}_is_cut"]:
             raise Failure(f"the command's {stream} has more than the {path.stat().st_size >> 20} MiB that the guest can hold for a filter")
-        return path.read_text(errors="replace")
+        return read_text(path)
 
 
 def find_all(metric, streams):

@@ -8,6 +8,7 @@ from pathlib import PurePath
 
 import metrics
 from errors import Failure
+from files import open_resolved, read_text
 from machines import end_process, last_words, measure_option
 from results import describe_kernel_event, read_report
 
@@ -41,7 +42,7 @@ def execute(machines, name, combination, plan, actions, folder):
     words = ["exec", "--kill", measure_option(plan), f"--report={folder / 'report.json'}", *combination["environment"],
              *combination["timeout"], *(f"--out={folder / 'files' / PurePath(path).name}:{path}" for path in combination["kept"]),
              f"--started-fd={theirs}", name, "--", *combination["command"]]
-    with open(folder / "stdout", "wb") as stdout, open(folder / "stderr", "wb") as stderr:
+    with open_resolved(folder / "stdout", "wb") as stdout, open_resolved(folder / "stderr", "wb") as stderr:
         process = machines.start(words, stdout, stderr, [theirs])
     os.close(theirs)
     try:
@@ -83,7 +84,7 @@ def find_failure(plan, status, report):
 def evaluate(plan, status, actions, folder):
     report = read_report(folder)
     if failure := find_failure(plan, status, report):
-        raise Failure(": ".join(filter(None, [failure, last_words((folder / "stderr").read_text(errors="replace"))])))
+        raise Failure(": ".join(filter(None, [failure, last_words(read_text(folder / "stderr"))])))
     started = datetime.datetime.fromisoformat(report["started"].replace("Z", "+00:00")).timestamp()
     for action in actions:
         if action.error and action.begin and action.end > started + report["elapsed_s"]:

@@ -8,6 +8,7 @@ import statistics
 
 import regression
 from errors import Failure, UsageError
+from files import read_text
 from measuring import stats
 from metrics import CPU_TIMES, NAME, TIME, is_number
 from tables import label_of, percent
@@ -39,7 +40,7 @@ def read_results(path):
 
 def read_report(folder):
     path = folder / "report.json"
-    return json.loads(path.read_text()) if path.exists() else {}
+    return json.loads(read_text(path)) if path.exists() else {}
 
 
 def good_runs(combination):

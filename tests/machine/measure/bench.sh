@@ -120,6 +120,10 @@ check "its counters follow, and the event is recorded" has migrated/results.json
     '.combinations[0].runs[0] | .totals.migrations == 1 and .events[0].end_s > .events[0].begin_s'
 check "neither host keeps anything" await is_clean
 says "an action that comes too late fails the run" 1 "*has ended before --at*" bench --out late -r 1 --at 1h pause -- true
+echo precious >precious
+says "an export follows no link that the guest has made meanwhile" 125 "*has become a symbolic link*" \
+    bench --out planted -r 1 --export-csv "$guest_home/table.csv" -- ln -s "$work/precious" table.csv
+says "so the link's target is unchanged" 0 precious cat precious
 
 says "ferry run keeps the command's status" 3 "" ferry run $command_image --rm --report run.json -e KEY=secret -- sh -c 'exit 3'
 check "and reports the command" has run.json '.exit_status == 3 and .complete and .command[0] == "sh" and .environment == ["KEY"] and

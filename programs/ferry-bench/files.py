@@ -1,0 +1,53 @@
+"""Opens a benchmark's files. They may be in a shared folder, where a guest can make symbolic links while the benchmark runs.
+
+So the paths are resolved before the first guest starts, and these functions follow no link."""
+
+import contextlib
+import errno
+import os
+
+from errors import Failure
+
+
+def open_entry(path, name, flags, directory):
+    try:
+        return os.open(name, flags | os.O_NOFOLLOW, 0o666, dir_fd=directory)
+    except OSError as why:
+        if why.errno in (errno.ELOOP, errno.ENOTDIR):
+            raise Failure(f"'{path}': '{name}' has become a symbolic link or another file, which a guest may have made") from None
+        raise OSError(why.errno, why.strerror, str(path)) from None
+
+
+@contextlib.contextmanager
+def parent_of(path):
+    """Gives a descriptor of the directory that has the resolved `path`."""
+    with contextlib.ExitStack() as opened:
+        directory = None
+        for name in path.parent.parts:
+            directory = open_entry(path, name, os.O_PATH | os.O_DIRECTORY, directory)
+            opened.callback(os.close, directory)
+        yield directory
+
+
+def open_resolved(path, mode):
+    """Like open(). Text is UTF-8, with replacement characters for other bytes."""
+    text = {} if "b" in mode else {"encoding": "utf-8", "errors": "replace"}
+    with parent_of(path) as directory:
+        return open(path, mode, opener=lambda _, flags: open_entry(path, path.name, flags, directory), **text)
+
+
+def read_text(path):
+    with open_resolved(path, "r") as file:
+        return file.read()
+
+
+def write_whole(path, text):
+    partial = path.with_name(path.name + ".partial")
+    with parent_of(path) as directory:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(partial.name, dir_fd=directory)
+        with open_resolved(partial, "x") as file:
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+        os.replace(partial.name, path.name, src_dir_fd=directory, dst_dir_fd=directory)
