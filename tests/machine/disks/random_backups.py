@@ -33,6 +33,12 @@ HARMLESS = re.compile(r"the guest of |kill the (command|helper)|"
                       r"ferry (start|kill|snapshot|migrate|clone|backup m|disk ls|disk export|image import)")
 
 
+def is_alive(pid):
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    return False
+
+
 class World(random_commands.World):
     def __init__(self, options):
         super().__init__(options)
@@ -136,6 +142,8 @@ class World(random_commands.World):
             for pid in map(int, helpers) if victim == "helper" else [command.pid]:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
+            # A helper that has all data may still complete the backup.
+            wait_until(lambda: not any(map(is_alive, helpers)), "the end of the backup's helpers")
         self.check_maps(machine, None, result_of(command)[1])
         # A command that found the machine stopped has backed up the disks of its next start.
         for backup in self.repository.backups() - set(self.backups):
