@@ -447,9 +447,17 @@ static int login_free_port(struct machine_config *config, struct error *err)
     return r;
 }
 
+// Returns the port in the machine's ssh_config, or 0.
+static unsigned login_read_port(const char *directory)
+{
+    auto_free char *text = NULL;
+    const char *line =
+        login_read_file(directory, "ssh_config", &text, NULL) ? NULL : strstr(text, "\n    Port ");
+    return line ? (unsigned)strtoul(line + strlen("\n    Port "), NULL, 10) : 0;
+}
+
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err)
 {
-    uint16_t port = login_find_port(config);
     char user[LOGIN_USER_SIZE];
     int r = login_read_user(directory, user, err);
     if (r == -ENOENT) { // the machine has no login files
@@ -458,15 +466,20 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
     }
     if (!r)
         r = login_free_port(config, err);
-    return r || login_find_port(config) == port ? r
-                                                : write_ssh_config(config, directory, user, err);
+    if (!r) // `ferry set` may have changed the cards
+        r = login_add_port(config, 0, err);
+    if (r || login_find_port(config) == login_read_port(directory))
+        return r;
+    return write_ssh_config(config, directory, user, err);
 }
 
-void login_follow_port(struct machine_config *config, const struct machine_config *renewed)
+int login_follow_port(struct machine_config *config, const struct machine_config *renewed,
+                      struct error *err)
 {
     const uint16_t port = login_find_port(config);
     if (port_is_for_login(port))
         replace_port(config, port, login_find_port(renewed));
+    return login_add_port(config, login_find_port(renewed), err);
 }
 
 // ---- another host ----

@@ -84,11 +84,12 @@ int login_create(struct machine_config *config, const char *directory,
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads the login user's name from the ssh_config in the machine's data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
-// Call this before the machine starts again. If another program uses the forwarded port now,
-// chooses another one. Does nothing for machines without login files.
+// Call this before the machine starts again. Chooses a port if the machine has none, or if another
+// program uses it now, and updates ssh_config. Does nothing for machines without login files.
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err);
 // Gives the port that login_renew_port() has chosen to the machine's other description.
-void login_follow_port(struct machine_config *config, const struct machine_config *renewed);
+int login_follow_port(struct machine_config *config, const struct machine_config *renewed,
+                      struct error *err);
 
 // For a migration, returns the files with which ferry logs in, as an object. Returns NULL if the
 // machine has none.

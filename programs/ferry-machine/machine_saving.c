@@ -18,8 +18,7 @@
 
 static int machine_saving_move_port(struct machine_config *saved, void *renewed, struct error *err)
 {
-    login_follow_port(saved, renewed);
-    return 0;
+    return login_follow_port(saved, renewed, err);
 }
 
 // Another program may use the port for `ferry ssh` by now. Only that port changes in the saved

@@ -621,7 +621,7 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
 // The options of `ferry run` that a machine doesn't keep.
 static const struct option_hint set_hints[] = {
     {"--name", "a machine keeps its name: `ferry clone` makes one with another name"},
-    {"--disk-size", "use `ferry device resize NAME disk0 SIZE`"},
+    {"--disk-size", "use `ferry device resize NAME disk0 SIZE` while the machine runs"},
     {"--disk-cache", "a disk keeps the cache mode with which it was attached"},
     {"--user", FIRST_BOOT},
     {"--ssh-key", FIRST_BOOT},

@@ -201,7 +201,7 @@ static int set_options_add_share(struct machine_config *config, const struct sha
     return machine_config_append_share(config, &share, err);
 }
 
-// The card keeps its slot, and its addresses, limits and rules unless the option has some.
+// The card keeps its slot, and its addresses, ports, limits and rules unless the option has some.
 static int set_options_edit_card(struct machine_config *config, const struct net_config *given,
                                  struct error *err)
 {
@@ -212,6 +212,15 @@ static int set_options_edit_card(struct machine_config *config, const struct net
     if (given->kind == NET_NONE)
         return error_set(err, EINVAL, "use --remove net%u to remove the card", given->number);
     struct net_config wanted = *given;
+    char ports[NET_FORWARDS_SIZE];
+    net_forwards_without_login(card->forwards, ports);
+    if (*ports && given->kind != NET_USER && given->kind != NET_NAMED)
+        return error_set(err, EINVAL,
+                         "net%u publishes ports (%s), which this kind of card can't do: remove "
+                         "them first with --unpublish",
+                         given->number, ports);
+    if (*ports && !given->forwards)
+        wanted.forwards = ports;
     // New ports must not let the guest reach more than before.
     if (card->kind == NET_USER && given->kind == NET_USER && !given->allow)
         wanted.allow = card->allow;

@@ -30,6 +30,14 @@ says "ferry ssh reaches it there" 0 "*ssh *HostName=$(address) *Port=22 -- web.f
 says "ferry cp, too" 0 "*scp *HostName=$(address) *Port=22 -- a web.ferry:b" ferry cp a web:b
 ferry ssh-config web >"$work/ssh"
 says "and plain ssh" 0 "*hostname $(address)*" /usr/bin/ssh -G -F "$work/ssh" web.ferry
+
+reconnect() { ferry kill web && ferry set web "$@" && ferry start web && ferry ssh-config web >"$work/ssh"; }
+check "its card is connected to the default network" reconnect --net net0=user -p 8080:80
+port=$(sed -n 's/^ *Port //p' "$work/ssh")
+says "and gets a port for logins" 0 "*tcp=127.0.0.1/$port:22*" ferry inspect web --next
+check "the card returns" reconnect --net net0=lan
+says "with its published port" 0 "*tcp=8080:80*" ferry inspect web
+check "and ssh forgets the other one" not grep -q 127.0.0.1 "$work/ssh"
 ferry kill web >/dev/null
 ferry net rm lan >/dev/null
 finish

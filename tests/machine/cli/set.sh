@@ -62,6 +62,9 @@ says "only once" 1 "*'8080' isn't published*" ferry set web --unpublish 8080
 check "a card gets other settings" ferry set web --net net0=user,tcp=9090:90,allow=internet
 check "and keeps its address and the port of ferry ssh" has web \
     ".nets[0] | .mac == \"$mac\" and .forward == [\"tcp=127.0.0.1/20001:22\", \"tcp=9090:90\"] and .allow == [\"internet\"]"
+check "its ports stay if the option has none" ferry set web --net net0=user
+check "all of them" has web '.nets[0].forward == ["tcp=127.0.0.1/20001:22", "tcp=9090:90"]'
+says "a card that would lose them is refused" 1 "*tcp=9090:90*--unpublish*" ferry set web --net "net0=socket=$work/wire"
 says "a card that isn't there" 1 "*no card net3*" ferry set web --net net3=user
 check "the card is removed" ferry set web --remove net0
 
