@@ -5,6 +5,7 @@
 #include <linux/random.h>
 #include <poll.h>
 #include <sys/ioctl.h>
+#include <sys/stat.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
@@ -49,8 +50,13 @@ void request_protect_from_oom_killer(bool protect)
 // The directory alone proves nothing: it also exists if cloud-init is switched off.
 static bool request_cloud_init_is_busy(void)
 {
-    const bool is_enabled = access("/run/cloud-init/enabled", F_OK) == 0 ||
-                            access("/run/cloud-init/status.json", F_OK) == 0;
+    static const char status[] = "/run/cloud-init/status.json";
+    struct stat link;
+    const bool has_status = access(status, F_OK) == 0;
+    // `cloud-init clean` deletes the status and the result, and leaves the links to them.
+    if (!has_status && lstat(status, &link) == 0)
+        return access(status, F_OK) == 0; // it may have been created meanwhile
+    const bool is_enabled = has_status || access("/run/cloud-init/enabled", F_OK) == 0;
     return is_enabled && access("/run/cloud-init/result.json", F_OK) != 0;
 }
 

@@ -24,6 +24,9 @@ says "a reboot whose condition is false isn't awaited" 0 "ran" start --rm --time
 config 'runcmd: [unfinished'
 says "YAML that can't be read is named" 0 "warning: cloud-init: *yaml*ran" start --rm -- echo ran
 
+config 'runcmd: [cloud-init clean]'
+says "a guest that cleans cloud-init's state is ready" 0 "*ran" start --rm --timeout 3m -- echo ran
+
 config 'write_files: [{path: /etc/ssh/sshd_config.d/own.conf, content: "AllowUsers deploy\n"}]'
 says "a login that sshd refuses" 1 "*'closed' runs, but anna can't log in: *Permission denied*" start --name closed -d
 ferry rm -f closed >/dev/null 2>&1
