@@ -70,6 +70,24 @@ const json_t *cluster_machine_find_image(const json_t *images, const char *refer
     return digests == 1 ? by_digest : NULL;
 }
 
+// Fails if another host has since given the name of this host's image to another disk. A new import
+// that the cluster hasn't heard of yet passes.
+static int cluster_machine_check_name(const struct image_version *own, const json_t *images,
+                                      struct error *err)
+{
+    const char *digest = own->checksum + strlen("sha256:");
+    const json_t *newest = cluster_machine_find_image(images, own->name);
+    const json_t *listed = cluster_machine_find_image(images, digest);
+    if (!newest || !listed || newest == listed ||
+        strcmp(json_field_text(json_object_get(listed, "version"), "name"), own->name) != 0)
+        return 0;
+    return error_set(
+        err, EINVAL,
+        "'%s' is the image %.12s on this host, but the newer %.12s in the cluster: use "
+        "one of these digests, or import the newer image here, too",
+        own->name, digest, json_field_text(newest, "digest"));
+}
+
 int cluster_machine_find_version(const char *reference, const json_t *images,
                                  const struct image_pull_options *options,
                                  struct image_version *version, struct error *err)
@@ -80,7 +98,9 @@ int cluster_machine_find_version(const char *reference, const json_t *images,
         return r;
     r = image_store_find_version(&store, reference, options, version, err);
     image_store_close(&store);
-    const json_t *image = r && r != -ENOTSUP ? cluster_machine_find_image(images, reference) : NULL;
+    if (!r)
+        return *version->url ? 0 : cluster_machine_check_name(version, images, err);
+    const json_t *image = r != -ENOTSUP ? cluster_machine_find_image(images, reference) : NULL;
     if (!image)
         return r;
     *err = (struct error){0};

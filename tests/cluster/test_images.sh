@@ -79,6 +79,12 @@ echo '<Envelope><File id="f" href="trusted"/><Item><ResourceType>17</ResourceTyp
 tar -C "$work" -cf "$work/a.ova" a.ovf trusted
 image_import 2 "$work/a.ova" stranger
 check "an archive doesn't take the name of an image of the cluster" await holders_are trusted "h1 h2"
+image_make "$work/newer" 1
+image_import 3 "$work/newer" trusted
+await holders_are trusted h3
+check "a host refuses a name that has gone to a newer image" refuses "on this host, but the newer" spread trusted
+on 1 image rm trusted --cluster >/dev/null
+await holders_are trusted "h1 h2"
 on 1 image rm trusted --cluster >/dev/null
 
 image_make "$work/first" 1
