@@ -197,7 +197,8 @@ int image_store_remove(const struct image_store *store, const char *reference, s
 // Removes the images of `added`, unless another command has named them or uses them by now. The
 // caller has released them.
 void image_store_remove_added(const struct image_store *store);
-// Removes all images that no machine uses, and the files of interrupted downloads and imports.
+// Removes the images that no machine uses, and the files of interrupted downloads and imports. An
+// image that has a name and isn't from the catalogue stays, because it may be the only copy.
 // Calls removed() for each image; the callback may be NULL.
 int image_store_prune(const struct image_store *store,
                       void (*removed)(const struct image *image, void *opaque), void *opaque,

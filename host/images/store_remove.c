@@ -100,7 +100,8 @@ static int prune_image(const char *entry, void *opaque)
     if (!image_digest_is_valid(entry) ||
         image_store_open_image(pruning->store, entry, &image, NULL, NULL) != 0)
         return 0;
-    if (refuse_used(pruning->store, &image, NULL) != 0) {
+    const bool may_be_only_copy = *image.name && !*image.distribution;
+    if (may_be_only_copy || refuse_used(pruning->store, &image, NULL) != 0) {
         image_release(&image);
         return 0;
     }

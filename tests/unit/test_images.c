@@ -345,18 +345,18 @@ END_TEST
 START_TEST(it_keeps_images_that_machines_use)
 {
     char machine[PATH_MAX];
-    struct image one = import("one", "one"), two = import("two", "two");
+    struct image one = import("one", NULL), two = import("two", NULL);
     snprintf(machine, sizeof(machine), "%s", in_root("web"));
     ck_assert_int_eq(mkdir(machine, 0700), 0);
     ck_assert_msg(image_store_use(&store, &one, machine, &err) == 0, "%s", err.message);
     ck_assert_int_eq(image_store_use(&store, &one, machine, &err), 0); // again is no error
     // An image that is open stays, too.
-    ck_assert_int_eq(image_store_remove(&store, "two", &err), -EBUSY);
+    ck_assert_int_eq(image_store_remove(&store, two.digest, &err), -EBUSY);
     ck_assert_int_eq(image_store_prune(&store, NULL, NULL, &err), 0);
     ck_assert_int_eq(count_images(), 2);
     image_release(&one);
     image_release(&two);
-    ck_assert_int_eq(image_store_remove(&store, "one", &err), -EBUSY);
+    ck_assert_int_eq(image_store_remove(&store, one.digest, &err), -EBUSY);
     ck_assert_ptr_nonnull(strstr(err.message, "remove 'web' first"));
     ck_assert_int_eq(image_store_prune(&store, NULL, NULL, &err), 0);
     ck_assert_int_eq(count_images(), 1);

@@ -304,7 +304,7 @@ static int image_prune_all(const struct image_options *o, struct image_store *st
 static const struct subcommand image_prune = {
     .name = "image prune",
     .arguments = "",
-    .summary = "removes all images that no machine uses, and interrupted downloads",
+    .summary = "removes unused images, except your named ones, and interrupted downloads",
     .options = plain_options,
     OPTION_VALUES(struct image_options, .each = image_prune_all),
     .act = image_run,

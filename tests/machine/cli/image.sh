@@ -146,7 +146,10 @@ check "a mirror" env SSL_CERT_FILE="$work/cert.pem" ferry image pull -q two
 
 # ---- the store ----
 ferry image import -q "$web/one.qcow2" --name one >/dev/null
+disk "$work/own.qcow2" 9
+ferry image import -q "$work/own.qcow2" --name own >/dev/null
 check "prune" ferry image prune
+check "keeps what may be the only copy" ferry image rm own
 check "removes what no machine uses" [ "$(images)" = 0 ]
 check "all of it" [ -z "$(ls "$FERRY_IMAGE_DIR/images" "$FERRY_IMAGE_DIR/names" "$FERRY_IMAGE_DIR/work" | grep -v :)" ]
 

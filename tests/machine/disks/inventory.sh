@@ -292,18 +292,18 @@ check "gives it that name" grep -q "has arrived" "$work/half.img"
 # ---- bases ----
 random "$work/image"
 printf '\125\252' | dd of="$work/image" bs=1 seek=510 conv=notrunc status=none
-ferry image import -q "$work/image" --name plain >/dev/null
-base=$(ferry image inspect plain | jq -r .path)
+ferry image import -q "$work/image" --name debian:12 >/dev/null
+base=$(ferry image inspect debian:12 | jq -r .path)
 at a run layer idle --disk "$work/layer.img,base=$base" >/dev/null
 ends a layer
 if [ "$(field a layer/disk0 base)" != null ]; then # a reflink copy needs none
-    says "the base of a user's overlay can't be removed" 1 "*'layer' needs*" at a ferry image rm plain
+    says "the base of a user's overlay can't be removed" 1 "*'layer' needs*" at a ferry image rm debian:12
     says "nor pruned" 0 "freed 0*" at a ferry image prune
     at a ferry rm layer
-    says "also when only the file is left" 1 "*base of the disk '$work/layer.img'*" at a ferry image rm plain
+    says "also when only the file is left" 1 "*base of the disk '$work/layer.img'*" at a ferry image rm debian:12
 fi
 rm "$work/layer.img"
-check "without the overlay, the image can go" at a ferry image rm plain
+check "without the overlay, the image can go" at a ferry image rm debian:12
 
 # ---- machines of the previous release ----
 old=$("$root/scripts/previous-release" 2>"$work/output") || { skip "the previous release" "$(tail -n 1 "$work/output")"; finish; }

@@ -690,6 +690,8 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
             self.remove(machine)
             self.verify()
         for host in self.hosts:
+            for image in sorted(self.images[host]):
+                self.ferry(host, "image", "rm", image)
             self.ferry(host, "image", "prune")
         self.verify()
         own = {(host.name, os.path.basename(path) + suffix) for host, files in self.files.items() for file in files.values()
