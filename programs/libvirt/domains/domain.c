@@ -238,6 +238,23 @@ void domain_name_run(const struct domain *domain, json_t *names)
     json_object_set_new(domain->labels, "run", names);
 }
 
+void domain_keep_vnc(const struct domain *domain, json_t *vnc)
+{
+    json_auto_t *process = domain_identify_process(domain);
+    if (!json_equal(process,
+                    json_object_get(json_object_get(domain->labels, "open_vnc"), "process")))
+        json_object_set_new(domain->labels, "open_vnc",
+                            json_pack("{s:O, s:O*}", "process", process, "vnc", vnc));
+}
+
+const json_t *domain_running_vnc(const struct domain *domain)
+{
+    const json_t *kept = json_object_get(domain->labels, "open_vnc");
+    json_auto_t *process = kept ? domain_identify_process(domain) : NULL;
+    return json_object_get(
+        json_equal(process, json_object_get(kept, "process")) ? kept : domain->labels, "vnc");
+}
+
 // Returns NULL while the running domain has no other names than the saved one.
 static const json_t *domain_find_run(const struct domain *domain)
 {

@@ -125,5 +125,9 @@ json_t *domain_names_of(const struct domain_config *described);
 // Gives these names to the disks of the process domain->id, in domain->labels. Takes ownership of
 // `names`. They last as long as that process, whatever happens to the saved description.
 void domain_name_run(const struct domain *domain, json_t *names);
+// Call this before the label "vnc" changes, while the domain has a VNC port with these settings.
+void domain_keep_vnc(const struct domain *domain, json_t *vnc);
+// Returns the settings of the running domain's VNC port.
+const json_t *domain_running_vnc(const struct domain *domain);
 // Adds the targets in `names` to those of the saved description, for the disks that have none.
 void domain_adopt_targets(json_t *labels, const json_t *names);

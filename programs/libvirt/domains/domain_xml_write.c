@@ -175,7 +175,8 @@ static void dump_filter(struct xml_writer *xml, const struct card_rules *rules)
 
 static void dump_screen(struct xml_writer *xml, const struct domain *domain, bool is_live)
 {
-    const json_t *vnc = json_object_get(domain->labels, "vnc");
+    const json_t *vnc =
+        is_live ? domain_running_vnc(domain) : json_object_get(domain->labels, "vnc");
     const unsigned fixed = (unsigned)json_field_number(vnc, "port");
     const char *password = json_field_text(vnc, "password"), *chooses = fixed ? "no" : "yes";
     char port[16] = "-1";

@@ -84,6 +84,8 @@ static int lifecycle_define(struct libvirt_call *call)
     auto_domain_config struct domain_config described = {0};
     if (r || definition_merge(call, &domain, &xml, &described))
         return -EINVAL;
+    if (domain.running && vnc_port_find(call, &domain))
+        domain_keep_vnc(&domain, json_object_get(domain.labels, "vnc"));
     json_object_update(domain.labels, xml.labels);
     transient_set(&domain, false);
     return definition_save(call, &domain, &described) ?: domain_reply(call, &domain);
@@ -120,6 +122,8 @@ static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
     cleanup_close(&process);
     if (!memory && (described == domain->saved || !domain->saved))
         return 0;
+    if (!memory && listener >= 0)
+        domain_keep_vnc(domain, json_object_get(labels, "vnc"));
     domain_name_run(domain, memory ? json_copy(json_object_get(domain->labels, "run"))
                                    : domain_names_of(described));
     return domain_save_labels(call, domain, NULL)

@@ -35,7 +35,7 @@ static struct flock vnc_port_range(const struct domain *domain, unsigned port)
         .l_type = F_WRLCK, .l_start = ((off_t)1 << 32) + ((off_t)domain->id << 16), .l_len = port};
 }
 
-static unsigned vnc_port_find(const struct libvirt_call *call, const struct domain *domain)
+unsigned vnc_port_find(const struct libvirt_call *call, const struct domain *domain)
 {
     struct flock range = vnc_port_range(domain, 1);
     auto_close int fd = domain_open_locks(call);

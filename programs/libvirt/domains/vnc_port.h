@@ -13,8 +13,10 @@ int vnc_port_listen(struct libvirt_call *call, const json_t *labels, int *listen
 // Starts the process for a machine that runs. The caller closes `listener`, which may be -1.
 void vnc_port_serve(struct libvirt_call *call, const char *machine, const json_t *labels,
                     int listener);
-// Returns the port of a running domain, or 0. If the domain asks for one that isn't open, as after
-// `ferry start`, the port is opened now, unless the client is read-only.
+// Returns the open port of a running domain, or 0.
+unsigned vnc_port_find(const struct libvirt_call *call, const struct domain *domain);
+// The same for any domain. If it runs and asks for a port that isn't open, as after `ferry start`,
+// the port is opened now, unless the client is read-only.
 unsigned vnc_port_provide(struct libvirt_call *call, const struct domain *domain);
 // The same for a machine that has just got a new process.
 void vnc_port_renew(struct libvirt_call *call, const char *machine);

@@ -24,7 +24,10 @@ says "only listens at loopback" 0 "*127.0.0.1:5900*" ss -Hltn 'sport = 5900'
 await has_printed other 'keyboard byte=250'
 check "send-key" virsh send-key other KEY_A
 check "reaches the guest" await has_printed other 'keyboard byte=\(158\|240\)'
-virsh destroy other >/dev/null
+virsh dumpxml other --inactive | sed "s/<graphics type='vnc'/& passwd='later'/" | virsh -q define /dev/stdin
+check "a password that waits for the next start" eval 'virsh dumpxml other --inactive --security-info | grep later'
+check "isn't shown for the open port" not eval 'virsh dumpxml other --security-info | grep later'
+virsh -q "destroy other; undefine other"
 check "the port closes with the machine" await sh -c '! ss -Hltn "sport = 5900" | grep .'
 (cd "$root" && run own idle --screen >/dev/null)
 says "ferry's own machines have no port" 1 "*VNC port*" virsh vncdisplay own
