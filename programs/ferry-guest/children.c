@@ -8,10 +8,13 @@
 
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
+#include "base/retry.h"
 
-// Returns the name of a living child of this process, which points into `line`. NULL for other
+enum { KILL_POLL_MS = 20 };
+
+// Returns the name of a living child of `parent`, which points into `line`. NULL for other
 // processes.
-static const char *living_child_name(const char *pid, char *line, int size)
+static const char *living_child_name(pid_t parent, const char *pid, char *line, int size)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof(path), "/proc/%s/stat", pid);
@@ -21,7 +24,7 @@ static const char *living_child_name(const char *pid, char *line, int size)
     // The line begins with "PID (NAME) STATE PARENT", and the name may have parentheses.
     char *begin = strchr(line, '('), *end = strrchr(line, ')');
     if (!begin || !end || strlen(end) < sizeof(") S 1") || end[2] == 'Z' ||
-        strtol(end + 4, NULL, 10) != getpid())
+        strtol(end + 4, NULL, 10) != parent)
         return NULL;
     *end = 0;
     return begin + 1;
@@ -38,7 +41,8 @@ void list_living_children(char names[GUEST_LEFT_RUNNING_SIZE])
     auto_free char **entries = directory_names(AT_FDCWD, "/proc");
     for (char **entry = entries; entry && *entry; entry++) {
         char line[128];
-        const char *name = isdigit(**entry) ? living_child_name(*entry, line, sizeof(line)) : NULL;
+        const char *name =
+            isdigit(**entry) ? living_child_name(getpid(), *entry, line, sizeof(line)) : NULL;
         const size_t used = strlen(names);
         if (name)
             snprintf(names + used, GUEST_LEFT_RUNNING_SIZE - used, "%s%s", used ? ", " : "", name);
@@ -47,22 +51,24 @@ void list_living_children(char names[GUEST_LEFT_RUNNING_SIZE])
         snprintf(names, GUEST_LEFT_RUNNING_SIZE, "names unknown");
 }
 
-// Returns whether a child has ended. Its children then belong to this process.
-static bool kill_children(void)
+// Returns whether a child was still alive. At its end, its own children go to `parent`.
+static bool kill_children(pid_t parent)
 {
     bool has_killed = false;
     auto_free char **entries = directory_names(AT_FDCWD, "/proc");
     for (char **entry = entries; entry && *entry; entry++) {
         char line[128];
         const pid_t pid = (pid_t)strtol(*entry, NULL, 10);
-        if (pid > 0 && living_child_name(*entry, line, sizeof(line)) && kill(pid, SIGKILL) == 0)
-            has_killed |= waitpid(pid, NULL, 0) == pid;
+        if (pid > 0 && living_child_name(parent, *entry, line, sizeof(line)))
+            has_killed |= kill(pid, SIGKILL) == 0;
     }
     return has_killed;
 }
 
-void kill_descendants(void)
+void kill_descendants(pid_t parent)
 {
-    while (kill_children())
-        continue;
+    struct retry retry = retry_begin(RETRY_FOREVER, KILL_POLL_MS);
+    // A child that ends during a scan can hand over a process that the scan has passed.
+    while (kill_children(parent) || kill_children(parent))
+        retry_pause(&retry);
 }

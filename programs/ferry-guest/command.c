@@ -27,6 +27,7 @@ enum {
 
 struct command {
     struct guest_channel *channel;
+    struct guest_channel *session_link; // NULL without a login session
     char user[USER_TEXT_SIZE], directory[PATH_MAX];
     char **arguments, **environment;
     enum guest_purpose purpose;
@@ -385,13 +386,19 @@ static void command_discard_output(struct command *c)
     _exit(0);
 }
 
-// After the end of a command that has got a signal. Only a timeout also ends other process groups:
-// programs such as tmux must outlast a terminal that was closed.
+// For a command that has got a signal. Only a timeout also ends other process groups: programs such
+// as tmux must outlast a terminal that was closed. The children of sudo can be killed only by root.
 static void command_kill_rest(const struct command *c)
 {
     kill(-c->pid, SIGKILL);
-    if (c->has_timed_out)
-        kill_descendants();
+    if (!c->has_timed_out)
+        return;
+    if (c->session_link) {
+        login_session_kill_descendants(c->session_link);
+    } else {
+        (void)!seteuid(0);
+        kill_descendants(getpid());
+    }
 }
 
 // The client has gone. In a shutdown, the command has got SIGTERM, and may finish its own end.
@@ -403,8 +410,8 @@ static void command_abandon(struct command *c)
         command_discard_output(c);
     } else {
         command_signal(c, SIGKILL);
-        waitpid(c->pid, NULL, 0);
         command_kill_rest(c);
+        waitpid(c->pid, NULL, 0);
     }
 }
 
@@ -467,13 +474,14 @@ int request_run(struct guest_channel *channel, struct error *err)
         lseek(c.kernel_log, 0, includes_boot ? SEEK_SET : SEEK_END);
         login_session_take_over(channel, &user, c.kernel_log);
     }
-    r = user_become(&user, err);
+    r = user_become(&user, true, err);
     return r ? r : command_run(&c, err);
 }
 
-int request_run_in_session(struct guest_channel *channel, int kernel_log, struct error *err)
+int request_run_in_session(struct guest_channel *channel, struct guest_channel *link,
+                           int kernel_log, struct error *err)
 {
-    struct command c = {.channel = channel, .kernel_log = kernel_log};
+    struct command c = {.channel = channel, .session_link = link, .kernel_log = kernel_log};
     int r = command_read_request(&c, err);
     return r ? r : command_run(&c, err);
 }

@@ -2,15 +2,18 @@
 
 #include <fcntl.h>
 #include <poll.h>
+#include <stdalign.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 
 #include "base/cleanup.h"
+#include "programs/ferry-guest/children.h"
 #include "programs/ferry-guest/requests.h"
 
 // The descriptors of the process in the session. On the link, that process sends DONE when it is
-// ready, gets the request, and sends DONE again at its end.
+// ready, gets the request, and sends DONE again at its end. Before that it may send SIGNAL, and
+// gets DONE when its descendants have been killed.
 enum { CLIENT_FD = 3, LINK_FD, KERNEL_LOG_FD, FD_COUNT };
 enum { OPEN_LIMIT_MS = 60000 };
 
@@ -34,10 +37,18 @@ int login_session_serve(const char *shell)
     if (guest_message_expect(&link, GUEST_MESSAGE_RUN, &err) != 0)
         return 1;
     setenv("SHELL", shell, 1); // su has named this program
-    client.body = link.body;
-    request_answer(&client, request_run_in_session(&client, KERNEL_LOG_FD, &err), &err);
+    client.body = link.body;   // the request is read before the link is used again
+    request_answer(&client, request_run_in_session(&client, &link, KERNEL_LOG_FD, &err), &err);
     request_answer(&link, 0, NULL);
     return 0;
+}
+
+void login_session_kill_descendants(struct guest_channel *link)
+{
+    struct error err = {0};
+    if (guest_message_send(link, GUEST_MESSAGE_SIGNAL, NULL, 0, &err) != 0 ||
+        guest_message_expect(link, GUEST_MESSAGE_DONE, &err) != 0)
+        kill_descendants(getpid()); // the process outside has died
 }
 
 // ---- outside ----
@@ -121,6 +132,37 @@ static void login_session_report_loss(struct guest_channel *client)
     request_answer(client, error_set(&err, EINTR, "the command's login session was ended"), &err);
 }
 
+// Waits for a message, and returns its sender, or 0. The process in the session belongs to the
+// user, so only the kernel can be trusted with that.
+static pid_t login_session_await_sender(int link)
+{
+    alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(struct ucred))];
+    struct msghdr message = {.msg_iov = &(struct iovec){&(char){0}, 1},
+                             .msg_iovlen = 1,
+                             .msg_control = control,
+                             .msg_controllen = sizeof(control)};
+    struct ucred sender = {0};
+    poll(&(struct pollfd){.fd = link, .events = POLLIN}, 1, -1);
+    if (recvmsg(link, &message, MSG_PEEK) > 0 && CMSG_FIRSTHDR(&message))
+        memcpy(&sender, CMSG_DATA(CMSG_FIRSTHDR(&message)), sizeof(sender));
+    return sender.pid;
+}
+
+// Returns whether the process in the session has finished the request.
+static bool login_session_await_end(struct guest_channel *link)
+{
+    for (;;) {
+        const pid_t sender = login_session_await_sender(link->fd);
+        if (guest_message_receive(link, &(struct error){0}) != 0)
+            return false;
+        if (link->type != GUEST_MESSAGE_SIGNAL)
+            return link->type == GUEST_MESSAGE_DONE;
+        if (sender > 0)
+            kill_descendants(sender);
+        request_answer(link, 0, NULL);
+    }
+}
+
 void login_session_take_over(struct guest_channel *channel, const struct user *user, int kernel_log)
 {
     struct guest_channel link;
@@ -130,12 +172,13 @@ void login_session_take_over(struct guest_channel *channel, const struct user *u
         return;
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
         return;
+    setsockopt(ends[0], SOL_SOCKET, SO_PASSCRED, &(int){1}, sizeof(int));
     auto_close int output = memfd_create("su", MFD_CLOEXEC);
     login_session_start_su(user, (int[]){-1, output, output, channel->fd, ends[1], kernel_log});
     close(ends[1]);
     guest_channel_open(&link, ends[0]);
     if (login_session_pass_request(channel, &link, output)) {
-        if (guest_message_expect(&link, GUEST_MESSAGE_DONE, &(struct error){0}) != 0)
+        if (!login_session_await_end(&link))
             login_session_report_loss(channel);
         _exit(0);
     }

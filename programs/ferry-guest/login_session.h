@@ -16,3 +16,5 @@ void login_session_take_over(struct guest_channel *channel, const struct user *u
                              int kernel_log);
 // The program that su starts. `shell` is the user's own. Returns an exit status.
 int login_session_serve(const char *shell);
+// In the session: has root kill the descendants of this process, and waits for their ends.
+void login_session_kill_descendants(struct guest_channel *link);

@@ -24,7 +24,7 @@ static int request_files(struct guest_channel *channel, struct error *err)
         return guest_message_refuse(err);
     int r = user_find(name, &user, err);
     if (!r)
-        r = user_become(&user, err);
+        r = user_become(&user, false, err);
     if (r)
         return r;
     if (!byte_reader_string(&channel->body, path, sizeof(path)) ||

@@ -8,8 +8,10 @@
 void request_serve(int fd, bool owns_kernel);
 
 int request_run(struct guest_channel *channel, struct error *err);
-// The same in a process that has the user's rights already. `kernel_log` is /dev/kmsg, or -1.
-int request_run_in_session(struct guest_channel *channel, int kernel_log, struct error *err);
+// The same in a process that has the user's rights already. `link` is for login_session.h.
+// `kernel_log` is /dev/kmsg, or -1.
+int request_run_in_session(struct guest_channel *channel, struct guest_channel *link,
+                           int kernel_log, struct error *err);
 int request_freeze(struct guest_channel *channel, bool owns_kernel, struct error *err);
 // Ends a request with GUEST_MESSAGE_DONE, or with the error.
 void request_answer(struct guest_channel *channel, int result, const struct error *err);

@@ -75,7 +75,7 @@ static int user_set_groups(const struct passwd *account)
 }
 
 // As in docker, a user with a chosen group gets no other groups. Returns 0, or -1 with errno.
-static int user_take_rights(const struct user *user)
+static int user_take_rights(const struct user *user, bool may_return)
 {
     if (user->account.pw_uid == getuid() && (!user->has_group || user->group == getgid()))
         return 0;
@@ -83,13 +83,14 @@ static int user_take_rights(const struct user *user)
     if (user->has_group ? setgroups(1, &user->group) || setgid(user->group)
                         : user_set_groups(&user->account))
         return -1;
-    return setuid(user->account.pw_uid);
+    const uid_t id = user->account.pw_uid;
+    return setresuid(id, id, may_return ? getuid() : id);
 }
 
-int user_become(const struct user *user, struct error *err)
+int user_become(const struct user *user, bool may_return, struct error *err)
 {
     const struct passwd *account = &user->account;
-    if (user_take_rights(user) != 0)
+    if (user_take_rights(user, may_return) != 0)
         return error_set_errno(err, errno, "changing to the user '%s'", account->pw_name);
     setenv("HOME", account->pw_dir, 1);
     setenv("USER", account->pw_name, 1);

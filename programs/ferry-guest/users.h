@@ -22,4 +22,5 @@ struct user {
 // functions return 0 or -errno with a message.
 int user_find(char *text, struct user *user, struct error *err);
 // Takes on the user's rights, home directory and variables.
-int user_become(const struct user *user, struct error *err);
+// With `may_return`, this process can become root again, but no program that it executes.
+int user_become(const struct user *user, bool may_return, struct error *err);

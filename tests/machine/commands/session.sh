@@ -100,6 +100,20 @@ end_with ALRM timed # SIGALRM is the timeout
 check "a timeout also ends other process groups" ferry exec web flock -n timed true
 end_with ALRM stubborn 'trap "" TERM; '
 check "even if the command ignores its signal" ferry exec web flock -w 100 stubborn true
+# end_sudo USER FILE [SCRIPT]: the same for a child that only root can kill.
+end_sudo() {
+    ferry exec --timeout 1h -u "$1" web sh -c "${3:-}sudo flock /root/$2 sh -c 'trap \"\" TERM; echo >/root/$2; exec sleep 1000'" 2>/dev/null &
+    await test -s "$work/guests/web/root/$2"
+    kill -ALRM $!
+    wait $!
+}
+end_sudo anna sudo
+check "a timeout ends the children of sudo" ferry exec web flock -n sudo true
+end_sudo anna stubborn_sudo 'exec '
+check "and a sudo that outlasts the signal" ferry exec web flock -w 100 stubborn_sudo true
+end_sudo anna:4711 plain_sudo # a group without an entry gets no session
+check "also without a login session" ferry exec web flock -n plain_sudo true
+says "whose command can't become root" 0 "Uid:?1000?1000?1000?1000" ferry exec -u anna:4711 web grep Uid /proc/self/status
 end_with TERM daemon
 says "a signal leaves them" 1 "" ferry exec web flock -n daemon true
 
