@@ -26,6 +26,9 @@ struct migrate_description {
     struct migrate_disk disks[MACHINE_DISKS_LIMIT]; // as in `config`; zero from older sources
     uint64_t used_memory; // bytes; only a preview has it, and 0 if it is unknown
     bool has_holes;       // only for a snapshot: the balloon was inflated
+    // Only in a migration: what the source's host runs at each start of the machine
+    // (host/machines/saved_command.h), or NULL.
+    char *command;
     unsigned streams;
     char version[32]; // of the source's ferry
 };

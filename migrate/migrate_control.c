@@ -307,6 +307,9 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0)
         rc = read_command_forwarder(request, object, &params, &err);
     if (rc == 0)
+        rc = machine_config_set_text(
+            &params.command, json_string_value(json_object_get(object, "saved_command")), &err);
+    if (rc == 0)
         rc = read_tls(request, object, &params, &err);
     if (rc == 0 && mc->listener.begins)
         rc = mc->listener.begins(mc->listener.opaque, &err);

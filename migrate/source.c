@@ -311,6 +311,8 @@ void migration_params_free(struct migration_params *params)
     if (params->commands > 0)
         close(params->commands);
     params->commands = 0;
+    free(params->command);
+    params->command = NULL;
     snapshot_carrier_close(&params->snapshots);
     tls_credentials_free(params->tls);
     params->tls = NULL;

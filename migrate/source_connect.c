@@ -190,6 +190,7 @@ static int send_description(struct migration_source *s, struct error *err)
     int rc = call.result;
     if (rc < 0 && !err->code)
         error_set_errno(err, -rc, "describing the machine");
+    d->command = s->params.command;
     if (rc == 0)
         rc = migrate_description_encode(d, &w, err);
     if (rc == 0)

@@ -20,7 +20,6 @@ struct incoming_files {
     uint64_t size_limit;     // for all new disks together; 0: no limit
     uint64_t snapshot_limit; // with `lease`: bytes that snapshots may store; 0: no limit
     const json_t *login;     // how ferry logs in (login_export()); NULL: unknown
-    const json_t *command;   // from saved_command_export(); may be NULL
     // The machine's removed snapshots (snapshot_transfer_list_removed()), which a migration by SSH
     // sends. NULL: unknown.
     const json_t *removed_snapshots;

@@ -17,7 +17,6 @@ struct receiver {
     uint64_t snapshots_size;  // in a cluster: bytes that snapshots may store; 0: no limit
     bool allow_images;        // new disks may reuse this host's images and old copies
     const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
-    const json_t *command;    // from saved_command_export(); may be NULL
     const char *tls_peer;     // the certificate that the source must have; NULL: any
     bool keep, detach, stdio; // the options of `ferry receive`
     bool is_for_peer;         // with `stdio`: the request comes from a host that has no login here

@@ -2,8 +2,8 @@
 //
 // The file "command" in the machine's data directory has entries KEY=VALUE that each end with a
 // zero byte, because arguments needn't be UTF-8. Variables are often secrets. So only the owner can
-// read the file, and it is no part of the description. It goes where the keys of the login go: into
-// backups, and through the SSH connection of a migration.
+// read the file, and it is no part of the description. It goes where the guest's memory and
+// disks go: into backups, and through migrations.
 //
 // Functions that return an int return 0, or -errno with a message.
 #pragma once

@@ -18,7 +18,6 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/next_start.h"
-#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "migrate/source.h"
@@ -332,7 +331,6 @@ int migration_request_build(struct migration_request *q, struct error *err)
                            "next_start", request_to_json(&q->saved), "devices",
                            request_list_devices(q), "new_disks", q->new_disks);
     json_object_set_new(q->details, "login", login_export(directory));
-    json_object_set_new(q->details, "command", saved_command_export(q->runtime_dir, q->name));
     json_object_set_new(q->details, "removed_snapshots",
                         snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));
     if (*q->config.name)

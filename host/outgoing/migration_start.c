@@ -10,6 +10,7 @@
 #include "base/tls/certificates.h"
 #include "host/guest/command_forwarder.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "vmm/config/machine_macs.h"
@@ -108,6 +109,8 @@ int migration_start_call(struct control_client *client, const struct migration_s
         if (r == 0)
             json_object_set_new(params, "commands", json_pack("{s:i}", "fd", (int)fd_count++));
     }
+    json_object_set_new(params, "saved_command",
+                        saved_command_export(start->runtime_dir, start->name));
     // A full disk must not keep machines on this host.
     if (r == 0 && machine_macs_retire(start->name) != 0)
         log_warning("%s: the data directory can't be written, so a later machine of this name may "

@@ -47,7 +47,10 @@ static int take_secrets(const struct machine_saving *saving, struct error *err)
     const struct incoming_files *files = &saving->request->incoming_files;
     const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
     char directory[PATH_MAX];
-    int r = saved_command_import(runtime_dir, name, files->command, err);
+    const bool takes_command = !saving->request->lease && saving->request->origin != ORIGIN_PEER;
+    json_auto_t *command =
+        json_string(migration_target_description(saving->request->incoming)->command);
+    int r = takes_command ? saved_command_import(runtime_dir, name, command, err) : 0;
     if (r || !files->login)
         return r;
     r = saved_machine_path(runtime_dir, name, NULL, directory, err);

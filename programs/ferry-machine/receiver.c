@@ -95,7 +95,6 @@ static struct incoming_files receiver_plan_files(const struct receiver *receiver
                                    .directory = off ? NULL : directory,
                                    .size_limit = receiver->new_disks_size,
                                    .login = receiver->login,
-                                   .command = receiver->command,
                                    .removed_snapshots = receiver->removed_snapshots};
 }
 

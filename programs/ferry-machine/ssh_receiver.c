@@ -136,7 +136,6 @@ static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_rece
     const json_t *next_start = json_object_get(request, "next_start");
     struct start_request *start = &receiver->request;
     receiver->login = json_object_get(request, "login");
-    receiver->command = receiver->is_for_peer ? NULL : json_object_get(request, "command");
     receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
     receiver->has_migrate_options = json_object_get(request, "devices") != NULL;
     start->origin = receiver->is_for_peer ? ORIGIN_PEER : ORIGIN_SSH;

@@ -485,11 +485,12 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
                    : migrate_find_address(o, &way, err);
     if (r == 0 && !by_ssh)
         warn_of_settings(o, name, *client);
-    json_auto_t *command = by_ssh ? saved_command_export(o->vm.common.runtime_dir, name) : NULL;
+    json_auto_t *command = saved_command_export(o->vm.common.runtime_dir, name);
     if (r == 0 && !command && saved_command_exists(o->vm.common.runtime_dir, name))
         fprintf(stderr,
-                "note: %s: a start on the target boots without the machine's command, which %s\n",
-                name, by_ssh ? "is too long" : "only a migration by SSH takes along");
+                "note: %s: a start on the target boots without the machine's command, which is too "
+                "long\n",
+                name);
     if (r == 0 && !*client)
         r = migrate_open_stopped(dir, name, o, client, err);
     int pid_fd = *client ? (int)syscall(SYS_pidfd_open, control_client_peer_pid(*client), 0) : -1;
