@@ -281,13 +281,12 @@ int options_usage_error(const struct subcommand *command, const char *format, ..
     return STATUS_USAGE;
 }
 
-// Whether several options begin with `word`. getopt reports unknown and ambiguous options alike.
-static bool is_ambiguous(const struct subcommand *command, const char *word, size_t length)
+static int count_options_with(const struct subcommand *command, const char *prefix, size_t length)
 {
     int matches = 0;
     for (const struct option_spec *o = command->options; o->name; o++)
-        matches += strncmp(o->name, word, length) == 0;
-    return matches > 1;
+        matches += strncmp(o->name, prefix, length) == 0;
+    return matches;
 }
 
 // Returns what to do instead of an option that only similar tools have, or NULL.
@@ -302,12 +301,15 @@ static const char *find_hint(const struct subcommand *command, const char *optio
 }
 
 // Recognises words such as QEMU's "-smp", which would be several letters here, or a letter with its
-// value. Returns the hint, or NULL.
+// value, and docker's "--init", which would abbreviate another option. Returns the hint, or NULL.
 static const char *options_find_word_hint(const struct subcommand *command, const char *word)
 {
-    return word && strlen(word) > 2 && *word == '-' && word[1] != '-'
-               ? find_hint(command, word, strlen(word))
-               : NULL;
+    if (!word || strlen(word) <= 2 || *word != '-')
+        return NULL;
+    const bool is_misread =
+        word[1] != '-' || (count_options_with(command, word + 2, strlen(word + 2)) == 1 &&
+                           !options_find_name(command, word + 2));
+    return is_misread ? find_hint(command, word, strlen(word)) : NULL;
 }
 
 static const char *find_foreign_word(const struct subcommand *command, char **argv,
@@ -336,7 +338,8 @@ static int complain(const struct subcommand *command, char **argv, int code)
         return options_usage_error(command, "option %s needs a value", shown);
     if (is_long && optopt >= LETTER_BASE)
         return options_usage_error(command, "option %.*s takes no value", length, shown);
-    if (is_long && is_ambiguous(command, word + 2, (size_t)length - 2))
+    // getopt reports unknown and ambiguous options alike.
+    if (is_long && count_options_with(command, word + 2, (size_t)length - 2) > 1)
         return options_usage_error(
             command, "option %.*s is ambiguous: several options have this prefix", length, shown);
     const char *hint = find_hint(command, shown, (size_t)length);

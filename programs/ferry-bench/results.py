@@ -194,10 +194,12 @@ def conditions_of(results, combination):
     for word in (word for key in ("machine_options", "environment", "timeout") for word in combination.get(key, [])):
         name, _, value = word.partition("=")
         options.setdefault(name, []).append(value or "on")
+    host = {**results["host"]}
+    host["noise"] = [re.sub(r": the load average is .*", "", each) for each in host.get("noise") or []]
     return {"ferry's version": results.get("version"), "the warmup": results.get("warmup"),
             "--ignore-failure": results.get("ignore_failure"), "keeping the output": results.get("keeps_output"),
             **{f"the storage of {disk['id']}": disk["storage"] for disk in combination.get("disks", [])},
-            **{f"the host's {key.replace('_', ' ')}": value for key, value in results["host"].items()},
+            **{f"the host's {key.replace('_', ' ')}": value for key, value in host.items()},
             **{f"the {key.replace('_', ' ')}": combination.get(key)
                for key in ("parameters", "image", "command", "setup", "prepare", "inputs", "guest_kernel")},
             **options, "--at": [f"{action['at_s']:g}s {action['label']}" for action in combination.get("actions", [])],

@@ -285,13 +285,13 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
     const bool has_run = r == 0;
     if (has_run)
         r = command_report_run(&report, access.client, &o->command, arguments + 1, &end, &err);
-    const bool has_timed_out = has_run && stop_signals_status() == STATUS_TIMEOUT;
+    const bool was_stopped = has_run && stop_signals_status();
     int status = end.status;
     if (r || stop_signals_status())
         status = command_session_fail(command, access.client, &err);
     else if (!run_files_copy_outputs(&o->files, access.client, &o->command, command) && !status)
         status = STATUS_FERRY_FAILED;
-    if (has_timed_out && o->files.outputs.count) {
+    if (was_stopped && o->files.outputs.count) {
         command_session_continue(access.client);
         run_files_copy_outputs(&o->files, access.client, &o->command, command);
     }

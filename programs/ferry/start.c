@@ -11,6 +11,7 @@
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/guest/run_command.h"
 #include "programs/ferry/start.h"
 #include "programs/ferry/start_at_boot.h"
 #include "programs/ferry/text/output.h"
@@ -23,8 +24,9 @@ struct start_options {
 
 static const struct option_spec options[] = {
     FLAG_OPTION("attach", struct start_options, attach,
-                "use this terminal as the guest's console, as `ferry run` does", .letter = 'a',
-                .scope = OPTION_HERE),
+                "run the machine's command in the foreground, as `ferry run` does, or use this "
+                "terminal as the guest's console",
+                .letter = 'a', .scope = OPTION_HERE),
     FLAG_OPTION("force", struct start_options, force,
                 "start the machine even if it was migrated to another host; make sure that it is "
                 "gone there. Also if its disks may be older than, or different from, those it "
@@ -73,7 +75,7 @@ static int start_saved(const struct start_options *o, const char *name, struct e
                                     .no_command = o->vm.no_command,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
     if (o->attach && !o->vm.no_command && saved_command_exists(request.runtime_dir, name))
-        fprintf(stderr, "note: with --attach, '%s' boots without its command\n", name);
+        return run_command_attach(name, &request);
     return !o->attach && saved_memory_find(request.runtime_dir, name) == SAVED_MEMORY_OWN_FILE
                ? start_from_memory(request.runtime_dir, name, o->vm.no_command, format, err)
                : machine_spawn_saved(name, &request, err);
@@ -179,6 +181,7 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
 }
 
 static const struct option_hint hints[] = {
+    {"-i", "--attach passes input on if the command of `ferry run` had -i"},
     {"--all", "give the names, which `ferry ps -a` lists"},
     {0},
 };
@@ -188,7 +191,8 @@ const struct subcommand command_start = {
     .arguments = "NAME... | --at-boot",
     .summary = "starts machines that have ended",
     .details = "A machine that `ferry run --name` started keeps its description until `ferry rm`. "
-               "The command of `ferry run --detach` runs again.",
+               "The command of `ferry run --detach` runs again. With --attach, its output and its "
+               "exit status are those of `ferry start`.",
     .examples = "ferry start web db\n"
                 "ferry start web --attach\n",
     .options = options,

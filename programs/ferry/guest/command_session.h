@@ -69,7 +69,7 @@ int command_session_fail(const struct subcommand *command, struct guest_client *
 
 enum {
     COMMAND_AFTER_TIMEOUT_S = 30, // for --out and the guest's caches
-    COMMAND_AFTER_SIGNAL_S = 5,   // for the caches
+    COMMAND_AFTER_SIGNAL_S = 5,   // for each of the two
 };
 // After a signal or the timeout, gives the client's next step that much time.
 void command_session_continue(struct guest_client *client);

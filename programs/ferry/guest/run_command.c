@@ -6,6 +6,7 @@
 #include "base/cleanup.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_scope.h"
+#include "host/machines/machine_spawn.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/commands.h"
@@ -160,9 +161,8 @@ static int run_save_results(struct guest_client *client, struct run_command *com
         return status;
     stop_signals_delay_timeout(COMMAND_AFTER_TIMEOUT_S);
     command_session_continue(client);
-    bool is_saved =
-        !has_run || stop_signals_status() > STATUS_SIGNAL ||
-        run_files_copy_outputs(&command->files, client, &command->options, &command_run);
+    bool is_saved = !has_run || run_files_copy_outputs(&command->files, client, &command->options,
+                                                       &command_run);
     command_session_continue(client);
     if (run_keeps_data(config))
         is_saved &= run_flush_disks(client);
@@ -311,55 +311,92 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
 
 // ---- a later start ----
 
-// `command` borrows the strings of `saved`. --setup, --in, --out and --report are only for the
-// first run.
-static void run_load_command(struct run_command *command, const struct saved_command *saved)
+struct run_again {
+    struct saved_command saved;
+    struct machine_config config;
+    struct run_command command; // borrows the strings of `saved`
+};
+
+// --setup, --in, --out and --report are only for the first run. Free `again` also after a failure.
+static int run_again_load(struct run_again *again, const char *runtime_dir, const char *name,
+                          struct error *err)
 {
-    *command = (struct run_command){.arguments = (char **)saved->arguments,
-                                    .options = {.user = saved->user,
-                                                .directory = saved->directory,
-                                                .interactive = saved->interactive,
-                                                .terminal = saved->terminal,
-                                                .is_in_background = true},
-                                    .no_wait = true};
+    struct saved_command *saved = &again->saved;
+    *again = (struct run_again){0};
+    int r = machine_config_reset(&again->config, CONFIG_ALL, err);
+    if (!r)
+        r = saved_machine_read(runtime_dir, name, &again->config, err);
+    if (!r)
+        r = saved_command_read_for(runtime_dir, &again->config, saved, err);
+    if (r)
+        return r;
+    if (!saved->is_prepared)
+        return error_set(err, ENOENT,
+                         "the first run of '%s' has ended before --setup and --in had finished: "
+                         "--no-command boots without its command",
+                         name);
+    again->command =
+        (struct run_command){.arguments = (char **)saved->arguments,
+                             .runtime_dir = runtime_dir,
+                             .options = {.user = saved->user,
+                                         .directory = saved->directory,
+                                         .interactive = saved->interactive,
+                                         .terminal = saved->terminal},
+                             .first_phase = again->config.kernel ? START_KERNEL : START_FIRMWARE};
     for (unsigned i = 0; i < COMMAND_VARIABLES_LIMIT && saved->environment[i]; i++)
-        command->options.environment[i] = saved->environment[i];
+        again->command.options.environment[i] = saved->environment[i];
+    return 0;
 }
 
-static int run_repeat_saved(const struct saved_command *saved, const char *runtime_dir,
-                            const struct machine_config *config, struct error *err)
+static void run_again_free(struct run_again *again)
 {
-    struct run_command command;
-    run_load_command(&command, saved);
-    command.runtime_dir = runtime_dir;
-    command.first_phase = config->kernel ? START_KERNEL : START_FIRMWARE;
-    const int status = background_begin(&command.ready, err);
+    saved_command_free(&again->saved);
+    machine_config_free(&again->config);
+}
+
+// Returns the exit status, or -errno with a message.
+static int run_again_in_background(struct run_again *again, struct error *err)
+{
+    struct run_command *command = &again->command;
+    command->options.is_in_background = command->no_wait = true;
+    const int status = background_begin(&command->ready, err);
     if (status != OPTIONS_GO)
         return status;
     // The machine ends with this process, which therefore must outlast the user's login, too.
     struct machine_scope scope;
-    int r = machine_scope_begin(&scope, runtime_dir, config, err);
+    int r = machine_scope_begin(&scope, command->runtime_dir, &again->config, err);
     if (!r)
         r = machine_scope_finish(&scope, err);
     if (!r)
-        r = stop_signals_begin(saved->timeout_ns, err);
-    return r ? r : run_command_finish(&command, &(struct boot_cache){0}, config);
+        r = stop_signals_begin(again->saved.timeout_ns, err);
+    return r ? r : run_command_finish(command, &(struct boot_cache){0}, &again->config);
 }
 
 int run_command_repeat(const char *runtime_dir, const char *name)
 {
     struct error err = {0};
-    struct saved_command saved;
-    auto_config struct machine_config config = {0};
-    int r = saved_command_read(runtime_dir, name, &saved, &err);
-    if (!r && !saved.arguments)
-        r = error_set(&err, ENOENT, "'%s' has no command", name);
+    struct run_again again;
+    int r = run_again_load(&again, runtime_dir, name, &err);
     if (!r)
-        r = machine_config_reset(&config, CONFIG_ALL, &err);
-    if (!r)
-        r = saved_machine_read(runtime_dir, name, &config, &err);
-    if (!r)
-        r = run_repeat_saved(&saved, runtime_dir, &config, &err);
-    saved_command_free(&saved);
+        r = run_again_in_background(&again, &err);
+    run_again_free(&again);
     return r < 0 ? command_fail(&command_run, &err) : r;
+}
+
+int run_command_attach(const char *name, struct start_request *request)
+{
+    struct error err = {0};
+    struct run_again again;
+    request->command = NULL;
+    request->foreground = false;
+    request->awaits_client = true;
+    const bool has_started = run_again_load(&again, request->runtime_dir, name, &err) == 0 &&
+                             command_options_check(&again.command.options, &err) == 0 &&
+                             stop_signals_begin(again.saved.timeout_ns, &err) == 0 &&
+                             machine_spawn_saved(name, request, &err) == STATUS_OK;
+    const int status =
+        has_started ? run_command_finish(&again.command, &(struct boot_cache){0}, &again.config)
+                    : command_session_fail(&command_start, NULL, &err);
+    run_again_free(&again);
+    return status;
 }

@@ -1,6 +1,7 @@
 // `ferry run IMAGE COMMAND`: all that happens after the machine's start.
 #pragma once
 
+#include "host/machines/start_request.h"
 #include "host/provision/boot_cache.h"
 #include "programs/ferry/guest/run_files.h"
 #include "programs/ferry/text/start_phases.h"
@@ -47,3 +48,6 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
                        const struct machine_config *config);
 // COMMAND_PROGRAM of host/machines/saved_command.h. Prints errors, and returns the exit status.
 int run_command_repeat(const char *runtime_dir, const char *name);
+// Starts a saved machine in the background, and runs its saved command with this process's streams.
+// Changes `request`. Prints errors, and returns the exit status.
+int run_command_attach(const char *name, struct start_request *request);

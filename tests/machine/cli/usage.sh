@@ -20,7 +20,8 @@ says "the command of a similar tool in a group" 2 "ferry: vm: there is no comman
 says "a typing error in a group" 2 "*did you mean \`ferry cluster token\`?*" ferry cluster tokne
 says "two words for one" 2 "*use \`ferry image import\`*" ferry import disk.img
 says "the option of a similar tool" 2 "ferry: run: unknown option --volume: use --share*" ferry run --volume=/a:/b x
-says "its short form" 2 "ferry: run: unknown option -v: use --share*ferry run --share /a:/b x" ferry run -v /a:/b x
+says "one that looks like an abbreviation" 2 "ferry: run: --init: leave it out*ferry run x ls" ferry run --init x ls
+says "the short form" 2 "ferry: run: unknown option -v: use --share*ferry run --share /a:/b x" ferry run -v /a:/b x
 # Each command would take twice as long with GnuTLS, and each machine 500 KiB more.
 check "GnuTLS is loaded only when it is needed" sh -c '
     LD_TRACE_LOADED_OBJECTS=1 ferry >"$1" && grep -q libuv "$1" && ! grep gnutls "$1"' - "$work/libraries"

@@ -58,6 +58,8 @@ await not has_supervisor
 says "and no longer" 0 "ended try 3" echo "$(state job)" "$(ferry logs job)"
 require "ferry start runs it once more" sh -c 'ferry set job --restart no && ferry start job'
 says "and ferry wait has the new status" 1 "job: exited 1" ferry wait job
+says "with --attach, ferry start has the output and the status" 1 "try 5" ferry start --attach job
+says "which the machine keeps" 1 "job: exited 1" ferry wait job
 
 require "a server fails five times" ferry run $command_image -d --name flaky --restart always \
     sh -c "$counts"'; [ $n -gt 5 ] && exec sleep 1000' /root/flaky
@@ -90,6 +92,8 @@ says "which is in the guest" 0 input ferry logs -f reader
 
 says "a script fails" 125 "*--setup 'false' has failed*" ferry run $command_image -d --name broken --restart always --setup false true
 says "a start says that it lacks the command" 0 "*boots without its command*" ferry start broken
+ferry kill broken >/dev/null
+says "and one with --attach is refused" 125 "*ended before --setup*--no-command*" ferry start --attach broken
 check "a command runs in the foreground" ferry run $command_image --name once true
 require "its machine starts" ferry start once
 says "without it" 0 null command_of once

@@ -82,4 +82,13 @@ says "so the target doesn't start it again" 1 "*is not running*" at b ferry wait
 require "but its user can" at b ferry start again
 says "with its command and variables" 0 hush at b ferry logs -f again
 says "which has then run twice" 0 "hush?hush" cat "$guest_home/runs"
+
+FERRY_IMAGE_DIR=$work/a/.images
+require "a server runs" ferry run $command_image -d --name server -e WORD=hush -- sh -c '[ ! -e stop ] || exec echo "$WORD"; sleep 1000'
+receive b --detach
+require "it migrates to a plain receiver" ferry migrate server "$place" --disks copy --downtime 10s
+at b ferry kill server >/dev/null
+: >"$guest_home/stop"
+FERRY_IMAGE_DIR=$work/b/.images
+says "with its command" 0 hush at b ferry start --attach server
 finish

@@ -49,13 +49,12 @@ ends_with() {
     [ $? = "$1" ] && nothing_is_left
 }
 for case in TERM:143 INT:130 ALRM:124; do # SIGALRM is the timeout, at the right moment
-    rm -f "$guest_home/late"
+    rm -f "$guest_home/late" late
     start_waiting $once --out late
     kill -s ${case%:*} $!
     check "SIG${case%:*} ends everything" ends_with ${case#*:}
-    check "after the command has got a signal" test -e "$guest_home/late"
+    says "after the command has got a signal, and --out its result" 0 "got it" cat late
 done
-says "--out also works after the timeout" 0 "got it" cat late
 start_waiting $once
 kill -KILL $!
 check "SIGKILL leaves nothing either" await nothing_is_left
