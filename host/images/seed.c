@@ -112,6 +112,10 @@ static json_t *make_configuration(const struct seed *seed)
     json_t *configuration = json_pack(
         "{s:{s:s, s:s}, s:b, s:s}", "user", "name", seed->user, "primary_group", seed->user,
         "disable_root", strcmp(seed->user, "root") != 0, "manage_etc_hosts", "localhost");
+    // To print the fingerprints, cloud-init would create .ssh in a folder that is mounted at a
+    // home.
+    if (seed->share_count)
+        json_object_set_new(configuration, "no_ssh_fingerprints", json_true());
     if (seed->host_key)
         json_object_set_new(configuration, "ssh_keys",
                             json_pack("{s:s, s:s}", "ed25519_private", seed->host_key,

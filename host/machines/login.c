@@ -301,10 +301,18 @@ unsigned login_list_networks(const struct machine_config *config, struct seed_ne
     return count;
 }
 
+static int login_compare_mounts(const void *a, const void *b)
+{
+    const struct seed_share *first = a, *second = b;
+    return strcmp(first->path, second->path);
+}
+
+// A folder is mounted before those inside it.
 static unsigned list_shares(const struct machine_config *config, struct seed_share *shares)
 {
     for (unsigned i = 0; i < config->share_count; i++)
         shares[i] = (struct seed_share){config->shares[i].tag, config->shares[i].mount};
+    qsort(shares, config->share_count, sizeof(*shares), login_compare_mounts);
     return config->share_count;
 }
 

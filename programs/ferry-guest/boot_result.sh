@@ -1,7 +1,9 @@
 #!/bin/sh
 # Runs in a guest whose cloud-init has finished (programs/ferry/guest/guest_boot.c). Prints what the user should know.
+# SHARES has the tags of the machine's shared folders, each between spaces.
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
+NOT_MOUNTED=5
 result=/run/cloud-init/result.json
 if [ ! -e $result ]; then
     [ -e /run/cloud-init/status.json ] || exit 0
@@ -38,6 +40,14 @@ print_warnings() {
     fi
 }
 
+# The seed also names folders that the machine no longer has.
+print_failed_mounts() {
+    while [ -e /run/ferry-shares/pending ]; do sleep 0.1; done
+    while read -r tag reason; do
+        case $SHARES in *" $tag "*) printf 'guest: %s\n' "$reason" ;; esac
+    done </run/ferry-shares/failed
+}
+
 errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
 # A script that calls reboot ends cloud-init with SIGTERM, which newer versions record as an error.
 case $errors in sys.exit*) ! is_stopping || exit $ASK_AGAIN ;; esac
@@ -46,6 +56,8 @@ if [ -n "$errors" ]; then
     grep -Ev '^(ci-info: |<14>|-----|ssh-|ecdsa-)' /var/log/cloud-init-output.log | tail -n 20 | cut -c 1-200 | sed 's/^/  | /'
     exit $FAILED
 fi
+
+! print_failed_mounts | grep . || exit $NOT_MOUNTED
 
 # Without user data, warnings are the image's own, and would only clutter each run.
 grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || exit 0

@@ -1,6 +1,8 @@
 #!/bin/sh
 # cloud-init runs this early in each boot. Its own `mounts` mistakes a tag for the name of a missing disk.
 # The seed adds each_share(), which calls its argument with each tag and mount point, and the call of mount_shares().
+# boot_result.sh reads `pending` and `failed` in this directory.
+state=/run/ferry-shares
 
 # New directories below a home directory belong to its owner.
 make_mount_point() { # PATH
@@ -11,27 +13,73 @@ make_mount_point() { # PATH
     esac
 }
 
+# /etc/fstab may have mounted the folder already.
 mount_share() { # TAG PATH
-    make_mount_point "$2"
-    mountpoint -q "$2" || mount -t virtiofs "$1" "$2"
+    error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || grep -q "^$1 .* virtiofs " /proc/mounts ||
+        printf '%s %s: %s\n' "$1" "$2" "$(printf %s "$error" | head -n 1)" >>$state/failed
 }
 
-# useradd would leave a home directory that exists already to root, and without a .profile.
-mount_unless_home_is_missing() { # TAG PATH
-    below=${2#/home/}
-    case $2 in /home/*/?*) [ -d "/home/${below%%/*}" ] || { postponed=yes && return; } ;; esac
-    mount_share "$@"
+# ---- folders that hide the keys for logins ----
+
+hides_keys() { # PATH
+    case $1 in
+    /root | /home | */.ssh) true ;;
+    /home/*/*) false ;;
+    /home/*) true ;;
+    *) false ;;
+    esac
 }
 
-# cloud-init's module "ssh" comes after the users, and before the SSH server and the user's scripts.
-users_exist() { [ -e /var/lib/cloud/instance/sem/config_ssh ] || [ -e /run/cloud-init/result.json ]; }
+# This must happen before the SSH server starts.
+accept_copied_keys() {
+    [ ! -d /etc/ssh/sshd_config.d ] ||
+        echo "AuthorizedKeysFile .ssh/authorized_keys .ssh/authorized_keys2 $state/keys/%u" >/etc/ssh/sshd_config.d/90-ferry-shares.conf
+}
+
+copy_keys_below() { # PATH
+    install -d -m 755 $state/keys
+    while IFS=: read -r user _ _ _ _ home _; do
+        keys=$home/.ssh/authorized_keys
+        case $keys in "$1"/*) [ ! -f "$keys" ] || cp -aL "$keys" "$state/keys/$user" ;; esac
+    done </etc/passwd
+}
+
+# ---- the order ----
+
+# cloud-init's module "ssh" comes after the users, and before the SSH server and the user's scripts. Its mark appears when it begins.
+has_keys() {
+    [ -e /var/lib/cloud/instance/sem/config_ssh ] || [ -e /run/cloud-init/result.json ]
+}
+await_keys() {
+    until has_keys && ! grep -qs '"stage": "init' /run/cloud-init/status.json; do sleep 0.1; done
+}
+
+# In the first boot, cloud-init would write its keys into the host's folder, which may be the user's own ~/.ssh. And useradd would
+# leave a home directory that exists already to root, and without a .profile.
+must_wait() { # PATH
+    [ "$is_first_boot" ] || return
+    case $1/ in /root/* | /home/* | */.ssh/ | /etc/ | /etc/ssh/) true ;; *) false ;; esac
+}
+
+mount_in_turn() { # TAG PATH
+    path=$(realpath -m "$2" 2>/dev/null) || path=$2
+    ! hides_keys "$path" || accept_copied_keys
+    if must_wait "$path"; then its_turn=late; else its_turn=early; fi
+    [ $its_turn = early ] || : >$state/pending
+    [ $its_turn = "$turn" ] || return 0
+    ! hides_keys "$path" || copy_keys_below "$path"
+    mount_share "$1" "$path"
+}
 
 mount_shares() {
-    postponed=''
-    each_share mount_unless_home_is_missing
-    [ -n "$postponed" ] && mkdir /run/ferry-shares 2>/dev/null || return 0 # cloud-init can run a hook twice
+    mkdir -m 755 $state 2>/dev/null || return 0 # cloud-init can run a hook twice
+    is_first_boot=$(has_keys || echo yes) turn=early
+    each_share mount_in_turn
+    [ -e $state/pending ] || return 0
     {
-        until users_exist; do sleep 0.1; done
-        each_share mount_share
-    } </dev/null >/run/ferry-shares/log 2>&1 &
+        await_keys
+        turn=late
+        each_share mount_in_turn
+        rm $state/pending
+    } </dev/null >$state/log 2>&1 &
 }

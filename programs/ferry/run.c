@@ -324,7 +324,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
         login_check(&o->new_machine.options.login, &o->config, err) != 0)
         return STATUS_USAGE;
     if (o->command.arguments)
-        run_files_add_program(&o->command.files, &o->command.options, o->command.arguments[0]);
+        run_files_add_program(&o->command.files, &o->command.options, &o->config,
+                              o->command.arguments[0]);
     if (run_open_files(o, err) != 0)
         return failure;
     if (o->file_cards)

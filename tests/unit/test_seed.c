@@ -174,8 +174,8 @@ START_TEST(shares)
     snprintf(script, sizeof(script), "%s/script", directory);
     FILE *file = fopen(script, "w");
     fprintf(file,
-            "say() { printf '%%s|' \"$@\"; }; mkdir() { say mkdir \"$@\"; }\n"
-            "mountpoint() { false; }; mount() { say mount \"$@\"; }\n%s",
+            "exec 3>&1; say() { printf '%%s|' \"$@\" >&3; }; mkdir() { say mkdir \"$@\"; }\n"
+            "mount() { say mount \"$@\"; }\n%s",
             json_string_value(json_object_get(part, "content")));
     fclose(file);
     json_decref(parts);
@@ -184,7 +184,8 @@ START_TEST(shares)
     output[fread(output, 1, sizeof(output) - 1, pipe)] = 0;
     ck_assert_int_eq(pclose(pipe), 0);
     unlink(script);
-    ck_assert_str_eq(output, "mkdir|-p|/mnt/share0|mount|-t|virtiofs|share0|/mnt/share0|"
+    ck_assert_str_eq(output, "mkdir|-m|755|/run/ferry-shares|"
+                             "mkdir|-p|/mnt/share0|mount|-t|virtiofs|share0|/mnt/share0|"
                              "mkdir|-p|/srv/a 'b' $(id) \\ %s|"
                              "mount|-t|virtiofs|share1|/srv/a 'b' $(id) \\ %s|");
 }

@@ -76,6 +76,13 @@ static int set_share_paths(struct share_config *share, char *paths, struct error
                          "'%s' is not an option: the guest can write to the folder, unless ',ro' "
                          "follows the path",
                          end);
+    for (size_t length = mount ? strlen(mount) : 0; length > 1 && mount[length - 1] == '/';)
+        mount[--length] = 0;
+    if (mount && (strcmp(mount, "/tmp") == 0 || strcmp(mount, "/var/tmp") == 0))
+        return error_set(err, EINVAL,
+                         "guests clean up %s, which would delete your files: choose a directory "
+                         "below it",
+                         mount);
     share->path = strdup(paths);
     share->mount = mount ? strdup(mount) : NULL;
     if (!share->path || (mount && !share->mount))

@@ -3,14 +3,18 @@
 #include "base/clock.h"
 #include "base/retry.h"
 #include "base/text/printable.h"
+#include "devices/virtio/virtio_fs.h"
 #include "host/guest/guest_requests.h"
 #include "host/guest/guest_script.h"
 #include "host/images/file_symbol.h"
+#include "host/machines/machine_client.h"
 #include "programs/ferry/text/start_phases.h"
+#include "vmm/config/machine_config.h"
 
 FILE_SYMBOL("guest_boot_script", "programs/ferry-guest/boot_result.sh");
 extern const char guest_boot_script[];
-enum { SCRIPT_FAILED = 3, SCRIPT_ASK_AGAIN = 4, SCRIPT_KILLED = 128 }; // its exit statuses
+// Its exit statuses.
+enum { SCRIPT_FAILED = 3, SCRIPT_ASK_AGAIN = 4, SCRIPT_NOT_MOUNTED = 5, SCRIPT_KILLED = 128 };
 
 enum {
     STEP_MS = 200,
@@ -25,6 +29,7 @@ struct guest_boot {
     struct guest_channel *session; // once the program runs
     uint64_t begin_ns, prompt_ns;
     bool has_finished; // cloud-init has, in some boot
+    char shares[MACHINE_SHARES_LIMIT * (VIRTIO_FS_TAG_LIMIT + 1) + 2];
     struct guest_script_result result;
     struct retry reboot; // a silent console ends this wait, too
 };
@@ -53,9 +58,9 @@ static int guest_boot_check_console(struct guest_boot *boot, const struct start_
 // Returns -EAGAIN if the guest is about to reboot.
 static int guest_boot_read_result(struct guest_boot *boot, struct error *err)
 {
-    static const struct guest_variable no_variables[] = {{0}};
+    const struct guest_variable variables[] = {{"SHARES", boot->shares}, {0}};
     boot->has_finished = true;
-    int r = guest_script_query(boot->client, guest_boot_script, no_variables, &boot->result, err);
+    int r = guest_script_query(boot->client, guest_boot_script, variables, &boot->result, err);
     if (r)
         return r;
     if (boot->result.status != SCRIPT_ASK_AGAIN && boot->result.status <= SCRIPT_KILLED)
@@ -88,18 +93,42 @@ static int guest_boot_step(void *opaque, const struct start_phases *phases, stru
     return guest_boot_check_console(boot, phases, err);
 }
 
+// Without `dir`, the machine is a cluster's, and has no shared folders.
+static void guest_boot_list_shares(struct guest_boot *boot, const struct runtime_dir *dir,
+                                   const char *name)
+{
+    json_auto_t *description = NULL;
+    if (dir)
+        machine_client_call(dir, name, "inspect", &description, &(struct error){0});
+    const json_t *share;
+    strcpy(boot->shares, " ");
+    for (unsigned i = 0; (share = machine_config_share_in(description, i)); i++) {
+        const size_t used = strlen(boot->shares);
+        snprintf(boot->shares + used, sizeof(boot->shares) - used, "%s ",
+                 json_string_value(json_object_get(share, "tag")) ?: "");
+    }
+}
+
 int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir, const char *name,
                      enum start_phase first, struct error *err)
 {
     struct guest_boot boot = {.client = client,
                               .begin_ns = clock_monotonic_ns(),
                               .reboot = retry_begin(RETRY_FOREVER, REBOOT_POLL_MS)};
+    guest_boot_list_shares(&boot, dir, name);
     const int r = start_phases_await(dir, name, first, guest_boot_step, &boot, err);
-    if (r || (boot.result.status && boot.result.status != SCRIPT_FAILED)) // a guest may lack sh
-        return r;
+    const int status = boot.result.status;
+    if (r || (status && status != SCRIPT_FAILED && status != SCRIPT_NOT_MOUNTED))
+        return r; // a guest may lack sh
     printable_make(boot.result.output, strlen(boot.result.output), true);
     fputs(boot.result.output, stderr);
-    if (boot.result.status == SCRIPT_FAILED)
+    if (status == SCRIPT_NOT_MOUNTED)
+        return error_set(
+            err, EREMOTEIO,
+            "the guest of '%s' can't mount a shared folder. Its kernel needs virtiofs, "
+            "and the mount point must be a directory, or possible to create",
+            name);
+    if (status == SCRIPT_FAILED)
         return error_set(err, EREMOTEIO,
                          "cloud-init has failed in '%s', so the machine is only partly set up. The "
                          "guest's /var/log/cloud-init.log has the details",

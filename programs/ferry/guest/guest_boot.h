@@ -10,6 +10,7 @@
 // error is a terminal. `dir` is NULL for a machine of a cluster, whose console isn't watched.
 // `first` is the phase in which the machine begins.
 // Returns 0 or -errno with a message: -ENOTSUP if the guest has booted without the program,
-// -EOWNERDEAD if its kernel can't boot, and -EREMOTEIO if cloud-init has failed.
+// -EOWNERDEAD if its kernel can't boot, and -EREMOTEIO if cloud-init has failed, or a shared folder
+// isn't mounted.
 int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir, const char *name,
                      enum start_phase first, struct error *err);

@@ -73,8 +73,9 @@ int login_check_in_guest(const struct runtime_dir *dir, const struct machine_con
     const bool has_ssh = ssh_server_is_reachable(config);
     if (!config->guest_program || login_read_user(directory, user, &why) != 0)
         return 0;
-    // Without user data, a good login needn't wait for the rest of cloud-init.
-    if (!has_user_data && (!has_ssh || login_check_try(config, directory, &why) == 0))
+    // Without user data and shared folders, a good login needn't wait for the rest of cloud-init.
+    if (!has_user_data && !config->share_count &&
+        (!has_ssh || login_check_try(config, directory, &why) == 0))
         return 0;
     int r = login_check_await_boot(dir, name, &why);
     if (!r && has_ssh) // the guest may have rebooted

@@ -23,13 +23,25 @@ int run_files_add(void *opaque, const char *text, struct error *err)
     return 0;
 }
 
+static bool run_files_home_is_shared(const char *user, const struct machine_config *config)
+{
+    char home[PATH_MAX] = "/root";
+    if (user && strcmp(user, "root") != 0)
+        snprintf(home, sizeof(home), "/home/%s", user);
+    for (unsigned i = 0; i < config->share_count; i++)
+        if (strcmp(config->shares[i].mount, home) == 0)
+            return true;
+    return false;
+}
+
 void run_files_add_program(struct run_files *files, const struct command_options *options,
-                           const char *program)
+                           const struct machine_config *config, const char *program)
 {
     struct stat st;
-    // With a working directory of the user's choice, ./NAME may be a file of the image.
-    if (!options->directory && strncmp(program, "./", 2) == 0 && !strchr(program, ':') &&
-        stat(program, &st) == 0 && S_ISREG(st.st_mode))
+    // In a working directory of the user's choice, ./NAME may be there already.
+    if (!options->directory && !run_files_home_is_shared(options->user, config) &&
+        strncmp(program, "./", 2) == 0 && !strchr(program, ':') && stat(program, &st) == 0 &&
+        S_ISREG(st.st_mode))
         files->inputs.texts[files->inputs.count++] = program;
 }
 

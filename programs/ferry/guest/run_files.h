@@ -31,7 +31,7 @@ struct run_files { // initially zero
 int run_files_add(void *list, const char *text, struct error *err);
 // Adds the command's program to the inputs, if it is a file ./NAME of this host.
 void run_files_add_program(struct run_files *files, const struct command_options *options,
-                           const char *program);
+                           const struct machine_config *config, const char *program);
 
 // Checks and opens this host's side of all files, and creates the directories of --out. Call it
 // before the guest gets the command. Afterwards the files don't depend on the current directory.

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/bytes.h"
+#include "base/crc32c.h"
 #include "base/units.h"
 #include "programs/ferry/text/output.h"
 #include "vmm/config/card_changes.h"
@@ -171,14 +172,6 @@ static int set_options_clear(struct machine_config *config, const char *name, st
     return machine_config_remove_device(config, name, err); // lists what the machine has
 }
 
-static bool set_options_has_tag(const struct machine_config *config, const char *tag)
-{
-    for (unsigned i = 0; i < config->share_count; i++)
-        if (strcmp(config->shares[i].tag, tag) == 0)
-            return true;
-    return false;
-}
-
 // A folder with the mount point or the path of another one replaces it, and keeps its tag.
 static int set_options_add_share(struct machine_config *config, const struct share_config *given,
                                  struct error *err)
@@ -194,9 +187,9 @@ static int set_options_add_share(struct machine_config *config, const struct sha
         old->read_only = share.read_only;
         return machine_config_set_text(&old->path, share.path, err);
     }
-    unsigned number = 0;
-    while (set_options_has_tag(config, device_id_format("share", number, tag)))
-        number++;
+    // The guest may still mount a removed folder's tag. So a tag stands for one mount point.
+    const char *place = share.mount ?: share.path;
+    snprintf(tag, sizeof(tag), "share-%08x", crc32c(!share.mount, place, strlen(place)));
     share.tag = tag;
     return machine_config_append_share(config, &share, err);
 }

@@ -1,0 +1,37 @@
+#!/bin/sh
+# test: check kvm network cpu
+# The real cloud-init mounts shared folders where the user has asked for them, or the command doesn't run.
+. tests/lib/machine.sh
+. tests/lib/debian_guest.sh
+start_debian_guests
+cd "$work" || exit
+export HOME="$work/home"
+mkdir -p home/.ssh project inner lock
+ssh-keygen -q -t ed25519 -N '' -f home/.ssh/id_ed25519
+cp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
+echo '#!/bin/sh' >project/build && echo 'cat /srv/inner/name /run/lock/name' >>project/build && chmod +x project/build
+echo inner >inner/name
+echo lock >lock/name
+chown -R "$(stat -c %u:%g "$DEBIAN_TREE")" home project inner lock # the guest's root
+
+require "a machine gets the user's own keys" ferry run $debian_image --name web -d --user anna \
+    --share home/.ssh:/root/.ssh/ --share home:/home/anna
+says "which are mounted when ferry returns" 0 "*" ferry exec web cmp /root/.ssh/id_ed25519 /home/anna/.ssh/id_ed25519
+check "cloud-init hasn't changed who can log in to the host" cmp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
+says "ferry still logs in to the guest" 0 anna ferry ssh web id -un
+ferry kill web >/dev/null
+ferry set web --remove share0 >/dev/null
+require "it boots again" ferry start web
+says "a folder that was removed is no error" 0 "web: ready" ferry wait --ready web
+says "and the login works again" 0 anna ferry ssh web id -un
+ferry rm -f web >/dev/null 2>&1
+
+cd project || exit
+files=$(ls -Ai)
+says "folders are mounted inside each other, and over mounts" 0 "inner?lock" ferry run $debian_image --rm \
+    --share ../inner:/srv/inner --share ../lock:/srv --share ../lock:/run/lock --share .:/root ./build
+says "the working directory has no new files" 0 "$files" ls -Ai
+says "a folder that can't be mounted prevents the command" 125 "guest: /etc/hostname: *can't mount a shared folder*create" \
+    ferry run $debian_image --rm --share .:/etc/hostname echo the command
+says "guests would clean up /tmp" 2 "*would delete your files*" ferry run $debian_image --share .:/tmp/
+finish
