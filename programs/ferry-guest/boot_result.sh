@@ -4,9 +4,27 @@
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
+
+# The seed also names folders that the machine no longer has.
+check_mounts() {
+    while [ -e /run/ferry-shares/pending ]; do sleep 0.1; done
+    [ -e /run/ferry-shares/failed ] || return 0
+    while read -r tag reason; do
+        case $SHARES in *" $tag "*) printf 'guest: %s\n' "$reason" ;; esac
+    done </run/ferry-shares/failed | grep . && exit $NOT_MOUNTED
+    return 0
+}
+
+# If cloud-init was switched off, its copy of mount_shares.sh hasn't run in this boot.
+mount_without_cloud_init() {
+    script=$(grep -ls '^state=/run/ferry-shares$' /var/lib/cloud/instance/boothooks/* | head -n 1)
+    [ -z "$script" ] || [ ! -e /var/lib/cloud/instance/sem/config_ssh ] || sh "$script"
+    check_mounts
+}
+
 result=/run/cloud-init/result.json
 if [ ! -e $result ]; then
-    [ -e /run/cloud-init/status.json ] || exit 0
+    [ -e /run/cloud-init/status.json ] || { mount_without_cloud_init && exit 0; }
     exit $ASK_AGAIN
 fi
 exec 2>/dev/null
@@ -40,14 +58,6 @@ print_warnings() {
     fi
 }
 
-# The seed also names folders that the machine no longer has.
-print_failed_mounts() {
-    while [ -e /run/ferry-shares/pending ]; do sleep 0.1; done
-    while read -r tag reason; do
-        case $SHARES in *" $tag "*) printf 'guest: %s\n' "$reason" ;; esac
-    done </run/ferry-shares/failed
-}
-
 errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
 # A script that calls reboot ends cloud-init with SIGTERM, which newer versions record as an error.
 case $errors in sys.exit*) ! is_stopping || exit $ASK_AGAIN ;; esac
@@ -57,7 +67,7 @@ if [ -n "$errors" ]; then
     exit $FAILED
 fi
 
-! print_failed_mounts | grep . || exit $NOT_MOUNTED
+check_mounts
 
 # Without user data, warnings are the image's own, and would only clutter each run.
 grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || exit 0

@@ -24,6 +24,11 @@ ferry set web --remove share0 >/dev/null
 require "it boots again" ferry start web
 says "a folder that was removed is no error" 0 "web: ready" ferry wait --ready web
 says "and the login works again" 0 anna ferry ssh web id -un
+ferry exec web touch /etc/cloud/cloud-init.disabled
+ferry kill web >/dev/null
+require "it boots without cloud-init" ferry start web
+require "and gets ready" ferry wait --ready web
+check "with its folder" ferry exec web test -e /home/anna/.ssh/id_ed25519
 ferry rm -f web >/dev/null 2>&1
 
 cd project || exit
