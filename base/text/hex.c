@@ -43,3 +43,16 @@ uint64_t hex_parse_id(const char *text)
     uint64_t big_endian;
     return hex_parse(text, &big_endian, sizeof(big_endian)) ? be64toh(big_endian) : 0;
 }
+
+char *hex_unescape(const char *text, size_t length, char *out, size_t size)
+{
+    size_t used = 0;
+    for (size_t i = 0; i < length && used + 1 < size; i++, used++) {
+        if (text[i] == '%' && i + 2 < length && hex_parse(text + i + 1, &out[used], 1) && out[used])
+            i += 2;
+        else
+            out[used] = text[i];
+    }
+    out[used] = 0;
+    return out;
+}

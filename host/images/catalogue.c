@@ -220,7 +220,7 @@ static int make_address(const struct catalogue *catalogue, const char *base, con
                         char *out)
 {
     char whole[ADDRESS_SIZE];
-    const char *last = strrchr(base, '/');
+    const char *last = memrchr(base, '/', strcspn(base, "?#"));
     bool absolute = strstr(name, "://") != NULL;
     int directory = absolute || !last ? 0 : (int)(last - base + 1);
     int n = snprintf(whole, sizeof(whole), "%.*s%s", directory, base, name);

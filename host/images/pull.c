@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/text/hex.h"
 #include "host/images/catalogue.h"
 #include "host/images/convert.h"
 #include "host/images/digest.h"
@@ -45,11 +46,14 @@ static void report_waiting(void *opaque)
 
 // ---- checksums ----
 
-static const char *file_name(const char *url)
+// Writes the last part of a URL's path as a list of checksums has it. Returns `out`.
+static const char *pull_name_file(const char *url, char out[NAME_MAX + 1])
 {
-    const char *slash = strrchr(url, '/');
-    return slash ? slash + 1 : url;
+    const char *end = url + strcspn(url, "?#"), *slash = memrchr(url, '/', (size_t)(end - url));
+    const char *name = slash ? slash + 1 : url;
+    return hex_unescape(name, (size_t)(end - name), out, NAME_MAX + 1);
 }
+#define FILE_NAME(url) pull_name_file(url, (char[NAME_MAX + 1]){0})
 
 static int pull_read_text(struct pull *pull, const char *url, char **text, size_t *length,
                           struct error *err)
@@ -93,9 +97,9 @@ static int find_checksum(struct pull *pull, struct error *err)
     int r = pull_read_text(pull, published->checksums, &text, &length, err);
     if (!r)
         r = check_signature(pull, &text, &length, err);
-    if (!r && checksum_file_find(text, length, file_name(published->url), &checksum) != 0)
+    if (!r && checksum_file_find(text, length, FILE_NAME(published->url), &checksum) != 0)
         r = error_set(err, EBADMSG, "'%s' has no checksum for '%s'", published->checksums,
-                      file_name(published->url));
+                      FILE_NAME(published->url));
     if (!r)
         snprintf(pull->checksum, sizeof(pull->checksum), "%s:%s",
                  checksum.kind == CHECKSUM_SHA512 ? "sha512" : "sha256", checksum.digits);
@@ -181,7 +185,7 @@ static int store_disk(struct pull *pull, struct image_record *record, struct ima
     const struct convert_request request = {.limit = pull->limit, .report = &pull->report};
     int r = convert_source(&pull->work, &request, &record->image.size, err);
     if (r)
-        return error_prefix(err, "converting '%s'", file_name(published->url));
+        return error_prefix(err, "converting '%s'", FILE_NAME(published->url));
     return image_store_add(pull->store, &pull->work, record, pull->name, image, err);
 }
 
@@ -192,7 +196,7 @@ static int pull_fetch(struct pull *pull, struct image_record *record, struct ima
     char *digest = record->image.digest;
     struct stat st = {0};
     *keep = true;
-    int r = convert_check_programs(file_name(pull->published->url), err);
+    int r = convert_check_programs(FILE_NAME(pull->published->url), err);
     int fd = r ? r : pull_open_source(pull, err);
     if (fd < 0)
         return fd;
@@ -475,7 +479,7 @@ static void pull_add_image_signature(const struct catalogue *catalogue,
 {
     struct published_image entry;
     if (catalogue_find(catalogue, published->name, &entry, NULL) != 0 ||
-        strcmp(file_name(entry.url), file_name(published->url)) != 0)
+        strcmp(FILE_NAME(entry.url), FILE_NAME(published->url)) != 0)
         return;
     memcpy(published->image_signature, entry.image_signature, sizeof(entry.image_signature));
     memcpy(published->keys, entry.keys, sizeof(entry.keys));

@@ -151,6 +151,12 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
 int machine_config_add_disk(struct machine_config *config, const char *text, struct error *err)
 {
     struct disk_config disk = {.number = DEVICE_NUMBER_ANY};
+    const size_t digits = strncmp(text, "disk", 4) == 0 ? strspn(text + 4, "0123456789") : 0;
+    if (digits && text[4 + digits] == '=') // as other options name an existing device
+        return error_set(err, EINVAL,
+                         "'%s' can't change a disk, because this option adds one: write only the "
+                         "file, or use `ferry device resize` or `ferry disk move`",
+                         text);
     int r = parse_disk(&disk, text, err);
     if (r) {
         config_free_disk(&disk);

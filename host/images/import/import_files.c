@@ -71,23 +71,12 @@ static int import_files_locate(const struct import_files *files, const char *ref
     return json_object_get(files->members, path) ? 0 : -ENOENT;
 }
 
-// OVF has URLs, such as "my%20disk". Many programs write plain names instead.
-static void import_files_unescape(const char *name, char *out)
-{
-    for (const char *end = out + PATH_MAX - 1; *name && out < end; out++) {
-        if (*name == '%' && name[1] && hex_parse(name + 1, out, 1) && *out)
-            name += 3;
-        else
-            *out = *name++;
-    }
-    *out = 0;
-}
-
 int import_files_find(const struct import_files *files, const char *referrer, const char *name,
                       char *path, struct error *err)
 {
     char unescaped[PATH_MAX];
-    import_files_unescape(name, unescaped);
+    // OVF has URLs, such as "my%20disk". Many programs write plain names instead.
+    hex_unescape(name, strlen(name), unescaped, sizeof(unescaped));
     int r = import_files_locate(files, referrer, name, path);
     if (r == -ENOENT)
         r = import_files_locate(files, referrer, unescaped, path);

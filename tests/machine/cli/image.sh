@@ -110,6 +110,8 @@ says "a wrong checksum" 1 "*verifying '*one.qcow2': its checksum isn't 0000*" fe
 check "nothing is kept" [ ! -e "$FERRY_IMAGE_DIR/work/pull-wrong" ]
 entry bsd "\"url\": \"$url/one.qcow2\", \"checksums\": \"BSD\","
 check "BSD's checksums" ferry image pull -q bsd
+entry escaped "\"url\": \"$url/%6fne.qcow2?from=a/b\", \"checksums\": \"BSD\","
+check "an address with an escape and a query" ferry image pull -q escaped
 entry missing "\"url\": \"$url/one.img\", \"checksums\": \"SHA256SUMS\","
 says "no checksum for the file" 1 "*SHA256SUMS' has no checksum for 'one.img'" ferry image pull -q missing
 entry unsafe "\"url\": \"$url/one.qcow2\","

@@ -12,6 +12,7 @@ import os
 import ssl
 import sys
 import time
+import urllib.parse
 
 FOLDER = os.path.abspath(sys.argv[1])
 IMAGES = (".img", ".qcow2")
@@ -34,7 +35,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         return int(wanted[6:].split("-")[0])
 
     def do_GET(self):
-        path = control(os.path.basename(self.path))
+        path = control(os.path.basename(urllib.parse.unquote(self.path.partition("?")[0])))
         first = self.first_byte()
         if path.endswith(IMAGES) and os.path.isdir(control(".new")):
             for name in os.listdir(control(".new")):

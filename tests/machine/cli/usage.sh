@@ -78,6 +78,7 @@ print(open(reader, "rb").read().lstrip(bytes(1)).decode())
 sys.exit(command.wait())' "$@"
 }
 says "output waits for a full pipe that doesn't block" 0 "Usage: ferry *" full_pipe ferry --help
+says "a disk's ID isn't taken for a part of a file's name" 2 "*can't change a disk*" ferry set web --disk disk0=a.img,size=1M
 says "options may be shortened" 2 "ferry: run: --memory: '3x'*" ferry run --mem 3x
 says "ambiguous beginning" 2 "ferry: run: option --on is ambiguous*" ferry run --on exit
 
