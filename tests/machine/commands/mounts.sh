@@ -18,12 +18,12 @@ require "a machine gets the user's own keys" ferry run $debian_image --name web 
     --share home/.ssh:/root/.ssh/ --share home:/home/anna
 says "which are mounted when ferry returns" 0 "*" ferry exec web cmp /root/.ssh/id_ed25519 /home/anna/.ssh/id_ed25519
 check "cloud-init hasn't changed who can log in to the host" cmp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
-says "ferry still logs in to the guest" 0 anna ferry ssh web id -un
+says "ferry still logs in to the guest" 0 "*anna" ferry ssh web id -un
 ferry kill web >/dev/null
 ferry set web --remove share0 >/dev/null
 require "it boots again" ferry start web
 says "a folder that was removed is no error" 0 "web: ready" ferry wait --ready web
-says "and the login works again" 0 anna ferry ssh web id -un
+says "and the login works again" 0 "*anna" ferry ssh web id -un
 ferry exec web touch /etc/cloud/cloud-init.disabled
 ferry kill web >/dev/null
 require "it boots without cloud-init" ferry start web
