@@ -14,6 +14,7 @@
 #include "base/retry.h"
 
 enum { TIMEOUT_MS = 25000, ARGUMENTS_LIMIT = 128, BUS_SIZE = 64 };
+#define SYSTEM_BUS "/run/dbus/system_bus_socket"
 
 // The command line of busctl.
 struct systemd_call {
@@ -25,7 +26,7 @@ struct systemd_call {
 static const char *systemd_bus_path(char path[BUS_SIZE])
 {
     if (geteuid() == 0)
-        return "/run/dbus/system_bus_socket";
+        return SYSTEM_BUS;
     snprintf(path, BUS_SIZE, "/run/user/%u/bus", (unsigned)geteuid());
     return path;
 }
@@ -79,6 +80,25 @@ bool systemd_scope_is_available(void)
            strcmp(init, "systemd\n") == 0;
 }
 
+bool systemd_service_awaits_daemon(void)
+{
+    static const char forking[] = "s \"forking\"\nb false\nu ";
+    char groups[4096], bus[BUS_SIZE];
+    struct systemd_call call = {0};
+    auto_free char *answer = NULL;
+    bounded_read_file(groups, sizeof(groups), "/proc/self/cgroup");
+    if (!strstr(groups, ".service\n"))
+        return false;
+    systemd_call_add(&call,
+                     "busctl --address=unix:path=%s get-property org.freedesktop.systemd1 "
+                     "/org/freedesktop/systemd1/unit/self org.freedesktop.systemd1.Service "
+                     "Type RemainAfterExit ControlPID",
+                     strstr(groups, "/user@") ? systemd_bus_path(bus) : SYSTEM_BUS);
+    return run_program_within(systemd_call_split(&call), "systemd", TIMEOUT_MS, &answer,
+                              &(struct error){0}) == 0 &&
+           strncmp(answer, forking, strlen(forking)) == 0 && answer[strlen(forking)] != '0';
+}
+
 // systemd stops a scope with SIGKILL at once if it can't send SIGTERM to all that is there. A
 // user's manager may not signal KVM's kernel thread, and systemd 252 can't list threaded control
 // groups. So this service stops before the scope: it sends the signal, and waits.
@@ -86,15 +106,17 @@ static void systemd_call_add_stopper(struct systemd_call *call, const char *stop
                                      const struct systemd_scope *scope, bool is_system)
 {
     const char *manager = is_system ? "--system" : "--user";
-    systemd_call_add(call, " %s %d Type s oneshot RemainAfterExit b true", stopper, 7 + is_system);
+    systemd_call_add(call, " %s %d Type s oneshot RemainAfterExit b true", stopper, 8 + is_system);
     systemd_call_add(call, " CollectMode s inactive-or-failed StandardOutput s null");
+    systemd_call_add(call, " IgnoreOnIsolate b true"); // as the scope does by default
     systemd_call_add(call, " BindsTo as 1 %s After as 1 %s", scope->unit, scope->unit);
     if (is_system)
         systemd_call_add(call, " Before as 1 ferry-machines.service");
-    // The scope stays active until it is empty. Tabs keep the script one word of the call.
+    // The scope stays active until it is empty. Tabs keep the script one word of the call. It
+    // has no semicolons, because systemd 252 garbles those when it reloads its units.
     systemd_call_add(call,
-                     " ExecStop a(sasb) 1 sh 3 sh -c systemctl\t%s\tkill\t%s;"
-                     "while\tsystemctl\t%s\tis-active\t%s;do\tsleep\t0.2;done true",
+                     " ExecStop a(sasb) 1 sh 3 sh -c systemctl\t%s\tkill\t%s\n"
+                     "while\tsystemctl\t%s\tis-active\t%s\ndo\tsleep\t0.2\ndone true",
                      manager, scope->unit, manager, scope->unit);
 }
 
@@ -124,7 +146,7 @@ int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scop
         systemd_call_add(&call, " CPUWeight t %u", config->cpu_weight);
     if (is_system)
         systemd_call_add(&call, " Slice s machine.slice Before as 1 ferry-machines.service"
-                                " After as 2 network.target remote-fs.target");
+                                " After as 3 network.target local-fs.target remote-fs.target");
     if (has_stopper)
         systemd_call_add(&call, " Wants as 1 %s", stopper);
     systemd_call_add(&call, " %d", has_stopper); // the number of further units

@@ -2,7 +2,7 @@
 // process then no longer ends with the login or the service that has started it.
 //
 // Root gets a scope of the system in machine.slice, which stops after ferry-machines.service, and
-// before the network and remote file systems. Other users get one of their own service manager.
+// before the network and the file systems. Other users get one of their own service manager.
 #pragma once
 
 #include <stdbool.h>
@@ -32,6 +32,9 @@ struct systemd_scope {
 bool systemd_scope_is_enabled(void);
 // Whether, besides, this user has a service manager that can be asked, in this PID namespace.
 bool systemd_scope_is_available(void);
+// Whether this process belongs to the start of a service with Type=forking. systemd stops such a
+// service at once if no process stays in it.
+bool systemd_service_awaits_daemon(void);
 // Sends the request, and doesn't wait. Returns 0, or -errno with a message.
 int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scope_config *config,
                           struct error *err);

@@ -91,7 +91,8 @@ struct inventory_disk *inventory_find_file(const struct inventory_machine *machi
                                            const char *path)
 {
     for (size_t i = 0; machine && i < machine->disk_count; i++)
-        if (inventory_is_same_file(path, machine->disks[i].path))
+        if (machine->has_only_paths ? strcmp(path, machine->disks[i].path) == 0
+                                    : inventory_is_same_file(path, machine->disks[i].path))
             return &machine->disks[i];
     return NULL;
 }
@@ -104,10 +105,11 @@ struct inventory_disk *inventory_add_file(struct inventory_machine *machine, con
         if (array_reserve(machine->disks, machine->disk_count, machine->disk_capacity) != 0)
             return NULL;
         disk = &machine->disks[machine->disk_count];
+        const bool is_missing = !machine->has_only_paths && inventory_is_missing(path);
         *disk = (struct inventory_disk){.path = strdup(path),
                                         .number = -1,
                                         .state = DISK_STATE_CURRENT,
-                                        .is_missing = inventory_is_missing(path)};
+                                        .is_missing = is_missing};
         if (!disk->path)
             return NULL;
         machine->disk_count++;
@@ -316,7 +318,7 @@ static int inventory_add_described(struct inventory_machine *machine,
     struct inventory_disk *disk = inventory_add_disk(machine, described);
     if (!disk)
         return -ENOMEM;
-    if (machine->disk_count > known) {
+    if (machine->disk_count > known && !machine->has_only_paths) {
         disk->made_by_ferry = inventory_is_directly_in(machine->directory, described->path);
         if (disk->made_by_ferry && machine->migration == SAVED_ARRIVING)
             disk->state = DISK_STATE_INCOMPLETE;
@@ -514,7 +516,8 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
                                           .migration = migration,
                                           .outgoing = outgoing,
                                           .snapshots = json_array(),
-                                          .needs = json_array()};
+                                          .needs = json_array(),
+                                          .has_only_paths = flags & INVENTORY_ONLY_PATHS};
     outgoing = NULL;
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     if (migration == SAVED_DAMAGED)
@@ -529,11 +532,12 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     int r = inventory_read_saved(inventory, machine);
     if (!r)
         r = inventory_read_description(inventory, machine);
-    if (!r)
+    if (!r && !machine->has_only_paths)
         r = inventory_read_unlisted(machine, dir);
     if (!r && flags & INVENTORY_EVERYTHING)
         r = inventory_read_snapshots(inventory, machine, dir);
-    inventory_settle_states(machine);
+    if (!machine->has_only_paths)
+        inventory_settle_states(machine);
     return r;
 }
 

@@ -62,6 +62,7 @@ struct inventory_machine {
     json_t *needs;          // other needed files, such as the kernel: [{"path", "user", "as"}]
     struct error damage;    // the error from an unreadable file; code 0 if there is none
     bool has_unknown_needs; // the unreadable file is the description or a snapshot's record
+    bool has_only_paths;    // it was read with INVENTORY_ONLY_PATHS
     bool is_unreachable;    // its directory is a link, whose storage may not be mounted
 };
 
@@ -82,6 +83,9 @@ enum inventory_flags {
     INVENTORY_LOCK = 1,
     INVENTORY_AWAY = 2,       // also read the machines that are not on this host
     INVENTORY_EVERYTHING = 4, // read all machines, and their snapshots
+    // Doesn't look at the disks' files, whose storage may hang. Only the recorded paths are valid
+    // then: those of disks, bases, backing files, mount points and needs.
+    INVENTORY_ONLY_PATHS = 8,
 };
 // Reads the machine `name`, which may be NULL, and those that the flags add. Damaged files of
 // machines are not an error. Close the inventory even after a failure.

@@ -26,10 +26,29 @@ bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path
     return inventory_is_same_file(path, disk->base) && inventory_needs_base(disk->path, disk->base);
 }
 
-static int inventory_check_overlays(const struct inventory_machine *machine, const char *path,
+// Whether the machine's records name the file as a base or a backing file.
+static bool inventory_names_base(const struct inventory_machine *machine, const char *path)
+{
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        if (inventory_is_same_file(path, disk->base))
+            return true;
+        for (size_t k = 0; k < json_array_size(disk->backing); k++)
+            if (inventory_is_same_file(path, json_string_value(json_array_get(disk->backing, k))))
+                return true;
+    }
+    return false;
+}
+
+static int inventory_check_overlays(const char *root, const char *machine_name, const char *path,
                                     bool is_writer, struct error *err)
 {
     char name[INVENTORY_NAME_SIZE];
+    auto_inventory struct inventory inventory = {0};
+    const int r = inventory_open(&inventory, root, machine_name, 0, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, machine_name);
+    if (r || !machine)
+        return r;
     for (size_t i = 0; i < machine->disk_count; i++) {
         const struct inventory_disk *disk = &machine->disks[i];
         const bool is_used = disk->number >= 0 && migration_record_is_here(machine->migration);
@@ -81,12 +100,15 @@ int inventory_check_bases(const char *root, const struct machine_config *config,
                 return error_set(err, EBUSY, WOULD_DESTROY("disk") "leave one of them out", path,
                                  config->disks[k].path);
         if (!inventory.root)
-            r = inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING, err);
+            r = inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING | INVENTORY_ONLY_PATHS,
+                               err);
         for (size_t m = 0; m < inventory.machine_count && !r; m++) {
             const struct inventory_machine *machine = &inventory.machines[m];
-            r = inventory_check_overlays(machine, path, strcmp(machine->name, config->name) == 0,
-                                         err)
-                    ?: inventory_check_snapshot_bases(machine, path, err);
+            const bool is_writer = strcmp(machine->name, config->name) == 0;
+            if (inventory_names_base(machine, path))
+                r = inventory_check_overlays(root, machine->name, path, is_writer, err);
+            if (!r)
+                r = inventory_check_snapshot_bases(machine, path, err);
         }
     }
     return r;

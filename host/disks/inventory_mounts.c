@@ -119,29 +119,49 @@ int inventory_check_storages(const char *root, const char *name,
     return r;
 }
 
+// Whether a file would be on the disk's storage. `directory` is the file's real one, or NULL.
+static bool inventory_shares_mount(const struct inventory_disk *disk, const char *path,
+                                   const char *directory)
+{
+    return disk->mount && (strcmp(path, disk->path) == 0 || inventory_is_below(path, disk->mount) ||
+                           inventory_is_below(directory, disk->mount) ||
+                           (directory && strcmp(directory, disk->mount) == 0));
+}
+
+static int inventory_check_mounted_for(const char *root, const char *name, const char *path,
+                                       const char *directory, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    const int r = inventory_open(&inventory, root, name, 0, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    for (size_t i = 0; !r && machine && i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        if (disk->is_forgotten || (disk->number < 0 && !disk->is_missing))
+            continue;
+        if (inventory_shares_mount(disk, path, directory) && inventory_check_storage(disk, NULL))
+            return error_set(err, ENODEV,
+                             "the storage '%s', which has a disk of '%s', isn't mounted: mount "
+                             "it. If it is gone for good: `mount --bind %s %s`",
+                             disk->mount, name, disk->mount, disk->mount);
+    }
+    return r;
+}
+
 int inventory_check_mounted(const char *root, const char *path, struct error *err)
 {
     if (path[0] != '/' || access(path, F_OK) == 0)
         return 0;
     auto_inventory struct inventory inventory = {0};
     auto_free char *directory = inventory_real_directory(path);
-    int r = inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING, err);
+    int r =
+        inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING | INVENTORY_ONLY_PATHS, err);
     for (size_t m = 0; m < inventory.machine_count && !r; m++) {
         const struct inventory_machine *machine = &inventory.machines[m];
-        for (size_t i = 0; i < machine->disk_count && !r; i++) {
-            const struct inventory_disk *disk = &machine->disks[i];
-            if (disk->is_forgotten || (disk->number < 0 && !disk->is_missing) ||
-                inventory_check_storage(disk, NULL) == 0)
-                continue;
-            if (strcmp(path, disk->path) == 0 || inventory_is_below(path, disk->mount) ||
-                inventory_is_below(directory, disk->mount) ||
-                (directory && strcmp(directory, disk->mount) == 0))
-                r = error_set(err, ENODEV,
-                              "the storage '%s', which has a disk of '%s', isn't mounted: mount "
-                              "it. If it is gone for "
-                              "good: `mount --bind %s %s`",
-                              disk->mount, machine->name, disk->mount, disk->mount);
-        }
+        bool is_concerned = false;
+        for (size_t i = 0; i < machine->disk_count; i++)
+            is_concerned |= inventory_shares_mount(&machine->disks[i], path, directory);
+        if (is_concerned)
+            r = inventory_check_mounted_for(root, machine->name, path, directory, err);
     }
     return r;
 }

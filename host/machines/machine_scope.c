@@ -156,6 +156,8 @@ int machine_scope_begin(struct machine_scope *scope, const char *runtime_dir,
             return 0;
         scope->is_needed = logout.ends_process;
     }
+    if (systemd_service_awaits_daemon())
+        return 0;
     const bool uses_cgroups = cpu_cgroup_is_wanted(&config->cpu_time);
     const struct systemd_scope_config request = {
         .kind = SCOPE_KIND,

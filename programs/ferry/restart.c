@@ -1,4 +1,5 @@
 // ferry restart
+#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -107,6 +108,9 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, &held, err);
     if (r)
         return r;
+    // A lost login must not leave the machine stopped. The machine may even carry that login.
+    signal(SIGHUP, SIG_IGN);
+    signal(SIGPIPE, SIG_IGN);
     if (is_alive)
         r = stop_machine(dir, runtime_dir, name, stop_timeout(o), &how, err);
     if (r == -ESRCH && !machine_client_has_migrated(dir, name, NULL)) { // it has ended meanwhile
@@ -158,7 +162,7 @@ const struct subcommand command_restart = {
     .summary = "restarts machines, which applies the changes from `ferry set`",
     .details = "A trial start comes first. If it fails, the machine runs on.\n"
                "A cluster finishes the restart even if you interrupt the command. A single host's "
-               "machine may stay stopped then.",
+               "machine may stay stopped then, but not if only the terminal closes.",
     .examples = "ferry restart web\n",
     .options = options,
     OPTION_VALUES(struct vm_options, .timeout = VM_TIMEOUT_UNSET),

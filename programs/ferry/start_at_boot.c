@@ -46,13 +46,24 @@ static void boot_report(int status)
     close(REPORT_FD);
 }
 
+// Only a stop from now on ends the attempts. Fails while a backup holds the stopped machine.
+static bool boot_forget_stop(const struct start_at_boot *request, const char *name)
+{
+    saved_machine_forget_stop(request->runtime_dir, name);
+    return saved_migration_read(request->runtime_dir, name) != SAVED_STOPPED;
+}
+
 // Storage or an address may come later than this command.
 static void boot_keep_trying(const struct start_at_boot *request, const char *name,
-                             struct error *err)
+                             bool has_old_stop, struct error *err)
 {
     struct retry retry = retry_begin(RETRY_MINUTES * 60000, FIRST_PAUSE_MS);
     retry.longest_pause_ns = LONGEST_PAUSE_MS * NSEC_PER_MSEC;
     while (retry_pause(&retry)) {
+        if (has_old_stop)
+            has_old_stop = !boot_forget_stop(request, name);
+        if (has_old_stop)
+            continue;
         if (!supervisor_may_restart(request->runtime_dir, name))
             return;
         *err = (struct error){0};
@@ -68,8 +79,7 @@ static _Noreturn void boot_start_machine(const struct start_at_boot *request, co
     struct error err = {0};
     signal(SIGPIPE, SIG_IGN); // the command doesn't wait for ever
     fcntl(REPORT_FD, F_SETFD, FD_CLOEXEC);
-    // Only a stop from now on ends the attempts.
-    saved_machine_forget_stop(request->runtime_dir, name);
+    const bool has_old_stop = !boot_forget_stop(request, name);
     const int status = request->start(request->opaque, name, &err);
     if (status != STATUS_OK) {
         command_fail(&command_start, &err);
@@ -79,7 +89,7 @@ static _Noreturn void boot_start_machine(const struct start_at_boot *request, co
     }
     boot_report(status);
     if (status != STATUS_OK)
-        boot_keep_trying(request, name, &err);
+        boot_keep_trying(request, name, has_old_stop, &err);
     _exit(0);
 }
 

@@ -1,6 +1,7 @@
 #include "programs/ferry/snapshots/snapshots.h"
 
 #include <errno.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -108,6 +109,7 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
     if (r)
         return r;
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, machine);
+    signal(SIGHUP, SIG_IGN); // a lost login must not leave the machine stopped
     r = machine_snapshot_restore(&request, notes, err);
     if (r == 0) // the machine stays stopped
         forwarding_dismiss(dir->path, machine);

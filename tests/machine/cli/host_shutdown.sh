@@ -49,6 +49,36 @@ stop_all() { ferry stop --at-shutdown --timeout 9s | sort; }
 says "the host's shutdown kills only the first" 0 "deaf: killed?early: stopped" stop_all
 ferry rm deaf early >/dev/null
 
+# ---- a lost login ----
+require "a guest that is slow to shut down" run remote "power presses=2"
+await has_logged remote "power ready"
+machine=$(pid_of remote)
+ferry restart remote >/dev/null &
+await has_logged remote "power presses=1"
+kill -HUP $!
+check "a restart outlasts its terminal" wait $!
+check "and has started the machine" test "$(pid_of remote)" -ne "$machine"
+ferry rm --force --yes remote >/dev/null
+
+# ---- the target of a migration shuts down ----
+require "a machine" run moving power
+at_target() { FERRY_DATA_DIR=$work/far ferry "$@" --runtime-dir "$work/target"; }
+at_target receive --listen tcp://127.0.0.1:7000 --insecure --detach >/dev/null 2>&1
+ferry migrate moving tcp://127.0.0.1:7000 --bandwidth 4K --downtime 1ms >"$work/migration" 2>&1 &
+await grep -q "copying" "$work/migration"
+check "its target shuts down during the migration" at_target stop --at-shutdown
+check "which fails" not wait $!
+check "and the guest runs on" is_state moving running
+ferry rm --force --yes moving >/dev/null
+
+# ---- a backup holds a stopped machine at boot ----
+require "a machine" run held power --restart always
+ferry kill held >/dev/null
+says "can't start while another command holds it" 1 "*keeps trying to start 'held'*" \
+    flock --close "$FERRY_RUNTIME_DIR/.machines/held/migration" ferry start --at-boot
+check "but does so afterwards" await is_state held running
+ferry rm --force --yes held >/dev/null
+
 # ---- the service ----
 mkdir "$work/storage"
 for name in absent late; do

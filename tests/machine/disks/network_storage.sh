@@ -59,6 +59,18 @@ if [ "${1:-}" != mounted ]; then
     ferry kill plain >/dev/null
     check "a disk with another mode moves there" ferry disk move plain/disk0 "$work/fixed/moved-here"
 
+    mkdir "$work/hangs"
+    env -u LD_PRELOAD bindfs -f -o attr_timeout=0,entry_timeout=0 "$work/real" "$work/hangs" &
+    server=$!
+    at_exit "kill -CONT $server; kill_machines; umount -l $work/hangs"
+    await mountpoint -q "$work/hangs"
+    require "a machine has its disks on another server" run far idle --disk "$work/hangs/far0,size=1M" --disk "$work/hangs/far1,size=1M"
+    kill -STOP $server
+    check "while that server hangs, a machine with a local disk starts" \
+        timeout 60 ferry run "$GUEST" --append test=power --memory 32M --name near --detach --disk "$work/near,size=1M"
+    check "and restarts" timeout 60 ferry restart near
+    kill -CONT $server
+
     # Some FUSE file systems never report free inodes, so only the file system can refuse a copy for that reason.
     . tests/lib/guest_program.sh
     start_guest_programs
