@@ -100,6 +100,13 @@ static void advance(struct block_request *request, size_t bytes)
 
 int block_file_advance(struct block_request *request, ssize_t bytes)
 {
+    // A base may end within a sector. Zeros complete that sector.
+    const uint64_t left = request->length - request->progress;
+    if (bytes == 0 && request->file_role == BLOCK_IN_BASE && left < SECTOR) {
+        for (unsigned i = 0; i < request->iov_count; i++)
+            memset(request->iov[i].iov_base, 0, request->iov[i].iov_len);
+        bytes = (ssize_t)left;
+    }
     // The image ends early: another process has truncated it.
     if (bytes == 0)
         return -EIO;

@@ -53,7 +53,7 @@ struct block_overlay {
     struct block_map map;
     int map_fd;
     char name[128];
-    uint64_t base_size; // whole sectors
+    uint64_t base_size; // rounded up to whole sectors
 
     // Writes to unmarked blocks are `fresh`. If one covers only part of a block, the rest comes
     // from the base first. No other fresh write runs meanwhile: it could be overwritten.
@@ -707,7 +707,7 @@ static struct block_overlay *overlay_load(int map_fd, const char *name, uint64_t
         free_overlay(o);
         return NULL;
     }
-    o->base_size = o->map.header.base_size & ~(uint64_t)(SECTOR - 1);
+    o->base_size = (o->map.header.base_size + SECTOR - 1) & ~(uint64_t)(SECTOR - 1);
     o->waiting_end = &o->waiting;
     return o;
 }

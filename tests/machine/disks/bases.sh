@@ -28,4 +28,17 @@ check "an existing overlay needs no format" ferry run --detach --name settled --
 require "a guest's disk begins like a qcow2 file" run forged idle --disk "$work/base.qcow2.raw,format=raw,size=1M"
 dd if="$work/base.qcow2" of="$work/base.qcow2.raw" conv=notrunc status=none
 check "its clone starts" ferry clone forged
+
+guest_reads() { # MACHINE FILE
+    python3 - "$FERRY_RUNTIME_DIR/$1" "$2" <<'END'
+import pathlib, sys
+sys.path.insert(0, "tests/lib")
+from disk_guest import Guest, summary
+sys.exit(Guest(sys.argv[1]).disks()["disk0"][2] != summary(pathlib.Path(sys.argv[2]).read_bytes(), False)[2])
+END
+}
+head -c 10001 /dev/urandom >"$work/odd.raw"
+require "a base ends within a sector" run odd disks --disk "$work/odd,base=$work/odd.raw,format=raw"
+await eval 'ferry logs odd | grep -q "disks ready"'
+check "the guest reads its last bytes, too" guest_reads odd "$work/odd.raw"
 finish
