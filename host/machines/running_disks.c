@@ -17,6 +17,8 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
 
+enum { CONNECT_MS = 2000 };
+
 // Whether the disk is a regular file of this host that no process has locked.
 static bool running_disks_is_unlocked(const struct disk_config *disk)
 {
@@ -52,6 +54,7 @@ struct open_file {
     struct stat st;
     int deleted; // a descriptor for reading if the file has no name any more, or -1
     char *former_path;
+    char *name; // as the kernel shows it, or NULL
 };
 
 struct open_files {
@@ -65,6 +68,7 @@ static void open_files_free(struct open_files *files)
     for (size_t i = 0; i < files->count; i++) {
         cleanup_close(&files->list[i].deleted);
         free(files->list[i].former_path);
+        free(files->list[i].name);
     }
     free(files->list);
 }
@@ -116,6 +120,9 @@ static void open_files_read(struct open_files *files, pid_t process)
             return;
         if (!cached.stx_nlink)
             open_files_take_deleted(&file, directory, *number);
+        char name[PATH_MAX];
+        const ssize_t length = readlinkat(directory, *number, name, sizeof(name));
+        file.name = length > 0 ? strndup(name, (size_t)length) : NULL;
         files->has_deleted |= file.deleted >= 0;
         files->list[files->count++] = file;
     }
@@ -269,7 +276,6 @@ json_t *running_disks_list_deleted(struct control_client *machine)
 
 json_t *running_disks_list_deleted_of(const struct runtime_dir *dir, const char *name)
 {
-    enum { CONNECT_MS = 2000 };
     struct control_client *machine = NULL;
     if (machine_client_connect(dir, name, CONNECT_MS, &machine, &(struct error){0}) != 0)
         return NULL;
@@ -289,6 +295,43 @@ int running_disks_check_not_deleted(struct control_client *machine, const char *
                      "a file of %s was deleted or replaced, and the machine has the only copy of "
                      "that disk: `ferry stop` saves it, and so does `ferry disk export`",
                      json_field_text(disk, "id"));
+}
+
+// ---- displaced disks ----
+
+// Whether another file is at this path. The storage is only asked in doubt, because it may hang.
+static bool running_disks_is_displaced(const struct open_files *files, const char *path)
+{
+    for (size_t i = 0; i < files->count; i++)
+        if (files->list[i].name && strcmp(files->list[i].name, path) == 0)
+            return false;
+    return files->count && access(path, F_OK) == 0 && running_disks_is_lost(files, path);
+}
+
+void running_disks_warn_of_displaced(const struct runtime_dir *dir, const char *name)
+{
+    auto_config struct machine_config running = {0};
+    struct block_files deleted[MACHINE_DISKS_LIMIT];
+    struct control_client *machine = NULL;
+    struct open_files files = {0};
+    if (machine_client_connect(dir, name, CONNECT_MS, &machine, &(struct error){0}) != 0)
+        return;
+    open_files_read(&files, control_client_peer_pid(machine));
+    control_client_close(machine);
+    run_record_describe_running(dir, name, &running);
+    running_disks_match(&files, &running, deleted);
+    for (unsigned i = 0; i < running.disk_count; i++) {
+        const struct disk_config *disk = &running.disks[i];
+        if (!disk->read_only && deleted[i].fds[BLOCK_IN_IMAGE] < 0 &&
+            running_disks_is_displaced(&files, disk->path))
+            fprintf(stderr,
+                    "warning: %s: another file has taken the place of '%s', and lacks the guest's "
+                    "latest writes. They are in the former file, which has another name: put that "
+                    "file back before the next start\n",
+                    name, disk->path);
+        block_files_close(&deleted[i]);
+    }
+    open_files_free(&files);
 }
 
 struct held_devices running_disks_hold_devices(const struct machine_config *config)

@@ -40,3 +40,7 @@ json_t *running_disks_list_deleted_of(const struct runtime_dir *dir, const char 
 // Returns -ESTALE with a message if the disk with this ID is deleted, or any disk if `id` is NULL.
 int running_disks_check_not_deleted(struct control_client *machine, const char *id,
                                     struct error *err);
+
+// Prints a warning for each writable disk whose file still exists under another name, while another
+// file has taken its path. The machine's next start would use that other file.
+void running_disks_warn_of_displaced(const struct runtime_dir *dir, const char *name);

@@ -36,6 +36,7 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
     const struct common_options *common = opaque;
     __attribute__((unused)) auto_close int hold =
         supervisor_hold_back(dir, common->runtime_dir, name);
+    running_disks_warn_of_displaced(dir, name);
     int r = kill_and_report_loss(dir, name, err);
     // The machine has ended, but would be started again.
     if (saved_machine_stop_restarts(common->runtime_dir, name) && r == -ESRCH)

@@ -179,6 +179,7 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
     __attribute__((unused)) auto_close int hold = supervisor_hold_back(dir, runtime_dir, name);
     struct retry retry = retry_begin(ENDING_MS, ENDING_POLL_MS);
     int r;
+    running_disks_warn_of_displaced(dir, name);
     do {
         *err = (struct error){0};
         r = stop_process(dir, runtime_dir, name, timeout_ns, how, err);

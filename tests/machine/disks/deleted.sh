@@ -71,6 +71,13 @@ says "nor dropped by a restart" 1 "*'web' runs on*only copy*" ferry restart web 
 says "nor dropped by a restore" 1 "*only copy*isn't part of the snapshot*" ferry restore web before --yes
 says "ferry kill says what is lost" 0 "*the data of disk2 is lost*" ferry kill web
 
+fresh && cp base one && cp base one.2 && cp base one.3 && ln -sf one.3 link
+boot moved disks --disk one,format=raw --disk one.2,format=raw --disk link,format=raw
+mv one one.old && cp one.old one && ln one.2 one.link && cp base new && mv new one.2
+says "a stop warns of files that have displaced the disks" 0 "*place of '$work/one',*place of '$work/one.2',*next start?moved: killed" ferry stop moved --timeout 0
+ferry start moved >/dev/null && mv one one.old && cp one.old one
+says "and so does a kill" 0 "*place of '$work/one',*" ferry kill moved
+
 fresh && qemu-img create -q -f qcow2 -b base -F raw one
 boot plugged power --disk other,size=1M,serial=S0,iops=500
 ferry device add plugged --disk one,format=qcow2,backing=base >/dev/null
