@@ -65,6 +65,27 @@ static int making_find_line(struct making *m, const json_t *newest, struct error
     return 0;
 }
 
+// Two machines of a host can have one UUID, as after `ferry restore --file --name`. The backups of
+// one would count as newer ones of the other, and displace those.
+static int making_refuse_twin(const struct making *m, const json_t *newest, struct error *err)
+{
+    const struct snapshot_home *home = m->request->home;
+    const char *name = m->request->name, *owner = json_field_text(newest, "machine");
+    auto_config struct machine_config twin = {0};
+    if (home->config || !name_is_valid(owner) || strcmp(owner, name) == 0 ||
+        machine_config_init(&twin) != 0 ||
+        saved_machine_read(home->runtime_dir, owner, &twin, &(struct error){0}) != 0)
+        return 0;
+    if (!uuid_equal(&twin.uuid, &m->config->uuid) ||
+        machine_lineage_compare(&twin.lineage, &m->config->lineage) != 0 ||
+        saved_migration_read(home->runtime_dir, owner) == SAVED_MIGRATED)
+        return 0;
+    return error_set(err, ESTALE,
+                     "'%s' has the UUID of '%s', so its backups would displace that machine's: use "
+                     "another repository, back up a clone (ferry clone %s), or remove '%s'",
+                     name, owner, name, owner);
+}
+
 // The repository is locked, so the backup that this finds can't be pruned meanwhile.
 static int making_find_last(struct making *m, struct error *err)
 {
@@ -84,7 +105,7 @@ static int making_find_last(struct making *m, struct error *err)
     else if (m->request->reads_all)
         m->why_everything = "a full comparison was requested";
     m->number = json_field_number(m->last.record, "number") % UINT32_MAX + 1;
-    return making_find_line(m, newest, err);
+    return making_refuse_twin(m, newest, err) ?: making_find_line(m, newest, err);
 }
 
 static void making_omit(struct making *m, const char *what, const char *reason)

@@ -189,13 +189,15 @@ static int run_set_name(struct run_options *o, struct error *err)
 }
 
 // The user may also have changed the name in the copied description itself.
-static int run_forget_addresses_of(const char *name, void *opaque)
+static int run_forget_identity_of(const char *name, void *opaque)
 {
     struct run_options *o = opaque;
     auto_config struct machine_config other = {0};
     if (strcmp(name, o->config.name) == 0 || machine_config_init(&other) ||
         saved_machine_read(o->common.runtime_dir, name, &other, &(struct error){0}))
         return 0;
+    if (!o->lease.epoch && uuid_equal(&other.uuid, &o->config.uuid))
+        o->config.uuid = (struct uuid){0};
     for (unsigned k = 0; k < other.net_count; k++) {
         uint8_t mac[6];
         machine_config_net_mac(&other, k, mac);
@@ -328,8 +330,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
                               o->command.arguments[0]);
     if (run_open_files(o, err) != 0)
         return failure;
-    if (o->file_cards)
-        saved_machine_list(o->common.runtime_dir, run_forget_addresses_of, o, &(struct error){0});
+    if (o->file)
+        saved_machine_list(o->common.runtime_dir, run_forget_identity_of, o, &(struct error){0});
     struct image_progress_display display;
     image_progress_begin(&display);
     o->new_machine.transfer = (struct image_pull_options){

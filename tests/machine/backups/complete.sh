@@ -59,4 +59,14 @@ says "a stopped machine's backup names the missing files" 0 "*is complete except
 says "it is intact" 0 "*is intact" ferry backup verify cd
 says "and so does its restore" 0 "*lacks its kernel*lacks its disk1*lacks its disk2*is restored*" ferry backup restore cd --name rest
 check "which has the other disk" cmp "$work/system" "$machines/rest/disk"
+
+# ---- two machines with one UUID ----
+require "a machine has a backup" eval 'run first idle && back_up first'
+ferry inspect first | jq '.name = "edited"' >"$work/edited.json"
+require "its description is copied" ferry run --detach --config "$work/edited.json"
+check "the copy has backups of its own" back_up edited --keep 1
+ferry snapshot first --file "$work/first.state" >/dev/null
+require "its memory is restored beside it" ferry restore --file "$work/first.state" --name twin --detach
+says "that twin can't displace its backups" 1 "*'twin' has the UUID of 'first'*" back_up twin --keep 1
+check "which are still there" json_is 'map(select(.machine == "first")) | length == 1' ferry backup ls
 finish
