@@ -45,23 +45,17 @@ def check_needs(request, compares, draws, directory=None):
             raise UsageError(f"--{option}: '{path}' can't be written")
 
 
-def resolve_exports(request):
-    """Returns the file of each option --export-NAME. /dev/stdout, for one, may lead to a pipe in /proc, which has no path."""
-    files = {key: Path(plan.last(request, key)).resolve() for key in request if key.startswith("export-")}
-    return {key: path for key, path in files.items() if not path.is_relative_to("/proc")}
-
-
-def publish(request, document, exports, resolved):
-    """`exports` has a function for each option --export-NAME. `resolved` is from resolve_exports()."""
+def publish(request, document, exports):
+    """`exports` has a function for each option --export-NAME."""
     for name, make in {"markdown": tables.markdown, **exports}.items():
         path = plan.last(request, f"export-{name}")
         if path == "-":  # as in hyperfine
             print(make(document))
-        elif f"export-{name}" in resolved:
-            with open_resolved(resolved[f"export-{name}"], "w") as file:
-                file.write(make(document))
         elif path:
-            Path(path).write_text(make(document))
+            resolved = Path(request[f"resolved-export-{name}"])
+            # /dev/stdout, for one, leads to a link in /proc that stands for an open file.
+            with resolved.open("w") if resolved.match("/proc/*/fd/*") else open_resolved(resolved, "w") as file:
+                file.write(make(document))
     print(json.dumps(document) if request["format"] == "json" else tables.text(document), flush=True)
 
 
@@ -73,8 +67,7 @@ def bench(request):
     inputs.refuse_compared_storage(planned)
     compares = len(planned["combinations"]) > 1 and stats.least_p(request["runs"], request["runs"]) <= stats.ALPHA
     check_needs(request, compares, True, directory)
-    resolved = resolve_exports(request)
-    experiment = Experiment(request, planned, directory)
+    experiment = Experiment(request, planned, Path(request.get("resolved-out") or Path.cwd() / directory))
     try:
         experiment.run()
     except BaseException:
@@ -85,7 +78,7 @@ def bench(request):
     for name, make in (("results.json", json.dumps), ("summary.csv", tables.summary_csv), ("runs.csv", tables.runs_csv),
                        ("report.html", lambda document: page.of_results(document, experiment.directory))):
         write_whole(experiment.directory / name, make(document))
-    publish(request, document, {"json": json.dumps, "csv": tables.summary_csv}, resolved)
+    publish(request, document, {"json": json.dumps, "csv": tables.summary_csv})
     experiment.save_state(finished_runs=request["runs"])
     print(f"\nThe report is {directory / 'report.html'}", file=sys.stderr)
     return int(any(row["failed"] for row in document["rows"]))
@@ -108,8 +101,7 @@ def compare(request):
     comparison = results.compare(before, after, request.get("metric", []), alpha)
     if "fail-if-worse" in request:
         comparison["regression"] = regression.decide(comparison, tolerance)
-    publish(request, comparison, {"html": lambda document: page.of_comparison(document, before, after, request["arguments"])},
-            resolve_exports(request))
+    publish(request, comparison, {"html": lambda document: page.of_comparison(document, before, after, request["arguments"])})
     if "regression" not in comparison:
         return 0
     for reason in comparison["regression"]["reasons"]:

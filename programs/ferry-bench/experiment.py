@@ -4,7 +4,6 @@ import fcntl
 import json
 import os
 import shlex
-import shutil
 import statistics
 import sys
 import time
@@ -13,7 +12,7 @@ import inputs
 import one_run
 import results
 from errors import Failure, UsageError
-from files import open_resolved, read_text, write_whole
+from files import make_directory, open_resolved, read_text, remove, write_whole
 from machines import Machines
 from measuring.rounds import interleave
 from tables import label_of, printable
@@ -43,8 +42,8 @@ def remaining_time(durations, pending):
 
 class Experiment:
     def __init__(self, request, plan, directory):
-        self.request, self.plan, self.directory = request, plan, directory.resolve()
-        directory.mkdir(parents=True, exist_ok=True)
+        self.request, self.plan, self.directory = request, plan, directory
+        make_directory(directory)
         try:
             fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -80,10 +79,8 @@ class Experiment:
         """Until the first run, the state has no plan. So a command with a mistake can be corrected without --overwrite."""
         self.state = {"kind": "state", "format": results.FORMAT, "id": self.state["id"], "templates": {}, "finished_runs": 0}
         self.save_state()
-        for path in (self.directory / name for name in OWN_FILES):
-            if path.is_dir():
-                shutil.rmtree(path)
-            path.unlink(missing_ok=True)
+        for name in OWN_FILES:
+            remove(self.directory / name)
 
     def folder_of(self, number, index):
         return self.directory / f"runs/{index + 1}.{number + 1}"
@@ -108,8 +105,8 @@ class Experiment:
 
     def measure(self, number, index):
         folder, combination = self.folder_of(number, index), self.plan["combinations"][index]
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir(parents=True)
+        remove(folder)
+        make_directory(folder)
         record = one_run.measure(self.machines, self.templates[index], combination, self.plan, folder)
         write_whole(folder / "run.json", json.dumps({"round": number + 1, "folder": f"runs/{folder.name}", **record}))
         for name in ("stdout", "stderr") * (self.request["show-output"] and record["exit_status"] is not None):

@@ -1,10 +1,12 @@
 """Opens a benchmark's files. They may be in a shared folder, where a guest can make symbolic links while the benchmark runs.
 
-So the paths are resolved before the first guest starts, and these functions follow no link."""
+So bench.c resolves the paths of the options, and these functions follow no link."""
 
 import contextlib
 import errno
 import os
+import shutil
+import stat
 
 from errors import Failure
 
@@ -19,14 +21,32 @@ def open_entry(path, name, flags, directory):
 
 
 @contextlib.contextmanager
-def parent_of(path):
-    """Gives a descriptor of the directory that has the resolved `path`."""
+def parent_of(path, creates=False):
+    """Gives a descriptor of the directory that has the resolved `path`. With `creates`, missing directories are made."""
     with contextlib.ExitStack() as opened:
         directory = None
         for name in path.parent.parts:
+            if creates and not os.access(name, os.F_OK, dir_fd=directory, follow_symlinks=False):
+                with contextlib.suppress(FileExistsError):
+                    os.mkdir(name, dir_fd=directory)
             directory = open_entry(path, name, os.O_PATH | os.O_DIRECTORY, directory)
             opened.callback(os.close, directory)
         yield directory
+
+
+def make_directory(path):
+    """Also makes the directories above. They may exist."""
+    with parent_of(path / "entry", creates=True):
+        pass
+
+
+def remove(path):
+    """Removes a file, a link or a whole directory, if it exists."""
+    with contextlib.suppress(FileNotFoundError), parent_of(path) as directory:
+        if stat.S_ISDIR(os.lstat(path.name, dir_fd=directory).st_mode):
+            shutil.rmtree(f"/proc/self/fd/{directory}/{path.name}")
+        else:
+            os.unlink(path.name, dir_fd=directory)
 
 
 def open_resolved(path, mode):
@@ -43,9 +63,8 @@ def read_text(path):
 
 def write_whole(path, text):
     partial = path.with_name(path.name + ".partial")
+    remove(partial)
     with parent_of(path) as directory:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(partial.name, dir_fd=directory)
         with open_resolved(partial, "x") as file:
             file.write(text)
             file.flush()

@@ -6,6 +6,7 @@ import os
 import subprocess
 from pathlib import Path
 
+import files
 from errors import Failure
 from tables import label_of
 
@@ -107,7 +108,7 @@ class Machines:
             return name
         self.announce("running the set-up")
         disk = self.directory / f"{name}.raw"
-        disk.unlink(missing_ok=True)
+        files.remove(disk)
         try:
             digests[combination["image"]] = self.boot(name, combination["image"], combination, combination["inputs"]).parent.name
             self.run_scripts(name, combination, "setup")
@@ -116,7 +117,7 @@ class Machines:
             self.call("disk", "export", f"--snapshot={SNAPSHOT}", f"{name}/disk0", disk)
             self.call("image", "import", "--quiet", f"--name={name}", f"--max-size={disk.stat().st_size}", disk)
         finally:
-            disk.unlink(missing_ok=True)
+            files.remove(disk)
         self.remove(name)
         return name
 

@@ -8,7 +8,7 @@ from pathlib import PurePath
 
 import metrics
 from errors import Failure
-from files import open_resolved, read_text
+from files import make_directory, open_resolved, read_text
 from machines import end_process, last_words, measure_option
 from results import describe_kernel_event, read_report
 
@@ -37,7 +37,7 @@ class Action(threading.Timer):
 def execute(machines, name, combination, plan, actions, folder):
     """Returns the exit status. With --kill, the clone also ends on the target of a migration."""
     if combination["kept"]:
-        (folder / "files").mkdir()
+        make_directory(folder / "files")
     started, theirs = os.pipe()
     words = ["exec", "--kill", measure_option(plan), f"--report={folder / 'report.json'}", *combination["environment"],
              *combination["timeout"], *(f"--out={folder / 'files' / PurePath(path).name}:{path}" for path in combination["kept"]),

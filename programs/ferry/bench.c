@@ -234,17 +234,22 @@ static json_t *bench_list_run_options(void)
     return options;
 }
 
-// Python would follow the link that a guest has left in a shared folder.
-static int bench_check_outputs(const json_t *request, struct error *err)
+// Adds "resolved-OPTION" for each output. Python follows no link, because a guest may have made it.
+static int bench_resolve_outputs(json_t *request, struct error *err)
 {
     static const char *const options[] = {"out", "export-json", "export-csv", "export-markdown",
                                           "export-html"};
-    char resolved[PATH_MAX];
+    char resolved[PATH_MAX], key[32];
     for (size_t i = 0; i < sizeof(options) / sizeof(options[0]); i++) {
         const json_t *paths = json_object_get(request, options[i]);
         const char *path = json_string_value(json_array_get(paths, json_array_size(paths) - 1));
-        if (path && path_links_resolve(path, resolved, NULL, err) != 0)
+        if (!path || !*path)
+            continue;
+        if (path_links_resolve(path, resolved, NULL, err) != 0)
             return error_prefix(err, "--%s", options[i]);
+        snprintf(key, sizeof(key), "resolved-%s", options[i]);
+        if (json_object_set_new(request, key, json_string(resolved)) != 0)
+            return error_set(err, EILSEQ, "--%s: the path '%s' isn't UTF-8", options[i], resolved);
     }
     return 0;
 }
@@ -261,7 +266,7 @@ static int bench_execute(const struct subcommand *command, const struct bench_op
     const char *python = getenv("FERRY_PYTHON") ?: BENCH_PYTHON;
     auto_free char *ferry = realpath(PROGRAM_SELF, NULL);
     char program[PATH_MAX];
-    int r = bench_check_outputs(o->request, err)
+    int r = bench_resolve_outputs(o->request, err)
                 ?: own_program_find("ferry-bench", "runs benchmarks", program, err);
     for (char **argument = o->common.arguments; *argument && !r; argument++)
         r = bench_append(o->request, "arguments", json_string(*argument), err);

@@ -17,9 +17,8 @@ def colour_of(index):
 
 
 def quoted(text):
-    """Between single quotes, gnuplot substitutes nothing. The space keeps a quote from the start, where it can't be doubled."""
-    text = re.sub(r"[\x00-\x1f]", " ", text)
-    return "'" + " " * text.startswith("'") + text.replace("'", "''") + "'"
+    """Between single quotes, gnuplot substitutes nothing. A quote in the text becomes an apostrophe: gnuplot misreads doubled ones."""
+    return "'" + re.sub(r"[\x00-\x1f]", " ", text).replace("'", "’") + "'"
 
 
 def data(name, rows):
@@ -92,6 +91,9 @@ def distribution(axis, rows):
 
 def timeline(title, lines, marks=(), end=0):
     """`lines` are (label, colour, [(seconds, value)]); a line without a label is faint. `marks` are (label, begin, end)."""
+    # These numbers come from files. A text in their place could be a command for gnuplot, or for its shell.
+    lines = [(label, colour, [(float(time), float(value)) for time, value in line]) for label, colour, line in lines]
+    marks, end = [(label, float(begin), float(until)) for label, begin, until in marks], float(end)
     points = [point for _, _, line in lines for point in line]
     values = [0, *(value for _, value in points)]
     top = max(values) * 1.25 or 1
@@ -108,8 +110,8 @@ def timeline(title, lines, marks=(), end=0):
     plots = []
     for i, (label, colour, line) in enumerate(lines):
         script += data(f"line{i}", line)
-        plots.append(f"$line{i} with {'lines' if len(line) > 1 else 'points pointtype 7'} title {quoted(label)} "
-                     + (f"linewidth 2 linecolor '#{colour}'" if label else f"linecolor '#b8{colour}'"))
+        plots.append(f"$line{i} with {'lines' if len(line) > 1 else 'points pointtype 7'} "
+                     + (f"linewidth 2 linecolor '#{colour}'" if label else f"linecolor '#b8{colour}'") + f" title {quoted(label)}")
     return [*script, "plot " + ", ".join(plots)]
 
 

@@ -124,6 +124,20 @@ echo precious >precious
 says "an export follows no link that the guest has made meanwhile" 125 "*has become a symbolic link*" \
     bench --out planted -r 1 --export-csv "$guest_home/table.csv" -- ln -s "$work/precious" table.csv
 says "so the link's target is unchanged" 0 precious cat precious
+mkdir -p private/1.2 && : >private/1.2/kept
+linked() { bench --out "$guest_home/own" -r 2 -- sh -c "rm -r own/runs; ln -s $work/private own/runs"; }
+says "nor are runs saved through one" 125 "*has become a symbolic link*" linked
+says "or removed, when the benchmark continues" 125 "*has become a symbolic link*" linked
+says "so that directory is unchanged" 0 "private private/1.2 private/1.2/kept" sh -c 'find private | xargs'
+
+edited() { bench --out edited -r 1 -L word "a''b" --series 'dot=/(1) (2)/' -- echo 1 2 '{word}'; }
+check "a plot may have a single point, and quotes in its labels" edited
+edit() { jq "$2" "$1" >edit && mv edit "$1"; }
+edit edited/state.json '.finished_runs = 0'
+edit edited/runs/1.1/run.json '.series.dot = [["`touch injected`0", 1], ["1", 2]]'
+edit edited/runs/1.1/report.json '.samples = [{elapsed_s: "0"}]'
+says "a guest may have changed the files of a run" 125 "*may be damaged*" edited
+check "gnuplot runs no command of theirs" test ! -e injected
 
 says "ferry run keeps the command's status" 3 "" ferry run $command_image --rm --report run.json -e KEY=secret -- sh -c 'exit 3'
 check "and reports the command" has run.json '.exit_status == 3 and .complete and .command[0] == "sh" and .environment == ["KEY"] and
