@@ -7,6 +7,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/path_links.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
@@ -154,6 +155,9 @@ static int repository_start_helper(struct repository *repository, enum repositor
 {
     const struct backup_target *target = &repository->target;
     const bool is_directory = *target->location == '/';
+    char resolved[PATH_MAX];
+    if (is_directory && path_links_resolve(target->location, resolved, NULL, err) != 0)
+        return -err->code;
     auto_close int directory =
         is_directory ? open(target->location, O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
     if (is_directory && directory < 0)

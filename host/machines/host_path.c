@@ -1,7 +1,9 @@
 #include "host/machines/host_path.h"
 
+#include <dirent.h>
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <fts.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -255,13 +257,104 @@ static int host_path_refuse_socket(const char *path, struct error *err)
                      path);
 }
 
+// The Unix sockets that a machine's helpers open by their paths while the guest runs.
+struct machine_sockets {
+    const char *paths[1 + MACHINE_NETS_LIMIT + MACHINE_DISKS_LIMIT];
+    unsigned count;
+    char of_disks[MACHINE_DISKS_LIMIT][sizeof(((struct block_nbd_endpoint *)0)->path)];
+};
+
+static void host_path_list_sockets(const struct machine_config *config,
+                                   struct machine_sockets *sockets)
+{
+    sockets->count = 0;
+    if (config->vsock.socket)
+        sockets->paths[sockets->count++] = config->vsock.socket;
+    for (const struct net_config *net = config->nets; net < config->nets + config->net_count; net++)
+        if (net->kind == NET_SOCKET && net->interface)
+            sockets->paths[sockets->count++] = net->interface;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct block_nbd_endpoint server;
+        const char *address = config->disks[i].path;
+        if (block_nbd_is_address(address) &&
+            block_nbd_parse(address, &server, &(struct error){0}) == 0 && *server.path)
+            sockets->paths[sockets->count++] = strcpy(sockets->of_disks[i], server.path);
+    }
+}
+
+// Fails if the guest of `sharing` can write to the directory of one of the sockets of `config`.
+static int host_path_check_sockets_from(const struct machine_config *config,
+                                        const struct machine_config *sharing, struct error *err)
+{
+    struct machine_sockets sockets;
+    host_path_list_sockets(config, &sockets);
+    for (unsigned i = 0; i < sockets.count; i++)
+        if (host_path_is_shared(sockets.paths[i], sharing))
+            return host_path_refuse_socket(sockets.paths[i], err);
+    return 0;
+}
+
+// A guest's connection to the port P of its vsock goes to the socket PATH_P.
+static int host_path_check_vsock_ports(const char *socket, struct error *err)
+{
+    char path[PATH_MAX], resolved[PATH_MAX];
+    const char *name = basename(socket);
+    const int length = (int)(name - socket);
+    snprintf(path, sizeof(path), "%.*s.", length, socket);
+    DIR *directory = opendir(path);
+    if (!directory)
+        return 0;
+    int r = 0;
+    for (const struct dirent *entry; !r && (entry = readdir(directory));) {
+        snprintf(path, sizeof(path), "%.*s%s", length, socket, entry->d_name);
+        if (strncmp(entry->d_name, name, strlen(name)) == 0 && entry->d_name[strlen(name)] == '_')
+            r = path_links_resolve(path, resolved, NULL, err);
+    }
+    closedir(directory);
+    return r;
+}
+
+struct neighbour_check {
+    const struct machine_config *config;
+    const char *runtime_dir;
+    struct error *err;
+};
+
+static int host_path_check_neighbour(const char *machine, void *opaque)
+{
+    const struct neighbour_check *check = opaque;
+    auto_config struct machine_config other;
+    if (machine_config_init(&other) != 0)
+        return error_set(check->err, ENOMEM, "out of memory");
+    if (strcmp(machine, check->config->name) == 0 ||
+        saved_machine_read(check->runtime_dir, machine, &other, NULL) != 0)
+        return 0;
+    if (host_path_check_sockets_from(check->config, &other, check->err) != 0)
+        return error_prefix(check->err, "the folder of '%s'", machine);
+    if (host_path_check_sockets_from(&other, check->config, check->err) != 0)
+        return error_prefix(check->err, "a device of '%s'", machine);
+    return 0;
+}
+
+int host_path_check_neighbours(const struct machine_config *config, const char *runtime_dir,
+                               struct error *err)
+{
+    char resolved[PATH_MAX];
+    struct machine_sockets sockets;
+    host_path_list_sockets(config, &sockets);
+    int r = config->vsock.socket ? host_path_check_vsock_ports(config->vsock.socket, err) : 0;
+    for (unsigned i = 0; i < sockets.count && !r; i++)
+        r = path_links_resolve(sockets.paths[i], resolved, NULL, err);
+    if (r || (!sockets.count && !config->share_count))
+        return r;
+    struct neighbour_check check = {.config = config, .runtime_dir = runtime_dir, .err = err};
+    return saved_machine_list(runtime_dir, host_path_check_neighbour, &check, err);
+}
+
 int host_path_admit_shares(const struct machine_config *config, struct error *err)
 {
-    if (host_path_is_shared(config->vsock.socket, config))
-        return host_path_refuse_socket(config->vsock.socket, err);
-    for (const struct net_config *net = config->nets; net < config->nets + config->net_count; net++)
-        if (net->kind == NET_SOCKET && host_path_is_shared(net->interface, config))
-            return host_path_refuse_socket(net->interface, err);
+    if (host_path_check_sockets_from(config, config, err) != 0)
+        return -EPERM;
     for (unsigned i = 0; i < config->share_count; i++) {
         const struct share_config *share = &config->shares[i];
         const int r = share->read_only ? 0 : path_links_record_shared(share->path);
@@ -447,4 +540,43 @@ int host_path_check_unshared(const char *path, const char *pattern,
         meets |= !config->shares[i].read_only &&
                  host_path_contains(path, pattern, config->shares[i].path);
     return meets ? error_set(err, EPERM, "'%s' is in a shared folder, or contains one", path) : 0;
+}
+
+struct tree_check {
+    const char *path, *pattern, *runtime_dir;
+    struct error *err;
+};
+
+static int host_path_check_unshared_by(const char *machine, void *opaque)
+{
+    const struct tree_check *check = opaque;
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) != 0)
+        return error_set(check->err, ENOMEM, "out of memory");
+    if (saved_machine_read(check->runtime_dir, machine, &config, NULL) != 0)
+        return 0;
+    return host_path_check_unshared(check->path, check->pattern, &config, check->err);
+}
+
+int host_path_check_tree(const char *path, const char *pattern, const char *runtime_dir,
+                         struct error *err)
+{
+    char top[PATH_MAX], resolved[PATH_MAX];
+    struct tree_check check = {
+        .path = path, .pattern = pattern, .runtime_dir = runtime_dir, .err = err};
+    int r = path_links_resolve(path, top, NULL, err)
+                ?: saved_machine_list(runtime_dir, host_path_check_unshared_by, &check, err);
+    if (r)
+        return r;
+    FTS *tree = fts_open((char *[]){top, NULL}, FTS_PHYSICAL | FTS_NOCHDIR, NULL);
+    if (!tree)
+        return error_set_errno(err, errno, "'%s'", path);
+    for (FTSENT *entry; !r && (entry = fts_read(tree));) {
+        if (entry->fts_level == 1 && fnmatch(pattern, entry->fts_name, 0) != 0)
+            fts_set(tree, entry, FTS_SKIP);
+        else if (entry->fts_info == FTS_SL && path_links_was_shared(entry->fts_path))
+            r = path_links_resolve(entry->fts_path, resolved, NULL, err);
+    }
+    fts_close(tree);
+    return r;
 }

@@ -31,6 +31,10 @@ int host_path_record_machine(const struct machine_config *config,
 // Call this before a guest gets its shared folders. Refuses sockets in the writable ones, because
 // helpers connect to sockets while the guest runs.
 int host_path_admit_shares(const struct machine_config *config, struct error *err);
+// The same between machines. Fails if a socket of `config` is in a saved machine's writable folder,
+// or the other way round, or if an earlier guest has left a link in place of a socket.
+int host_path_check_neighbours(const struct machine_config *config, const char *runtime_dir,
+                               struct error *err);
 // For a directory that a program such as restic opens by its path. Fails if the guest of a saved
 // machine can write there. `machine` is the one to check, or NULL for all.
 int host_path_check_private(const char *path, const char *runtime_dir, const char *machine,
@@ -66,3 +70,7 @@ int host_path_open_parent(const struct host_path *place, bool creates, char name
 // in one of the path's entries that match `pattern` (as for fnmatch()).
 int host_path_check_unshared(const char *path, const char *pattern,
                              const struct machine_config *config, struct error *err);
+// The same for the folders of all saved machines. It also fails if the path, or a link in its
+// entries that match `pattern`, leads out of a folder that was shared earlier.
+int host_path_check_tree(const char *path, const char *pattern, const char *runtime_dir,
+                         struct error *err);

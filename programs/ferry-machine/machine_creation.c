@@ -494,7 +494,8 @@ int machine_creation_machine(struct process *p, struct error *err)
     struct machine_trial *trial = p->request->trial;
     const struct machine_config *predecessor =
         trial ? machine_trial_local_predecessor(trial) : NULL;
-    int prepared = host_path_admit_shares(p->config, err);
+    int prepared = host_path_check_neighbours(p->config, p->request->runtime_dir, err)
+                       ?: host_path_admit_shares(p->config, err);
     if (!prepared)
         prepared = tuning_check_host(p->config, predecessor, err) ?: activate_disks(p, err);
     if (p->request->lease)

@@ -8,6 +8,7 @@
 #include "cluster/api/methods.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/run_record.h"
@@ -54,7 +55,8 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
     snprintf(o->config.name, sizeof(o->config.name), "%s", name);
     int created = machine_config_add_macs(&o->config, err);
     if (!created)
-        created = device_resolve_paths(client, &o->config, false, err);
+        created = device_resolve_paths(client, &o->config, false, err)
+                      ?: host_path_check_neighbours(&o->config, o->common.runtime_dir, err);
     if (!created)
         created = device_create_disks(o->common.runtime_dir, &o->config, err);
     const bool has_id = created >= 0 && o->config.disk_count &&

@@ -468,7 +468,8 @@ static int set_check(struct change *change, struct set_options *o, struct error 
     if (!r)
         r = set_edit(&trial, change, err);
     if (!r && set_count_added(change))
-        r = host_path_admit_shares(&trial, err);
+        r = host_path_check_neighbours(&trial, o->common.runtime_dir, err)
+                ?: host_path_admit_shares(&trial, err);
     if (!r)
         r = machine_config_check(&trial, err);
     machine_config_free(&trial);

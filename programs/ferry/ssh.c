@@ -280,9 +280,10 @@ static int cp_check_for_scp(const struct ssh_options *o, const char *name, const
     struct error why = {0};
     const char *entry = basename(guest_path);
     const bool is_one_entry = from_machine && entry[strspn(entry, ".~")];
+    const char *path = o->common.arguments[from_machine], *pattern = is_one_entry ? entry : "*";
     int r = guest_access_read_shares(&o->common, name, &config, err);
-    if (r || host_path_check_unshared(o->common.arguments[from_machine], is_one_entry ? entry : "*",
-                                      &config, &why) == 0)
+    if (r || (host_path_check_unshared(path, pattern, &config, &why) == 0 &&
+              host_path_check_tree(path, pattern, o->common.runtime_dir, &why) == 0))
         return r;
     return error_set(err, why.code,
                      "%s. This copy needs scp, which would follow the guest's links there: copy "

@@ -23,6 +23,7 @@ done
 says "it reads no variables through a link" 2 "*symbolic link in a shared folder*" $once --env-file input true
 says "nor does it read a description through a link" 2 "*symbolic link in a shared folder*" ferry run --config input
 says "a cluster's backup goes through none" 1 "*symbolic link in a shared folder*" ferry cluster backup dist/key
+says "nor does a machine's backup" 1 "*symbolic link in a shared folder*" ferry backup ls --from dist/repository
 says "nor does a password come through one" 1 "*symbolic link in a shared folder*" ferry backup ls --from "$work/none" --password-file input
 says "nor an SSH key" 2 "*symbolic link in a shared folder*" ferry run tiny --ssh-key input
 says "nor etcd's password" 1 "*symbolic link in a shared folder*" \
@@ -44,6 +45,18 @@ says "nor variables of the host, also for another machine" 125 "*use -e NAME*" f
 echo WORD=plain >variables
 says "but it can set some" 0 plain $once --env-file variables printenv WORD
 says "a socket can't be in the folder" 125 "*socket*is in a shared folder*" $once --vsock cid=3,socket=vsock true
+says "nor that of a disk's server" 125 "*socket*is in a shared folder*" $once --disk "nbd+unix:///?socket=$PWD/server" true
+idle="ferry run $root/$GUEST -d --append test=idle --memory 32M"
+ln -s "$work/private/key" vsock_1
+for option in "--vsock cid=3,socket=vsock" "--net socket=input" "--disk nbd+unix:///?socket=$PWD/input"; do
+    says "${option%% *} of another machine follows no link to a socket" 1 "*symbolic link in a shared folder*" $idle $option
+done
+require "but a former folder may have a socket" $idle --name peer --net socket=link,listen
+for copy in "peer:* dist" "peer:in* ." ". peer:/tmp"; do
+    says "scp gets no link of an earlier guest: $copy" 1 "*symbolic link in a shared folder*needs scp*" timeout 20 ferry cp $copy
+done
+says "a folder with a socket can't be shared" 125 "*a device of 'peer': the socket*is in a shared folder*" $once true
+ferry rm --force peer >/dev/null
 
 truncate -s 1M data.img
 require "a machine has a disk in the folder" ferry run "$OLDPWD/$GUEST" --name own -d --append test=idle --memory 32M --share . --disk data.img
@@ -64,6 +77,11 @@ echo {} >description
 says "its guest can't choose the description of another machine" 2 "*a guest could change it*" ferry run --config description
 says "a screen's socket follows no link" 1 "*symbolic link in a shared folder*" ferry screen web --socket dist/socket
 says "and isn't where the guest could make one" 1 "*socket*is in a shared folder*" ferry screen web --socket socket
+says "nor is that of another machine" 1 "*the folder of '*': the socket*" $idle --net socket=socket
+require "a machine has no folder" $idle --name peer
+says "scp stays out of another machine's folder" 1 "*is in a shared folder*" timeout 20 ferry cp 'peer:*.log' .
+says "nor is a new card's socket there" 1 "*the folder of '*': the socket*" ferry device add peer --net socket=socket
+ferry rm --force peer >/dev/null
 mkdir late
 says "nor write through one" 125 "*symbolic link in a shared folder*" \
     ferry exec --out late/key:/etc/passwd web sh -c "rmdir late; ln -s $work/private late"
