@@ -232,6 +232,32 @@ static json_t *storage_split(const char *proofs)
     return list;
 }
 
+bool storage_last_host_is_forgotten(const struct record_view *view,
+                                    const struct owner_record *owner)
+{
+    const struct host_entry *last = record_view_host(view, storage_last_host(owner));
+    return owner->disks.proofs[0] && !(last && last->host.mod);
+}
+
+// The record has one proof for each shared directory, in the order of the disks.
+json_t *storage_recorded_proof(const json_t *directories, const struct machine_entry *entry,
+                               const char *wanted)
+{
+    json_auto_t *proofs = storage_split(entry->owner.disks.proofs), *by_key = json_object();
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, entry->machine.description, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const struct disk_config *disk = &description.config.disks[i];
+        char key[PATH_MAX];
+        if (disk->read_only || !storage_key_of(directories, disk->path, key) ||
+            storage_flag(json_object_get(directories, key), "local") ||
+            json_object_get(by_key, key))
+            continue;
+        json_object_set(by_key, key, json_array_get(proofs, json_object_size(by_key)));
+    }
+    return json_incref(json_object_get(by_key, wanted));
+}
+
 // An operator who has restored the disks on another host binds the machine to that host.
 static bool storage_is_overruled(const struct machine_entry *entry, const struct host_entry *last)
 {

@@ -69,6 +69,14 @@ struct storage_needs {
 };
 // Returns the host on which the machine's guest has run last, or "".
 const char *storage_last_host(const struct owner_record *owner);
+// Whether the machine has proofs of a host whose record is gone: the host was removed, or hasn't
+// joined since the cluster's restore.
+bool storage_last_host_is_forgotten(const struct record_view *view,
+                                    const struct owner_record *owner);
+// Returns a new string: the proof that the machine's record has for a key, or NULL. `directories`
+// are those of any host with the machine's pools.
+json_t *storage_recorded_proof(const json_t *directories, const struct machine_entry *entry,
+                               const char *key);
 // `last_host` belongs to `entry`.
 struct storage_needs storage_needs_of(const struct record_view *view,
                                       const struct machine_entry *entry);

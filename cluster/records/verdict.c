@@ -8,6 +8,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/storage_proofs.h"
 
 enum { FAILURES_OF_STUCK = 3 }; // consecutive failures after which the next start will fail, too
 
@@ -118,7 +119,14 @@ static struct verdict verdict_of_unplaced(const struct record_view *view,
 {
     if (view->settings.held)
         return verdict_make(VERDICT_STUCK, "the cluster was restored, and starts no machines yet");
-    if (strcmp(entry->state.state, "pending") == 0)
+    const bool is_pending = strcmp(entry->state.state, "pending") == 0;
+    if (is_pending && strstr(entry->state.reason, "proved to share") &&
+        storage_last_host_is_forgotten(view, &entry->owner))
+        return verdict_make(VERDICT_STUCK,
+                            "it has no host: %s. Its last host '%s' is gone: if another host "
+                            "has the same storage, run `ferry cluster adopt-storage HOST POOL`",
+                            entry->state.reason, storage_last_host(&entry->owner));
+    if (is_pending)
         return verdict_with_cause(VERDICT_STUCK, "it has no host", entry->state.reason);
     if (entry->owner.failed_hosts[0])
         return verdict_with_cause(VERDICT_STUCK, "it keeps failing", entry->state.reason);

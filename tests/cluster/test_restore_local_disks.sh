@@ -2,26 +2,37 @@
 # test: check kvm namespaces leases
 # A cluster is restored from a backup that is older than the migration of a local disk. The records then name the wrong
 # host. The real disk is kept, and the operator learns where it is. So is a disk in a "local" pool that the hosts share.
+# A third host stays lost, and its machine with shared disks starts when an operator has adopted their storage.
 security=
 . tests/lib/hosts.sh
 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms"
 
-mkdir "$work/nfs"
+mkdir "$work/nfs" "$work/all" "$work/srv"
 for i in 1 2; do
     mkdir "$work/own$i"
-    facts "$i" --host-pool "own=$work/own$i,local" --host-pool "nfs=$work/nfs,local"
+    facts "$i" --host-pool "own=$work/own$i,local" --host-pool "nfs=$work/nfs,local" --host-pool "all=$work/all"
 done
+facts 3 --host-pool "all=$work/all"
 require "two hosts form a cluster" hosts_start 2 1
 create() { # NAME [POOL]
     quiet on 1 vm create "$1" --wait --kernel "$guest" --append test=idle --memory 32M --host h2 --disk "${2:-own}:1M" &&
         quiet on 1 vm set "$1" --any-host
 }
 require "two machines have local disks" eval 'create db && create spare && quiet on 1 kill spare'
+members=3
+network_add 3
+host_boot 3 --role learner --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+await hosts_alive 3
+require "a third host has a machine with shared disks" quiet on 1 vm create mail --wait --kernel "$guest" --append test=idle \
+    --memory 32M --host h3 --disk all:1M --disk "$work/srv/mail.img,size=1M"
+quiet on 1 vm set mail --any-host
+await machine_runs_with mail .deadline
 require "a backup is made" on 1 cluster backup "$work/saved"
 require "one of them migrates, with a snapshot" eval 'quiet on 1 snapshot db first && quiet on 1 migrate db h1'
 disk=$work/own1/$(machine_field db 'description.disks[0].path[4:]')
 printf newest | dd of="$disk" conv=notrunc 2>/dev/null
 
+power_off 3
 for i in 1 2; do
     daemons_kill "$i"
     mv "$work/data$i" "$work/old$i"
@@ -29,7 +40,16 @@ done
 ferryd_start 1
 require "the backup is restored" await on 1 cluster restore "$work/saved"
 ferryd_start 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+require "the third host is declared dead" await on 1 cluster declare-dead h3 --yes
 require "the machine fails on its former host" await status_warns "'db' is stuck: it keeps failing"
+
+check "the status says how the lost host's machine can start" await status_warns "'mail'.*adopt-storage"
+check "an operator adopts its pool" on 1 cluster adopt-storage h1 all
+is_adopted() { on 1 cluster storage --host h1 | grep "all: *shared"; }
+await is_adopted
+invariant "which says nothing about its other directory" eval 'on 1 vm explain mail | grep -q "^h1.*proved to share"'
+check "and that directory, which no host knows any more" on 1 cluster adopt-storage h1 "$work/srv"
+check "then the machine starts" await machine_is mail running
 
 check "the status says how to find the disk" status_warns "'db'.*ferry disk check --cluster"
 says "and that command names the host" 1 "*db/disk0 on h1: the machine may have migrated here*" on 1 disk check --cluster

@@ -63,9 +63,19 @@ int api_cluster_storage(struct api_call *call)
 }
 
 // Lists the proofs for a key that only dead hosts have. No host can see their locks any more.
-static json_t *api_storage_list_lost(const struct record_view *view, const char *key)
+// After a host's removal or the cluster's restore, only the machines' records have such proofs.
+static json_t *api_storage_list_lost(const struct record_view *view, const json_t *own,
+                                     const char *key)
 {
     json_auto_t *dead = json_object(), *alive = json_object();
+    for (size_t i = 0; i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        if (!entry->machine.mod || !storage_last_host_is_forgotten(view, &entry->owner))
+            continue;
+        json_auto_t *proof = storage_recorded_proof(own, entry, key);
+        if (proof && strcmp(json_string_value(proof), DISK_NO_PROOF) != 0)
+            json_set_change(dead, json_string_value(proof), true);
+    }
     for (size_t i = 0; i < view->host_count; i++) {
         json_auto_t *directories = storage_directories_of(&view->hosts[i]);
         const json_t *entry = json_object_get(directories, key);
@@ -102,15 +112,15 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
     api_storage_read_key(api_text(call, "storage"), key);
     json_auto_t *storage = host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
     json_t *directories = json_object_get(storage, "directories");
-    if (!json_object_get(json_object_get(directories, key), "directory"))
+    json_t *directory = json_object_get(json_object_get(directories, key), "directory");
+    json_auto_t *lost = api_storage_list_lost(&call->view, directories, key);
+    if (!directories || (!directory && !json_array_size(lost)))
         return error_set(&call->err, ENOENT,
                          "host '%s' has no storage '%.200s' (`ferry cluster storage` lists it)",
                          name, key);
-    json_object_set_new(directories, key,
-                        json_pack("{s:O, s:b, s:o}", "directory",
-                                  json_object_get(json_object_get(directories, key), "directory"),
-                                  "adopt", true, "inherits",
-                                  api_storage_list_lost(&call->view, key)));
+    json_object_set_new(
+        directories, key,
+        json_pack("{s:O*, s:b, s:O}", "directory", directory, "adopt", true, "inherits", lost));
     // The result owns the text until the change is committed.
     auto_free char *text = json_dumps(storage, JSON_COMPACT | JSON_SORT_KEYS);
     json_decref(call->result);
