@@ -154,6 +154,14 @@ static void set_address(struct member *member, uint64_t id, const char *address)
     peer->wait_ticks = 0;
 }
 
+void member_peers_expect(struct member *member, uint64_t id, const char *address)
+{
+    struct raft_status status;
+    raft_inspect(member->raft, &status);
+    if (raft_configuration_roles(status.configuration, id))
+        set_address(member, id, address);
+}
+
 // ---- The hello ----
 
 static void send_hello(struct member *member, struct connection *connection, uint64_t to)
@@ -853,6 +861,14 @@ uint64_t member_peers_addresses_index(const struct member *member)
     return member->peers->addresses_index;
 }
 
+// Raft's configuration may name a removed member for longer than its record does.
+static bool peer_is_gone(struct peer *peer)
+{
+    struct raft_status status;
+    raft_inspect(peer->member->raft, &status);
+    return member_was_removed(peer->member, peer->id) && !is_known(peer->member, &status, peer->id);
+}
+
 void member_peers_tick(struct member *member)
 {
     struct peer *peer, *next;
@@ -868,6 +884,8 @@ void member_peers_tick(struct member *member)
         }
         if (peer->wait_ticks)
             peer->wait_ticks--;
+        else if (peer_is_gone(peer))
+            peer_free(peer);
         else
             peer_dial(peer);
     }

@@ -12,6 +12,9 @@ bool member_peers_create(struct member *member);
 void member_peers_close(struct member *member);
 void member_peer_accept(uv_stream_t *listener, int status);
 void member_peer_send(struct member *member, const struct raft_message *message);
+// Tries to find a member at an address that no applied record has yet. Does nothing unless Raft's
+// configuration names that member.
+void member_peers_expect(struct member *member, uint64_t id, const char *address);
 // Tries to find members at the addresses in the options.
 void member_peers_try_given(struct member *member);
 void member_peers_tick(struct member *member);

@@ -93,6 +93,48 @@ static int start_wal_thread(struct member *member, struct error *err)
     return code ? error_set(err, -code, "event loop: %s", uv_strerror(code)) : 0;
 }
 
+static void raft_backend_find_in_entry(struct member *member, const struct raft_entry *entry)
+{
+    struct byte_reader r;
+    byte_reader_init(&r, entry->data, entry->length);
+    byte_reader_u16(&r); // the command's version
+    if (entry->type != RAFT_ENTRY_COMMAND || byte_reader_u8(&r) != STORE_COMMAND_TXN ||
+        store_txn_decode(member->txn, &r) != STORE_OK)
+        return;
+    for (size_t i = 0; i < member->txn->txn.then_count; i++) {
+        const struct store_op *op = &member->txn->txn.then[i];
+        struct member_record record;
+        uint8_t key[MEMBER_KEY_SIZE];
+        if (op->kind != STORE_PUT || op->key.length != sizeof(key) ||
+            !member_record_decode(&record, op->value))
+            continue;
+        member_key(key, record.id);
+        if (memcmp(op->key.data, key, sizeof(key)) == 0)
+            member_peers_expect(member, record.id, record.peer);
+    }
+}
+
+// A member that starts has only the records of its last snapshot until there is a leader. The
+// voters that it needs to elect one may have joined or moved since then, so it looks in its log.
+static int raft_backend_find_peers(struct member *member, struct error *err)
+{
+    enum { BATCH_ENTRIES = 64, BATCH_BYTES = 1 << 20 };
+    const struct raft_storage *storage = wal_storage(member->wal);
+    struct raft_stored stored;
+    int r = storage->load(storage->context, &stored);
+    for (uint64_t next = member->state_machine->applied + 1; !r && next <= stored.last_index;) {
+        struct raft_entry entries[BATCH_ENTRIES];
+        size_t count = BATCH_ENTRIES;
+        r = storage->read(storage->context, next, stored.last_index, BATCH_BYTES, entries, &count);
+        for (size_t i = 0; !r && i < count; i++)
+            raft_backend_find_in_entry(member, &entries[i]);
+        if (storage->release)
+            storage->release(storage->context);
+        next += count;
+    }
+    return r ? error_set_errno(err, -r, "reading the store's log") : 0;
+}
+
 static int raft_backend_start(struct member *member, struct error *err)
 {
     const char *address = member->options.listen_peer;
@@ -105,6 +147,9 @@ static int raft_backend_start(struct member *member, struct error *err)
     member->connections.before_flush = pump_before_flush;
     member->connections.context = member;
     member_peers_refresh(member);
+    r = raft_backend_find_peers(member, err);
+    if (r)
+        return r;
     member_peers_try_given(member);
     log_info("member %016" PRIx64 " '%s': peers at %s", member->id, member->self.name, address);
     return 0;

@@ -128,6 +128,12 @@ one_member_each() { [ "$(on "$ask" cluster status --format json | jq '.members |
 check "whose member is removed" await one_member_each
 # Until then, the records show the dead host as alive, and its machines as running.
 check "and the new host registers" await grep -q "new incarnation" "$work/log$gone"
+is_not_dialled() { # for longer than members wait between their attempts
+    heal
+    ip netns exec "$net-$gone" nft add rule inet cut in tcp dport 7000 tcp flags syn counter && sleep 1.5 &&
+        ip netns exec "$net-$gone" nft list table inet cut | grep -q "packets 0 "
+}
+check "no member keeps calling the removed one" await is_not_dialled
 
 # A host exists twice: its disk is copied to a fourth computer while it is cut off.
 await machine_is a running "$ask"

@@ -5,6 +5,12 @@
 ferryd=$build/tests/cluster/faulty_disk
 
 require "a cluster of three comes up" cluster_start 3
+for i in 1 2 3; do member_kill $i; done
+member_start 2
+member_start 3
+check "after a power failure, a majority needs neither the first member nor a snapshot" await store put outage over
+member_start 1
+await voters_are 3
 lead=$(leader)
 crowd_start "$(member_address "$lead")" 1100
 check "a thousand idle connections don't keep others out" store put crowd idle
