@@ -127,6 +127,13 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
     if (o->restart)
         json_object_set_new(params, "restart", json_string(vm_restart_policy(o->restart)));
     const int r = daemon_call(&o->common, "vm.rules", params, &result, err);
+    json_auto_t *machine = NULL;
+    if (!r && o->placement.host)
+        daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine,
+                    &(struct error){0});
+    const char *host = output_text_of(machine, "host");
+    if (host[0] && strcmp(host, o->placement.host) != 0)
+        fprintf(stderr, "note: '%s' stays on '%s' until it migrates or starts again\n", name, host);
     vm_set_warn_of_failover(name, result);
     return r;
 }
