@@ -337,6 +337,14 @@ static void host_storage_take_marker(json_t *entry, const json_t *line)
         json_object_del(entry, "inherits");
 }
 
+// Whether other hosts have the storage that this host has accepted. Then neither a new installation
+// nor a new path makes this host accept another one, from which its machines would start.
+static bool host_storage_is_shared(const json_t *entry, const json_t *summary)
+{
+    const json_t *proofs = json_object_get(summary, "proofs");
+    return host_storage_flag(json_object_get(proofs, json_field_text(entry, "proof")), "shared");
+}
+
 static void host_storage_take_line(struct host_storage *storage, json_t *directories,
                                    const json_t *line, bool is_reinstalled)
 {
@@ -346,7 +354,10 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
         return;
     json_set_change(storage->tried, key, true);
     json_t *entry = json_object_get(directories, key);
-    const bool has_moved = json_object_get(entry, "marker") &&
+    const json_t *summary = json_object_get(storage->survey, key);
+    const bool stays_shared =
+        !host_storage_flag(one, "local") && host_storage_is_shared(entry, summary);
+    const bool has_moved = json_object_get(entry, "marker") && !stays_shared &&
                            (strcmp(json_field_text(entry, "marker"), marker) != 0 ||
                             host_storage_sees_copy(entry, line)) &&
                            (is_reinstalled || !json_equal(json_object_get(entry, "directory"),
@@ -360,7 +371,7 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
     json_object_del(entry, "exempt");
     json_object_del(entry, "error");
     json_object_del(entry, "sees");
-    if (!host_storage_is_known(entry, one, line, json_object_get(storage->survey, key))) {
+    if (!host_storage_is_known(entry, one, line, summary)) {
         json_object_set_new(entry, "sees", json_string(marker));
         json_object_set_new(entry, "error",
                             json_string(json_object_get(line, "error")

@@ -307,6 +307,26 @@ static bool storage_has_all(const json_t *proofs, const json_t *needed)
     return needed != NULL;
 }
 
+// Whether the storage on which a machine has run is on another living host, and not on this one,
+// unless an operator has adopted what is here. A host that has joined anew may have a copy.
+static bool storage_is_elsewhere(const struct record_view *view, json_t *directories,
+                                 const json_t *proofs, const json_t *recorded)
+{
+    const char *key;
+    json_t *entry;
+    if (!recorded || storage_has_all(proofs, recorded))
+        return false;
+    json_object_foreach (directories, key, entry)
+        if (json_object_get(entry, "inherits"))
+            return false;
+    for (size_t i = 0; i < view->host_count; i++) {
+        json_auto_t *others = storage_proofs_of_host(&view->hosts[i]);
+        if (!view->hosts[i].status.fenced && storage_has_all(others, recorded))
+            return true;
+    }
+    return false;
+}
+
 json_t *storage_expect(const struct record_view *view, const struct machine_entry *entry,
                        const char *name, const char *text, uint32_t new_disks, bool is_incoming)
 {
@@ -314,11 +334,14 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
     json_auto_t *directories = storage_directories_of(host);
     json_auto_t *proofs = storage_proofs_of_host(host);
     struct storage_needs needs = storage_needs_of(view, entry);
-    const bool must_prove = !is_incoming && needs.last_host && strcmp(needs.last_host, name) != 0;
     const bool is_exempt = is_incoming || entry->owner.disks.is_forced;
+    const bool is_last = needs.last_host && strcmp(needs.last_host, name) == 0;
+    const bool has_copy =
+        is_last && !is_exempt && storage_is_elsewhere(view, directories, proofs, needs.recorded);
+    const bool must_prove = !is_incoming && needs.last_host && (!is_last || has_copy);
     // The host's proofs may have changed since placement has chosen it.
-    const bool has_proofs =
-        storage_has_all(proofs, needs.recorded) || storage_has_all(proofs, needs.present);
+    const bool has_proofs = !has_copy && (storage_has_all(proofs, needs.recorded) ||
+                                          storage_has_all(proofs, needs.present));
     storage_needs_free(&needs);
     json_t *list = json_array();
     auto_description struct cluster_description description = {0};

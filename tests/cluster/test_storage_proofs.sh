@@ -69,6 +69,17 @@ has_proved_again() { [ "$(proof h2)" != "$old" ] && [ "$(proof h2)" = "$(proof h
     check "without a time of birth, the hosts prove the pool again after a chmod" await has_proved_again
 check "after a chmod, the machine keeps its failover" await eval 'on 1 vm explain db | grep "^h3" | grep -vq proved'
 
+# ---- the last host of a machine gets a copy, under another path ----
+quiet on 1 vm stop db --wait
+cp -a "$work/pool" "$work/stale"
+facts 2 --host-pool "data=$work/stale"
+restart_ferryd 2
+check "a host that has shared the storage doesn't accept the copy" await has_states data: "unshared missing unshared"
+check "so the machine starts on the host with the storage" eval 'quiet on 1 vm start db && machine_runs_off db h2'
+facts 2 --host-pool "data=$work/pool"
+restart_ferryd 2
+check "with the former path, the host has its proof again" await has_states data: "unshared shared shared"
+
 # ---- plain paths ----
 truncate -s 1M "$work/srv/web.img"
 require "a machine has a disk by its path" create web h3 "$work/srv/web.img"

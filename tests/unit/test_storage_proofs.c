@@ -82,6 +82,37 @@ START_TEST(the_last_host_needs_its_marker)
 }
 END_TEST
 
+// Host "a" has joined anew since the machine ran there with the proof "p".
+static const struct {
+    const char *stamp;
+    const char *a, *b;
+    bool is_b_dead;
+} returns[] = {
+    {.stamp = NOT_ASKED, STORAGE(PROOF("p")), STORAGE(PROOF("p"))},
+    {.stamp = REFUSED, STORAGE(PROOF("q")), STORAGE(PROOF("p"))},
+    {.stamp = NOT_ASKED, STORAGE(PROOF("q")), STORAGE(PROOF("p")), .is_b_dead = true},
+    {.stamp = NOT_ASKED, STORAGE(PROOF("q")), STORAGE(PROOF("q"))},
+    {.stamp = NOT_ASKED, STORAGE(PROOF("q") ", \"inherits\": []"), STORAGE(PROOF("p"))},
+};
+
+START_TEST(the_name_of_the_last_host_is_no_proof)
+{
+    auto_free char *a = strdup(returns[_i].a), *b = strdup(returns[_i].b);
+    struct host_entry hosts[] = {
+        {"a", .host = {.mod = 1, .storage = a}, .status = {.mod = 1}},
+        {"b", .host = {.mod = 1, .storage = b},
+         .status = {.mod = 1, .fenced = returns[_i].is_b_dead}},
+    };
+    const struct record_view view = {.hosts = hosts, .host_count = COUNT(hosts)};
+    const struct machine_entry entry = {
+        .machine.description = description,
+        .owner = {.ran = true, .disks = {.last_host = "a", .proofs = "p"}}};
+    json_auto_t *list = storage_expect(&view, &entry, "a", description, 0, false);
+    const json_t *stamp = json_object_get(json_array_get(list, 0), "stamp");
+    ck_assert_pstr_eq(json_string_value(stamp), returns[_i].stamp);
+}
+END_TEST
+
 START_TEST(a_local_pool_proves_nothing)
 {
     char storage[] = STORAGE(PROOF("p") ", \"local\": true");
@@ -96,6 +127,7 @@ int main(void)
     TCase *tests = tcase_create("storage proofs");
     tcase_add_loop_test(tests, another_host_needs_the_proof_of_the_last_one, 0, COUNT(starts));
     tcase_add_loop_test(tests, the_last_host_needs_its_marker, 0, 2);
+    tcase_add_loop_test(tests, the_name_of_the_last_host_is_no_proof, 0, COUNT(returns));
     tcase_add_test(tests, a_local_pool_proves_nothing);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
