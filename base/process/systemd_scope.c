@@ -80,23 +80,45 @@ bool systemd_scope_is_available(void)
            strcmp(init, "systemd\n") == 0;
 }
 
-bool systemd_service_awaits_daemon(void)
+// Returns false if the process is in no service.
+static bool systemd_service_read_name(pid_t pid, struct systemd_service *service)
+{
+    char groups[4096];
+    char *end = NULL;
+    bounded_read_file(groups, sizeof(groups), "/proc/%d/cgroup", (int)pid);
+    for (char *at = groups; (at = strstr(at, ".service\n")); at++) // the last line is systemd's
+        end = at + strlen(".service");
+    if (!end)
+        return false;
+    *end = 0;
+    snprintf(service->unit, sizeof(service->unit), "%s", basename(groups));
+    service->is_of_user = strstr(groups, "/user@");
+    return true;
+}
+
+bool systemd_service_find_forking(pid_t pid, struct systemd_service *service)
 {
     static const char forking[] = "s \"forking\"\nb false\nu ";
-    char groups[4096], bus[BUS_SIZE];
+    char bus[BUS_SIZE];
     struct systemd_call call = {0};
     auto_free char *answer = NULL;
-    bounded_read_file(groups, sizeof(groups), "/proc/self/cgroup");
-    if (!strstr(groups, ".service\n"))
+    if (!systemd_service_read_name(pid, service))
         return false;
     systemd_call_add(&call,
                      "busctl --address=unix:path=%s get-property org.freedesktop.systemd1 "
-                     "/org/freedesktop/systemd1/unit/self org.freedesktop.systemd1.Service "
-                     "Type RemainAfterExit ControlPID",
-                     strstr(groups, "/user@") ? systemd_bus_path(bus) : SYSTEM_BUS);
-    return run_program_within(systemd_call_split(&call), "systemd", TIMEOUT_MS, &answer,
-                              &(struct error){0}) == 0 &&
-           strncmp(answer, forking, strlen(forking)) == 0 && answer[strlen(forking)] != '0';
+                     "/org/freedesktop/systemd1/unit/",
+                     service->is_of_user ? systemd_bus_path(bus) : SYSTEM_BUS);
+    for (const char *c = service->unit; *c; c++) // escaped, as in any object path
+        systemd_call_add(&call, "_%02x", (unsigned char)*c);
+    systemd_call_add(&call,
+                     " org.freedesktop.systemd1.Service Type RemainAfterExit ControlPID ExecStop");
+    if (run_program_within(systemd_call_split(&call), "systemd", TIMEOUT_MS, &answer,
+                           &(struct error){0}) != 0 ||
+        strncmp(answer, forking, strlen(forking)) != 0)
+        return false;
+    service->runs_command = answer[strlen(forking)] != '0';
+    service->has_stop_command = strchr(answer + strlen(forking), '"');
+    return true;
 }
 
 // systemd stops a scope with SIGKILL at once if it can't send SIGTERM to all that is there. A

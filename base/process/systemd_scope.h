@@ -32,9 +32,6 @@ struct systemd_scope {
 bool systemd_scope_is_enabled(void);
 // Whether, besides, this user has a service manager that can be asked, in this PID namespace.
 bool systemd_scope_is_available(void);
-// Whether this process belongs to the start of a service with Type=forking. systemd stops such a
-// service at once if no process stays in it.
-bool systemd_service_awaits_daemon(void);
 // Sends the request, and doesn't wait. Returns 0, or -errno with a message.
 int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scope_config *config,
                           struct error *err);
@@ -49,3 +46,14 @@ void systemd_scope_adopt(const char *kind, const char *name, pid_t pid);
 bool systemd_scope_find(const char *kind, pid_t pid, char unit[SYSTEMD_UNIT_SIZE]);
 // Returns 0, or -errno with a message.
 int systemd_scope_set_cpu_weight(const char *unit, unsigned weight, struct error *err);
+
+// A service with Type=forking. systemd stops it as soon as no process stays in it.
+struct systemd_service {
+    char unit[256];
+    bool is_of_user;
+    bool runs_command;     // such as its ExecStart=, at this moment
+    bool has_stop_command; // ExecStop=
+};
+
+// Returns whether the process is in such a service, and describes the service.
+bool systemd_service_find_forking(pid_t pid, struct systemd_service *service);

@@ -12,6 +12,7 @@
 #include "base/wait_ready.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/run_record.h"
+#include "host/machines/saved_machine.h"
 #include "vmm/helpers/port_forward.h"
 #include "vmm/recorded_process.h"
 #include "vmm/sched/cpu_cgroup.h"
@@ -47,6 +48,35 @@ static int machine_client_describe_dead(const struct runtime_dir *dir, const cha
     return -ESRCH;
 }
 
+// The data directory follows from whether the user has chosen the runtime directory.
+static bool machine_client_finds_saved(const struct runtime_dir *dir, const char *name)
+{
+    struct runtime_dir usual;
+    if (saved_machine_exists(dir->path, name))
+        return true;
+    if (!saved_machine_exists(NULL, name) || runtime_dir_open(&usual, NULL, NULL) != 0)
+        return false;
+    const bool is_usual = strcmp(usual.path, dir->path) == 0;
+    runtime_dir_close(&usual);
+    return is_usual;
+}
+
+int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name, struct error *err)
+{
+    struct error why;
+    if (!machine_client_finds_saved(dir, name))
+        return error_set(
+            err, ENOENT,
+            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
+            name);
+    if (runtime_dir_read_start_error(dir, name, why.message, sizeof(why.message)))
+        return error_set(err, ENOENT, "'%s' is not running (start failed): %s", name, why.message);
+    return error_set(err, ENOENT,
+                     "'%s' is not running, and this host has no logs of it, as after a reboot: "
+                     "start it (ferry start %s)",
+                     name, name);
+}
+
 int machine_client_refuse_unreachable(const struct runtime_dir *dir, const char *name,
                                       struct error *err)
 {
@@ -70,10 +100,7 @@ int machine_client_connect(const struct runtime_dir *dir, const char *name, int 
     if (alive == -ENOENT && machine_client_refuse_unreachable(dir, name, err) != 0)
         return -EHOSTUNREACH;
     if (alive == -ENOENT)
-        return error_set(
-            err, ENOENT,
-            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
-            name);
+        return machine_client_refuse_absent(dir, name, err);
     if (alive < 0)
         return error_set_errno(err, -alive, "checking '%s'", name);
     if (!alive)

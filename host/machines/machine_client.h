@@ -43,3 +43,7 @@ bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name
 // the settings are only returned.
 int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,
                        json_t *changes, json_t **result, struct error *err);
+// For a name that the runtime directory lacks. Returns -ENOENT, with a message that says whether
+// the machine is only stopped, or doesn't exist.
+int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name,
+                                 struct error *err);

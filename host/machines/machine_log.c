@@ -123,10 +123,7 @@ int machine_log_read(const struct runtime_dir *dir, const char *name,
 {
     char path[PATH_MAX];
     if (!name_is_valid(name) || runtime_dir_is_alive(dir, name) < 0)
-        return error_set(
-            err, ENOENT,
-            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
-            name);
+        return machine_client_refuse_absent(dir, name, err);
     const bool is_console = !request->vmm && !request->command;
     const char *other = request->vmm ? "log" : RUNTIME_COMMAND_LOG;
     auto_close int fd =

@@ -10,6 +10,7 @@
 #include "base/files/bounded_read.h"
 #include "base/log.h"
 #include "base/process/run_program.h"
+#include "host/machines/supervisor.h"
 #include "vmm/runtime_dir.h"
 #include "vmm/sched/cpu_cgroup.h"
 
@@ -156,7 +157,9 @@ int machine_scope_begin(struct machine_scope *scope, const char *runtime_dir,
             return 0;
         scope->is_needed = logout.ends_process;
     }
-    if (systemd_service_awaits_daemon())
+    struct systemd_service service;
+    if (systemd_service_find_forking(getpid(), &service) &&
+        (service.runs_command || getenv(SUPERVISOR_RESTARTS)))
         return 0;
     const bool uses_cgroups = cpu_cgroup_is_wanted(&config->cpu_time);
     const struct systemd_scope_config request = {

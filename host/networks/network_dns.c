@@ -87,6 +87,21 @@ bool network_dns_is_running(const char *directory)
     return process >= 0;
 }
 
+static ino_t network_namespace_of(pid_t pid)
+{
+    char path[64];
+    struct stat st;
+    snprintf(path, sizeof(path), "/proc/%d/ns/net", (int)pid);
+    return stat(path, &st) == 0 ? st.st_ino : 0;
+}
+
+bool network_dns_is_out_of_reach(const char *directory)
+{
+    const ino_t host = network_namespace_of(1), own = network_namespace_of(getpid());
+    return host && own && own != host && network_dns_is_running(directory) &&
+           network_namespace_of(network_dns_read_pid(directory)) == host;
+}
+
 // dnsmasq keeps its lease file open for writing.
 bool network_dns_watch(const char *directory, int inotify)
 {

@@ -8,6 +8,8 @@
 
 // `directory` is the network's directory.
 bool network_dns_is_running(const char *directory);
+// Whether the server runs in the host's network namespace, and the caller in another one.
+bool network_dns_is_out_of_reach(const char *directory);
 // Whether the server is running, and was started with this version's options.
 bool network_dns_is_current(const char *directory);
 // Makes this inotify descriptor report the end of the server. Returns whether the server runs.

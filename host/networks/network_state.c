@@ -395,6 +395,11 @@ int network_apply(const struct network *network, const char *directory, unsigned
 {
     auto_host_links struct host_links host;
     int r = host_links_read(&host, err);
+    // The running machines would lose their DHCP server and the watcher to this namespace.
+    if (!r && network_dns_is_out_of_reach(directory))
+        r = error_set(err, EXDEV,
+                      "it is up in the host's network namespace, but this command runs in another "
+                      "one: use no PrivateNetwork= and no `ip netns exec`");
     if (!r)
         r = network_watcher_start(err);
     if (r)

@@ -157,10 +157,7 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
                     struct error *err)
 {
     if (!name_is_valid(name) || runtime_dir_is_alive(dir, name) < 0)
-        return error_set(
-            err, ENOENT,
-            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
-            name);
+        return machine_client_refuse_absent(dir, name, err);
     struct wait_options *o = opaque;
     if (o->ready)
         return wait_until_ready(dir, name, o, err);

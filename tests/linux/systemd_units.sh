@@ -29,8 +29,21 @@ add_service forking Type=forking
 check "a service with Type=forking starts it" on systemctl start forking
 check "and stays active" on systemctl is-active forking
 check "with its machine" runs own
+says "a restart that the service would undo is refused" 1 "*systemctl restart forking.service*" on ferry restart own
+check "the machine runs on" runs own
+check "it gets a restart policy" on "ferry set own --restart always && systemctl restart forking"
+pid_of_own() { runs own | awk '{ print $NF }'; }
+killed=$(pid_of_own)
+has_restarted() { pid_of_own | grep -vx "$killed"; }
+check "its process is killed" on kill -KILL "$killed"
+check "the policy starts it again" await has_restarted
+check "in the service" on grep forking.service "/proc/$(pid_of_own)/cgroup"
 check "until it is stopped" on systemctl stop forking
 add_service once Type=oneshot RemainAfterExit=yes
 check "a service with Type=oneshot starts it" on systemctl start once
 check "in a scope" on "systemctl list-units --no-legend 'ferry-machine-own-*' | grep running"
+require "a named network" on ferry net create lan
+says "a service with a private network can't take it over" 1 "*network namespace*" \
+    on systemd-run --quiet --wait --pipe -p PrivateNetwork=yes ferry net up lan
+check "its DHCP server stays on the host" on "ss -Hlun | grep :67"
 finish

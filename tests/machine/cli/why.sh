@@ -8,6 +8,13 @@ await grep -q "idle beat=1 " "$FERRY_RUNTIME_DIR/lazy/console.log" # its start i
 says "an idle guest" 0 "Nothing slows it down*" ferry why lazy --interval 500ms
 says "a machine that isn't there" 1 "ferry: why: there is no machine named 'nobody'*" ferry why nobody
 
+run old idle >/dev/null
+ferry kill old >/dev/null
+rm -r "${FERRY_RUNTIME_DIR:?}/old" # as a reboot does
+for command in why logs wait pause; do
+    says "$command: a stopped machine after a reboot" 1 "*'old' is not running*ferry start old*" ferry $command old
+done
+
 # Both want CPU 0. Others of this host may want it, too.
 run web "spin seconds=0" --cpu-affinity 0 --cpu-backend own >/dev/null
 run build "spin seconds=0" --cpu-affinity 0 --cpu-backend own --cpu-weight 400 >/dev/null
