@@ -5,6 +5,14 @@ FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
 
+# The seed lacks folders that were added later. And the script of 0.3.0 doesn't record its failures.
+warn_of_missing_mounts() {
+    for tag in $SHARES; do
+        grep -q "^$tag .* virtiofs " /proc/mounts || grep -qsF "\$1 '$tag' " /var/lib/cloud/instance/boothooks/* ||
+            echo "warning: the guest hasn't mounted the shared folder $tag, which needs a line in its /etc/fstab"
+    done
+}
+
 # The seed also names folders that the machine no longer has.
 check_mounts() {
     while [ -e /run/ferry-shares/pending ]; do sleep 0.1; done
@@ -68,6 +76,7 @@ if [ -n "$errors" ]; then
 fi
 
 check_mounts
+warn_of_missing_mounts
 
 # Without user data, warnings are the image's own, and would only clutter each run.
 grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || exit 0

@@ -36,10 +36,12 @@ accept_copied_keys() {
         echo "AuthorizedKeysFile .ssh/authorized_keys .ssh/authorized_keys2 $state/keys/%u" >/etc/ssh/sshd_config.d/90-ferry-shares.conf
 }
 
+# If an outer folder is mounted already, the keys there are the host's, and the guest's have been copied.
 copy_keys_below() { # PATH
     install -d -m 755 $state/keys
     while IFS=: read -r user _ _ _ _ home _; do
         keys=$home/.ssh/authorized_keys
+        [ ! -e "$state/keys/$user" ] || continue
         case $keys in "$1"/*) [ ! -f "$keys" ] || cp -aL "$keys" "$state/keys/$user" ;; esac
     done </etc/passwd
 }
@@ -68,7 +70,10 @@ mount_in_turn() { # TAG PATH
     [ $its_turn = early ] || : >$state/pending
     [ $its_turn = "$turn" ] || return 0
     ! hides_keys "$path" || copy_keys_below "$path"
-    mount_share "$1" "$path"
+    case $path in
+    /tmp | /var/tmp) echo "$1 $path: the guest cleans it up, which would delete your files" >>$state/failed ;;
+    *) mount_share "$1" "$path" ;;
+    esac
 }
 
 mount_shares() {

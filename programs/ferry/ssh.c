@@ -312,14 +312,23 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     int side = from_machine ? 0 : 1;
     ssh_split(arguments[side], name, &guest_path);
     int r = machine_access_find(command, &o->common, name, err);
-    // Only scp expands patterns.
-    if (!r && !(from_machine && strpbrk(guest_path, "*?")) &&
-        guest_access_is_possible(&o->common, name))
+    const bool has_pattern = from_machine && strpbrk(guest_path, "*?"); // only scp expands it
+    if (r)
+        return r;
+    if (has_pattern)
+        r = cp_check_for_scp(o, name, guest_path, from_machine, err);
+    else if (guest_access_is_possible(&o->common, name))
         return cp_by_program(o, name, guest_path, from_machine, err);
     if (!r)
-        r = cp_check_for_scp(o, name, guest_path, from_machine, err);
-    if (!r)
         r = find_way(command, o, name, &way, err);
+    // A guest that was still booting has started ferry-guest before its SSH server.
+    if (!r && !has_pattern && guest_access_is_possible(&o->common, name)) {
+        while (way.count)
+            free(way.options[--way.count]);
+        return cp_by_program(o, name, guest_path, from_machine, err);
+    }
+    if (!r && !has_pattern)
+        r = cp_check_for_scp(o, name, guest_path, from_machine, err);
     if (r)
         return r;
     if (asprintf(&remote, "%s.ferry:%s", name, guest_path) < 0)

@@ -1,4 +1,5 @@
 // The shared folders in a machine's description: the command line option, JSON and checks.
+#include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -63,6 +64,12 @@ void machine_config_remove_share(struct machine_config *config, unsigned index)
 
 // ---- the option ----
 
+static bool is_option_of_docker(const char *word)
+{
+    return fnmatch("@(z|Z|cached|delegated|consistent|?(r)@(shared|slave|private))", word,
+                   FNM_EXTMATCH) == 0;
+}
+
 // Splits DIR[:/PATH] in place.
 static int set_share_paths(struct share_config *share, char *paths, struct error *err)
 {
@@ -76,6 +83,8 @@ static int set_share_paths(struct share_config *share, char *paths, struct error
                          "'%s' is not an option: the guest can write to the folder, unless ',ro' "
                          "follows the path",
                          end);
+    if (end && is_option_of_docker(end + 1))
+        return error_set(err, EINVAL, "'%s' is an option of docker: leave it out", end);
     for (size_t length = mount ? strlen(mount) : 0; length > 1 && mount[length - 1] == '/';)
         mount[--length] = 0;
     if (mount && (strcmp(mount, "/tmp") == 0 || strcmp(mount, "/var/tmp") == 0))

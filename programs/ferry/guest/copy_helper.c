@@ -104,6 +104,13 @@ int copy_helper_open_source(struct copy_helper *helper, const char *path,
     if (r)
         return r;
     auto_close int anchor = job.place.anchor;
+    // Otherwise /dev/stdin would be refused as a symbolic link.
+    if (!job.place.is_shared && stat(path, &st) == 0 &&
+        (S_ISFIFO(st.st_mode) || S_ISSOCK(st.st_mode)))
+        return error_set(err, EINVAL,
+                         "'%s' is a pipe or a socket, and only files can be copied: send its data "
+                         "to `ferry exec -i NAME sh -c 'cat >FILE'`",
+                         path);
     auto_close int dir = host_path_open_parent(&job.place, false, name, err);
     if (dir < 0)
         return dir;

@@ -47,6 +47,7 @@ wait $!
 says "results are copied after a timeout" 0 "124 half" echo $? "$(cat partial)"
 
 # ---- cp ----
+says "a pipe is refused, with the command for it" 1 "*'/dev/stdin' is a pipe*ferry exec -i*" sh -c 'echo a | ferry cp /dev/stdin web:f'
 says "docker's - is no file's name" 2 "*ferry exec NAME tar*" ferry cp web:/etc/passwd -
 mkdir -p tree/sub/empty && head -c 200000 /dev/urandom >tree/data && : >tree/sub/tool && chmod 4755 tree/sub/tool
 ln -s ../data tree/sub/link

@@ -15,14 +15,17 @@ echo lock >lock/name
 chown -R "$(stat -c %u:%g "$DEBIAN_TREE")" home project inner lock # the guest's root
 
 require "a machine gets the user's own keys" ferry run $debian_image --name web -d --user anna \
-    --share home/.ssh:/root/.ssh/ --share home:/home/anna
+    --share home/.ssh:/root/.ssh/ --share home:/home/anna --share home/.ssh:/home/anna/.ssh,ro
 says "which are mounted when ferry returns" 0 "*" ferry exec web cmp /root/.ssh/id_ed25519 /home/anna/.ssh/id_ed25519
 check "cloud-init hasn't changed who can log in to the host" cmp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
 says "ferry still logs in to the guest" 0 "*anna" ferry ssh web id -un
 ferry kill web >/dev/null
 ferry set web --remove share0 >/dev/null
+ferry set web --share inner:/srv >/dev/null 2>&1
 require "it boots again" ferry start web
-says "a folder that was removed is no error" 0 "web: ready" ferry wait --ready web
+check "cp waits for ferry-guest, which needs no login as root" ferry cp inner/name root@web:/etc/name
+says "a folder that was removed is no error, and a new one that isn't mounted gets a warning" 0 \
+    "warning: the guest hasn't mounted the shared folder share-????????, *fstab?web: ready" ferry wait --ready web
 says "and the login works again" 0 "*anna" ferry ssh web id -un
 ferry exec web touch /etc/cloud/cloud-init.disabled
 ferry kill web >/dev/null
@@ -36,7 +39,9 @@ files=$(ls -Ai)
 says "folders are mounted inside each other, and over mounts" 0 "inner?lock" ferry run $debian_image --rm \
     --share ../inner:/srv/inner --share ../lock:/srv --share ../lock:/run/lock --share .:/root ./build
 says "the working directory has no new files" 0 "$files" ls -Ai
-says "a folder that can't be mounted prevents the command" 125 "guest: /etc/hostname: *can't mount a shared folder*create" \
-    ferry run $debian_image --rm --share .:/etc/hostname echo the command
+says "a folder that can't be mounted prevents the command" 125 \
+    "guest: /etc/hostname: *guest: /tmp: *would delete your files*can't mount a shared folder*create" \
+    ferry run $debian_image --rm --share .:/etc/hostname --share .:/var/../tmp echo the command
+says "docker's options are no part of the path" 2 "*':z' is an option of docker*" ferry run $debian_image --share .:/src:z
 says "guests would clean up /tmp" 2 "*would delete your files*" ferry run $debian_image --share .:/tmp/
 finish
