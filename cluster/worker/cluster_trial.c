@@ -1,5 +1,7 @@
 #include "cluster/worker/cluster_trial.h"
 
+#include <unistd.h>
+
 #include "base/json_fields.h"
 #include "host/disks/managed_disks.h"
 #include "host/disks/storage_marker.h"
@@ -7,6 +9,7 @@
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
 #include "host/pools/volumes.h"
+#include "vmm/disks/disk_epoch.h"
 #include "vmm/runtime_dir.h"
 
 static bool cluster_trial_flag(const json_t *request, const char *key)
@@ -47,6 +50,19 @@ static void cluster_trial_mark_prepared(const json_t *request, struct machine_tr
     }
 }
 
+// A trial claims no disk, so it doesn't notice by itself that an added file can't be claimed.
+static int cluster_trial_check_added(const struct machine_trial *trial, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < trial->config->disk_count && trial->predecessor && !r; i++) {
+        const struct disk_config *disk = &trial->config->disks[i];
+        if (trial->new_disks & 1u << i && managed_disk_is_file(disk) &&
+            access(disk->path, F_OK) == 0)
+            r = disk_epoch_check_owner(disk->path, &trial->config->uuid, err);
+    }
+    return r;
+}
+
 int cluster_trial_run(const json_t *request, unsigned restored_disks, const char *memory_file,
                       json_t **result, struct error *err)
 {
@@ -75,6 +91,8 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, const char
     r = storage_markers_check(&next, json_object_get(request, "markers"), err);
     if (!r)
         r = managed_disks_check(&next, &expected, trial.new_disks, err);
+    if (!r)
+        r = cluster_trial_check_added(&trial, err);
     if (!r)
         r = volumes_try(json_object_get(request, "volumes"), err);
     if (r)

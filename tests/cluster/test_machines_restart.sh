@@ -59,6 +59,15 @@ check "but the machine keeps it" keeps_disk0
 check "for its snapshots, too" quiet on 1 snapshot plugged two
 delete plugged
 
+# ---- an added file that the machine can't have ----
+truncate -s 1M "$work/near1/second.img"
+require "a machine has two local disks" create taker --disk near:1M --disk near:second.img
+require "it leaves one on another host" eval 'quiet on 1 migrate taker h2 && quiet on 1 device remove taker disk1 && quiet on 1 migrate taker h1'
+quiet on 1 vm set taker --disk near:second.img
+says "a restart refuses that disk's old copy" 1 "*couldn't start again*old or incomplete copy*" on 1 restart taker
+check "and the machine runs on" test "$(machine_field taker state)" = running
+delete taker
+
 # ---- a base in a pool ----
 qemu-img create -q -f qcow2 "$work/pool/base.qcow2" 1M
 require "a machine has no overlay yet" create based --disk data:1M

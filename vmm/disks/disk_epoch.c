@@ -383,12 +383,32 @@ int disk_epoch_mark_forced(const char *path, struct error *err)
 
 // ---- claims ----
 
+static int disk_epoch_check_record(const struct record *record, const char *path,
+                                   const struct uuid *uuid, struct error *err)
+{
+    char text[UUID_TEXT_SIZE];
+    if (!uuid_equal(&record->uuid, uuid))
+        return error_set(err, EPERM, "disk image '%s' belongs to another machine, %s", path,
+                         uuid_format(&record->uuid, text));
+    if (record->epoch >= INCOMPLETE)
+        return error_set(err, ESTALE,
+                         "disk image '%s' is an old or incomplete copy: the machine's disk is on "
+                         "another host",
+                         path);
+    return 0;
+}
+
+int disk_epoch_check_owner(const char *path, const struct uuid *uuid, struct error *err)
+{
+    struct record record = {0};
+    return read_beside(path, &record) > 0 ? disk_epoch_check_record(&record, path, uuid, err) : 0;
+}
+
 static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_t epoch,
                       uint64_t most, bool create, struct error *err)
 {
     struct record record = {0};
     unsigned slot = 1; // so that an empty file begins with slot 0
-    char text[UUID_TEXT_SIZE];
     int r = disk_epoch_read_record(fd, &record, &slot);
     if (r == -EBADMSG)
         return error_set(
@@ -401,14 +421,9 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     if (r == 0 && !create)
         return error_set(err, EPERM, "'%s.epoch' is empty: the disk belongs to no machine yet",
                          path);
-    if (r > 0 && !uuid_equal(&record.uuid, uuid))
-        return error_set(err, EPERM, "disk image '%s' belongs to another machine, %s", path,
-                         uuid_format(&record.uuid, text));
-    if (r > 0 && record.epoch >= INCOMPLETE)
-        return error_set(err, ESTALE,
-                         "disk image '%s' is an old or incomplete copy: the machine's disk is on "
-                         "another host",
-                         path);
+    const int refusal = r > 0 ? disk_epoch_check_record(&record, path, uuid, err) : 0;
+    if (refusal)
+        return refusal;
     if (r > 0 && record.epoch > most)
         return error_set(err, ESTALE,
                          "disk image '%s' was used by a later owner (epoch %" PRIu64

@@ -91,6 +91,9 @@ void disk_epoch_examine(const char *path, struct disk_evidence *evidence);
 // message.
 int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err);
 
+// Returns the error of disk_epoch_claim() if the image is another machine's, or an old or
+// incomplete copy. Otherwise returns 0. Changes nothing.
+int disk_epoch_check_owner(const char *path, const struct uuid *uuid, struct error *err);
 // Claims a disk whose image is locked. Checks that the disk belongs to the machine and that no
 // epoch above `most` has used it (`most` <= `epoch`). Then stores `epoch` on stable storage.
 // `create` as above. Returns 0, -ESTALE if a later owner or a forced start has used the disk,
