@@ -50,14 +50,13 @@ static void cluster_trial_mark_prepared(const json_t *request, struct machine_tr
     }
 }
 
-// A trial claims no disk, so it doesn't notice by itself that an added file can't be claimed.
-static int cluster_trial_check_added(const struct machine_trial *trial, struct error *err)
+// A trial claims no disk, so it doesn't notice by itself that a file can't be claimed.
+static int cluster_trial_check_owners(const struct machine_trial *trial, struct error *err)
 {
     int r = 0;
     for (unsigned i = 0; i < trial->config->disk_count && trial->predecessor && !r; i++) {
         const struct disk_config *disk = &trial->config->disks[i];
-        if (trial->new_disks & 1u << i && managed_disk_is_file(disk) &&
-            access(disk->path, F_OK) == 0)
+        if (managed_disk_is_file(disk) && access(disk->path, F_OK) == 0)
             r = disk_epoch_check_owner(disk->path, &trial->config->uuid, err);
     }
     return r;
@@ -92,7 +91,7 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, const char
     if (!r)
         r = managed_disks_check(&next, &expected, trial.new_disks, err);
     if (!r)
-        r = cluster_trial_check_added(&trial, err);
+        r = cluster_trial_check_owners(&trial, err);
     if (!r)
         r = volumes_try(json_object_get(request, "volumes"), err);
     if (r)

@@ -65,6 +65,11 @@ require "a machine has two local disks" create taker --disk near:1M --disk near:
 require "it leaves one on another host" eval 'quiet on 1 migrate taker h2 && quiet on 1 device remove taker disk1 && quiet on 1 migrate taker h1'
 quiet on 1 vm set taker --disk near:second.img
 says "a restart refuses that disk's old copy" 1 "*couldn't start again*old or incomplete copy*" on 1 restart taker
+quiet on 1 vm set taker --remove disk1
+epoch=$(ls "$work"/near1/taker-*.epoch)
+cp "$epoch" "$work/epoch" && tr '\0-\377' x <"$work/epoch" >"$epoch"
+says "and a damaged record of a disk's owner" 1 "*couldn't start again*is damaged*" on 1 restart taker
+cat "$work/epoch" >"$epoch"
 check "and the machine runs on" test "$(machine_field taker state)" = running
 delete taker
 

@@ -383,14 +383,21 @@ int disk_epoch_mark_forced(const char *path, struct error *err)
 
 // ---- claims ----
 
-static int disk_epoch_check_record(const struct record *record, const char *path,
+// `found` is the result of reading `record`.
+static int disk_epoch_check_record(int found, const struct record *record, const char *path,
                                    const struct uuid *uuid, struct error *err)
 {
     char text[UUID_TEXT_SIZE];
-    if (!uuid_equal(&record->uuid, uuid))
+    if (found == -EBADMSG)
+        return error_set(
+            err, EPERM,
+            "'%s.epoch' is damaged, so the disk's owner isn't known: restore the machine's own "
+            "'.epoch' file, or remove the file and start the machine as a new one",
+            path);
+    if (found > 0 && !uuid_equal(&record->uuid, uuid))
         return error_set(err, EPERM, "disk image '%s' belongs to another machine, %s", path,
                          uuid_format(&record->uuid, text));
-    if (record->epoch >= INCOMPLETE)
+    if (found > 0 && record->epoch >= INCOMPLETE)
         return error_set(err, ESTALE,
                          "disk image '%s' is an old or incomplete copy: the machine's disk is on "
                          "another host",
@@ -401,7 +408,8 @@ static int disk_epoch_check_record(const struct record *record, const char *path
 int disk_epoch_check_owner(const char *path, const struct uuid *uuid, struct error *err)
 {
     struct record record = {0};
-    return read_beside(path, &record) > 0 ? disk_epoch_check_record(&record, path, uuid, err) : 0;
+    const int found = read_beside(path, &record);
+    return disk_epoch_check_record(found, &record, path, uuid, err);
 }
 
 static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_t epoch,
@@ -410,20 +418,14 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     struct record record = {0};
     unsigned slot = 1; // so that an empty file begins with slot 0
     int r = disk_epoch_read_record(fd, &record, &slot);
-    if (r == -EBADMSG)
-        return error_set(
-            err, EPERM,
-            "'%s.epoch' is damaged, so the disk's owner isn't known: restore the machine's own "
-            "'.epoch' file, or remove the file and start the machine as a new one",
-            path);
+    const int refusal = disk_epoch_check_record(r, &record, path, uuid, err);
+    if (refusal)
+        return refusal;
     if (r < 0)
         return error_set_errno(err, -r, "reading '%s.epoch'", path);
     if (r == 0 && !create)
         return error_set(err, EPERM, "'%s.epoch' is empty: the disk belongs to no machine yet",
                          path);
-    const int refusal = r > 0 ? disk_epoch_check_record(&record, path, uuid, err) : 0;
-    if (refusal)
-        return refusal;
     if (r > 0 && record.epoch > most)
         return error_set(err, ESTALE,
                          "disk image '%s' was used by a later owner (epoch %" PRIu64

@@ -92,7 +92,7 @@ void disk_epoch_examine(const char *path, struct disk_evidence *evidence);
 int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err);
 
 // Returns the error of disk_epoch_claim() if the image is another machine's, or an old or
-// incomplete copy. Otherwise returns 0. Changes nothing.
+// incomplete copy, or if its record is damaged. Otherwise returns 0. Changes nothing.
 int disk_epoch_check_owner(const char *path, const struct uuid *uuid, struct error *err);
 // Claims a disk whose image is locked. Checks that the disk belongs to the machine and that no
 // epoch above `most` has used it (`most` <= `epoch`). Then stores `epoch` on stable storage.
