@@ -14,7 +14,7 @@ static bool released_device_remove(struct agent_driver *driver, const char *uuid
                                    struct machine_config *now, const struct machine_config *next,
                                    json_t **devices)
 {
-    if (machine_config_has_device(next, id))
+    if (!machine_config_drops_device(now, next, id))
         return false;
     if (!*devices)
         *devices = local_list_devices(&driver->local, uuid);

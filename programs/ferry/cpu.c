@@ -58,7 +58,8 @@ const struct subcommand command_cpu = {
     .arguments = "NAME",
     .summary = "shows or changes the CPU time settings of a machine",
     .details =
-        "Without an option the command prints the settings. The value `none` removes a setting.",
+        "Without an option the command prints the settings. The value `none` removes a setting.\n"
+        "Outside a cluster, changes last until the machine ends. `ferry set` makes them permanent.",
     .examples = "ferry cpu web --cpu-weight 200\n"
                 "ferry cpu batch --cpu-cap 50%\n",
     .options = options,

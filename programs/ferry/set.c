@@ -226,12 +226,14 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
 // A balloon can take memory from the guest, but not give it more than it had at its start.
 static int set_change_memory(struct change *change, struct error *err)
 {
-    uint64_t wanted = change->set->added.memory;
-    bool now = change->live.hardware.balloon && wanted <= change->live.hardware.memory;
+    const struct guest_hardware *live = &change->live.hardware;
+    const uint64_t wanted = change->set->added.memory;
+    const uint64_t possible = wanted < live->memory ? wanted : live->memory;
+    const bool now = live->balloon && possible == wanted;
     int r = 0;
-    if (now)
+    if (live->balloon)
         r = control_client_call(change->client, "balloon",
-                                json_pack("{s:I}", "size", (json_int_t)wanted), NULL, 0,
+                                json_pack("{s:I}", "size", (json_int_t)possible), NULL, 0,
                                 ACCESS_TIMEOUT_MS, NULL, err);
     if (!r)
         set_options_report_memory(change->set, change->report, change->name, now);

@@ -203,6 +203,16 @@ char *cluster_description_to_text(const struct cluster_description *description)
     return json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS); // the same encoding as in records
 }
 
+bool machine_config_drops_device(const struct machine_config *now,
+                                 const struct machine_config *next, const char *id)
+{
+    const struct disk_config *present = machine_config_find_disk_id(now, id);
+    const struct disk_config *later = machine_config_find_disk_id(next, id);
+    if (present && later)
+        return strcmp(present->path, later->path) != 0;
+    return machine_config_has_device(now, id) && !machine_config_has_device(next, id);
+}
+
 const char *machine_config_first_disk(const struct machine_config *config)
 {
     for (unsigned i = 0; i < config->disk_count; i++)

@@ -68,6 +68,9 @@ static inline json_t *cluster_copy_of(const struct cluster_description *descript
 // Returns a new object with these members of `object`, which has a description's members among
 // others, or NULL without memory.
 json_t *config_members_pick(const json_t *object, config_members members);
+// Whether `now` has this device, and `next` doesn't. A disk that replaces it may have its ID there.
+bool machine_config_drops_device(const struct machine_config *now,
+                                 const struct machine_config *next, const char *id);
 // Returns the path of the first writable disk, or "".
 const char *machine_config_first_disk(const struct machine_config *config);
 // Returns the cloud-init seed of a machine from an image: the disk "seed.iso" in the directory of

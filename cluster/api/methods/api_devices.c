@@ -126,12 +126,11 @@ static int device_edit_add(struct api_call *call, struct device_change *change,
 }
 
 // Removes the device from the next description. It may be gone already, if an earlier call failed
-// because the guest didn't release the device.
+// because the guest didn't release the device, or if `ferry set` has removed it.
 static int device_edit_remove(struct api_call *call, struct device_change *change,
                               struct device_record *record)
 {
-    if (machine_config_has_device(&record->now.config, change->id) &&
-        !machine_config_has_device(&record->next.config, change->id))
+    if (machine_config_drops_device(&record->now.config, &record->next.config, change->id))
         return 0;
     return device_check_next(
         call, record, machine_config_remove_device(&record->next.config, change->id, &call->err));
@@ -152,6 +151,15 @@ static int device_edit_follow(struct api_call *call, struct device_change *chang
     return net ? machine_config_append_net(now, net, net->number, &call->err) : 0;
 }
 
+// Removes an unplugged device from the current description, unless the agent has done so. A disk
+// with the same ID in the next description keeps waiting for the next start.
+static int device_edit_unplugged(struct api_call *call, struct device_change *change,
+                                 struct device_record *record)
+{
+    machine_config_remove_device(&record->now.config, change->id, &(struct error){0});
+    return 0;
+}
+
 // Applies the request to the limits of the record. The limits in the machine's answer are ignored:
 // a guest that has taken over its process could lift its own limits for good.
 static int device_edit_limits(struct api_call *call, struct device_change *change,
@@ -163,14 +171,14 @@ static int device_edit_limits(struct api_call *call, struct device_change *chang
     int r = machine_limits_from_json(&limits, json_object_get(call->params, "limits"), &call->err);
     if (now)
         *now = limits;
-    if (next)
+    if (next && !machine_config_drops_device(&record->now.config, &record->next.config, change->id))
         *next = limits;
     return r;
 }
 
-static int device_follow(struct api_call *call, struct device_change *change)
+static int device_follow(struct api_call *call, struct device_change *change, device_edit *edit)
 {
-    if (device_edit_record(call, change, device_edit_follow) == 0)
+    if (device_edit_record(call, change, edit) == 0)
         return 0;
     return error_prefix(&call->err, "'%s' was changed, but its record wasn't updated",
                         api_text(call, "name"));
@@ -221,7 +229,7 @@ int api_vm_device_add(struct api_call *call)
         return 0;
     r = device_plug(call, change.id);
     if (!r)
-        return device_follow(call, &change);
+        return device_follow(call, &change, device_edit_follow);
     const struct error refusal = call->err;
     device_edit_record(call, &change, device_edit_remove);
     call->err = refusal;
@@ -248,7 +256,7 @@ int api_vm_device_remove(struct api_call *call)
         return error_prefix(&call->err,
                             "'%s' loses %s at its next start, or as soon as the guest releases it",
                             name, change.id);
-    return device_follow(call, &change);
+    return device_follow(call, &change, device_edit_unplugged);
 }
 
 int api_vm_device_set(struct api_call *call)

@@ -82,7 +82,10 @@ int api_vm_cpu(struct api_call *call)
                          json_pack("{s:O}", "cpu_time", json_object_get(call->params, "cpu_time")));
     json_decref(call->result);
     call->result = json_pack("{s:b}", "running", runs);
-    return r ? r : api_set_cpu_time(call);
+    if (r || api_set_cpu_time(call) == 0)
+        return r;
+    return runs ? error_prefix(&call->err, "the CPU time was changed, but only for this run")
+                : -call->err.code;
 }
 
 int api_vm_addresses(struct api_call *call)

@@ -136,6 +136,21 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
     return r;
 }
 
+// Refuses a description that can't start, unless the one that it replaces couldn't either: that
+// one may be mended step by step.
+static int api_set_check_next(struct api_call *call, const struct machine_entry *entry,
+                              const struct machine_config *next)
+{
+    auto_description struct cluster_description old_now = {0}, old_next = {0};
+    if (api_set_read(&entry->machine, &old_now, &old_next, &call->err))
+        return -call->err.code;
+    if (machine_config_check(&old_next.config, &(struct error){0}) != 0)
+        return 0;
+    return machine_config_check(next, &call->err)
+               ? error_prefix(&call->err, "the next start of '%s'", entry->machine.name)
+               : 0;
+}
+
 static int api_set_check(struct api_call *call, const struct machine_entry *entry,
                          const struct cluster_description *now,
                          const struct cluster_description *next)
@@ -147,6 +162,8 @@ static int api_set_check(struct api_call *call, const struct machine_entry *entr
     const config_members valid = next->given & ~next->faulty;
     if (!(valid & CONFIG_CPUS) || !(valid & CONFIG_MEMORY))
         return error_set(&call->err, EINVAL, "\"cpus\" and \"memory\" must be positive numbers");
+    if (api_set_check_next(call, entry, &next->config))
+        return -call->err.code;
     json_auto_t *placement =
         entry->machine.placement ? json_loads(entry->machine.placement, 0, NULL) : NULL;
     return constraints_check(placement, &next->config, &call->err);

@@ -98,7 +98,12 @@ static int set_machine(const struct set_options *o, const char *name, bool *runn
     struct set_options later = *o;
     int r = o->cpu_time ? vm_set_cpu_time(&o->common, name, o->cpu_time, running, err) : 0;
     later.cpu_time = NULL;
-    return r || set_options_are_empty(&later) ? r : vm_set_record(&later, name, running, err);
+    if (r || set_options_are_empty(&later))
+        return r;
+    r = vm_set_record(&later, name, running, err);
+    if (r && o->cpu_time)
+        fprintf(stderr, "note: the CPU time of '%s' was changed\n", name);
+    return r;
 }
 
 // ---- the host ----
@@ -191,10 +196,15 @@ int vm_set(struct set_options *o, const char *name, struct error *err)
         r = cluster_machine_check_files(&o->added, err);
     if (!r)
         r = vm_set_check_disks(o, name, err);
-    if (!r && (o->restart || set_options_rule(o)))
+    const bool has_rules = o->restart || set_options_rule(o);
+    if (!r && has_rules)
         r = vm_set_rules(o, name, err);
-    if (!r && !set_options_are_empty(o))
+    if (r)
+        return r;
+    if (!set_options_are_empty(o))
         r = set_machine(o, name, &running, err);
+    if (r && has_rules)
+        fprintf(stderr, "note: the placement rules of '%s' were changed\n", name);
     if (r)
         return r;
     report_changes(o, name, running);

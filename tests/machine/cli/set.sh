@@ -13,6 +13,7 @@ says "CPUs wait for the next start" 0 "web: 2 CPUs: at the next start" ferry set
 check "so the machine still has one" has web '.cpus == 1'
 says "less memory comes at once" 0 "web: memory 24 MiB: now" ferry set web --memory 24M
 says "more than at the start doesn't" 0 "web: memory 48 MiB: at the next start" ferry set web --memory 48M
+says "but the guest gets back what the balloon has taken" 0 "*wanted: 32 MiB*" ferry balloon web
 says "CPU time" 0 "web: CPU time: now" ferry set web --cpu-weight 200 --cpu-cap 50%
 check "applies" has web '.cpu_time.weight == 200'
 says "a disk" 0 "web: disk1 added: now" ferry set web --disk "$work/second,size=2M"
