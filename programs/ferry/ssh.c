@@ -315,20 +315,20 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     const bool has_pattern = from_machine && strpbrk(guest_path, "*?"); // only scp expands it
     if (r)
         return r;
-    if (has_pattern)
-        r = cp_check_for_scp(o, name, guest_path, from_machine, err);
-    else if (guest_access_is_possible(&o->common, name))
+    if (!has_pattern && guest_access_is_possible(&o->common, name))
         return cp_by_program(o, name, guest_path, from_machine, err);
-    if (!r)
-        r = find_way(command, o, name, &way, err);
+    r = find_way(command, o, name, &way, err);
     // A guest that was still booting has started ferry-guest before its SSH server.
     if (!r && !has_pattern && guest_access_is_possible(&o->common, name)) {
         while (way.count)
             free(way.options[--way.count]);
         return cp_by_program(o, name, guest_path, from_machine, err);
     }
-    if (!r && !has_pattern)
-        r = cp_check_for_scp(o, name, guest_path, from_machine, err);
+    struct error refusal = {0};
+    if (cp_check_for_scp(o, name, guest_path, from_machine, &refusal) != 0) {
+        *err = refusal; // also after a failed login, because a repaired one wouldn't help
+        return -refusal.code;
+    }
     if (r)
         return r;
     if (asprintf(&remote, "%s.ferry:%s", name, guest_path) < 0)

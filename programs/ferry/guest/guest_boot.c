@@ -7,7 +7,7 @@
 #include "host/guest/guest_requests.h"
 #include "host/guest/guest_script.h"
 #include "host/images/file_symbol.h"
-#include "host/machines/machine_client.h"
+#include "host/machines/run_record.h"
 #include "programs/ferry/text/start_phases.h"
 #include "vmm/config/machine_config.h"
 
@@ -97,15 +97,13 @@ static int guest_boot_step(void *opaque, const struct start_phases *phases, stru
 static void guest_boot_list_shares(struct guest_boot *boot, const struct runtime_dir *dir,
                                    const char *name)
 {
-    json_auto_t *description = NULL;
+    auto_config struct machine_config running = {0};
     if (dir)
-        machine_client_call(dir, name, "inspect", &description, &(struct error){0});
-    const json_t *share;
+        run_record_describe_running(dir, name, &running);
     strcpy(boot->shares, " ");
-    for (unsigned i = 0; (share = machine_config_share_in(description, i)); i++) {
+    for (unsigned i = 0; i < running.share_count; i++) {
         const size_t used = strlen(boot->shares);
-        snprintf(boot->shares + used, sizeof(boot->shares) - used, "%s ",
-                 json_string_value(json_object_get(share, "tag")) ?: "");
+        snprintf(boot->shares + used, sizeof(boot->shares) - used, "%s ", running.shares[i].tag);
     }
 }
 
