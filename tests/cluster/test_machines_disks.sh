@@ -159,6 +159,8 @@ has_arrived_in_part() { [ -s "$target.incoming-00000000" ]; }
 require "another return begins" await has_arrived_in_part
 uuid=$(machine_field app uuid)
 ferryd_stop 1
+# Stopped first, so that no process of the receiver cleans up after another one.
+pkill -STOP -f "ferry-machine $uuid .*$work/run1"
 pkill -KILL -f "ferry-machine $uuid .*$work/run1"
 python3 -c 'import fcntl, signal, sys; file = open(sys.argv[1], "r+"); fcntl.lockf(file, fcntl.LOCK_EX); print(flush=True); signal.pause()' \
     "$target.incoming-00000000" >"$work/locked" &

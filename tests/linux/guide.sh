@@ -128,8 +128,8 @@ start_guests_with_debian() {
     mkdir "$work/bin"
     printf '#!/bin/sh\nexec nsenter --target %s --user --mount --pid /usr/bin/ferry "$@"\n' "$(cat "$work/inithost1")" >"$work/bin/ferry"
     chmod +x "$work/bin/ferry"
-    env -i PATH="$work/bin:$PATH" HOST_ROOT="/proc/$(cat "$work/inithost1")/root" DEBIAN_GROUP="$DEBIAN_GROUP" \
-        DEBIAN_TREE="$DEBIAN_TREE" GUEST_CONTAINER="$GUEST_CONTAINER" nsenter --net="/run/netns/$net-host1" \
+    env -i PATH="$work/bin:$PATH" HOST_ROOT="/proc/$(cat "$work/inithost1")/root" HOST_DISK="$work/host1" \
+        DEBIAN_GROUP="$DEBIAN_GROUP" DEBIAN_TREE="$DEBIAN_TREE" GUEST_CONTAINER="$GUEST_CONTAINER" nsenter --net="/run/netns/$net-host1" \
         python3 -S tests/lib/guest_programs.py "$build/guest/ferry-guest" "$work/guests" "$work/hosts/host1/run/ferry" &
     at_exit "kill $!"
 }

@@ -137,7 +137,8 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
 }
 
 // Refuses a description that can't start, unless the one that it replaces couldn't either: that
-// one may be mended step by step.
+// one may be mended step by step. For tenants, record_rules.c does that after checking their
+// rights.
 static int api_set_check_next(struct api_call *call, const struct machine_entry *entry,
                               const struct machine_config *next)
 {
@@ -162,7 +163,7 @@ static int api_set_check(struct api_call *call, const struct machine_entry *entr
     const config_members valid = next->given & ~next->faulty;
     if (!(valid & CONFIG_CPUS) || !(valid & CONFIG_MEMORY))
         return error_set(&call->err, EINVAL, "\"cpus\" and \"memory\" must be positive numbers");
-    if (api_set_check_next(call, entry, &next->config))
+    if (!call->caller->tenant[0] && api_set_check_next(call, entry, &next->config))
         return -call->err.code;
     json_auto_t *placement =
         entry->machine.placement ? json_loads(entry->machine.placement, 0, NULL) : NULL;
