@@ -7,6 +7,7 @@
 #include "host/guest/guest_requests.h"
 #include "host/guest/guest_script.h"
 #include "host/images/file_symbol.h"
+#include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
 #include "programs/ferry/text/start_phases.h"
 #include "vmm/config/machine_config.h"
@@ -97,9 +98,17 @@ static int guest_boot_step(void *opaque, const struct start_phases *phases, stru
 static void guest_boot_list_shares(struct guest_boot *boot, const struct runtime_dir *dir,
                                    const char *name)
 {
+    enum { CONNECT_MS = 2000 };
     auto_config struct machine_config running = {0};
-    if (dir)
-        run_record_describe_running(dir, name, &running);
+    struct control_client *machine = NULL;
+    struct error ignored = {0};
+    // The process gets no request, because most requests keep a boot from being cached.
+    if (dir && machine_client_connect(dir, name, CONNECT_MS, &machine, &ignored) == 0) {
+        json_auto_t *record = run_record_read(machine);
+        control_client_close(machine);
+        if (record)
+            run_record_describe(record, &running, &ignored);
+    }
     strcpy(boot->shares, " ");
     for (unsigned i = 0; i < running.share_count; i++) {
         const size_t used = strlen(boot->shares);
