@@ -137,7 +137,7 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
         daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine,
                     &(struct error){0});
     const char *host = output_text_of(machine, "host");
-    if (host[0] && strcmp(host, o->placement.host) != 0)
+    if (o->placement.host && host[0] && strcmp(host, o->placement.host) != 0)
         fprintf(stderr, "note: '%s' stays on '%s' until it migrates or starts again\n", name, host);
     vm_set_warn_of_failover(name, result);
     return r;
