@@ -79,5 +79,5 @@ check "a snapshot says that the storage is missing" refuses "mount the storage" 
 check "and so does a backup" refuses "mount the storage" on 1 backup small --to "$work/backups" --password-file "$work/password"
 check "neither leaves anything in the mount point" test -z "$(in_host2 ls -A "$work/own2")"
 check "rm refuses to leave the disk behind" refuses "mount the storage.*--yes" on 1 rm small </dev/null
-says "unless it is told to" 0 "warning: small: the disks in missing storage stay*" on 1 rm small --yes
+says "unless the user says --yes" 0 "warning: small: the disks in missing storage stay*" on 1 rm small --yes
 finish
