@@ -452,7 +452,7 @@ int backup_make(const struct backup_request *request, json_t **summary, struct e
     if (!r)
         r = making_store_boot_file(&m, "initrd", next->initrd, config->initrd, err);
     if (!r && !request->home->config)
-        removal_proof_watch(request->home->runtime_dir, &config->uuid);
+        removal_proof_watch(request->home->runtime_dir, config);
     if (!r)
         r = making_store_machine(&m, summary, err);
     if (!r && *request->descriptions->note)

@@ -428,7 +428,9 @@ static int restoring_save(struct restoring *s, struct error *err)
     if (!r)
         r = restoring_check_unique(s, err);
     if (!r && restore->keeps_identity) {
-        r = removal_proof_watch(restore->runtime_dir, &s->config.uuid);
+        r = removal_proof_void(restore->runtime_dir, &s->config.uuid, restore->name);
+        if (!r)
+            r = removal_proof_watch(restore->runtime_dir, &s->config);
         if (r)
             error_set_errno(err, -r, "recording that the machine exists again");
     }

@@ -473,7 +473,7 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
                 ?: saved_machine_write(call->runtime_dir, &described->config, call->err);
     close(record);
     if (!r) // an earlier removal of this UUID no longer proves that the machine is gone
-        removal_proof_void(call->runtime_dir, &domain->uuid);
+        removal_proof_void(call->runtime_dir, &domain->uuid, domain->machine);
     if (r && is_ours)
         saved_machine_remove(call->runtime_dir, domain->machine, &(struct error){0});
     return r;
@@ -642,9 +642,10 @@ int definition_rename(struct libvirt_call *call, const struct domain *domain,
     if (r)
         return r;
     r = saved_machine_remove_whole(call->dir, call->runtime_dir, domain->machine, call->err);
-    if (r && saved_machine_exists(call->runtime_dir, domain->machine))
+    if (r && saved_machine_exists(call->runtime_dir, domain->machine)) {
+        removal_proof_void(call->runtime_dir, &domain->uuid, domain->machine);
         saved_machine_remove_whole(call->dir, call->runtime_dir, renamed->machine,
                                    &(struct error){0});
-    removal_proof_void(call->runtime_dir, &domain->uuid); // the machine isn't gone
+    }
     return r;
 }

@@ -69,4 +69,11 @@ ferry snapshot first --file "$work/first.state" >/dev/null
 require "its memory is restored beside it" ferry restore --file "$work/first.state" --name twin --detach
 says "that twin can't displace its backups" 1 "*'twin' has the UUID of 'first'*" back_up twin --keep 1
 check "which are still there" json_is 'map(select(.machine == "first")) | length == 1' ferry backup ls
+uuid_of() { ferry inspect "$1" | jq -r .uuid; }
+uuid=$(uuid_of first)
+receive elsewhere
+require "the original migrates" ferry migrate first "$place"
+require "the twin is removed, and then what the original has left" ferry rm --force --yes twin first
+says "that doesn't prove that the original is gone" 0 "*may still run elsewhere*" ferry backup restore first
+check "so the restored machine has another UUID" test "$(uuid_of first)" != "$uuid"
 finish
