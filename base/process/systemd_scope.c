@@ -117,7 +117,8 @@ bool systemd_service_find_forking(pid_t pid, struct systemd_service *service)
         strncmp(answer, forking, strlen(forking)) != 0)
         return false;
     service->runs_command = answer[strlen(forking)] != '0';
-    service->has_stop_command = strchr(answer + strlen(forking), '"');
+    snprintf(service->stop_command, sizeof(service->stop_command), "%s",
+             strchr(answer + strlen(forking), '"') ?: "");
     return true;
 }
 

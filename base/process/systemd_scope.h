@@ -51,8 +51,8 @@ int systemd_scope_set_cpu_weight(const char *unit, unsigned weight, struct error
 struct systemd_service {
     char unit[256];
     bool is_of_user;
-    bool runs_command;     // such as its ExecStart=, at this moment
-    bool has_stop_command; // ExecStop=
+    bool runs_command;       // such as its ExecStart=, at this moment
+    char stop_command[1024]; // ExecStop=, with each word in double quotes; "": none
 };
 
 // Returns whether the process is in such a service, and describes the service.

@@ -11,7 +11,7 @@
 #include "base/log.h"
 #include "base/process/run_program.h"
 #include "host/machines/supervisor.h"
-#include "vmm/runtime_dir.h"
+#include "vmm/recorded_process.h"
 #include "vmm/sched/cpu_cgroup.h"
 
 enum { BUS_TIMEOUT_MS = 5000, CGROUP_SIZE = 512 };
@@ -185,6 +185,38 @@ int machine_scope_enter(const char *runtime_dir, const struct machine_config *co
     struct machine_scope scope;
     const int r = machine_scope_begin(&scope, runtime_dir, config, err);
     return r ? r : machine_scope_finish(&scope, err);
+}
+
+// The service's own commands may restart the machine.
+int machine_scope_check_restart(const struct runtime_dir *dir, const char *name, struct error *err)
+{
+    struct systemd_service service;
+    pid_t pid = 0;
+    auto_close int process = recorded_process_open(dir, name, &pid);
+    if (process < 0 || !systemd_scope_is_available() ||
+        !systemd_service_find_forking(pid, &service) || !*service.stop_command ||
+        service.runs_command)
+        return 0;
+    const char *user = service.is_of_user ? "--user " : "";
+    return error_set(err, EBUSY,
+                     "'%s' runs in a service whose ExecStop= would end its next process: use "
+                     "`systemctl %srestart %s`, or stop the service first",
+                     name, user, service.unit);
+}
+
+// systemd doesn't run ExecStop= after a start that has failed.
+int machine_scope_check_needless_start(const char *name, struct error *err)
+{
+    struct systemd_service service;
+    char word[NAME_LIMIT + 3];
+    snprintf(word, sizeof(word), "\"%s\"", name);
+    if (!systemd_scope_is_available() || !systemd_service_find_forking(getpid(), &service) ||
+        !service.runs_command || !strstr(service.stop_command, word))
+        return 0;
+    return error_set(err, EBUSY,
+                     "'%s' runs already, and %s would stop it at once: stop the machine first, or "
+                     "give the service Type=oneshot and RemainAfterExit=yes",
+                     name, service.unit);
 }
 
 bool machine_scope_is_found(pid_t pid)

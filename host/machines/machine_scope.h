@@ -12,6 +12,7 @@
 #include "base/error.h"
 #include "base/process/systemd_scope.h"
 #include "vmm/config/machine_config.h"
+#include "vmm/runtime_dir.h"
 
 struct machine_scope {
     struct systemd_scope request;
@@ -33,6 +34,15 @@ int machine_scope_finish(struct machine_scope *scope, struct error *err);
 // collects the command's output, inherit the scope. Also for a receiver in the background.
 int machine_scope_enter(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
+
+// A machine that a service with Type=forking has started stays in that service. systemd stops the
+// service when no process is left in it, and then runs its ExecStop=, usually `ferry stop`. Both
+// functions return 0, or -EBUSY with a message if that would end the machine.
+//
+// For a command that is about to end the machine's process, and to start another one.
+int machine_scope_check_restart(const struct runtime_dir *dir, const char *name, struct error *err);
+// For a start that has found the machine running, and so adds no process to the caller's service.
+int machine_scope_check_needless_start(const char *name, struct error *err);
 
 // Whether the machine with this process ID has a scope.
 bool machine_scope_is_found(pid_t pid);

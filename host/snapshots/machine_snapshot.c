@@ -7,6 +7,7 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_descriptions.h"
 #include "host/machines/machine_kill.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/machine_trial.h"
 #include "host/machines/run_record.h"
@@ -121,6 +122,8 @@ static int machine_snapshot_try(const struct machine_snapshot *request,
     struct error why = {0};
     if (!restore->has_memory && !request->will_boot)
         return 0;
+    if (home->is_running && machine_scope_check_restart(request->dir, request->machine, err) != 0)
+        return -err->code;
     if (home->is_running)
         trial.predecessor = home->running ? home->running : &restore->before;
     const int r = snapshot_restore_try(restore, &trial, &why);

@@ -4,8 +4,8 @@
 #include <string.h>
 
 #include "base/cleanup.h"
-#include "base/process/systemd_scope.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/machine_trial.h"
 #include "host/machines/restart_lock.h"
 #include "host/machines/run_record.h"
@@ -20,7 +20,6 @@
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
 #include "programs/libvirt/domains/transient.h"
-#include "vmm/recorded_process.h"
 
 static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
                        const struct machine_config *config, struct error *err)
@@ -45,24 +44,6 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
     if (*trial.untried)
         fprintf(stderr, "note: not tried before '%s' is stopped: %s\n", name, trial.untried);
     return 0;
-}
-
-// A service with Type=forking stops when the machine's process ends. Its ExecStop=, usually
-// `ferry stop`, would then end the next process. The service's own commands may restart the
-// machine.
-static int restart_check_service(const struct runtime_dir *dir, const char *name, struct error *err)
-{
-    struct systemd_service service;
-    pid_t pid = 0;
-    auto_close int process = recorded_process_open(dir, name, &pid);
-    if (process < 0 || !systemd_scope_is_available() ||
-        !systemd_service_find_forking(pid, &service) || !service.has_stop_command ||
-        service.runs_command)
-        return 0;
-    return error_set(err, EBUSY,
-                     "'%s' runs in a service whose ExecStop= would undo the restart: use "
-                     "`systemctl %srestart %s`",
-                     name, service.is_of_user ? "--user " : "", service.unit);
 }
 
 // Checks that the machine can start again, before it is stopped, and holds its block devices.
@@ -92,7 +73,7 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
         saved_command_free(&command);
     }
     if (!r && is_alive)
-        r = restart_check_service(dir, name, err);
+        r = machine_scope_check_restart(dir, name, err);
     if (!r && is_alive) {
         *held = running_disks_hold_devices(&config);
         r = restart_try(dir, runtime_dir, name, &config, err);

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "host/machines/machine_client.h"
+#include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
@@ -111,6 +112,8 @@ static int start_one(const struct start_options *o, const char *name,
 {
     struct error err = {0};
     if (!o->attach && !o->force && start_finds_guest(o->vm.common.runtime_dir, name)) {
+        if (machine_scope_check_needless_start(name, &err) != 0)
+            return command_fail(command, &err);
         output_name(name, "running", o->vm.common.format);
         return STATUS_OK;
     }

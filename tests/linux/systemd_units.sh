@@ -23,13 +23,17 @@ check "and has waited for the guest's shutdown" has_logged heavy "power presses=
 
 # ---- the administrator's own services ----
 require "another machine" run own
-on ferry kill own >/dev/null
 add_service() { printf '%s\n' '[Service]' "${@:2}" 'ExecStart=ferry start own' 'ExecStop=ferry kill own' | on "cat >/etc/systemd/system/$1.service"; }
 add_service forking Type=forking
+check "a service with Type=forking doesn't start while its machine runs" not on systemctl start forking
+check "and lets the machine run on" runs own
+require "it has a snapshot" on ferry snapshot own early
+on ferry kill own >/dev/null
 check "a service with Type=forking starts it" on systemctl start forking
 check "and stays active" on systemctl is-active forking
 check "with its machine" runs own
 says "a restart that the service would undo is refused" 1 "*systemctl restart forking.service*" on ferry restart own
+says "and so is a restore" 1 "*stop the service first*" on ferry restore own early --yes
 check "the machine runs on" runs own
 check "it gets a restart policy" on "ferry set own --restart always && systemctl restart forking"
 pid_of_own() { runs own | awk '{ print $NF }'; }
