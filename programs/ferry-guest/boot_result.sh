@@ -1,24 +1,32 @@
 #!/bin/sh
 # Runs in a guest whose cloud-init has finished (programs/ferry/guest/guest_boot.c). Prints what the user should know.
-# SHARES has the tags of the machine's shared folders, each between spaces.
+# SHARES has a line for each shared folder of the machine, with its tag and its mount point.
+# The functions of mount_shares.sh come before this script.
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
 
-# The seed lacks folders that were added later. And the script of 0.3.0 doesn't record its failures.
-warn_of_missing_mounts() {
-    for tag in $SHARES; do
-        grep -q "^$tag .* virtiofs " /proc/mounts || grep -qsF "\$1 '$tag' " /var/lib/cloud/instance/boothooks/* ||
-            echo "warning: the guest hasn't mounted the shared folder $tag, which needs a line in its /etc/fstab"
+# The seed lacks the folders that were added later. Outer folders are mounted first.
+# shellcheck disable=SC2034
+mount_added_shares() {
+    is_first_boot='' turn=early
+    printf %s "$SHARES" | LC_ALL=C sort -k 2 | while read -r tag mount_point; do
+        ! grep -qsF "\$1 '$tag' " /var/lib/cloud/instance/boothooks/* || continue
+        mkdir -p /run/ferry-shares
+        sed -i "/^$tag /d" /run/ferry-shares/failed 2>/dev/null # from an earlier attempt
+        ! grep -q "^$tag .* virtiofs " /proc/mounts || continue
+        mount_in_turn "$tag" "$mount_point"
+        ! hides_keys "$mount_point" || systemctl try-reload-or-restart sshd 2>/dev/null
     done
 }
 
 # The seed also names folders that the machine no longer has.
 check_mounts() {
     while [ -e /run/ferry-shares/pending ]; do sleep 0.1; done
+    [ ! -e /var/lib/cloud/instance ] || mount_added_shares
     [ -e /run/ferry-shares/failed ] || return 0
     while read -r tag reason; do
-        case $SHARES in *" $tag "*) printf 'guest: %s\n' "$reason" ;; esac
+        ! printf %s "$SHARES" | grep -q "^$tag " || printf 'guest: %s\n' "$reason"
     done </run/ferry-shares/failed | grep . && exit $NOT_MOUNTED
     return 0
 }
@@ -76,7 +84,6 @@ if [ -n "$errors" ]; then
 fi
 
 check_mounts
-warn_of_missing_mounts
 
 # Without user data, warnings are the image's own, and would only clutter each run.
 grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || exit 0

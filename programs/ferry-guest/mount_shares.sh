@@ -1,7 +1,7 @@
 #!/bin/sh
 # cloud-init runs this early in each boot. Its own `mounts` mistakes a tag for the name of a missing disk.
 # The seed adds each_share(), which calls its argument with each tag and mount point, and the call of mount_shares().
-# boot_result.sh reads `pending` and `failed` in this directory.
+# boot_result.sh uses these functions, too, and reads `pending` and `failed` in this directory.
 state=/run/ferry-shares
 
 # New directories below a home directory belong to its owner.

@@ -410,8 +410,9 @@ static void set_note_mounts(const struct change *change)
             is_new = is_new && strcmp(change->before.shares[k].tag, share->tag) != 0;
         if (is_new)
             fprintf(stderr,
-                    "note: the guest mounts '%s' with this line in its /etc/fstab: %s %s virtiofs "
-                    "nofail 0 0\n",
+                    "note: ferry mounts '%s' before the machine's command, and for `ferry wait "
+                    "--ready`. To have it at each boot, add this line to the guest's /etc/fstab: "
+                    "%s %s virtiofs nofail 0 0\n",
                     share->path, share->tag, share->mount);
     }
 }

@@ -1,9 +1,9 @@
 #include "programs/ferry/guest/guest_boot.h"
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/retry.h"
 #include "base/text/printable.h"
-#include "devices/virtio/virtio_fs.h"
 #include "host/guest/guest_requests.h"
 #include "host/guest/guest_script.h"
 #include "host/images/file_symbol.h"
@@ -12,9 +12,10 @@
 #include "programs/ferry/text/start_phases.h"
 #include "vmm/config/machine_config.h"
 
+FILE_SYMBOL("guest_boot_functions", "programs/ferry-guest/mount_shares.sh");
 FILE_SYMBOL("guest_boot_script", "programs/ferry-guest/boot_result.sh");
-extern const char guest_boot_script[];
-// Its exit statuses.
+extern const char guest_boot_functions[], guest_boot_script[];
+// The script's exit statuses.
 enum { SCRIPT_FAILED = 3, SCRIPT_ASK_AGAIN = 4, SCRIPT_NOT_MOUNTED = 5, SCRIPT_KILLED = 128 };
 
 enum {
@@ -30,7 +31,7 @@ struct guest_boot {
     struct guest_channel *session; // once the program runs
     uint64_t begin_ns, prompt_ns;
     bool has_finished; // cloud-init has, in some boot
-    char shares[MACHINE_SHARES_LIMIT * (VIRTIO_FS_TAG_LIMIT + 1) + 2];
+    const char *script;
     struct guest_script_result result;
     struct retry reboot; // a silent console ends this wait, too
 };
@@ -59,9 +60,9 @@ static int guest_boot_check_console(struct guest_boot *boot, const struct start_
 // Returns -EAGAIN if the guest is about to reboot.
 static int guest_boot_read_result(struct guest_boot *boot, struct error *err)
 {
-    const struct guest_variable variables[] = {{"SHARES", boot->shares}, {0}};
+    const struct guest_variable variables[] = {{0}};
     boot->has_finished = true;
-    int r = guest_script_query(boot->client, guest_boot_script, variables, &boot->result, err);
+    int r = guest_script_query(boot->client, boot->script, variables, &boot->result, err);
     if (r)
         return r;
     if (boot->result.status != SCRIPT_ASK_AGAIN && boot->result.status <= SCRIPT_KILLED)
@@ -94,9 +95,9 @@ static int guest_boot_step(void *opaque, const struct start_phases *phases, stru
     return guest_boot_check_console(boot, phases, err);
 }
 
-// Without `dir`, the machine is a cluster's, and has no shared folders.
-static void guest_boot_list_shares(struct guest_boot *boot, const struct runtime_dir *dir,
-                                   const char *name)
+// Returns the script with the machine's shared folders, or NULL if out of memory. Without `dir`,
+// the machine is a cluster's, and has no such folders.
+static char *guest_boot_make_script(const struct runtime_dir *dir, const char *name)
 {
     enum { CONNECT_MS = 2000 };
     auto_config struct machine_config running = {0};
@@ -109,20 +110,32 @@ static void guest_boot_list_shares(struct guest_boot *boot, const struct runtime
         if (record)
             run_record_describe(record, &running, &ignored);
     }
-    strcpy(boot->shares, " ");
-    for (unsigned i = 0; i < running.share_count; i++) {
-        const size_t used = strlen(boot->shares);
-        snprintf(boot->shares + used, sizeof(boot->shares) - used, "%s ", running.shares[i].tag);
-    }
+    char *text = NULL;
+    size_t length;
+    FILE *script = open_memstream(&text, &length);
+    if (!script)
+        return NULL;
+    // Descriptions have no control characters there, so no line can end the here-document.
+    fprintf(script, "%sSHARES=$(cat <<'END'\n", guest_boot_functions);
+    for (unsigned i = 0; i < running.share_count; i++)
+        fprintf(script, "%s %s\n", running.shares[i].tag, running.shares[i].mount);
+    fprintf(script, "END\n)\n%s", guest_boot_script);
+    if (fclose(script) == 0)
+        return text;
+    free(text);
+    return NULL;
 }
 
 int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir, const char *name,
                      enum start_phase first, struct error *err)
 {
+    auto_free char *script = guest_boot_make_script(dir, name);
+    if (!script)
+        return error_set(err, ENOMEM, "out of memory");
     struct guest_boot boot = {.client = client,
+                              .script = script,
                               .begin_ns = clock_monotonic_ns(),
                               .reboot = retry_begin(RETRY_FOREVER, REBOOT_POLL_MS)};
-    guest_boot_list_shares(&boot, dir, name);
     const int r = start_phases_await(dir, name, first, guest_boot_step, &boot, err);
     const int status = boot.result.status;
     if (r || (status && status != SCRIPT_FAILED && status != SCRIPT_NOT_MOUNTED))

@@ -21,18 +21,29 @@ check "cloud-init hasn't changed who can log in to the host" cmp home/.ssh/id_ed
 says "ferry still logs in to the guest" 0 "*anna" ferry ssh web id -un
 ferry kill web >/dev/null
 ferry set web --remove share0 >/dev/null
-ferry set web --share inner:/srv >/dev/null 2>&1
+ferry set web --share "inner:/srv/it's (\$new" >/dev/null 2>&1
 require "it boots again" ferry start web
 check "cp waits for ferry-guest, which needs no login as root" ferry cp inner/name root@web:/etc/name
-says "a folder that was removed is no error, and a new one that isn't mounted gets a warning" 0 \
-    "warning: the guest hasn't mounted the shared folder share-????????, *fstab?web: ready" ferry wait --ready web
+says "a folder that was removed is no error" 0 "web: ready" ferry wait --ready web
+says "and a new one is mounted" 0 inner ferry exec web cat "/srv/it's (\$new/name"
 says "and the login works again" 0 "*anna" ferry ssh web id -un
 ferry exec web touch /etc/cloud/cloud-init.disabled
 ferry kill web >/dev/null
 require "it boots without cloud-init" ferry start web
 require "and gets ready" ferry wait --ready web
 check "with its folder" ferry exec web test -e /home/anna/.ssh/id_ed25519
+check "and with the new one" ferry exec web test -e "/srv/it's (\$new/name"
 ferry rm -f web >/dev/null 2>&1
+
+require "a machine has a command" ferry run $debian_image --name job -d sh -c 'cat /srv/name; sleep 1000'
+ferry kill job >/dev/null
+ferry set job --share inner:/srv >/dev/null 2>&1
+require "it starts with a new folder" ferry start job
+check "which its command finds" await sh -c 'ferry logs job | grep -x inner'
+ferry kill job >/dev/null
+ferry set job --share lock:/etc/hostname >/dev/null 2>&1
+says "a new folder that can't be mounted prevents the command" 125 "*guest: /etc/hostname: *" ferry start --attach job
+ferry rm -f job >/dev/null 2>&1
 
 cd project || exit
 files=$(ls -Ai)
