@@ -34,6 +34,37 @@ static int catalogue_check_keys(const json_t *object, const char *const *known, 
     return 0;
 }
 
+// Returns the length of "https://USER:PASSWORD@HOST:PORT" at the beginning of an address, or 0.
+static size_t catalogue_measure_server(const char *url)
+{
+    const char *scheme_end = strstr(url, "://");
+    return scheme_end ? (size_t)(scheme_end - url) + 3 + strcspn(scheme_end + 3, "/?#") : 0;
+}
+
+// Moves the login of an address, if it has one, to catalogue->logins. Returns 0 or -ENOMEM.
+static int catalogue_take_login(struct catalogue *catalogue, json_t *address)
+{
+    const char *url = json_string_value(address) ?: "";
+    const char *at = memrchr(url, '@', catalogue_measure_server(url));
+    const char *login = at ? strstr(url, "://") + 3 : NULL;
+    if (!at || at < login)
+        return 0;
+    auto_free char *plain = NULL;
+    if (asprintf(&plain, "%.*s%s", (int)(login - url), url, at + 1) < 0) {
+        plain = NULL;
+        return -ENOMEM;
+    }
+    if (json_object_setn_new(catalogue->logins, plain, catalogue_measure_server(plain),
+                             json_stringn(login, (size_t)(at - login))) != 0)
+        return -ENOMEM;
+    return json_string_set(address, plain) == 0 ? 0 : -ENOMEM;
+}
+
+const char *catalogue_find_login(const struct published_image *image, const char *url)
+{
+    return json_string_value(json_object_getn(image->logins, url, catalogue_measure_server(url)));
+}
+
 static int add_image(struct catalogue *catalogue, const char *name, json_t *entry,
                      const char *origin, struct error *err)
 {
@@ -48,6 +79,11 @@ static int add_image(struct catalogue *catalogue, const char *name, json_t *entr
     int r = catalogue_check_keys(entry, known, "an image", origin, err);
     if (r)
         return r;
+    static const char *const addresses[] = {"url", "checksums", "signature", "image_signature",
+                                            NULL};
+    for (const char *const *key = addresses; *key; key++)
+        if (catalogue_take_login(catalogue, json_object_get(entry, *key)) != 0)
+            return error_set(err, ENOMEM, "%s: out of memory", origin);
     json_t *present = json_object_get(catalogue->images, name);
     r = present ? json_object_update(present, entry)
                 : json_object_set(catalogue->images, name, entry);
@@ -72,7 +108,8 @@ int catalogue_add(struct catalogue *catalogue, const char *text, size_t length, 
     json_object_foreach (json_object_get(file, "mirrors"), key, value) {
         if (!r && !json_is_string(value))
             r = error_set(err, EINVAL, "%s: mirror of '%s': not an address", origin, key);
-        if (!r && json_object_set(catalogue->mirrors, key, value) != 0)
+        if (!r && (catalogue_take_login(catalogue, value) != 0 ||
+                   json_object_set(catalogue->mirrors, key, value) != 0))
             r = error_set(err, ENOMEM, "%s: out of memory", origin);
     }
     json_decref(file);
@@ -130,7 +167,8 @@ int catalogue_load(struct catalogue *catalogue, struct error *err)
 {
     size_t length;
     const char *text = catalogue_text(&length);
-    *catalogue = (struct catalogue){.images = json_object(), .mirrors = json_object()};
+    *catalogue = (struct catalogue){
+        .images = json_object(), .mirrors = json_object(), .logins = json_object()};
     int r = catalogue_add(catalogue, text, length, "ferry's catalogue", err);
     if (!r)
         r = catalogue_add_directory(catalogue, "/etc/ferry/images.d", err);
@@ -145,6 +183,7 @@ void catalogue_free(struct catalogue *catalogue)
 {
     json_decref(catalogue->images);
     json_decref(catalogue->mirrors);
+    json_decref(catalogue->logins);
     *catalogue = (struct catalogue){0};
 }
 
@@ -287,6 +326,7 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     const char *fixed = json_field_text(entry, "checksum");
     *image = (struct published_image){
         .name = name,
+        .logins = catalogue->logins,
         .user = json_field_text(entry, "user"),
         .key_help = json_string_value(json_object_get(entry, "key_help")),
         .http = json_is_true(json_object_get(entry, "http")),

@@ -14,6 +14,9 @@
 struct catalogue {
     json_t *images;  // entries by name
     json_t *mirrors; // URL prefixes and their replacements
+    // Messages and records show addresses. So the logins are taken out of them, and kept here:
+    // "USER:PASSWORD" for each server, such as "https://example.org".
+    json_t *logins;
 };
 
 // Loads ferry's catalogue and the files of this host and user. Returns 0, or -errno with a message
@@ -39,6 +42,7 @@ struct published_image {
     char image_signature[ADDRESS_SIZE]; // the file with a signature of the image itself, or ""
     unsigned cpu_level;                 // the system needs x86-64-vN; 0: any processor
     const char *keys[KEYS_LIMIT];       // names of ferry's keys, or absolute paths
+    const json_t *logins;               // as in struct catalogue; may be NULL
     const char *key_help;               // where to get the key; may be NULL
     bool http;                          // URLs may begin with http://
     enum firmware firmware;             // the preferred one, or FIRMWARE_NONE
@@ -55,6 +59,9 @@ int catalogue_find_name(const char *reference, char *name, struct error *err);
 // Replaces the prefix of a URL if there is a mirror for it. `out` has ADDRESS_SIZE bytes. Returns 0
 // or -ENAMETOOLONG.
 int catalogue_find_mirror(const struct catalogue *catalogue, const char *url, char *out);
+
+// Returns "USER:PASSWORD" for the server of one of the image's addresses, or NULL.
+const char *catalogue_find_login(const struct published_image *image, const char *url);
 
 // The catalogue and the keys that are built into the program (catalogue_data.c). A key is ASCII
 // armoured.

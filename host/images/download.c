@@ -2,6 +2,7 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <time.h>
@@ -12,6 +13,7 @@
 #include "base/files/file_range.h"
 #include "base/net/curl_library.h"
 #include "base/process/memory_limit.h"
+#include "base/text/hex.h"
 #include "host/images/worker.h"
 
 enum {
@@ -26,6 +28,7 @@ enum {
 struct download_transfer {
     struct image_worker worker;
     char url[4 * ADDRESS_SIZE];
+    char login[4 * ADDRESS_SIZE];
     bool http;
     uint64_t limit;
     uint64_t offset;
@@ -73,6 +76,8 @@ static void set_options(CURL *curl, struct download_transfer *t)
     const char *protocols = t->http ? "https,http" : "https";
 #define SET(option, value) curl_library.curl_easy_setopt(curl, CURLOPT_##option, value)
     SET(URL, t->url);
+    if (*t->login) // libcurl sends it to no other server after a redirection
+        SET(USERPWD, t->login);
     SET(PROTOCOLS_STR, protocols);
     SET(REDIR_PROTOCOLS_STR, protocols);
     SET(FOLLOWLOCATION, 1L);
@@ -224,6 +229,8 @@ int download_file(const struct download *download, int fd, struct image_report *
                                   .offset = size};
     if (snprintf(t.url, sizeof(t.url), "%s", download->url) >= (int)sizeof(t.url))
         return error_set(err, ENAMETOOLONG, "the address '%.80s...' is too long", download->url);
+    if (download->login)
+        hex_unescape(download->login, strlen(download->login), t.login, sizeof(t.login));
     const struct helper_request request = {
         .kind = &download_helper, .arguments = &t, .size = sizeof(t), .fds = {fd}, .fd_count = 1};
     struct helper_child child;

@@ -10,8 +10,9 @@
 
 struct download {
     const char *url;
-    bool http;      // allow http://, even after a redirection
-    uint64_t limit; // bytes
+    const char *login; // "USER:PASSWORD", escaped as in a URL, for that server only; NULL: none
+    bool http;         // allow http://, even after a redirection
+    uint64_t limit;    // bytes
 };
 
 // Downloads a file to `fd`. If `fd` already has data, the download resumes from there. Retries when

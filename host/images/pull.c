@@ -44,6 +44,15 @@ static void report_waiting(void *opaque)
     image_report_begin(&pull->report, IMAGE_STEP_WAIT, pull->report.progress.what);
 }
 
+static struct download pull_describe_download(const struct pull *pull, const char *url,
+                                              uint64_t limit)
+{
+    return (struct download){.url = url,
+                             .login = catalogue_find_login(pull->published, url),
+                             .http = pull->http,
+                             .limit = limit};
+}
+
 // ---- checksums ----
 
 // Writes the last part of a URL's path as a list of checksums has it. Returns `out`.
@@ -58,7 +67,7 @@ static const char *pull_name_file(const char *url, char out[NAME_MAX + 1])
 static int pull_read_text(struct pull *pull, const char *url, char **text, size_t *length,
                           struct error *err)
 {
-    struct download download = {.url = url, .http = pull->http, .limit = checksums_limit};
+    struct download download = pull_describe_download(pull, url, checksums_limit);
     return download_text(&download, text, length, &pull->report, err);
 }
 
@@ -143,7 +152,7 @@ static int pull_read_image_signature(struct pull *pull, char **signature, size_t
 static int download_and_verify(struct pull *pull, int fd, char *digest, struct error *err)
 {
     const char *url = pull->published->url;
-    struct download download = {.url = url, .http = pull->http, .limit = pull->limit};
+    struct download download = pull_describe_download(pull, url, pull->limit);
     struct checksum checksum;
     checksum_parse(pull->checksum, &checksum);
     auto_free char *signature = NULL;
@@ -315,7 +324,7 @@ static int pull_try_download(struct pull *pull, struct error *err)
 {
     enum { BEGINNING_SIZE = 256 << 10 };
     const char *url = pull->published->url;
-    const struct download download = {.url = url, .http = pull->http, .limit = BEGINNING_SIZE};
+    const struct download download = pull_describe_download(pull, url, BEGINNING_SIZE);
     struct checksum checksum;
     struct image image;
     auto_close int fd = memfd_create("download", MFD_CLOEXEC);
@@ -506,6 +515,7 @@ int image_store_pull_version(const struct image_store *store, const struct image
     if (catalogue_find_mirror(&catalogue, version->url, published.url) != 0)
         r = error_set(err, ENAMETOOLONG, "the address of the image '%s' is too long",
                       version->name);
+    published.logins = catalogue.logins;
     pull_add_image_signature(&catalogue, &published);
     memcpy(published.checksum, version->checksum, sizeof(published.checksum));
     if (*version->url)

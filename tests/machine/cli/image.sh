@@ -57,6 +57,15 @@ check "sends it all again" is_image two "$web/two.qcow2"
 rm "$web/.whole"
 ferry image rm two >/dev/null
 
+echo 'anna:s3cr@t/x' >"$web/.login"
+says "a server that wants a login" 1 "*status 401*" ferry image pull two
+entry private "\"url\": \"http://anna:s3cr%40t%2Fx@${url#http://}/two.qcow2\", \"checksums\": \"SHA256SUMS\","
+says "gets the one from the catalogue, which isn't printed" 0 "*downloading $url/two.qcow2*" ferry image pull private
+check "or stored" not grep -rqI s3cr "$FERRY_IMAGE_DIR"
+check "or listed" not sh -c 'ferry image search --format json | grep s3cr'
+ferry image rm private >/dev/null
+rm "$web/.login" "$XDG_CONFIG_HOME/ferry/images.d/private.json"
+
 # A pull that is killed, with a server that waits in the middle of the file.
 touch "$web/.hold"
 echo 2000000 >"$web/.cut"

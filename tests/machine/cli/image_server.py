@@ -4,9 +4,10 @@
 Writes its port to FOLDER/.port and each request to FOLDER/.requests ("PATH FIRST-BYTE"). A file FOLDER/.cut with a
 number makes it close the connection after as many bytes of the next image. While FOLDER/.hold exists, it stops there
 instead. While FOLDER/.silent exists, it answers no request. With FOLDER/.whole it ignores ranges. Files in FOLDER/.new are published just before the next image is sent.
-LISTEN names another address than loopback.
+If FOLDER/.login exists, it has the USER:PASSWORD that each request needs. LISTEN names another address than loopback.
 """
 
+import base64
 import http.server
 import os
 import ssl
@@ -34,6 +35,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return 0
         return int(wanted[6:].split("-")[0])
 
+    def is_logged_in(self):
+        if not os.path.exists(control(".login")):
+            return True
+        with open(control(".login"), "rb") as file:
+            return self.headers.get("Authorization") == "Basic " + base64.b64encode(file.read().strip()).decode()
+
     def do_GET(self):
         path = control(os.path.basename(urllib.parse.unquote(self.path.partition("?")[0])))
         first = self.first_byte()
@@ -45,6 +52,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             log.write(f"{self.path} {first}\n")
         while os.path.exists(control(".silent")):
             time.sleep(0.05)
+        if not self.is_logged_in():
+            self.send_error(401)
+            return
         if self.path.startswith("/moved/"):
             self.send_response(302)
             self.send_header("Location", "/" + os.path.basename(self.path))
