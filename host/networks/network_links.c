@@ -177,14 +177,6 @@ static int make_bridge(const struct network *network, struct error *err)
     return r ? r : network_set_alias(network, network->bridge, err);
 }
 
-static int network_links_add_address(const struct network *network, struct error *err)
-{
-    char address[SUBNET_TEXT_SIZE];
-    const struct subnet first = {network->subnet.address + 1, network->subnet.prefix};
-    subnet_format(&first, address);
-    return RUN_IP(err, "address", "replace", address, "dev", network->bridge);
-}
-
 // ---- whose link it is ----
 
 // The links of version 0.3.0 have no alias. Those are known by the bridge of which they are a port,
@@ -421,14 +413,44 @@ static int network_uplink_make(const struct network *network, const char *link, 
 
 // ---- all ----
 
-static bool network_bridge_has_address(const struct network *network, const struct host_links *host,
-                                       const struct host_link *bridge)
+// `wanted` is a subnet, or an address of the host.
+static bool network_bridge_has_route(const struct host_links *host, const struct host_link *bridge,
+                                     struct subnet wanted)
 {
     for (const struct host_route *route = host->routes; route < host->routes + host->route_count;
          route++)
-        if (route->link == bridge->index && route->subnet.address == network->subnet.address + 1)
+        if (route->link == bridge->index && route->subnet.address == wanted.address &&
+            route->subnet.prefix == wanted.prefix)
             return true;
     return host->route_count == HOST_ROUTES_LIMIT; // then it is unknown
+}
+
+static bool network_bridge_has_address(const struct network *network, const struct host_links *host,
+                                       const struct host_link *bridge)
+{
+    return network_bridge_has_route(host, bridge, (struct subnet){network->subnet.address + 1, 32});
+}
+
+static bool network_bridge_has_lost_route(const struct network *network,
+                                          const struct host_links *host)
+{
+    const struct host_link *bridge = network_links_find_bridge(network, host);
+    return bridge && bridge->is_up && network->own_bridge && network->subnet.prefix &&
+           network_bridge_has_address(network, host, bridge) &&
+           !network_bridge_has_route(host, bridge, network->subnet);
+}
+
+static int network_links_add_address(const struct network *network, const struct host_links *host,
+                                     struct error *err)
+{
+    char address[SUBNET_TEXT_SIZE];
+    const struct subnet first = {network->subnet.address + 1, network->subnet.prefix};
+    subnet_format(&first, address);
+    // The kernel adds the subnet's route only with a new address.
+    if (network_bridge_has_lost_route(network, host) &&
+        RUN_IP(err, "address", "delete", address, "dev", network->bridge) != 0)
+        return -err->code;
+    return RUN_IP(err, "address", "replace", address, "dev", network->bridge);
 }
 
 bool network_links_compare(const struct network *network, const struct host_links *host,
@@ -447,6 +469,9 @@ bool network_links_compare(const struct network *network, const struct host_link
     else if (network->own_bridge && network->subnet.prefix &&
              !network_bridge_has_address(network, host, bridge))
         network_report_repair(differences, network, "the bridge %s has lost its address",
+                              network->bridge);
+    else if (network_bridge_has_lost_route(network, host))
+        network_report_repair(differences, network, "the bridge %s has lost its route",
                               network->bridge);
     else if (network_has_link(network) && !(link && link->is_up && link->master == bridge->index))
         network_report_repair(differences, network,
@@ -488,7 +513,7 @@ int network_links_make(const struct network *network, const struct host_links *h
     if (!r && !host_links_find(host, network->bridge))
         r = make_bridge(network, err);
     if (!r && network->own_bridge && network->subnet.prefix)
-        r = network_links_add_address(network, err);
+        r = network_links_add_address(network, host, err);
     if (!r && network_has_link(network))
         r = network->cluster.uplink[0] ? network_uplink_make(network, link, err)
                                        : network_tunnel_make(network, link, plan, err);

@@ -158,6 +158,18 @@ const char *network_publish_marker(const char *tap, char out[SUBNET_ADDRESS_SIZE
     return subnet_format_address(FIRST + if_nametoindex(tap) % COUNT, out);
 }
 
+// The marker is a broadcast route, to which an ordinary socket may not connect. Nothing is sent.
+bool network_publish_lacks_marker(const char *tap)
+{
+    char marker[SUBNET_ADDRESS_SIZE];
+    const struct sockaddr_in address = {
+        .sin_family = AF_INET,
+        .sin_addr.s_addr = htonl(subnet_parse_address(network_publish_marker(tap, marker)))};
+    auto_close int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    return fd >= 0 && connect(fd, (const struct sockaddr *)&address, sizeof(address)) == 0 &&
+           if_nametoindex(tap);
+}
+
 static void publish_write_target(FILE *out, const char *address, const struct published_ports *one)
 {
     const struct port_forward *ports = &one->ports;
@@ -201,7 +213,7 @@ void network_publish_write_rules(FILE *out, const struct network *network, const
             network->name, network->name);
     for (size_t i = 0; i < json_array_size(ports); i++)
         publish_write_port(out, json_array_get(ports, i));
-    fputs("}\n}\n", out);
+    fputs("return\n}\n}\n", out);
 }
 
 // ---- connections that the kernel remembers ----

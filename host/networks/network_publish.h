@@ -30,8 +30,11 @@ int network_publish_check(const struct network *network, const struct network_ca
                           bool has_address, struct error *err);
 // Writes the marker's address for a tap, and returns `out`.
 const char *network_publish_marker(const char *tap, char out[SUBNET_ADDRESS_SIZE]);
+// Whether the tap exists without its marker. The kernel also deletes that route if the tap goes
+// down.
+bool network_publish_lacks_marker(const char *tap);
 // Writes the nft commands that replace the chain "published" of the network's table `ip`. `ports`
-// is from network_ports_list().
+// is from network_ports_list(). The chain is never empty, unless another program has flushed it.
 void network_publish_write_rules(FILE *out, const struct network *network, const json_t *ports);
 // The kernel translates a connection as it did for the first packet, as long as packets keep
 // coming. This makes it forget those that would miss a new card's published ports, and those that

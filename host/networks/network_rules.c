@@ -671,6 +671,11 @@ bool network_rules_are_current(const struct network *network, const struct host_
 {
     if (network->filters && !rules_are_sealed(network, NFPROTO_BRIDGE, NULL))
         return false;
+    char table[TABLE_NAME_SIZE];
+    struct filter_chain published = rules_find_seal(network, NFPROTO_IPV4, table);
+    published.name = "published";
+    if (network_may_route(network) && !host_filter_has_rule(&published, NULL, NULL))
+        return false;
     return !rules_have_ip_table(network) ||
            rules_are_sealed(network, NFPROTO_IPV4, rules_read_surroundings(network, host).comment);
 }

@@ -222,12 +222,21 @@ static bool network_compare_taps(const struct network *network, const char *dire
     size_t i;
     json_array_foreach (ports, i, port) {
         const struct host_link *tap = host_links_find(host, json_field_text(port, "interface"));
-        if (!tap || (bridge && tap->master == bridge->index && tap->is_up))
+        const char *machine = json_field_text(port, "name");
+        if (!tap)
+            continue;
+        if (!bridge || tap->master != bridge->index || !tap->is_up)
+            network_report_repair(differences, network,
+                                  "the tap %s of the machine '%s' isn't connected to the bridge %s",
+                                  tap->name, machine, network->bridge);
+        else if (json_object_get(port, "forward") && network_publish_lacks_marker(tap->name))
+            network_report_repair(differences, network,
+                                  "the ports of the machine '%s' answer only at localhost, because "
+                                  "its tap %s was down",
+                                  machine, tap->name);
+        else
             continue;
         differs = true;
-        network_report_repair(differences, network,
-                              "the tap %s of the machine '%s' isn't connected to the bridge %s",
-                              tap->name, json_field_text(port, "name"), network->bridge);
     }
     return differs;
 }

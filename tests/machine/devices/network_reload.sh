@@ -85,6 +85,18 @@ if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's
     check "the machine restarts with its ports" ferry restart web --timeout 1s
     check "which answer again" await echoes tcp:127.0.0.1:8007
 
+    nft flush chain ip ferry-lan published
+    check "the ports return after a flush of their chain" await echoes tcp:192.168.4.10:8007
+    tap=$(ip -j link show master br-lan | jq -r '.[0].ifname')
+    ip link set "$tap" down && ip link set "$tap" up
+    says "a tap that was down is reported" 0 "*ports of the machine 'web' answer only at localhost*ferry net up*" ferry net ls
+    check "and repaired" ferry net up lan
+    check "so the ports answer" await echoes tcp:192.168.4.10:8007
+    ip route flush dev br-lan
+    says "a lost route is reported" 0 "*br-lan has lost its route*ferry net up*" ferry net ls
+    check "and repaired, too" ferry net up lan
+    check "so the guest answers" await echoes tcp:10.5.0.1:8007
+
     watchers=$(helpers ferry-firewall)
     # The watchers must not hold the lock of the networks while they are stopped.
     # shellcheck disable=SC2086
