@@ -67,8 +67,10 @@ bool volume_is_companion(const char *path)
 bool volume_exists(const char *path)
 {
     struct stat st;
+    char resolved[PATH_MAX];
     json_auto_t *utf8 = json_string(path);
-    return utf8 && !volume_is_companion(path) && stat(path, &st) == 0 && S_ISREG(st.st_mode);
+    return utf8 && *path && path_links_resolve(path, resolved, NULL, &(struct error){0}) == 0 &&
+           !volume_is_companion(path) && stat(resolved, &st) == 0 && S_ISREG(st.st_mode);
 }
 
 // ---- formats ----

@@ -35,7 +35,7 @@ struct storage_volume {
 void volume_path(const json_t *pool, const char *name, char out[PATH_MAX]);
 // Whether the name is that of a file which ferry keeps beside a disk, such as its map.
 bool volume_is_companion(const char *path);
-// Returns false for such files, too, and for directories.
+// Returns false for such files, too, for directories, and for files behind a guest's link.
 bool volume_exists(const char *path);
 // Returns the format that a machine's description or the volume's creator has given.
 enum volume_format volume_declared_format(const struct storage *storage, const char *path);

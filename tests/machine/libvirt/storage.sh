@@ -82,6 +82,10 @@ echo "<volume><name>linked</name><target><format type='qcow2'/></target>
 require "with the backing file of a volume" virsh vol-create images "$work/linked.xml"
 ln -sf "$pool/b.img" "$work/share/base.img"
 says "its link leads to no other volume" 1 "*symbolic link in a shared folder*" volume clone linked stolen
+require "a pool lies in the shared folder" virsh pool-create-as inner dir --target "$work/share/inner" --build
+rmdir "$work/share/inner" && ln -s "$pool" "$work/share/inner"
+says "a link in its place shows no other files" 0 "" virsh -q vol-list inner
+rm "$work/share/inner" && virsh pool-destroy inner >/dev/null
 ferry rm --force sharing >/dev/null
 rm "$pool/linked"
 
