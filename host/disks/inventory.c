@@ -348,6 +348,21 @@ static int inventory_read_description(const struct inventory *inventory,
         ?: inventory_add_need(machine, config.firmware_vars, "boot", machine->name);
 }
 
+// A guest continues from saved memory with the disks that it had, also with those that were only
+// plugged in. Memory in a user's file doesn't count, because ferry can't tell whether it is kept.
+static int inventory_read_saved_memory(const struct inventory *inventory,
+                                       struct inventory_machine *machine, int dir)
+{
+    auto_config struct machine_config config = {0};
+    int r = 0;
+    if (faccessat(dir, "memory", F_OK, 0) != 0 ||
+        inventory_read_document(inventory, machine, "memory.json", &config) != 0)
+        return 0;
+    for (unsigned i = 0; i < config.disk_count && !r; i++)
+        r = inventory_add_need(machine, config.disks[i].path, "disk", machine->name);
+    return r;
+}
+
 // Records the bases and read-only disks that a snapshot needs, because it has no copies of them.
 static int inventory_read_snapshot(const struct inventory *inventory,
                                    struct inventory_machine *machine, int dir, const char *name)
@@ -536,6 +551,8 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
         r = inventory_read_unlisted(machine, dir);
     if (!r && flags & INVENTORY_EVERYTHING)
         r = inventory_read_snapshots(inventory, machine, dir);
+    if (!r && flags & INVENTORY_EVERYTHING)
+        r = inventory_read_saved_memory(inventory, machine, dir);
     if (!machine->has_only_paths)
         inventory_settle_states(machine);
     return r;

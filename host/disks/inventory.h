@@ -6,6 +6,7 @@
 //   ROOT/NAME/migration                  those that it had when it left (migration_record.h)
 //   ROOT/NAME/disks.json                 what these two don't say, such as detached disks
 //   ROOT/NAME/disk*                      files that nothing else mentions
+//   ROOT/NAME/memory.json                the disks that saved memory needs (saved_memory.h)
 //   ROOT/NAME/snapshots/*/snapshot.json  the bases and read-only disks that snapshots need
 //
 // Unless they say otherwise, functions return 0, or -errno with a message.
