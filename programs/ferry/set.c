@@ -229,25 +229,15 @@ static int set_change_memory(struct change *change, struct error *err)
     const struct guest_hardware *live = &change->live.hardware;
     const uint64_t wanted = change->set->added.memory;
     const uint64_t possible = wanted < live->memory ? wanted : live->memory;
-    const bool now = live->balloon && possible == wanted;
+    json_auto_t *balloon = NULL;
     int r = 0;
     if (live->balloon)
         r = control_client_call(change->client, "balloon",
                                 json_pack("{s:I}", "size", (json_int_t)possible), NULL, 0,
-                                ACCESS_TIMEOUT_MS, NULL, err);
+                                ACCESS_TIMEOUT_MS, &balloon, err);
+    const bool now = possible == wanted && json_is_true(json_object_get(balloon, "driver"));
     if (!r)
         set_options_report_memory(change->set, change->report, change->name, now);
-    return r;
-}
-
-static int set_cpu_time(struct change *change, struct error *err)
-{
-    json_auto_t *result = NULL;
-    int r = change->client ? machine_client_cpu(change->dir, change->client, change->set->cpu_time,
-                                                &result, err)
-                           : 0;
-    if (!r)
-        set_options_report(change->set, change->report, change->name, change->client, "CPU time");
     return r;
 }
 
@@ -383,7 +373,7 @@ static int set_apply(struct change *change, struct error *err)
                            change->client && change->restart == RESTART_NO, "restart %s",
                            machine_restart_names[change->restart]);
     if (!r && o->cpu_time)
-        r = set_cpu_time(change, err);
+        set_options_report(o, change->report, change->name, change->client, "CPU time");
     set_report_devices(change);
     return r;
 }
@@ -504,13 +494,16 @@ static int set_create_disks(struct change *change, struct machine_config *added,
     return created;
 }
 
-// The description is saved only if the running machine has accepted the new devices.
+// The description is saved only if the running machine has accepted the new devices and the
+// new CPU time settings.
 static int set_edit_with_devices(struct machine_config *config, void *opaque, struct error *err)
 {
     struct change *change = opaque;
     int r = set_edit(config, change, err);
     if (!r && change->client)
         r = set_change_devices(change, err);
+    if (!r && change->client && change->set->cpu_time)
+        r = machine_client_cpu(change->dir, change->client, change->set->cpu_time, NULL, err);
     return r ? r : device_record_disks(change->set->common.runtime_dir, &change->set->added, err);
 }
 

@@ -11,11 +11,17 @@ run web "hotplug rounds=3" --balloon --disk "$work/first,size=1M" >/dev/null
 check "a guest waits for devices" await sh -c 'ferry logs web | grep -q "hotplug ready"'
 says "CPUs wait for the next start" 0 "web: 2 CPUs: at the next start" ferry set web --cpus 2
 check "so the machine still has one" has web '.cpus == 1'
-says "less memory comes at once" 0 "web: memory 24 MiB: now" ferry set web --memory 24M
+says "and so does less memory, without a driver for the balloon" 0 "web: memory 24 MiB: at the next start" ferry set web --memory 24M
+run small "balloon size=8M" --balloon >/dev/null
+await sh -c 'ferry balloon small --format json | jq -e .driver'
+says "with a driver, it comes at once" 0 "small: memory 28 MiB: now" ferry set small --memory 28M
+ferry rm --force small >/dev/null
 says "more than at the start doesn't" 0 "web: memory 48 MiB: at the next start" ferry set web --memory 48M
 says "but the guest gets back what the balloon has taken" 0 "*wanted: 32 MiB*" ferry balloon web
 says "CPU time" 0 "web: CPU time: now" ferry set web --cpu-weight 200 --cpu-cap 50%
 check "applies" has web '.cpu_time.weight == 200'
+says "settings that the machine refuses" 1 "*'web': *" ferry set web --cpus 3 --cpu-affinity 1000
+check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
 says "a disk" 0 "web: disk1 added: now" ferry set web --disk "$work/second,size=2M"
 check "is there" has web '.disks[1].id == "disk1"'
 says "a disk that doesn't exist" 1 "*nowhere*No such file*" ferry set web --disk "$work/nowhere"
