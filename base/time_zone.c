@@ -22,6 +22,20 @@ int time_zone_check(const char *zone, struct error *err)
     return error_set(err, EINVAL, "'%.70s' is not a time zone, such as Europe/Berlin", zone);
 }
 
+int time_zone_find(const char *zone, struct error *err)
+{
+    char magic[sizeof("TZif")] = "";
+    const int r = time_zone_check(zone, err);
+    if (r || !*zone || *zone == '+' || *zone == '-' || strcmp(basename(zone), "UTC") == 0)
+        return r;
+    bounded_read_file(magic, sizeof(magic), ZONES "%s", zone);
+    if (strcmp(magic, "TZif") == 0)
+        return 0;
+    return error_set(err, ENOENT,
+                     "this host doesn't know the time zone '%s': check the name, or install tzdata",
+                     zone);
+}
+
 // Reads a signed big-endian number of 4 or 8 bytes.
 static int64_t time_zone_read_number(const uint8_t *bytes, unsigned size)
 {
@@ -81,7 +95,7 @@ int64_t time_zone_offset(const char *zone, int64_t time)
 
 const char *time_zone_local(char out[TIME_ZONE_SIZE])
 {
-    char link[PATH_MAX] = "", path[sizeof(ZONES) + TIME_ZONE_SIZE];
+    char link[PATH_MAX] = "";
     const char *name = getenv("TZ");
     if (name && *name == ':')
         name++;
@@ -91,8 +105,7 @@ const char *time_zone_local(char out[TIME_ZONE_SIZE])
     if (below)
         name = below + strlen("zoneinfo/");
     snprintf(out, TIME_ZONE_SIZE, "%.*s", TIME_ZONE_SIZE - 1, name);
-    snprintf(path, sizeof(path), ZONES "%s", out);
-    if (*name && time_zone_check(name, &(struct error){0}) == 0 && access(path, R_OK) == 0)
+    if (*name && time_zone_find(name, &(struct error){0}) == 0)
         return out;
     struct tm local = {0};
     localtime_r(&(time_t){time(NULL)}, &local);

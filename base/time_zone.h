@@ -15,6 +15,8 @@ enum { TIME_ZONE_SIZE = 64 };
 const char *time_zone_local(char out[TIME_ZONE_SIZE]);
 // Checks only the form of a name. Returns 0, or -EINVAL with a message.
 int time_zone_check(const char *zone, struct error *err);
+// The same, but also fails with -ENOENT if this host doesn't know the zone.
+int time_zone_find(const char *zone, struct error *err);
 // Returns how many seconds the zone is ahead of UTC at a time, in seconds since 1970. After the
 // last change that the zone's file lists, which is usually in 2037, the offset stays the same.
 int64_t time_zone_offset(const char *zone, int64_t time);

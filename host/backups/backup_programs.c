@@ -469,7 +469,7 @@ static bool restic_lacks_memory(int log)
            strstr(text, "runtime: cannot allocate memory") || strstr(text, "pthread_create failed");
 }
 
-static int restic_explain_failure(const char *command, int log, const char *secret,
+static int restic_explain_failure(const char *command, int status, int log, const char *secret,
                                   struct error *err)
 {
     char text[LOG_SIZE];
@@ -485,6 +485,11 @@ static int restic_explain_failure(const char *command, int log, const char *secr
                          "restic %s needs more memory than the backups explain, or than half of "
                          "this host's: look for foreign files in keys/ and index/, or use a larger "
                          "host",
+                         command);
+    if (WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL)
+        return error_set(err, EIO,
+                         "restic %s was killed, perhaps because this host is short of memory: see "
+                         "dmesg",
                          command);
     const char *reason = programs_cut_line(text, "Fatal: ");
     return error_set(err, EIO, "restic %s failed: %s", command,
@@ -549,7 +554,7 @@ int backup_route_run_restic(const struct backup_route *route, const char *const 
             error_set_errno(err, -r, "waiting for restic %s", arguments[1]);
     }
     if (!r && status)
-        r = restic_explain_failure(arguments[1], log, secret, err);
+        r = restic_explain_failure(arguments[1], status, log, secret, err);
     return r ? backup_route_explain(route, err) : 0;
 }
 

@@ -13,7 +13,7 @@ enum { DOUBLINGS_LIMIT = 6, FIRST_SUNDAY_MS = 3 * BACKUP_DAY_MS };
 int backup_times_check(const struct backup_times *times, struct error *err)
 {
     if (times->every_ms >= 5 * BACKUP_MINUTE_MS && times->every_ms <= UINT64_C(366) * BACKUP_DAY_MS)
-        return time_zone_check(times->zone, err);
+        return time_zone_find(times->zone, err);
     return error_set(err, EINVAL, "the time between two backups must be from 5m to 366d");
 }
 

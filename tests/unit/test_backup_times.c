@@ -20,6 +20,7 @@ START_TEST(test_intervals)
         {"4m", NULL, "", 0, 0},           {"0s", NULL, "", 0, 0},
         {"400d", NULL, "", 0, 0},         {"often", NULL, "", 0, 0},
         {"day", "24:00", "", 0, 0},       {"day", "2:30pm", "", 0, 0},
+        {"day", NULL, "Etc/UTC", 0, 24},  {"day", NULL, "Europe/Atlantis", 0, 0},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct backup_times times;
