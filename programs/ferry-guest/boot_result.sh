@@ -1,7 +1,6 @@
 #!/bin/sh
 # Runs in a guest whose cloud-init has finished (programs/ferry/guest/guest_boot.c). Prints what the user should know.
-# SHARES has a line for each shared folder of the machine, with its tag and its mount point.
-# The functions of mount_shares.sh come before this script.
+# The host adds the functions of mount_shares.sh, and list_shares(), which prints the tag and the mount point of each shared folder.
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
@@ -10,7 +9,7 @@ NOT_MOUNTED=5
 # shellcheck disable=SC2034
 mount_added_shares() {
     is_first_boot='' turn=early
-    printf %s "$SHARES" | LC_ALL=C sort -k 2 | while read -r tag mount_point; do
+    list_shares | LC_ALL=C sort -k 2 | while read -r tag mount_point; do
         ! grep -qsF "\$1 '$tag' " /var/lib/cloud/instance/boothooks/* || continue
         mkdir -p /run/ferry-shares
         sed -i "/^$tag /d" /run/ferry-shares/failed 2>/dev/null # from an earlier attempt
@@ -26,7 +25,7 @@ check_mounts() {
     [ ! -e /var/lib/cloud/instance ] || mount_added_shares
     [ -e /run/ferry-shares/failed ] || return 0
     while read -r tag reason; do
-        ! printf %s "$SHARES" | grep -q "^$tag " || printf 'guest: %s\n' "$reason"
+        ! list_shares | grep -q "^$tag " || printf 'guest: %s\n' "$reason"
     done </run/ferry-shares/failed | grep . && exit $NOT_MOUNTED
     return 0
 }

@@ -60,9 +60,9 @@ static int guest_boot_check_console(struct guest_boot *boot, const struct start_
 // Returns -EAGAIN if the guest is about to reboot.
 static int guest_boot_read_result(struct guest_boot *boot, struct error *err)
 {
-    const struct guest_variable variables[] = {{0}};
     boot->has_finished = true;
-    int r = guest_script_query(boot->client, boot->script, variables, &boot->result, err);
+    int r = guest_script_query(boot->client, boot->script, &(struct guest_variable){0},
+                               &boot->result, err);
     if (r)
         return r;
     if (boot->result.status != SCRIPT_ASK_AGAIN && boot->result.status <= SCRIPT_KILLED)
@@ -116,10 +116,10 @@ static char *guest_boot_make_script(const struct runtime_dir *dir, const char *n
     if (!script)
         return NULL;
     // Descriptions have no control characters there, so no line can end the here-document.
-    fprintf(script, "%sSHARES=$(cat <<'END'\n", guest_boot_functions);
+    fprintf(script, "%slist_shares() {\ncat <<'END'\n", guest_boot_functions);
     for (unsigned i = 0; i < running.share_count; i++)
         fprintf(script, "%s %s\n", running.shares[i].tag, running.shares[i].mount);
-    fprintf(script, "END\n)\n%s", guest_boot_script);
+    fprintf(script, "END\n}\n%s", guest_boot_script);
     if (fclose(script) == 0)
         return text;
     free(text);
