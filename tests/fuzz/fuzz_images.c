@@ -44,7 +44,7 @@ static void read_key(const char *text, size_t size)
 
 static void read_catalogue(const char *text, size_t size)
 {
-    struct catalogue catalogue = {json_object(), json_object()};
+    struct catalogue catalogue = {json_object(), json_object(), json_object()};
     struct published_image image;
     struct error err = {0};
     const char *name;

@@ -226,20 +226,27 @@ END_TEST
 // With the proof, a restore gives the machine's UUID and addresses to a new machine.
 START_TEST(only_a_removal_on_this_host_proves_that_a_machine_is_gone)
 {
-    struct machine_config config = {.lineage = {2, 77}};
+    struct machine_config config = {.name = "web", .lineage = {2, 77}};
     struct machine_lineage found;
     ck_assert_int_eq(uuid_generate_random(&config.uuid), 0);
-    ck_assert_int_eq(removal_proof_watch(NULL, &config.uuid), 0);
+    ck_assert_int_eq(removal_proof_watch(NULL, &config), 0);
     ck_assert(!removal_proof_find(NULL, &config.uuid, &found));
     removal_proof_record(NULL, &config, false);
+    ck_assert(!removal_proof_find(NULL, &config.uuid, &found));
+    removal_proof_record(NULL, &config, true); // a later machine of that name
+    ck_assert(!removal_proof_find(NULL, &config.uuid, &found));
+    ck_assert_int_eq(removal_proof_watch(NULL, &config), 0);
+    const struct machine_config twin = {.name = "twin", .uuid = config.uuid};
+    ck_assert_int_eq(removal_proof_watch(NULL, &twin), 0);
+    removal_proof_record(NULL, &twin, true);
     ck_assert(!removal_proof_find(NULL, &config.uuid, &found));
     removal_proof_record(NULL, &config, true);
     ck_assert(removal_proof_find(NULL, &config.uuid, &found));
     ck_assert_int_eq(machine_lineage_compare(&found, &config.lineage), 0);
     if (_i)
-        removal_proof_void(NULL, &config.uuid);
+        removal_proof_void(NULL, &config.uuid, config.name);
     else
-        removal_proof_watch(NULL, &config.uuid);
+        removal_proof_watch(NULL, &config);
     ck_assert(!removal_proof_find(NULL, &config.uuid, &found));
 }
 END_TEST

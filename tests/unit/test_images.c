@@ -182,7 +182,7 @@ START_TEST(its_catalogue_is_complete)
     size_t length;
     const char *name, *text = catalogue_text(&length);
     json_t *entry;
-    struct catalogue catalogue = {json_object(), json_object()};
+    struct catalogue catalogue = {json_object(), json_object(), json_object()};
     ck_assert_int_eq(catalogue_add(&catalogue, text, length, "catalogue", &err), 0);
     json_object_foreach (catalogue.images, name, entry) {
         struct published_image image;
@@ -203,7 +203,7 @@ END_TEST
 
 START_TEST(it_finds_published_images)
 {
-    struct catalogue catalogue = {json_object(), json_object()};
+    struct catalogue catalogue = {json_object(), json_object(), json_object()};
     struct published_image image;
     ck_assert_int_eq(
         add(&catalogue,
@@ -246,12 +246,12 @@ START_TEST(it_refuses_wrong_entries)
     char text[300];
     struct published_image image;
     for (size_t i = 0; i < sizeof(files) / sizeof(files[0]); i++) {
-        struct catalogue catalogue = {json_object(), json_object()};
+        struct catalogue catalogue = {json_object(), json_object(), json_object()};
         ck_assert_msg(add(&catalogue, files[i]) == -EINVAL, "%s", files[i]);
         catalogue_free(&catalogue);
     }
     for (size_t i = 0; i < sizeof(entries) / sizeof(entries[0]); i++) {
-        struct catalogue catalogue = {json_object(), json_object()};
+        struct catalogue catalogue = {json_object(), json_object(), json_object()};
         snprintf(text, sizeof(text), "{\"images\": {\"a\": %s}}", entries[i]);
         ck_assert_int_eq(add(&catalogue, text), 0);
         ck_assert_msg(catalogue_find(&catalogue, "a", &image, &err) == -EINVAL, "%s", entries[i]);
