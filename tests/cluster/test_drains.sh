@@ -76,8 +76,8 @@ for name in db app cache; do on 1 kill "$name" >/dev/null; done
 
 create large --memory 200M --host h1 >/dev/null
 ip netns exec "$net-3" nft add rule inet cut in tcp dport 7100-7163 reject with tcp reset
-check "a drain whose best target can't be reached" quiet on 1 cluster drain h2 --wait
-check "takes another one" await machine_runs_with web '.host == "h1"'
+says "a drain says that its best target can't be reached" 0 "*web: *h3*" on 1 cluster drain h2 --wait
+check "and takes another one" await machine_runs_with web '.host == "h1"'
 check "the unused receiver was ended" test "$(grep -c "can't be killed" "$work/log3")" -lt 5
 check "the empty host leaves" quiet on 2 cluster leave
 has_no_fence() { on 1 vm events --once --since 1h --format json >"$work/events" && ! grep host-dead "$work/events"; }

@@ -299,8 +299,9 @@ struct emptying {
     json_t *last;         // the last list of machines
 };
 
-// Says why a machine waits, if its host can't be asked, and the last list didn't say so.
-static void cluster_print_unknown(const json_t *machine, const json_t *last)
+// Says why a machine waits, if its host can't be asked or its migration has failed, and the last
+// list didn't say so.
+static void cluster_print_obstacle(const json_t *machine, const json_t *last)
 {
     const char *reason = output_text_of(machine, "verdict_reason");
     const json_t *before =
@@ -309,6 +310,10 @@ static void cluster_print_unknown(const json_t *machine, const json_t *last)
         strcmp(output_text_of(before, "verdict_reason"), reason) != 0)
         fprintf(stderr, "%s: it can't leave yet: %s (see `ferry cluster status`)\n",
                 output_text_of(machine, "name"), reason);
+    const char *failure = output_text_of(machine, "reason");
+    if (before && *failure && strcmp(output_text_of(machine, "state"), "running") == 0 &&
+        strcmp(output_text_of(before, "reason"), failure) != 0)
+        fprintf(stderr, "%s: %s\n", output_text_of(machine, "name"), failure);
 }
 
 // A lost machine without a deadline stays until an operator declares it dead.
@@ -330,7 +335,7 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
         emptying->left++;
         emptying->stuck +=
             json_is_true(json_object_get(machine, "stuck")) || cluster_machine_is_lost(machine);
-        cluster_print_unknown(machine, emptying->last);
+        cluster_print_obstacle(machine, emptying->last);
     }
     json_decref(emptying->last);
     emptying->last = json_incref((json_t *)(uintptr_t)list);
@@ -353,6 +358,7 @@ static void print_rest(const struct emptying *emptying)
     json_array_foreach (json_object_get(emptying->last, "machines"), i, machine) {
         const char *why =
             output_text_of(machine, cluster_machine_is_lost(machine) ? "verdict_reason" : "waits");
+        why = *why ? why : output_text_of(machine, "verdict_reason");
         const char *name = output_text_of(machine, "name");
         const char *reason = output_text_of(machine, "reason");
         fprintf(stderr, "%s: %s\n", name, *why ? why : "not migrated yet");

@@ -67,7 +67,10 @@ static int vm_check_state(void *opaque, const json_t *machine, struct error *err
     const char *why = output_text_of(machine, "waits");
     why = why[0] ? why : output_text_of(machine, "reason");
     error_set(err, EAGAIN, "%.30s%s%.190s", state, why[0] ? ": " : "", why);
-    if (why[0] && (strcmp(state, "lost") == 0 || json_is_true(json_object_get(machine, "stuck"))))
+    const bool lacks_host =
+        strcmp(state, "lost") == 0 ||
+        (strcmp(state, "pending") == 0 && strcmp(output_text_of(machine, "verdict"), "stuck") == 0);
+    if (why[0] && (lacks_host || json_is_true(json_object_get(machine, "stuck"))))
         vm_show_obstacle(awaited, err);
     else
         vm_show_status(awaited, err);
