@@ -71,8 +71,10 @@ says "that twin can't displace its backups" 1 "*'twin' has the UUID of 'first'*"
 check "which are still there" json_is 'map(select(.machine == "first")) | length == 1' ferry backup ls
 uuid_of() { ferry inspect "$1" | jq -r .uuid; }
 uuid=$(uuid_of first)
-receive elsewhere
-require "the original migrates" ferry migrate first "$place"
+elsewhere() { ferry "$@" --runtime-dir "$work/elsewhere"; }
+at_exit 'elsewhere kill first >/dev/null 2>&1'
+place=$(elsewhere receive --listen tcp://127.0.0.1:0 --token secret --detach | sed -n 's/^listening at //p')
+require "the original migrates" ferry migrate first "$place" --token secret
 require "the twin is removed, and then what the original has left" ferry rm --force --yes twin first
 says "that doesn't prove that the original is gone" 0 "*may still run elsewhere*" ferry backup restore first
 check "so the restored machine has another UUID" test "$(uuid_of first)" != "$uuid"
