@@ -1,6 +1,6 @@
 # shellcheck shell=dash disable=SC2154,SC2034 # test.sh sets root and work, and the tests use the variables
 # Commands in a Debian with the real systemd, logind, PAM, cloud-init and sshd. Source it after machine.sh, in a test with
-# the head "# test: check kvm network". It needs root.
+# the head "# test: check kvm network debian". It needs root.
 #
 #   start_debian_guests
 #   ferry run $debian_image --user-data FILE --rm -- systemctl status

@@ -20,6 +20,8 @@ test_needs() { grep -qsE "^# test(\[[^]]*\])?:.* $1( |\$)" "$0"; }
 
 # Starts the script again in the namespaces that it needs. Other users than root get a user namespace, too.
 if [ -z "${FERRY_TEST_UNSHARED:-}" ]; then
+    # An empty network namespace can't download anything. The test itself reports a failure.
+    ! test_needs debian || [ "$(id -u)" != 0 ] || LD_PRELOAD='' scripts/debian-host "${SUITE:-bookworm}" >/dev/null
     test_namespaces=
     ! test_needs network || test_namespaces="--net --mount"
     if [ "$(id -u)" != 0 ] && { test_needs network || test_needs namespaces; }; then

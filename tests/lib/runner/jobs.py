@@ -38,6 +38,7 @@ NEEDS = {
     "lab": "starts the lab or QEMU itself",
     "namespaces": "makes namespaces, as root or in a user namespace",
     "network": "runs in an empty network namespace",
+    "debian": "boots Debian in a container, whose packages are downloaded before the network namespace is entered",
     "sanitizers": "uses the programs with sanitizers",
     "leases": "waits for the end of a lease, so its deadlines are short",
     "cpu": "keeps a CPU busy",

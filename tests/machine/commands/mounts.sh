@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check kvm network cpu
+# test: check kvm network debian cpu
 # The real cloud-init mounts shared folders where the user has asked for them, or the command doesn't run.
 . tests/lib/machine.sh
 . tests/lib/debian_guest.sh

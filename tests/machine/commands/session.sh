@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check kvm network cpu
+# test: check kvm network debian cpu
 # In a Debian with systemd, a command has the environment, the limits and the session of an SSH command.
 . tests/lib/machine.sh
 . tests/lib/debian_guest.sh

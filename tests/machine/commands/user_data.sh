@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check kvm network cpu
+# test: check kvm network debian cpu
 # What the real cloud-init and sshd make of user data reaches the user.
 . tests/lib/machine.sh
 . tests/lib/debian_guest.sh
