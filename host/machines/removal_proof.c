@@ -3,7 +3,6 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
@@ -18,6 +17,7 @@ struct removal_proof {
     char machine[NAME_LIMIT + 1]; // "": unknown
 };
 
+#define NO_MACHINE "/" // no machine can have this name
 enum { TEXT_SIZE = 72 + NAME_LIMIT };
 
 // Returns 0, -ENOENT if no machine with this UUID is watched, or another -errno.
@@ -55,7 +55,8 @@ int removal_proof_watch(const char *runtime_dir, const struct machine_config *co
     int r = removal_proof_read(&proof, runtime_dir, &config->uuid);
     if (r == -ENOENT)
         r = data_dir_create(proof.directory);
-    if (r || (!proof.time_ns && *proof.machine))
+    const bool is_watched = !proof.time_ns && name_is_valid(proof.machine);
+    if (r || is_watched)
         return r;
     return removal_proof_write(&proof, 0, config->lineage, config->name);
 }
@@ -64,15 +65,13 @@ void removal_proof_record(const char *runtime_dir, const struct machine_config *
                           bool was_here)
 {
     struct removal_proof proof;
-    char path[PATH_MAX + UUID_TEXT_SIZE];
     if (removal_proof_read(&proof, runtime_dir, &config->uuid) != 0 ||
         (*proof.machine && strcmp(proof.machine, config->name) != 0))
         return;
-    snprintf(path, sizeof(path), "%s/%s", proof.directory, proof.file);
     if (was_here)
         removal_proof_write(&proof, clock_realtime_ns(), config->lineage, config->name);
     else // a later machine of this name isn't the one that has migrated
-        unlink(path);
+        removal_proof_write(&proof, 0, config->lineage, NO_MACHINE);
 }
 
 int removal_proof_void(const char *runtime_dir, const struct uuid *uuid, const char *name)
