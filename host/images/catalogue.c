@@ -49,20 +49,25 @@ static int catalogue_take_login(struct catalogue *catalogue, json_t *address)
     const char *login = at ? strstr(url, "://") + 3 : NULL;
     if (!at || at < login)
         return 0;
-    auto_free char *plain = NULL;
-    if (asprintf(&plain, "%.*s%s", (int)(login - url), url, at + 1) < 0) {
-        plain = NULL;
+    json_auto_t *plain = json_sprintf("%.*s%s", (int)(login - url), url, at + 1);
+    const char *text = json_string_value(plain) ?: "";
+    const size_t server = catalogue_measure_server(text);
+    const char *slash = memrchr(text + server, '/', strcspn(text + server, "?#"));
+    json_auto_t *directory =
+        json_sprintf("%.*s/", (int)(slash ? (size_t)(slash - text) : server), text);
+    if (!plain || !directory ||
+        json_object_set_new(catalogue->logins, json_string_value(directory),
+                            json_stringn(login, (size_t)(at - login))) != 0)
         return -ENOMEM;
-    }
-    if (json_object_setn_new(catalogue->logins, plain, catalogue_measure_server(plain),
-                             json_stringn(login, (size_t)(at - login))) != 0)
-        return -ENOMEM;
-    return json_string_set(address, plain) == 0 ? 0 : -ENOMEM;
+    return json_string_set(address, text) == 0 ? 0 : -ENOMEM;
 }
 
 const char *catalogue_find_login(const struct published_image *image, const char *url)
 {
-    return json_string_value(json_object_getn(image->logins, url, catalogue_measure_server(url)));
+    const json_t *login = NULL;
+    for (const char *slash = url; (slash = strchr(slash, '/')); slash++)
+        login = json_object_getn(image->logins, url, (size_t)(slash - url) + 1) ?: login;
+    return json_string_value(login);
 }
 
 static int add_image(struct catalogue *catalogue, const char *name, json_t *entry,

@@ -15,7 +15,7 @@ struct catalogue {
     json_t *images;  // entries by name
     json_t *mirrors; // URL prefixes and their replacements
     // Messages and records show addresses. So the logins are taken out of them, and kept here:
-    // "USER:PASSWORD" for each server, such as "https://example.org".
+    // "USER:PASSWORD" for each directory, such as "https://example.org/images/".
     json_t *logins;
 };
 
@@ -60,7 +60,7 @@ int catalogue_find_name(const char *reference, char *name, struct error *err);
 // or -ENAMETOOLONG.
 int catalogue_find_mirror(const struct catalogue *catalogue, const char *url, char *out);
 
-// Returns "USER:PASSWORD" for the server of one of the image's addresses, or NULL.
+// Returns "USER:PASSWORD" of the deepest directory that contains the address, or NULL.
 const char *catalogue_find_login(const struct published_image *image, const char *url);
 
 // The catalogue and the keys that are built into the program (catalogue_data.c). A key is ASCII

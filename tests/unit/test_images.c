@@ -201,6 +201,21 @@ START_TEST(its_catalogue_is_complete)
 }
 END_TEST
 
+START_TEST(a_login_is_only_for_its_directory)
+{
+    struct catalogue catalogue = {json_object(), json_object(), json_object()};
+    const struct published_image image = {.logins = catalogue.logins};
+    ck_assert_int_eq(add(&catalogue, "{\"mirrors\": {\"a\": \"https://anna:1@host\"}, \"images\": "
+                                     "{\"b\": {\"url\": \"https://bert:2@host/b/disk?x=/@\"}}}"),
+                     0);
+    ck_assert_str_eq(catalogue_find_login(&image, "https://host/bb/disk"), "anna:1");
+    ck_assert_str_eq(catalogue_find_login(&image, "https://host/b/SHA256SUMS"), "bert:2");
+    ck_assert_ptr_null(catalogue_find_login(&image, "https://host.example.org/b/disk"));
+    ck_assert_ptr_null(catalogue_find_login(&image, "http://host/b/disk"));
+    catalogue_free(&catalogue);
+}
+END_TEST
+
 START_TEST(it_finds_published_images)
 {
     struct catalogue catalogue = {json_object(), json_object(), json_object()};
@@ -515,6 +530,7 @@ int main(void)
     tcase_add_test(files, it_decodes_armour);
     tcase_add_test(files, its_catalogue_is_complete);
     tcase_add_test(files, it_finds_published_images);
+    tcase_add_test(files, a_login_is_only_for_its_directory);
     tcase_add_test(files, it_refuses_wrong_entries);
     tcase_add_checked_fixture(images, set_up, tear_down);
     tcase_add_test(images, it_finds_images);
