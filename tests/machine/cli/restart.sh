@@ -70,7 +70,6 @@ says "so does a restore" 1 "*no NUMA node 63*" ferry restore needy before --yes
 ferry set needy --remove numa-node >/dev/null && ferry snapshot rm needy before >/dev/null
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
     refuses "none of the CPUs 255" "--io-affinity 255" "--remove io-affinity"
-    refuses "none of the CPUs 255" "--cpu-affinity 255" "--cpu-affinity none"
 fi
 refuses "are available" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
 refuses "needs the feature" "--cpu x86-64-v4,+tbm" "--cpu host" # no processor has both

@@ -20,8 +20,10 @@ says "more than at the start doesn't" 0 "web: memory 48 MiB: at the next start" 
 says "but the guest gets back what the balloon has taken" 0 "*wanted: 32 MiB*" ferry balloon web
 says "CPU time" 0 "web: CPU time: now" ferry set web --cpu-weight 200 --cpu-cap 50%
 check "applies" has web '.cpu_time.weight == 200'
-says "settings that the machine refuses" 1 "*'web': *" ferry set web --cpus 3 --cpu-affinity 255
-check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
+if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
+    says "settings that the machine refuses" 1 "*'web': *none of the CPUs 255*" ferry set web --cpus 3 --cpu-affinity 255
+    check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
+fi
 says "a disk" 0 "web: disk1 added: now" ferry set web --disk "$work/second,size=2M"
 check "is there" has web '.disks[1].id == "disk1"'
 says "a disk that doesn't exist" 1 "*nowhere*No such file*" ferry set web --disk "$work/nowhere"
