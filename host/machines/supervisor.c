@@ -460,7 +460,7 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
 {
     const struct machine_config *config = task->config;
     *supervisor = -1;
-    const bool may_undo = task->new_disks || (task->new_description && task->new_files);
+    const bool may_undo = task->new_disks || task->new_description;
     const bool holds_macvtaps = task->incoming_files && supervisor_has_macvtaps(config);
     if (!may_undo && !holds_macvtaps && !task->is_next && !config->temporary &&
         (!task->restarts || !restart_policy_follows_end(config->restart)))

@@ -2,7 +2,7 @@
 //
 // - start the machine again when it has ended (--restart),
 // - remove a temporary machine (--rm),
-// - remove the new disks of a start that has failed, and the description that names them,
+// - remove the new disks and the new description of a start that has failed,
 // - replace the old copy of a machine that comes back from another host,
 // - give the macvtaps of an incoming machine the guest's MAC addresses at the switch.
 //

@@ -662,8 +662,7 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
     if (end == SUPERVISOR_NOT_STARTED || is_temporary || has_arrived_offline)
         supervisor_await(p->supervisor);
     // A new machine that failed to start leaves no description. Once the process is sandboxed, and
-    // the runtime directory closed, it can't remove files: then the description stays until `ferry
-    // rm`.
+    // the runtime directory closed, it can't remove files: then the supervisor has done so.
     const struct start_request *request = p->request;
     if (end == SUPERVISOR_NOT_STARTED && p->saving.is_new && !request->again &&
         p->runtime.fd >= 0 && p->dir.fd >= 0 &&

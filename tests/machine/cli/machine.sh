@@ -25,6 +25,7 @@ says "an initrd larger than the guest's memory" 1 "ferry: run: *no space for the
     ferry run --name fg --kernel "$GUEST" --initrd "$work/huge" --memory 32M
 says "a kernel that is larger than any" 1 "ferry: run: *kernel '*huge': the kernel's file has 1 TiB*" ferry run --name fg --kernel "$work/huge"
 says "a kernel that is none, with --debug-exit" 2 "ferry: run: *kernel*" ferry run --name fg --kernel tests/machine/cli/machine.sh --debug-exit
+says "too much memory" 1 "*guest RAM*" prlimit --as=2000000000 ferry run --name fg --kernel "$GUEST" --memory 4G --detach
 says "failed starts leave nothing" 1 "*no machine named 'fg'*" ferry logs fg
 if [ "$(ferry run --name g --kernel "$GUEST" --append test=hello --memory 32M | grep -c result=pass)" = 1 ]; then
     ok "the last bytes reach a pipe"
