@@ -162,13 +162,16 @@ has_event() { on "$ask" vm events --since 1 --once | grep -q "h$twice exists twi
 check "and there is an event" has_event
 # A disk that was moved, or copied, to other hardware.
 ferryd_kill 4
-echo 0123456789abcdef0123456789abcdef >"$work/machine-id"
-nsenter --target "$(cat "$work/init4")" --mount mount --bind "$work/machine-id" /etc/machine-id
-ferryd_start 4 --name "h$twice"
 elsewhere() { on 4 cluster status 2>&1 | grep -q "belong to another computer"; }
-check "on other hardware the host doesn't start" await elsewhere
-ferryd_kill 4
-rm "$work/data4/computer"
+if grep -qs . /sys/class/dmi/id/product_uuid /etc/machine-id; then
+    sed -Ei 's/^(dmi|machine) .+/\1 0123456789abcdef/' "$work/data4/computer"
+    ferryd_start 4 --name "h$twice"
+    check "on other hardware the host doesn't start" await elsewhere
+    ferryd_kill 4
+else
+    skip "on other hardware the host doesn't start" "this computer has neither a UUID nor a machine ID"
+fi
+rm -f "$work/data4/computer"
 ferryd_start 4 --name "h$twice"
 check "until a person confirms that its disk was moved" await copy_is_host
 
