@@ -10,5 +10,5 @@ page-if-possible:
 
 programs/page/node_modules/.package-lock.json: programs/page/package-lock.json
 	@command -v npm >/dev/null || { echo "make page: npm is missing; on Debian: apt-get install npm" >&2; exit 1; }
-	@cd programs/page && npm ci --silent
+	@cd programs/page && npm ci --loglevel=error --no-audit --no-fund >/dev/null
 .PHONY: page page-if-possible
