@@ -201,7 +201,11 @@ power_off() {
 on() {
     one=$1
     shift
-    "$ferry" "$@" --runtime-dir "$work/run$one"
+    case $1 in
+    # These may start a machine without ferryd.
+    run | start | restart | restore | clone) LD_PRELOAD=$stand_in "$ferry" "$@" --runtime-dir "$work/run$one" ;;
+    *) "$ferry" "$@" --runtime-dir "$work/run$one" ;;
+    esac
 }
 
 hosts_start() {
