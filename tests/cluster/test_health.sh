@@ -54,7 +54,17 @@ require "a machine with a deadline runs on a follower" eval 'await host_leads 1 
 before="$(machine_field web epoch) $(host_field 2 incarnation)"
 cut 1 2
 cut 2 1
-check "a host that doesn't reach the leader is unmanaged" await health_is 2 unmanaged
+# The leader has only one follower left. If a busy computer delays that one, host 2 may become the leader.
+is_unmanaged() {
+    health_is 2 unmanaged && return
+    [ "$(leading_host 3)" != 1 ] || return
+    heal
+    host_leads 1
+    cut 1 2
+    cut 2 1
+    false
+}
+check "a host that doesn't reach the leader is unmanaged" await is_unmanaged
 check "but another member passes its renewals on" test "$(machine_field web epoch) $(host_field 2 incarnation)" = "$before"
 check "so its machine runs on" test "$(process_field "$uuid" 2 state)" = running
 heal
