@@ -65,8 +65,11 @@ static int catalogue_take_login(struct catalogue *catalogue, json_t *address)
 const char *catalogue_find_login(const struct published_image *image, const char *url)
 {
     const json_t *login = NULL;
-    for (const char *slash = url; (slash = strchr(slash, '/')); slash++)
-        login = json_object_getn(image->logins, url, (size_t)(slash - url) + 1) ?: login;
+    for (const char *slash = url; (slash = strchr(slash, '/')); slash++) {
+        const json_t *found = json_object_getn(image->logins, url, (size_t)(slash - url) + 1);
+        if (found)
+            login = found;
+    }
     return json_string_value(login);
 }
 
