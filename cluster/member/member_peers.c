@@ -11,10 +11,11 @@
 #include "base/net/host_port.h"
 #include "base/tls/tls.h"
 #include "cluster/member/member_certificates.h"
+#include "cluster/member/member_hello.h"
 #include "cluster/member/membership.h"
 #include "cluster/records/host_copy.h"
 
-enum { RETRY_TICKS_MAX = 100, PEER_QUEUE_MAX = 32 << 20, HELLO_VERSION = 1 };
+enum { RETRY_TICKS_MAX = 100, PEER_QUEUE_MAX = 32 << 20 };
 enum { DISK_FULL_SECONDS = 3 }; // for how long a peer's report of a full disk counts
 enum {
     REFUSED_CLUSTER = 1,
@@ -60,7 +61,7 @@ struct inbound {
     struct member *member;
     struct connection *connection;
     uint64_t id;            // 0 before its hello
-    uint64_t run;           // of its process (struct hello)
+    uint64_t run;           // of its process (struct member_hello)
     uint64_t since;         // the tick in which it connected
     uint64_t heard;         // the tick of its last Raft message
     uint64_t removed_since; // the first tick in which it was known to be removed; 0: it isn't
@@ -162,58 +163,6 @@ void member_peers_expect(struct member *member, uint64_t id, const char *address
         set_address(member, id, address);
 }
 
-// ---- The hello ----
-
-static void send_hello(struct member *member, struct connection *connection, uint64_t to)
-{
-    struct byte_writer *w = &member->frame;
-    byte_writer_reset(w);
-    byte_writer_u32(w, HELLO_VERSION);
-    byte_writer_bytes(w, member->identity.cluster, sizeof(member->identity.cluster));
-    byte_writer_u64(w, member->id);
-    byte_writer_u64(w, to);
-    byte_writer_u32(w, member->options.newest_command);
-    byte_writer_string(w, member->self.peer);
-    byte_writer_u8(w, (uint8_t)(PEER_REQUIRED | (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
-    byte_writer_u64(w, member->run);
-    byte_writer_string(w, member->self.client);
-    if (!w->failed)
-        connection_send(connection, PROTOCOL_HELLO, w->data, w->length);
-}
-
-struct hello {
-    uint8_t cluster[16];
-    uint64_t from, to;
-    uint32_t newest_command;
-    char address[MEMBER_ADDRESS_SIZE];
-    uint8_t abilities;
-    uint64_t run;
-    char client[MEMBER_ADDRESS_SIZE];
-};
-
-static bool decode_hello(struct hello *hello, const uint8_t *payload, size_t length)
-{
-    struct byte_reader r;
-    byte_reader_init(&r, payload, length);
-    if (byte_reader_u32(&r) != HELLO_VERSION)
-        return false;
-    byte_reader_bytes(&r, hello->cluster, sizeof(hello->cluster));
-    hello->from = byte_reader_u64(&r);
-    hello->to = byte_reader_u64(&r);
-    hello->newest_command = byte_reader_u32(&r);
-    byte_reader_string(&r, hello->address, sizeof(hello->address));
-    hello->abilities = byte_reader_u8(&r);
-    hello->run = byte_reader_u64(&r);
-    byte_reader_string(&r, hello->client, sizeof(hello->client));
-    return !r.failed && hello->from != 0;
-}
-
-// Whether the peer lacks PEER_REQUIRED. Such a member is older than the previous release.
-static bool hello_is_too_old(const struct hello *hello)
-{
-    return (hello->abilities & PEER_REQUIRED) != PEER_REQUIRED;
-}
-
 // ---- Outgoing connections ----
 
 static void peer_down(struct peer *peer, const char *reason)
@@ -254,7 +203,7 @@ json_t *member_peer_describe_failure(struct member *member, const struct member_
 static void peer_ready(void *owner, struct connection *connection)
 {
     struct peer *peer = owner;
-    send_hello(peer->member, connection, peer->id);
+    member_hello_send(peer->member, connection, peer->id);
 }
 
 static void member_peers_log_refusal(const struct peer *peer, const uint8_t *payload, size_t length)
@@ -386,7 +335,7 @@ static bool peer_frame(void *owner, struct connection *connection, uint16_t type
                        const uint8_t *payload, size_t length)
 {
     struct peer *peer = owner;
-    struct hello hello;
+    struct member_hello hello;
     if (!peer->id) {
         if (type == PROTOCOL_REFUSE)
             member_peers_identify(peer, connection, payload, length);
@@ -406,10 +355,10 @@ static bool peer_frame(void *owner, struct connection *connection, uint16_t type
             member_peers_log_refusal(peer, payload, length);
         return false;
     }
-    if (type != PROTOCOL_HELLO || !decode_hello(&hello, payload, length) ||
+    if (type != PROTOCOL_HELLO || !member_hello_decode(&hello, payload, length) ||
         hello.from != peer->id || !member_is_who(peer->member, connection, hello.from) ||
         memcmp(hello.cluster, peer->member->identity.cluster, sizeof(hello.cluster)) != 0 ||
-        hello_is_too_old(&hello) || is_copy(peer->member, hello.from, hello.run))
+        member_hello_is_too_old(&hello) || is_copy(peer->member, hello.from, hello.run))
         return false;
     peer->up = true;
     peer->tries = 0;
@@ -565,8 +514,8 @@ static void notify_removed(struct member *member)
 static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payload, size_t length)
 {
     struct member *member = inbound->member;
-    struct hello hello;
-    if (inbound->id || !decode_hello(&hello, payload, length))
+    struct member_hello hello;
+    if (inbound->id || !member_hello_decode(&hello, payload, length))
         return false;
     if (!member_is_who(member, inbound->connection, hello.from)) {
         member_log_refusal(member, inbound->connection, "a caller at the port for members",
@@ -591,7 +540,7 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
         // A refused certificate stays refused, whichever member id the hello claims.
         member_log_refusal(member, inbound->connection, "a caller at the port for members", fault);
         return false;
-    } else if (hello_is_too_old(&hello)) {
+    } else if (member_hello_is_too_old(&hello)) {
         why = REFUSED_VERSION;
         member_log_refusal(member, inbound->connection, "a member",
                            "its ferry is older than 0.3.0: upgrade all hosts to 0.3.0 first");
@@ -616,7 +565,7 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
         memcpy(peer->own_peer, hello.address, sizeof(peer->own_peer));
         memcpy(peer->own_client, hello.client, sizeof(peer->own_client));
     }
-    send_hello(member, inbound->connection, hello.from);
+    member_hello_send(member, inbound->connection, hello.from);
     return true;
 }
 
