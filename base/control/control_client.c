@@ -14,7 +14,7 @@
 #include "base/tls/tls_stream.h"
 #include "base/wait_ready.h"
 
-#define OLDEST_SERVER "ferry 0.3.0"
+#define OLDEST_SERVER "ferry 0.4.0"
 
 struct control_client {
     int fd;

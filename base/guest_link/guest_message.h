@@ -36,7 +36,7 @@ enum guest_message_type {
 // Who has asked for a command. A user's command gets a login session, and the guest sends
 // GUEST_MESSAGE_KERNEL_LOG while it runs.
 enum guest_purpose {
-    GUEST_FOR_FERRY = 0, // ferry's own script, or any command of a host with 0.3.0
+    GUEST_FOR_FERRY = 0, // ferry's own script
     GUEST_FOR_EXEC = 1,
     GUEST_FOR_RUN = 2, // the kernel's log begins with the boot, and GUEST_MESSAGE_STARTED is sent
 };

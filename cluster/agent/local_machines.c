@@ -269,10 +269,6 @@ static void take_query(const json_t *query, struct local_report *report)
         return; // the process is exiting, or doesn't belong to the cluster
     snprintf(report->state, sizeof(report->state), "%s", state);
     snprintf(report->reason, sizeof(report->reason), "%s", json_field_text(query, "waits_for"));
-    if (json_is_true(json_object_get(query, "disk_incomplete"))) // only from a process of 0.3.0
-        snprintf(
-            report->reason, sizeof(report->reason),
-            "its disk is incomplete: run ferryd 0.3.0 on this host until the image has arrived");
     report->view.keeps_deleted_disk = json_is_true(json_object_get(query, "guest_has_ended"));
     if (report->view.keeps_deleted_disk)
         snprintf(report->reason, sizeof(report->reason),

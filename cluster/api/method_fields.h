@@ -45,9 +45,8 @@ enum { OPTIONAL = true };
      "go on even if that uses up the room for a failure; not for tenants", OPTIONAL}
 #define STOP_TIMEOUT                                                                               \
     {"timeout_ns", API_INTEGER,                                                                    \
-     "how long the guest may take to shut down; 0 kills it (the host's `stop-timeout`). Fails "    \
-     "with `not-supported` while a host runs version 0.3.0",                                       \
-     OPTIONAL, .max = INT64_C(86400000000000)}
+     "how long the guest may take to shut down; 0 kills it (the host's `stop-timeout`)", OPTIONAL, \
+     .max = INT64_C(86400000000000)}
 #define LACKS_FAILOVER                                                                             \
     {"lacks_failover", API_BOOLEAN,                                                                \
      "the change allows other hosts, but the machine's host hasn't confirmed that in time",        \

@@ -259,7 +259,7 @@ const struct api_method_entry api_methods[] = {
              "use the disks on the machine's host, even if they are outdated or aren't the disks "
              "that it last used",
              OPTIONAL},
-            USE_ROOM, {"is_restart", API_BOOLEAN, "ignored; version 0.3.0 sends it", OPTIONAL}),
+            USE_ROOM),
      RESULT(OPERATION)},
     {"vm.restart", METHOD(api_vm_restart), API_OPERATOR, .slow = true, .several_steps = true,
      .for_tenants = true, .verb = "POST", .path = "/v1/machines/{name}/restart", .operation = true,
@@ -282,9 +282,7 @@ const struct api_method_entry api_methods[] = {
           "instead of `snapshot`, for a stopped machine: a file with only the memory, as /PATH or "
           "POOL:FILE",
           OPTIONAL},
-         {"disks_only", API_BOOLEAN,
-          "leave the machine stopped. Fails with `not-supported` while a host runs version 0.3.0",
-          OPTIONAL},
+         {"disks_only", API_BOOLEAN, "leave the machine stopped", OPTIONAL},
          {"force", API_BOOLEAN,
           "restore even if some disks of `snapshot` are gone, or if a disk has changed since "
           "`file`",

@@ -210,7 +210,7 @@ static int image_sender_offer(struct image_sender *sender, size_t length)
     const uint64_t deadline = clock_monotonic_ns() + WAIT_NS;
     uint8_t offer[4 * IMAGE_OFFER_LIMIT];
     const size_t bits = (sender->source.count + 7) / 8;
-    if (length < bits || length > bits + sizeof(offer) || (length - bits) % 4)
+    if (length != bits)
         return image_wire_send(&sender->stream, IMAGE_MISSING, NULL, 0);
     uint64_t pause = POLL_NS;
     for (image_sender_choose(sender, sender->buffer); !sender->offer_count;
@@ -274,8 +274,6 @@ static int image_sender_answer(struct image_sender *sender)
     sender->offer_count = 0;
     if (type == IMAGE_STATUS)
         return image_sender_send_status(sender);
-    if (type == IMAGE_BOOT)
-        return image_wire_send(&sender->stream, IMAGE_BOOT, NULL, 0);
     if (type != IMAGE_LIST && type != IMAGE_WANT)
         return -EPROTO;
     if (!image_sender_open(sender))
@@ -308,7 +306,7 @@ static void *image_sender_run(void *opaque)
     struct image_sender *sender = opaque;
     background_begin();
     _Static_assert(PIECES_LIMIT / 8 >= PIECE_SIZE, "the request buffer must hold a piece");
-    sender->capacity = PIECES_LIMIT / 8 + 4 * IMAGE_OFFER_LIMIT;
+    sender->capacity = PIECES_LIMIT / 8;
     sender->buffer = malloc(sender->capacity);
     while (sender->buffer && image_sender_answer(sender) == 0)
         continue;

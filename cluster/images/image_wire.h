@@ -14,9 +14,6 @@
 //   STATUS                              STATUS: {"preparing": BOOLEAN, "transfer": OBJECT}
 //
 // MISSING answers LIST and WANT if the sender doesn't have the image. The calls block.
-//
-// A receiver of version 0.3.0 also asks for BOOT, which gets an empty BOOT. It may append up to 8
-// indices (u32) to WANT, which are ignored.
 #pragma once
 
 #include <jansson.h>
@@ -35,7 +32,6 @@ enum image_message {
     IMAGE_PIECE = 7,
     IMAGE_STATUS = 8,
     IMAGE_MISSING = 9,
-    IMAGE_BOOT = 10,
 };
 
 // Connects to a host for an image. Returns 0 or -errno with a message.

@@ -126,7 +126,6 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
         .pools = pools.list,
         .nets = nets.list,
         .proofs = proofs.list,
-        .needs_no_proofs = about->format < FORMAT_PROOFS,
         .space = space,
         .space_count = placer_list_space(about, facts, space),
         .version = version,

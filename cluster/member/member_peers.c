@@ -542,8 +542,9 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
         return false;
     } else if (member_hello_is_too_old(&hello)) {
         why = REFUSED_VERSION;
-        member_log_refusal(member, inbound->connection, "a member",
-                           "its ferry is older than 0.3.0: upgrade all hosts to 0.3.0 first");
+        member_log_refusal(
+            member, inbound->connection, "a member",
+            "its ferry is too old: upgrade all hosts to 0.4.0 first, one version at a time");
     } else if (is_copy(member, hello.from, hello.run)) {
         why = REFUSED_COPY;
         report_copy(member, member_peer_find(member, hello.from), inbound->connection);

@@ -174,7 +174,7 @@ bool placement_has_storage(const struct known_host *h, const struct known_machin
     for (unsigned i = 0; i < 2; i++)
         if (m->proofs[i].count && have_all(&m->proofs[i], &h->proofs, &lacking))
             return true;
-    return !m->storage_on || m->storage_on == h->word || h->needs_no_proofs;
+    return !m->storage_on || m->storage_on == h->word;
 }
 
 static bool decide_cpu_is_unknown(const struct known_host *h, const struct known_machine *m)

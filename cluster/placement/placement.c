@@ -341,7 +341,6 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     intern_all(p, host->pools, &h->pools, rc);
     intern_all(p, host->failed_pools, &h->failed_pools, rc);
     intern_all(p, host->proofs, &h->proofs, rc);
-    h->needs_no_proofs = host->needs_no_proofs;
     intern_all(p, host->nets, &h->nets, rc);
     take_spaces(p, host->space, host->space_count, &h->space, rc);
     if (*rc < 0) {

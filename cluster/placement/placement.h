@@ -49,9 +49,8 @@ struct placement_host {
     const char *cpu_id; // machines with the CPU "host" only migrate between equal IDs; may be NULL
     struct placement_processor processor;
     placement_names labels, pools, nets;
-    placement_names failed_pools; // it is the last resort for machines that need one of them
-    placement_names proofs;       // of its shared storage
-    bool needs_no_proofs; // it runs an older version, which takes equal paths for the same storage
+    placement_names failed_pools;        // it is the last resort for machines that need one of them
+    placement_names proofs;              // of its shared storage
     const struct placement_space *space; // free space for copies of disks
     unsigned space_count;
     uint64_t version; // for the caller: see placement_host_at()

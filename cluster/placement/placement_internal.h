@@ -48,7 +48,6 @@ struct known_host {
     word cpu_id;
     struct placement_processor processor;
     struct words labels, pools, failed_pools, nets, proofs;
-    bool needs_no_proofs;
     struct spaces space;
     struct known_machine *first_machine; // see placement_link_machines()
     // For the present decision.

@@ -130,7 +130,7 @@ static void storage_survey_add(json_t *summary, json_t *tally, const struct host
     storage_count(viewers, "round", storage_hash(storage_hash(attempt + 1, host->name), proof));
 }
 
-static void storage_survey_conclude(json_t *summary, json_t *tally, size_t answering, bool has_old)
+static void storage_survey_conclude(json_t *summary, json_t *tally, size_t answering)
 {
     const char *marker;
     json_t *viewers, *value;
@@ -141,8 +141,7 @@ static void storage_survey_conclude(json_t *summary, json_t *tally, size_t answe
         storage_count(tally, "answers", json_equal(value, json_object_get(summary, "markers")));
     json_object_set_new(summary, "open",
                         json_boolean(json_field_number(tally, "answers") < answering));
-    json_object_set_new(summary, "compared",
-                        json_boolean(!has_old && json_field_number(tally, "results") > 1));
+    json_object_set_new(summary, "compared", json_boolean(json_field_number(tally, "results") > 1));
     json_object_foreach (json_object_get(tally, "markers"), marker, viewers)
         if (json_object_size(json_object_get(viewers, "proofs")) > 1)
             json_object_set(storage_obtain(summary, "rounds"), marker,
@@ -154,21 +153,19 @@ json_t *storage_survey(const struct record_view *view)
     json_auto_t *tallies = json_object();
     json_t *survey = json_object(), *value;
     size_t answering = 0;
-    bool has_old = false;
     const char *key;
     void *next;
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *host = &view->hosts[i];
         json_auto_t *storage = storage_load(host);
         answering += storage_host_answers(host);
-        has_old |= host->host.facts && host->host.format < FORMAT_PROOFS && !host->status.fenced;
         json_object_foreach (json_object_get(storage, "directories"), key, value)
             storage_survey_add(storage_obtain(survey, key), storage_obtain(tallies, key), host,
                                value, json_field_number(storage, "attempt"));
     }
     json_object_foreach_safe (survey, next, key, value) {
         if (json_object_get(value, "proofs"))
-            storage_survey_conclude(value, json_object_get(tallies, key), answering, has_old);
+            storage_survey_conclude(value, json_object_get(tallies, key), answering);
         else
             json_object_del(survey, key);
     }

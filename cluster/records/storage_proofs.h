@@ -40,7 +40,7 @@ json_t *storage_proofs_of_host(const struct host_entry *host);
 //
 //   markers    a number that changes when a host has made a marker
 //   open       a host hasn't examined the directory since then
-//   compared   several hosts have a result, and no host runs an older version
+//   compared   several hosts have a result
 //   proofs     by proof: its "marker", whether it is "shared" by several hosts, and the
 //              "witnesses" that show their locks
 //   rounds     by marker, if the hosts that see it have different proofs: a number that changes

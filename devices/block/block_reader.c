@@ -61,9 +61,8 @@ int block_reader_open(struct block_reader *reader, const struct block_files *fil
     *reader = (struct block_reader){0};
     rest.fds[BLOCK_IN_IMAGE] = -1;
     int r = block_reader_add(reader, files->fds[BLOCK_IN_IMAGE], -1, name, err);
-    // A process of ferry 0.3.0 passes the list of an incomplete disk's chunks in place of a base.
     if (!r && base >= 0 && map < 0)
-        r = error_set(err, EBUSY, "the image of disk '%s' hasn't arrived completely", name);
+        r = error_set(err, EINVAL, "the overlay '%s' is missing its map", name);
     if (!r && map >= 0) {
         rest.fds[BLOCK_IN_BASE] = -1;
         r = base < 0 ? error_set(err, EINVAL, "the overlay '%s' lacks its base", name)

@@ -20,7 +20,6 @@
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
 #include "host/backups/source_internal.h"
-#include "host/machines/run_record.h"
 
 enum {
     CALL_MS = 60000,
@@ -59,7 +58,6 @@ static int source_running_call(const struct backup_reading *b, const char *metho
                                const int *fds, unsigned count, json_t **result, struct error *err)
 {
     int r;
-    run_record_spell_paths(b->client, params);
     struct retry retry = retry_begin(BUSY_MS, BUSY_POLL_MS);
     do {
         *err = (struct error){0};
@@ -392,7 +390,6 @@ static int source_buffer_fill(struct source_buffer *buffer, const struct backup_
     json_t *params = json_pack("{s:O, s:{s:i}, s:I, s:i}", "files", buffer->files, "gate", "fd", 0,
                                "buffer", (json_int_t)source_buffer_size(b->options), "disk_count",
                                (int)b->config->disk_count);
-    run_record_spell_paths(b->client, params);
     const int r =
         control_client_send(b->client, "snapshot", params, buffer->fds, buffer->count, err);
     close(ends[0]);

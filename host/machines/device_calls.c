@@ -209,7 +209,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     json_t *params = json_pack("{s:o, s:I}", "disk", object, "backing_sum",
                                (json_int_t)change_stamp_sum_backing(disk));
     const unsigned first_backing = count;
-    if (disk->is_qcow2 && control_client_has_feature(client, "keeps-deleted-disks"))
+    if (disk->is_qcow2)
         json_object_set_new(params, "backing_files", device_open_backing(disk, fds, &count));
     r = run_record_call(client, "device.add", params, fds, count, ACCESS_TIMEOUT_MS, result, err);
     for (unsigned i = first_backing; i < count; i++)

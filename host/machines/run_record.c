@@ -17,7 +17,6 @@
 #include "base/json_fields.h"
 #include "host/machines/machine_client.h"
 #include "vmm/config/machine_limits.h"
-#include "vmm/config/path_rules.h"
 #include "vmm/recorded_process.h"
 
 // ---- the file ----
@@ -128,34 +127,6 @@ bool run_record_describe_running(const struct runtime_dir *dir, const char *name
 int run_record_describe(const json_t *record, struct machine_config *config, struct error *err)
 {
     return machine_config_read(config, json_object_get(record, "description"), ORIGIN_HOST, err);
-}
-
-// Gives the "path" of `entry` the spelling that a string in `own` has for that file, or its image.
-static void run_record_spell_path(json_t *entry, json_t *own)
-{
-    const char *key, *path = json_field_text(entry, "path");
-    auto_free char *usual = json_is_string(own) ? strdup(json_string_value(own)) : NULL;
-    const char *rest = path_rules_respell(usual) && strncmp(path, usual, strlen(usual)) == 0
-                           ? path + strlen(usual)
-                           : NULL;
-    json_t *member;
-    size_t i;
-    if (rest && (!*rest || strcmp(rest, ".map") == 0))
-        json_object_set_new(entry, "path", json_sprintf("%s%s", json_string_value(own), rest));
-    json_object_foreach (own, key, member)
-        run_record_spell_path(entry, member);
-    json_array_foreach (own, i, member)
-        run_record_spell_path(entry, member);
-}
-
-void run_record_spell_paths(struct control_client *machine, json_t *params)
-{
-    json_auto_t *record = run_record_read(machine);
-    json_t *description = json_object_get(record, "description"), *file;
-    size_t i;
-    run_record_spell_path(params, description);
-    json_array_foreach (json_object_get(params, "files"), i, file)
-        run_record_spell_path(file, description);
 }
 
 // ---- changes ----

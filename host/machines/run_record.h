@@ -29,9 +29,6 @@ json_t *run_record_read(struct control_client *machine);
 // Replaces `config`, which may be zeroed, by a record's description. Returns 0 or -errno with a
 // message.
 int run_record_describe(const json_t *record, struct machine_config *config, struct error *err);
-// A machine finds its files by the text of their paths, which ferry 0.3.0 has spelled differently
-// (vmm/config/path_rules.h). Adapts the "path" of a request, and that of each of its "files".
-void run_record_spell_paths(struct control_client *machine, json_t *params);
 // The same for a machine of this host, by its name, without the disks that its guest has released.
 // Returns false if it doesn't answer, or has no record.
 bool run_record_describe_running(const struct runtime_dir *dir, const char *name,

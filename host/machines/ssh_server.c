@@ -78,8 +78,7 @@ static int connect_once(const struct sockaddr_in *server, uint64_t end)
 }
 
 // Whether the server sends its greeting (RFC 4253, 4.2). A published port accepts connections
-// before the guest has a server, and closes them again. The network of a machine of 0.3.0 completes
-// a connection to the guest only when the client has sent something.
+// before the guest has a server, and closes them again.
 static bool greets(const struct sockaddr_in *server, uint64_t end)
 {
     char greeting[4];

@@ -10,7 +10,6 @@
 #include "base/json_fields.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
-#include "host/machines/run_record.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "migrate/snapshot/snapshot.h"
 
@@ -35,7 +34,6 @@ static int plan_start_tracking(const struct snapshot_copy *copy, struct control_
     const char *since;
     json_t *params = json_pack("{s:s, s:s}", "path", snapshot_path_of(file), "parent",
                                plan_point_of_parent(copy, file));
-    run_record_spell_paths(client, params);
     int r =
         control_client_call(client, "snapshot.mark", params, NULL, 0, MARK_TIMEOUT_MS, &dirty, err);
     if (r)

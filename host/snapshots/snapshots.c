@@ -28,7 +28,6 @@
 #include "host/disks/relocation.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
-#include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_plan.h"
@@ -325,7 +324,6 @@ static int snapshots_ask(struct snapshot_copy *copy, struct control_client *clie
         return error_set_errno(err, errno, "creating a socket");
     int pause_socket = fds[1];
     json_auto_t *params = snapshots_request(copy, fds, &count, err);
-    run_record_spell_paths(client, params);
     json_object_set_new(params, "gate", json_pack("{s:i}", "fd", 0));
     int r = err->code
                 ? -err->code

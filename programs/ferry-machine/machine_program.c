@@ -157,7 +157,7 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
         request->opaque = parsed->answer;
     }
     if (json_object_get(document, "holder")) // newer versions send it inside of "expected"
-        return error_set(err, EPROTONOSUPPORT, "ferryd is older than 0.3.0: upgrade through 0.3.0");
+        return error_set(err, EPROTONOSUPPORT, "ferryd is too old: upgrade one version at a time");
     if (grants_init(&parsed->grants) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = machine_program_read_description(parsed, err);

@@ -44,32 +44,12 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
     return stop_report(dir, common, name, r, "killed");
 }
 
-// Version 0.3.0 has no timeouts in its records, so the client kills the process of the stopped
-// machine. If that fails, the machine's host still kills it after its stop timeout.
-static int kill_among_old_hosts(const struct vm_options *o, const char *name, struct error *err)
-{
-    const struct vm_request stop = {.method = "vm.stop"};
-    struct error ignored = {0};
-    struct machine_link link;
-    int r = vm_operate(&(struct vm_options){.common = o->common, .no_wait = true}, name, &stop,
-                       NULL, err);
-    if (!r && machine_link_open(&link, &o->common, name, &ignored) == 0) {
-        machine_link_call(&link, "kill", NULL, NULL, &ignored);
-        machine_link_close(&link);
-    }
-    return r ? r : vm_operate(o, name, &stop, NULL, err);
-}
-
 static int kill_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct vm_options *o = opaque;
     const char *how;
     json_auto_t *deleted = vm_list_deleted_disks(&o->common, name);
     int r = stop_by_cluster(o, name, "vm.stop", &how, err);
-    if (r && vm_is_too_old(err)) {
-        r = kill_among_old_hosts(o, name, err);
-        how = "killed";
-    }
     for (size_t i = 0; i < json_array_size(deleted) && !r; i++)
         fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,
                 json_string_value(json_array_get(deleted, i)) ?: "");

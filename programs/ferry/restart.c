@@ -137,11 +137,6 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
     int r = vm_refuse_deleted_disks(&o->common, name, err);
     if (!r)
         r = stop_by_cluster(o, name, "vm.restart", &how, err);
-    if (r && error_is(err, "unknown-method"))
-        return error_set(err, ENOTSUP,
-                         "the ferryd that has answered is older than this command: run the command "
-                         "on an upgraded host, or use `ferry stop %s` and `ferry start %s`",
-                         name, name);
     if (r)
         return r;
     restart_warn_of_kill(name, how);

@@ -231,7 +231,7 @@ static int stop_one(const struct runtime_dir *dir, const char *name, void *opaqu
 int stop_by_cluster(const struct vm_options *o, const char *name, const char *method,
                     const char **how, struct error *err)
 {
-    // While a host runs version 0.3.0, ferryd answers a restart only when the guest has ended.
+    // ferryd responds to a restart only after its trial starts, which can wait for hung storage.
     enum { RESTART_MS = 15 * 60 * 1000, MARGIN_SECONDS = 90 };
     struct vm_request request = {.method = method,
                                  .call_ms = strcmp(method, "vm.restart") == 0 ? RESTART_MS : 0,

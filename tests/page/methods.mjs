@@ -18,7 +18,7 @@ const ELSEWHERE = {
     'cluster.adopt_storage': 'a rare repair, after a look at the files on the host',
     'vm.template': 'only hosts may call it',
     'vm.check_restart': 'vm.restart and vm.restore check the same',
-    'vm.kill': 'only while a host runs version 0.3.0: vm.stop has a timeout',
+    'vm.kill': 'the page calls vm.stop with a timeout of 0',
     'vm.clone': 'for scripts, as `ferry clone`',
     'vm.prune_templates': 'the last step of `ferry clone`',
     'backup.list': 'the page shows the newest backup, without reading the repository',

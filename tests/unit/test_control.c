@@ -559,7 +559,7 @@ static struct control_client *outdated_client(const char *feature, int ends[2])
     struct control_client *client = NULL;
     ck_assert_int_eq(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends), 0);
     dprintf(ends[1],
-            "{\"hello\": {\"protocol\": \"2.0\", \"server\": \"ferry 0.2.0\", \"features\": "
+            "{\"hello\": {\"protocol\": \"2.0\", \"server\": \"ferry 0.3.0\", \"features\": "
             "[\"%s\"]}}\n{\"id\": 1, \"result\": {}}\n",
             feature);
     ck_assert_int_eq(control_client_adopt(&client, ends[0], 5000, &(struct error){0}), 0);

@@ -117,20 +117,6 @@ START_TEST(test_only_an_offered_piece_is_sent)
 }
 END_TEST
 
-START_TEST(test_requests_of_the_previous_release)
-{
-    struct tls_stream stream = connect_as("a", DIGEST);
-    uint8_t request[1 + 4 * (IMAGE_OFFER_LIMIT + 1)] = {1 << 5};
-    size_t length = 0;
-    ck_assert_int_eq(ask(&stream, IMAGE_BOOT, NULL, &length), IMAGE_BOOT);
-    ck_assert_uint_eq(length, 0);
-    ck_assert_int_eq(ask(&stream, IMAGE_WANT, request, &(size_t){sizeof(request) - 4}),
-                     IMAGE_OFFER);
-    ck_assert_int_eq(take(&stream, 5), IMAGE_PIECE);
-    ck_assert_int_eq(ask(&stream, IMAGE_WANT, request, &(size_t){sizeof(request)}), IMAGE_MISSING);
-}
-END_TEST
-
 START_TEST(test_requests_that_make_no_sense)
 {
     struct tls_stream stream = connect_as("a", DIGEST);
@@ -200,7 +186,6 @@ int main(void)
     tcase_add_checked_fixture(tc, set_up, tear_down);
     tcase_add_test(tc, test_each_piece_is_sent_once_before_any_is_sent_again);
     tcase_add_loop_test(tc, test_only_an_offered_piece_is_sent, 0, 3);
-    tcase_add_test(tc, test_requests_of_the_previous_release);
     tcase_add_test(tc, test_requests_that_make_no_sense);
     tcase_add_test(tc, test_connections_are_limited);
     tcase_add_test(tc, test_a_host_with_a_migration_has_to_wait);

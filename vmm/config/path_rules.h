@@ -22,7 +22,6 @@ int path_rules_add(json_t **rules, const char *path, size_t length);
 // Makes this process obey the rules, which may be NULL. Returns 0 or -errno with a message.
 int path_rules_apply(const json_t *rules, struct error *err);
 
-// ferry 0.3.0 has spelled confined paths in a way of its own, which its snapshots and its running
-// machines still have. Changes a path to the usual spelling, and returns whether it had the old
-// one.
+// ferry 0.3.0 used a special spelling for confined paths, which its snapshots and records still
+// contain. Converts a path to the usual spelling, and returns whether it had the old one.
 bool path_rules_respell(char *path);

@@ -111,8 +111,7 @@ void survey_add_warning(const json_t *survey, json_t *warnings)
 
 static bool survey_may_use_room(const struct api_call *call)
 {
-    return call->keeps_room ||
-           (!call->caller->tenant[0] && json_is_true(json_object_get(call->params, "use_room")));
+    return !call->caller->tenant[0] && json_is_true(json_object_get(call->params, "use_room"));
 }
 
 static int survey_refuse_start(struct api_call *call, const char *name, const char *reason)

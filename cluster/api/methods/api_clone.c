@@ -90,7 +90,6 @@ struct cloning {
     struct machine_record original;
     struct cluster_description description;   // the original's
     struct machine_descriptions descriptions; // the original's, with its pending changes
-    bool can_defer;                           // all hosts let a clone's pending changes wait
     char uuid[UUID_TEXT_SIZE];                // the original's
     char id[UUID_TEXT_SIZE];                  // the template's
     json_t *template;                         // as api_clone_ask_host() returns it
@@ -199,12 +198,6 @@ static int api_clone_defer_changes(struct cloning *cloning, const struct copy_pl
     const struct machine_descriptions *original = &cloning->descriptions;
     if (!machine->restore[0] || !original->differ)
         return 0;
-    if (!cloning->can_defer) {
-        json_array_append_new(
-            cloning->notes, json_string("clones don't get the changes that wait for the original's "
-                                        "next start, because a host runs an older version"));
-        return 0;
-    }
     struct copy_plan later = {.image = plan->image}; // borrows the image
     struct machine_record next = {0};
     int r = clone_identity_describe_next(&later.config, &plan->config, &original->now,
@@ -320,7 +313,7 @@ static int api_clone_admit(struct cloning *cloning)
     const struct machine_entry *entry =
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
     char name[RECORD_NAME_SIZE];
-    if (!entry || api_check_format(call, FORMAT_BACKUPS, "clones") ||
+    if (!entry || api_check_format(call, FORMAT_PENDING, "pending changes for clones") ||
         api_snapshots_check_state(entry, &call->err))
         return -call->err.code;
     cloning->original = entry->machine;
@@ -338,8 +331,6 @@ static int api_clone_admit(struct cloning *cloning)
         return error_set(
             &call->err, ENOTSUP,
             "a cluster can't clone a machine with vsock, whose socket only one machine can use");
-    cloning->can_defer = api_check_format(call, FORMAT_PENDING, "pending changes of clones") == 0;
-    call->err = (struct error){0};
     cloning->number -= cloning->number > 0;
     return api_clone_check_quota(cloning);
 }

@@ -8,7 +8,6 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "cluster/api/methods/api_restart.h"
-#include "cluster/api/reach.h"
 #include "cluster/records/verdict.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
@@ -28,14 +27,6 @@ static const struct machine_entry *api_power_find(struct api_call *call)
         return entry;
     error_set(&call->err, EBUSY, "the machine is being deleted");
     return NULL;
-}
-
-static int api_power_check_hosts(struct api_call *call, const char *feature)
-{
-    const int r = api_check_format(call, FORMAT_RESTARTS, feature);
-    if (r)
-        call->err.answer = "not-supported";
-    return r;
 }
 
 // ---- start and stop ----
@@ -114,7 +105,7 @@ int api_vm_stop(struct api_call *call, struct change *change)
     if (is_stopped && !owner_is_for_guest(&entry->owner))
         return 1;
     if (json_object_get(call->params, "timeout_ns") &&
-        api_power_check_hosts(call, "timeouts for single stops"))
+        api_check_format(call, FORMAT_RESTARTS, "timeouts for single stops"))
         return -call->err.code;
     struct machine_record *machine = api_vm_edit(entry, change);
     if (!is_stopped) {
@@ -131,13 +122,11 @@ int api_vm_stop(struct api_call *call, struct change *change)
 struct restart_plan {
     const char *snapshot, *file; // what a restore brings back; NULL for a restart
     enum restore_mode mode;
-    bool has_old_hosts;
     struct restart_trial trial;
     // The state of the machine that the trial has seen. The commit compares it.
     char uuid[UUID_TEXT_SIZE], host[NAME_LIMIT + 1];
     uint64_t mod, desired_version;
-    uint64_t cpus, memory; // the room that the machine may take again; 0 if it was stopped
-    bool is_outdated;      // the commit has found another state
+    bool is_outdated; // the commit has found another state
 };
 
 static int api_power_refuse_state(struct api_call *call, const struct machine_entry *entry,
@@ -161,7 +150,7 @@ static int api_power_refuse_state(struct api_call *call, const struct machine_en
 // Lets the host of the disks verify the snapshot, and run a trial start from it.
 static int api_power_verify_snapshot(struct api_call *call, struct restart_plan *plan)
 {
-    const bool may_continue = !plan->has_old_hosts && plan->mode == RESTORE_AND_START;
+    const bool may_continue = plan->mode == RESTORE_AND_START;
     json_auto_t *result = NULL;
     int r = api_step(call, "vm.snapshot.verify",
                      json_from_fields((struct json_field[]){
@@ -209,18 +198,10 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
     memcpy(plan->host, entry->owner.host, sizeof(plan->host));
     plan->mod = entry->machine.mod;
     plan->desired_version = entry->machine.desired_version;
-    if (entry->machine.desired == DESIRED_RUNNING) {
-        plan->cpus = MAX(entry->machine.cpus, entry->machine.next_cpus);
-        plan->memory = MAX(entry->machine.memory, entry->machine.next_memory);
-    }
     plan->is_outdated = false;
     plan->mode = api_power_flag(call, "disks_only") ? RESTORE_AND_STOP : RESTORE_AND_START;
-    plan->has_old_hosts =
-        api_power_check_hosts(call, plan->mode ? "restores of only the disks"
-                                               : "timeouts for single restarts") != 0;
-    if (plan->has_old_hosts && (plan->mode || json_object_get(call->params, "timeout_ns")))
+    if (api_check_format(call, FORMAT_RESTARTS, "restart requests"))
         return -call->err.code;
-    call->err = (struct error){0};
     if (plan->snapshot && api_power_verify_snapshot(call, plan))
         return -call->err.code;
     struct machine_entry restarted = *entry; // borrows the strings
@@ -307,81 +288,6 @@ static int api_power_fill_restart(struct api_call *call, struct change *change)
     return 0;
 }
 
-// ---- while a host runs version 0.3.0 ----
-
-static int api_power_fill_old_stop(struct api_call *call, struct change *change)
-{
-    const struct machine_entry *entry = api_power_find_tried(call);
-    if (!entry)
-        return -call->err.code;
-    struct machine_record *machine = api_vm_edit(entry, change);
-    machine_record_set_desired(machine, DESIRED_STOPPED);
-    machine->migrate_to[0] = 0;
-    return 0;
-}
-
-static int api_power_fill_old_start(struct api_call *call, struct change *change)
-{
-    const struct restart_plan *plan = call->restart;
-    const struct machine_entry *entry = api_power_find(call);
-    if (!entry)
-        return -call->err.code;
-    if (entry->machine.desired_version != plan->desired_version + 1)
-        return error_refuse(&call->err, "changed", EAGAIN,
-                            "another request has changed the desired state of '%s' meanwhile",
-                            entry->machine.name);
-    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    struct machine_record *machine = api_vm_edit(entry, change);
-    machine_record_set_desired(machine, DESIRED_RUNNING);
-    call->keeps_room = machine->cpus <= plan->cpus && machine->memory <= plan->memory;
-    const bool restores = plan->snapshot && entry->owner.stage == OWNER_NONE;
-    return restores ? api_power_begin_restore(call, entry, machine) : 0;
-}
-
-// Waits until the machine has no owner. Returns false if this ferryd can't wait any longer.
-static bool api_power_await_release(struct api_call *call)
-{
-    enum { LIMIT_MS = 600000 };
-    struct retry retry = retry_begin(LIMIT_MS, POLL_MS);
-    while (!api_is_stopping(call->api) && retry_pause(&retry)) {
-        if (api_read_machine(call) != 0)
-            continue;
-        const struct machine_entry *entry = record_view_machine(&call->view, call->restart->uuid);
-        if (!entry || entry->owner.stage == OWNER_NONE || entry->machine.desired != DESIRED_STOPPED)
-            return true;
-    }
-    return false;
-}
-
-// Such a host would forget an end request. So this ferryd stops the machine, waits, and starts it.
-static int api_power_restart_in_steps(struct api_call *call)
-{
-    struct control_client *machine = NULL;
-    const char first = call->id[0];
-    call->id[0] = 0; // the operation begins with the start
-    int r = api_change(call, api_power_fill_old_stop);
-    call->id[0] = first;
-    if (r)
-        return r;
-    json_object_clear(call->result);
-    json_auto_t *params = json_copy((json_t *)(uintptr_t)call->params);
-    json_object_del(params, "revision"); // the stop has changed it
-    const json_t *given = call->params;
-    call->params = params;
-    if (call->restart->snapshot && reach_control(call, &machine) == 0)
-        control_client_call(machine, "kill", NULL, NULL, 0, 5000, NULL, &call->err);
-    control_client_close(machine);
-    const bool has_ended = api_power_await_release(call);
-    call->err = (struct error){0};
-    // Without the start, the machine would stay off whenever its guest ends.
-    r = api_change(call, api_power_fill_old_start);
-    call->params = given;
-    if (r || has_ended)
-        return r;
-    return error_set(&call->err, ETIMEDOUT,
-                     "the guest hasn't ended in time: it runs on, or boots again if it ends");
-}
-
 // ---- restart and restore ----
 
 static int api_power_restart(struct api_call *call, struct restart_plan *plan)
@@ -394,8 +300,7 @@ static int api_power_restart(struct api_call *call, struct restart_plan *plan)
         r = api_power_try(call, plan);
         if (r)
             break;
-        r = plan->has_old_hosts && plan->host[0] ? api_power_restart_in_steps(call)
-                                                 : api_change(call, api_power_fill_restart);
+        r = api_change(call, api_power_fill_restart);
     }
     call->restart = NULL;
     if (!r)

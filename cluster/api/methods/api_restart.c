@@ -136,10 +136,8 @@ static void restart_try_here(struct api_call *call, const struct machine_entry *
 static void restart_ask_host(struct api_call *call, const struct machine_entry *entry,
                              struct restart_trial *trial)
 {
-    json_t *params = json_pack("{s:s, s:b, s:b}", "name", entry->uuid, "here", true, "restore",
-                               trial->is_restore);
-    if (trial->is_of_disks) // hosts of 0.3.0 refuse this parameter
-        json_object_set_new(params, "disks_only", json_true());
+    json_t *params = json_pack("{s:s, s:b, s:b, s:b}", "name", entry->uuid, "here", true, "restore",
+                               trial->is_restore, "disks_only", trial->is_of_disks);
     const int r = reach_host(call, trial->host, "vm.check_restart", params);
     json_auto_t *answer = call->result;
     call->result = NULL;

@@ -54,8 +54,6 @@ struct vm_request {
 // whether the guest was killed; it may be NULL. Returns 0 or -errno with a message.
 int vm_operate(const struct vm_options *o, const char *name, const struct vm_request *request,
                bool *has_cut_power, struct error *err);
-// Whether a request may have been refused because a host runs version 0.3.0.
-bool vm_is_too_old(const struct error *err);
 // Returns -EBUSY if the machine runs, and couldn't start again after a stop. Prints a note about
 // what couldn't be tried.
 int vm_check_restart(const struct common_options *common, const char *name, struct error *err);

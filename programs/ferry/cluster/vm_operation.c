@@ -190,8 +190,6 @@ int vm_operate(const struct vm_options *o, const char *name, const struct vm_req
     if (r || o->no_wait)
         return r;
     const char *id = output_text_of(result, "operation");
-    if (!id[0]) // a restore by ferryd 0.3.0
-        return vm_await_running(&o->common, name, request->wait_ns, false, err);
     struct operation_wait wait = {.options = o, .name = name, .awaited.shows = request->shows};
     r = daemon_await(&o->common, request->wait_ns, "operation.show", json_pack("{s:s}", "id", id),
                      vm_check_operation, &wait, err);
@@ -202,12 +200,6 @@ int vm_operate(const struct vm_options *o, const char *name, const struct vm_req
     if (r == -ETIMEDOUT)
         return error_prefix(err, "the cluster is still trying to %s '%s'", verb, name);
     return r ? error_prefix(err, "'%s' doesn't %s", name, verb) : 0;
-}
-
-bool vm_is_too_old(const struct error *err)
-{
-    return error_is(err, "not-supported") || error_is(err, "invalid-params") ||
-           error_is(err, "unknown-method");
 }
 
 // ---- checks ----

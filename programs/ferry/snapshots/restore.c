@@ -93,12 +93,8 @@ static int restore_in_cluster(const struct restore_options *o, const char *machi
     if (!o->file && (vm_snapshots_check(common, machine, snapshot, &has_memory, err) ||
                      snapshots_make_sure(machine, snapshot, o->yes, err)))
         return -err->code;
-    bool stays_stopped = o->disks_only || !has_memory;
+    const bool stays_stopped = o->disks_only || !has_memory;
     int r = restore_send(o, machine, snapshot, stays_stopped, err);
-    if (r && stays_stopped && !o->disks_only && vm_is_too_old(err)) { // version 0.3.0 boots it
-        stays_stopped = false;
-        r = restore_send(o, machine, snapshot, false, err);
-    }
     if (r)
         return r;
     if (o->no_wait)

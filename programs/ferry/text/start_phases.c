@@ -219,8 +219,7 @@ static void connect_ssh(struct view *v)
     }
 }
 
-// Both sides may send their greeting first. The network of a machine of 0.3.0 completes a
-// connection to the guest only when the client has sent something.
+// Both sides may send their greeting first.
 static void greet_server(struct view *v)
 {
     if (v->ssh >= 0 && !v->greeted)

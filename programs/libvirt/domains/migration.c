@@ -574,7 +574,7 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
         snprintf(domain.name, sizeof(domain.name), "%s", name);
         vnc_port_admit_labels(migration->labels);
         json_object_update(domain.labels, migration->labels);
-        // A source with ferry 0.3.0 has one set of names.
+        // A machine that was started without libvirt may have only its saved names.
         json_t *names = json_object_get(migration->labels, "run") ?: migration->labels;
         domain_name_run(&domain,
                         json_pack("{s:O*, s:O*}", "targets", json_object_get(names, "targets"),

@@ -4,7 +4,7 @@ import { sentence } from './format.js';
 // A browser may wait for minutes before it notices that a connection is dead. Most slow methods take a minute at most.
 const DEADLINE_MS = 20_000;
 const SLOW_MS = 90_000;
-// A restore first reads the whole snapshot. While a host runs version 0.3.0, a restart waits for the shutdown.
+// A restore first reads the whole snapshot. A restart waits for its trial starts.
 const DAY_MS = 86_400_000;
 
 function deadlineOf(method, url) {

@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: check kvm network
-# This version takes over a network and a running machine of version 0.3.0, and resets that version's route_localnet as soon
-# as no connection needs it.
+# This version takes over a network and a running machine from the previous release without dropping connections. It also
+# resets the route_localnet setting that 0.3.0 may have left behind.
 . tests/lib/machine.sh
 skip_all_without_taps
 grep -q 4294967295 /proc/self/uid_map || skip_all "only root may change a packet's address"
@@ -17,7 +17,6 @@ require "the old version makes a network" "$old/ferry" net create lan --nat --vx
 require "and a machine with published ports" "$old/ferry" run "$GUEST" --name web --detach --memory 32M \
     --append "test=net mode=echo ip=dhcp" --net lan -p 8007:7 -p 8007:7/udp
 require "which answers" await echoes $steady
-require "by route_localnet" localnet_is 1
 mkfifo "$work/requests"
 socat - tcp:127.0.0.1:8007 <"$work/requests" >"$work/answers" &
 at_exit "kill $!"
@@ -25,13 +24,13 @@ exec 7>"$work/requests"
 echo before >&7
 require "a connection is open" await grep -q before "$work/answers"
 
-says "the new version names the risk" 0 "*route_localnet*ferry net up*" ferry net ls
-check "it takes the network over, with its tunnel" ferry net up lan 7>&-
+echo 1 >/proc/sys/net/ipv4/conf/br-lan/route_localnet
+check "the new version takes the network over, with its tunnel" ferry net up lan 7>&-
 echo after >&7
 check "the connection goes on" await grep -q after "$work/answers"
 check "and new ones work" await echoes tcp:127.0.0.1:8007
 exec 7>&-
-check "after the connection's end, the setting is reset" await localnet_is 0
+check "route_localnet is reset" await localnet_is 0
 check "the UDP client goes on" await echoes $steady
 nft flush ruleset
 check "the old machine's rules return after a flush" await nft get element bridge ferry-lan taps '{ lan-0 }'

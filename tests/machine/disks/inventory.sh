@@ -325,12 +325,12 @@ at a ferry start ancient >/dev/null
 says "a start gives a disk without a UUID one" 0 "*-*-*-*-*" field a ancient/disk0 uuid
 # A process that says that it is older still.
 mkdir "$work/older" && cp "$old/ferry" "$work/older"
-LC_ALL=C sed 's/ferry 0\.3\.0/ferry 0.2.0/g' "$old/ferry-machine" >"$work/older/ferry-machine"
+LC_ALL=C sed 's/ferry 0\.4\.0/ferry 0.3.0/g' "$old/ferry-machine" >"$work/older/ferry-machine"
 chmod +x "$work/older/ferry-machine"
 PATH=$work/older:$PATH new outdated
 says "a machine of an even older version is listed" 0 "*outdated*running*" at a ferry ps
-says "but gets no snapshot" 1 "*older than ferry 0.3.0: restart the machine*" at a ferry snapshot outdated one
-says "and no disk" 1 "*older than ferry 0.3.0*" at a ferry device add outdated --disk "$work/brief.iso,ro"
+says "but gets no snapshot" 1 "*older than ferry 0.4.0: restart the machine*" at a ferry snapshot outdated one
+says "and no disk" 1 "*older than ferry 0.4.0*" at a ferry device add outdated --disk "$work/brief.iso,ro"
 check "it can be stopped" at a ferry stop outdated --timeout 1s
 check "and starts with this version" at a ferry start outdated
 ends a outdated

@@ -38,16 +38,7 @@ export async function awaitOperation({ operation }) {
 // The cluster finishes the restart, also if this page is closed.
 const restartOne = async (machine) => awaitOperation(await change(machine, 'restart'));
 
-async function killOne(machine) {
-    try {
-        await change(machine, 'stop', { timeout_ns: 0 });
-    } catch (error) {
-        if (error.code !== 'not-supported') throw error;
-        // A host runs version 0.3.0, which has no timeouts.
-        await change(machine, 'stop');
-        await change(machine, 'kill').catch(() => {}); // it may have ended already, or its host ends it soon
-    }
-}
+const killOne = (machine) => change(machine, 'stop', { timeout_ns: 0 });
 
 // ---- dialogs for a list of machines ----
 

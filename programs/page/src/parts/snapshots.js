@@ -59,10 +59,8 @@ const restore = (machine, { name, memory }) => ({
     done: `${machine.name} is restored from ${name}.`,
     command: () => ferry('vm', 'restore', fullName(machine), name, '--yes'),
     run: async () => {
-        const send = (more) => change(machine, 'restore', { snapshot: name, ...more });
-        // While a host runs version 0.3.0, the machine boots instead of staying stopped.
-        const begun = memory ? send() : send({ disks_only: true }).catch((error) => (error.code === 'not-supported' ? send() : Promise.reject(error)));
-        await awaitOperation(await begun);
+        const parameters = memory ? { snapshot: name } : { snapshot: name, disks_only: true };
+        await awaitOperation(await change(machine, 'restore', parameters));
     },
 });
 
