@@ -352,6 +352,24 @@ void machine_watch_backing(struct machine *m, unsigned index, const int fds[DISK
         m->files.backing_fds[layer][index] = fds[layer];
 }
 
+int machine_check_disk_growth(const struct disk_config *disk, bool is_file, uint64_t current,
+                              uint64_t size, struct error *err)
+{
+    const unsigned sector = disk->sector_size ? disk->sector_size : 512;
+    char text[32];
+    if (!is_file || disk->read_only)
+        return error_set(
+            err, ENOTSUP,
+            "disk '%s' is %s: grow it outside ferry, then use size=auto if the machine is running",
+            disk->path, disk->read_only ? "read-only" : "not a file");
+    if (size < current)
+        return error_set(err, EINVAL, "disk '%s' is already %s, and can only be made larger",
+                         disk->path, units_format_size(current, text, sizeof(text)));
+    if (size != current && size % sector)
+        return error_set(err, EINVAL, "the disk's size must be a multiple of %u bytes", sector);
+    return 0;
+}
+
 int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struct error *err)
 {
     struct stat st;
@@ -368,8 +386,8 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     if (disk->is_qcow2)
         st.st_size = (off_t)m->disks[index]->size;
     struct block_map_header map = {0};
-    if (m->map_fds[index] >= 0)
-        block_map_read_header(m->map_fds[index], disk->path, &map, NULL);
+    if (m->map_fds[index] >= 0 && block_map_read_header(m->map_fds[index], disk->path, &map, err))
+        return -err->code;
     if (map.has_mark) {
         st.st_size = (off_t)overlay_disk_size((uint64_t)st.st_size);
         // If another program has enlarged the image, its mark is no longer at the end.
@@ -377,17 +395,14 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
             *size = (uint64_t)st.st_size;
     }
     if (*size) {
-        char text[32];
-        if (!S_ISREG(st.st_mode) || disk->read_only)
-            return error_set(err, ENOTSUP,
-                             "disk '%s' is %s: ferry can reread its size, but not change it",
-                             disk->path, disk->read_only ? "read-only" : "not a file");
-        if (*size < (uint64_t)st.st_size)
-            return error_set(err, EINVAL, "disk '%s' has %s: it can only be made larger",
-                             disk->path,
-                             units_format_size((uint64_t)st.st_size, text, sizeof(text)));
-        if (*size % 512)
-            return error_set(err, EINVAL, "a disk's size must be a multiple of 512 bytes");
+        // A new mark would hide the fact that data is missing.
+        if ((uint64_t)st.st_size < m->disks[index]->size && map.has_mark)
+            return error_set(err, ESTALE, "another program truncated the overlay '%s'", disk->path);
+        rc = machine_check_disk_growth(disk, S_ISREG(st.st_mode), (uint64_t)st.st_size, *size, err);
+        if (!rc)
+            rc = block_map_check_size(&map, disk->path, *size, err);
+        if (rc)
+            return rc;
         if (disk->is_qcow2)
             rc = block_nbd_command(m->disks[index], BLOCK_NBD_GROW, *size, err);
         else if (map.has_mark)

@@ -39,6 +39,10 @@ int machine_remove_device(struct machine *machine, const char *id, bool force, b
 // Enlarges a disk's image and notifies the guest. If *size is 0, only reads the present size. *size
 // returns the new size.
 int machine_resize_disk(struct machine *machine, const char *id, uint64_t *size, struct error *err);
+// Checks that a disk of `current` bytes may grow to `size` bytes, whether or not its machine is
+// running. Returns 0, or -ENOTSUP or -EINVAL with a message.
+int machine_check_disk_growth(const struct disk_config *disk, bool is_file, uint64_t current,
+                              uint64_t size, struct error *err);
 // Calls block_nbd_ping() for a disk of an NBD server. Returns 0, or -ENODEV with a message.
 int machine_ping_disk(struct machine *machine, const char *id, uint64_t *answers,
                       struct error *err);

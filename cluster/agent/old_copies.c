@@ -39,9 +39,8 @@ static void old_copies_add_disks(json_t *wanted, const json_t *facts,
         const struct disk_config *disk = &description.config.disks[i];
         const char *pool = json_field_text(facts_find_pool(facts, disk->path), "name");
         const uint64_t measured = strtoul(sizes, &sizes, 10) << 20;
-        const uint64_t planned = i == 0 && description.image
-                                     ? json_field_number(description.image, "disk_size")
-                                     : disk->size;
+        const uint64_t initial = i == 0 ? json_field_number(description.image, "disk_size") : 0;
+        const uint64_t planned = MAX(initial, disk->size);
         const uint64_t bytes = MIN(MAX(MAX(measured, planned), least), ALL_SPACE);
         const uint64_t sum = MIN(json_field_number(wanted, pool) + bytes, ALL_SPACE);
         json_object_set_new(wanted, pool, json_integer((json_int_t)sum));

@@ -131,7 +131,8 @@ static uint64_t disk_size(const struct cluster_description *description, bool *u
         const struct disk_config *disk = &description->config.disks[i];
         if (disk->read_only)
             continue;
-        const uint64_t size = i == 0 && image ? json_field_number(image, "disk_size") : disk->size;
+        const uint64_t initial = i == 0 ? json_field_number(image, "disk_size") : 0;
+        const uint64_t size = initial > disk->size ? initial : disk->size;
         *unknown = *unknown || !size;
         sum += size;
     }

@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
 #include "base/units.h"
@@ -47,26 +48,34 @@ static int block_create_mark(int fd, const char *path, uint64_t size, const stru
     return r ? error_set_errno(err, -r, "setting the size of disk image '%s'", path) : 0;
 }
 
-// Enlarges an existing image. Another machine may use it, so that needs its lock.
-static int block_create_enlarge(int fd, const char *path, uint64_t size, struct error *err)
+int block_create_grow(const char *path, uint64_t size, struct error *err)
 {
-    uint64_t present = 0;
+    uint64_t current = 0;
     bool is_file = false;
-    int r = block_create_size_of(fd, path, &present, &is_file, err);
-    if (r < 0 || size <= present)
+    struct uuid id;
+    auto_close int fd = block_image_open(path, &(struct block_file_config){0}, err);
+    int r = fd < 0 ? fd : block_create_size_of(fd, path, &current, &is_file, err);
+    if (r < 0 || size <= current)
         return r;
     if (!is_file)
         return error_set(
             err, EINVAL,
             "disk '%s' is smaller than the requested size, and only files can be enlarged", path);
-    r = block_image_claim(fd, path, false, err);
-    struct uuid id;
-    if (r == 0 && overlay_mark_read(fd, &id))
+    r = block_overlay_has_map(path) ? block_overlay_check(path, size, err) : 0;
+    if (!r)
+        r = block_image_claim(fd, path, false, err);
+    if (!r) // the lock's previous holder may have grown the image
+        r = block_create_size_of(fd, path, &current, &is_file, err);
+    if (r || size <= current)
+        return r;
+    if (overlay_mark_read(fd, &id))
         return block_create_mark(fd, path, size, &id, err);
-    if (r == 0)
-        r = set_size(fd, path, size, err);
-    return r == 0 && fdatasync(fd) < 0 ? error_set_errno(err, errno, "flushing disk '%s'", path)
-                                       : r;
+    r = set_size(fd, path, size, err);
+    if (r || fdatasync(fd) == 0)
+        return r;
+    r = error_set_errno(err, errno, "flushing disk '%s'", path);
+    set_size(fd, path, current, NULL);
+    return r;
 }
 
 // Lets the new image share the contents of its base where the file system can do that. Otherwise it
@@ -185,7 +194,6 @@ int block_create(const char *path, const char *base, uint64_t size, bool marks, 
         return size || base ? create(path, base, size, marks, err) : 0;
     if (fd < 0)
         return error_set_errno(err, -fd, "disk image '%s' can't be opened for writing", path);
-    int r = size ? block_create_enlarge(fd, path, size, err) : 0;
     close(fd);
-    return r;
+    return size ? block_create_grow(path, size, err) : 0;
 }

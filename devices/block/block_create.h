@@ -16,3 +16,6 @@ int block_create(const char *path, const char *base, uint64_t size, bool marks, 
 // as it is.
 int block_create_new(const char *path, const char *base, uint64_t size, bool marks,
                      struct error *err);
+// Durably grows an existing image to at least `size` bytes. Returns 0 or -errno with a message:
+// -EAGAIN if the image must grow, but another process holds its lock.
+int block_create_grow(const char *path, uint64_t size, struct error *err);

@@ -55,6 +55,20 @@ uint32_t block_map_choose_block_size(uint64_t size)
     return block;
 }
 
+uint64_t block_map_size_limit(const struct block_map_header *header)
+{
+    return ((uint64_t)LARGEST_BYTES * 8 - 1) * header->block_size;
+}
+
+int block_map_check_size(const struct block_map_header *header, const char *path, uint64_t size,
+                         struct error *err)
+{
+    if (header->kind != BLOCK_MAP_OVERLAY || size <= block_map_size_limit(header))
+        return 0;
+    return error_set(err, EFBIG, "the overlay '%s' must remain smaller than %" PRIu64 " TiB", path,
+                     (block_map_size_limit(header) >> 40) + 1);
+}
+
 // A CRC without the usual inversions. Bytes that end with this CRC count as zeros in the header's
 // CRC. So the record can be replaced by a write to one sector, which a power failure doesn't tear.
 static uint32_t block_digest_crc(const uint8_t *bytes)

@@ -59,6 +59,11 @@ struct block_map_header {
 
 // Chooses a block size for a new map of a disk with `size` bytes.
 uint32_t block_map_choose_block_size(uint64_t size);
+// Returns the size in bytes of the largest disk that the map can describe.
+uint64_t block_map_size_limit(const struct block_map_header *header);
+// Fails with -EFBIG if the disk at `path` is an overlay and `size` exceeds that limit.
+int block_map_check_size(const struct block_map_header *header, const char *path, uint64_t size,
+                         struct error *err);
 // Writes the header of a new map, whose blocks are all unmarked, to an empty file and syncs it. 0
 // or -errno.
 int block_map_write_header(int fd, const struct block_map_header *header);

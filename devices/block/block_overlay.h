@@ -26,6 +26,9 @@ int block_overlay_map_path(const char *path, char out[PATH_MAX]);
 int block_overlay_find_kind(const char *path, struct error *err);
 // Whether the file with the name of the image's map is ferry's, even a damaged or unfinished one.
 bool block_overlay_has_map(const char *path);
+// Reads the image's map, checks that it can describe a disk of `size` bytes (0: any size), and runs
+// overlay_mark_check(). Returns 0 or -errno with a message.
+int block_overlay_check(const char *path, uint64_t size, struct error *err);
 // Returns -EINVAL with the message for an overlay that was named without its base.
 int block_overlay_refuse_alone(const char *path, struct error *err);
 // Writes the map of a new disk of `size` bytes, whose base is open as `base_fd`, and makes it

@@ -99,6 +99,20 @@ int block_overlay_find_kind(const char *path, struct error *err)
     return header.kind == BLOCK_MAP_COPY ? BLOCK_OVERLAY_COPY : BLOCK_OVERLAY_NEEDED;
 }
 
+int block_overlay_check(const char *path, uint64_t size, struct error *err)
+{
+    char name[PATH_MAX];
+    struct block_map_header header;
+    if (block_overlay_map_path(path, name) != 0)
+        return 0;
+    auto_close int fd = path_open(name, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+    int r = fd < 0 ? error_set_errno(err, -fd, "cannot open '%s'", name)
+                   : block_map_read_header(fd, name, &header, err);
+    if (!r)
+        r = block_map_check_size(&header, path, size, err);
+    return r ? r : overlay_mark_check(path, &header, err);
+}
+
 int block_overlay_refuse_alone(const char *path, struct error *err)
 {
     if (!block_overlay_has_map(path))

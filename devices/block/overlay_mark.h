@@ -25,8 +25,9 @@ bool overlay_mark_read(int fd, struct uuid *id);
 bool overlay_mark_exists(const char *path);
 // Returns the size of a file without its mark, for the size with it.
 uint64_t overlay_mark_subtract(const char *path, uint64_t file_size);
-// Refuses an image that doesn't belong to the map with this header. Returns 0 or -ESTALE with a
-// message.
+// Checks that the image belongs to this map. If another program grew the image, moves the mark to
+// its new end, so the caller must not hold the image's lock yet. Returns 0 or -errno with a
+// message: -ESTALE for another map's mark, and -ENODATA if the mark is missing.
 struct block_map_header;
 int overlay_mark_check(const char *path, const struct block_map_header *map, struct error *err);
 // Writes the mark after a disk of `size` bytes, durably, which enlarges the image. Erases an

@@ -176,7 +176,7 @@ int qcow2_contents_prepare(const struct disk_config *disk, const char *path, uin
     if (r)
         return error_set_errno(err, -r, "copying '%s' to '%s'", disk->path, path);
     r = qcow2_chain_open(&chain, &file, false, err);
-    return r || chain.size == size ? r : qcow2_helper_resize(&file, size, err);
+    return r || chain.size == size ? r : qcow2_helper_resize(&file, size, true, err);
 }
 
 struct qcow2_writing {

@@ -254,6 +254,21 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
     return r;
 }
 
+int device_call_resize(struct control_client *client, const struct disk_config *disk, uint64_t size,
+                       uint64_t *new_size, struct error *err)
+{
+    json_auto_t *result = NULL;
+    json_t *params = json_pack("{s:s}", "id", DISK_ID(disk->number));
+    if (size && json_object_set_new(params, "size", json_integer((json_int_t)size)) != 0) {
+        json_decref(params);
+        return error_set(err, ENOMEM, "out of memory");
+    }
+    const int r = control_client_call(client, "device.resize", params, NULL, 0, ACCESS_TIMEOUT_MS,
+                                      &result, err);
+    *new_size = json_field_number(result, "size_bytes");
+    return r;
+}
+
 // Waits for the event that reports the device's removal. Returns 0, or -ETIMEDOUT with a message.
 static int await_removal(struct control_client *client, const char *id, uint64_t timeout_ns,
                          struct error *err)

@@ -31,6 +31,10 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
                          struct error *err);
 int device_call_add_net(struct control_client *client, const struct machine_config *config,
                         unsigned index, bool keep_id, json_t **result, struct error *err);
+// Grows a running machine's raw, overlay or qcow2 disk to `size` bytes, or rereads the disk's size
+// if `size` is 0. `disk` has the running machine's ID. Returns 0 or -errno with a message.
+int device_call_resize(struct control_client *client, const struct disk_config *disk, uint64_t size,
+                       uint64_t *new_size, struct error *err);
 // Asks the guest to release the device, and waits until it has. `force` removes it without asking.
 int device_call_remove(struct control_client *client, const char *id, bool force,
                        uint64_t timeout_ns, struct error *err);

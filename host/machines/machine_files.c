@@ -10,6 +10,7 @@
 
 #include "base/control/local_socket.h"
 #include "base/files/confined_path.h"
+#include "base/units.h"
 #include "devices/block/block_create.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
@@ -40,6 +41,12 @@ static int machine_files_check_disk(const struct disk_config *disk, struct error
     if (disk->size || disk->base || block_nbd_is_address(disk->path) ||
         access(disk->path, F_OK) == 0 || errno != ENOENT)
         return 0;
+    const char *name = basename(disk->path);
+    if (units_parse_size(name, &(uint64_t){0}) == 0)
+        return error_set(err, ENOENT,
+                         "cannot find a disk file named '%s'. To set the root disk's size, use "
+                         "--disk-size %s. To add a disk, use --disk data.img,size=%s",
+                         name, name, name);
     return error_set(err, ENOENT, "disk image '%s' can't be opened: No such file or directory%s",
                      disk->path,
                      disk->read_only || disk->is_qcow2 ? "" : " (add ',size=20G' to create it)");

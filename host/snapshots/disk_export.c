@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
@@ -10,7 +11,9 @@
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
 #include "base/ids.h"
+#include "base/log.h"
 #include "base/process/run_program.h"
+#include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/rbd_address.h"
@@ -292,4 +295,57 @@ int disk_export(const struct snapshot_home *home, const char *snapshot, const ch
 int disk_export_files(const struct disk_config *disk, const char *file, struct error *err)
 {
     return disk_export_open_files(disk, disk_export_to_file, (char *)file, err);
+}
+
+// Adds the base to a reader that has only a truncated overlay. The original size isn't recorded, so
+// the disk extends to the end of the image, the base or the last written block, whichever is last.
+static int disk_export_add_base(struct block_reader *reader, const struct disk_config *disk,
+                                struct error *err)
+{
+    const struct block_file_config reading = {.read_only = true};
+    const uint64_t remaining = reader->size;
+    struct block_map_header header;
+    char name[PATH_MAX];
+    block_overlay_map_path(disk->path, name);
+    auto_close int map = block_image_open(name, &reading, err);
+    if (map < 0 || block_map_read_header(map, name, &header, err))
+        return -err->code;
+    const uint64_t limit = block_map_size_limit(&header);
+    reader->layers[0].size = limit;
+    const int base = block_overlay_open_base(disk->path, disk->base, &header, &reading, err);
+    if (base < 0 || block_reader_add_base(reader, base, map, name, err))
+        return -err->code;
+    uint64_t size = MAX(remaining, header.base_size), lost = 0;
+    for (uint64_t at = remaining, length; at < limit; at += length) {
+        bool is_written;
+        length = block_map_run(&reader->layers[0].map, at, limit - at, &is_written);
+        if (is_written) {
+            lost += length;
+            size = MAX(size, at + length);
+        }
+    }
+    reader->layers[1].size = remaining;
+    reader->size = MIN(roundup(size, 512), limit);
+    if (lost)
+        log_warning("up to %llu bytes of guest data were cut off, and are exported as zeros",
+                    (unsigned long long)lost);
+    return 0;
+}
+
+int disk_export_salvage(const struct disk_config *disk, const char *file, struct error *err)
+{
+    if (!disk->base || block_overlay_check(disk->path, 0, NULL) != -ENODATA)
+        return disk_export_files(disk, file, err);
+    struct block_reader reader = {0};
+    const int fd =
+        block_image_open(disk->path, &(struct block_file_config){.read_only = true}, err);
+    int r = fd < 0 ? fd : block_reader_add(&reader, fd, -1, disk->path, err);
+    if (!r)
+        r = block_image_claim(fd, disk->path, true, err);
+    if (!r)
+        r = disk_export_add_base(&reader, disk, err);
+    if (!r)
+        r = disk_export_to_file((char *)file, &reader, err);
+    block_reader_close(&reader);
+    return r;
 }

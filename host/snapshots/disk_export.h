@@ -14,6 +14,8 @@ int disk_export(const struct snapshot_home *home, const char *snapshot, const ch
                 const char *file, struct error *err);
 // Exports a disk to which nobody writes.
 int disk_export_files(const struct disk_config *disk, const char *file, struct error *err);
+// Like disk_export_files(), but also accepts a truncated overlay, whose lost blocks become zeros.
+int disk_export_salvage(const struct disk_config *disk, const char *file, struct error *err);
 // Exports an open disk in the format of `extension`, to a file without a name in the directory of
 // `beside`. Returns its descriptor, which the caller closes.
 int disk_export_unnamed(const char *extension, const struct block_reader *disk, const char *beside,

@@ -23,7 +23,6 @@
 #include "devices/block/block_map.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
-#include "devices/block/overlay_mark.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/disks/relocation.h"
 #include "host/images/sparse.h"
@@ -415,23 +414,14 @@ static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, stru
     return 0;
 }
 
-// With the map of another image, a copy would be a mixture of that image and the base.
-static int snapshots_check_overlay(const struct disk_config *disk, struct error *err)
-{
-    char map[PATH_MAX];
-    struct block_map_header header;
-    if (disk->read_only || !disk->base || block_overlay_map_path(disk->path, map) != 0)
-        return 0;
-    auto_close int fd = path_open(map, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
-    int r = fd < 0 ? error_set_errno(err, -fd, "copying '%s'", map)
-                   : block_map_read_header(fd, map, &header, err);
-    return r ? r : overlay_mark_check(disk->path, &header, err);
-}
-
 int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
 {
     int locks[SNAPSHOT_FILES_LIMIT], r = 0;
     unsigned count = 0;
+    // With the map of another image, a copy would be a mixture of that image and the base.
+    for (unsigned i = 0; i < copy->config.disk_count && !r; i++)
+        if (copy->config.disks[i].base && !copy->config.disks[i].read_only)
+            r = block_overlay_check(copy->config.disks[i].path, 0, err);
     // Lock the files, because another machine or host may use them.
     while (count < json_array_size(copy->files) && !r) {
         const char *path = snapshot_path_of(json_array_get(copy->files, count));
@@ -443,8 +433,6 @@ int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
         locks[count++] = fd;
         r = block_image_claim(fd, path, true, err);
     }
-    for (unsigned i = 0; i < copy->config.disk_count && !r; i++)
-        r = snapshots_check_overlay(&copy->config.disks[i], err);
     if (!r)
         r = snapshot_plan(copy, NULL, MACHINE_DISKS_LIMIT, err);
     for (unsigned i = 0; i < count && !r; i++)

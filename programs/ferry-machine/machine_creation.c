@@ -16,6 +16,7 @@
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_user.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "devices/block/block_create.h"
 #include "devices/block/block_image.h"
 #include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
@@ -479,6 +480,18 @@ static void machine_creation_load_secret(const struct process *p)
         login_load_secret(p->config, directory);
 }
 
+// Applies the sizes that were recorded while a cluster machine was stopped. A failure doesn't
+// prevent the start, because the user can't lower a recorded size. The next start tries again.
+static void machine_creation_grow_disks(const struct machine_config *config, unsigned new_disks)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        struct error why = {0};
+        if (disk->size && !(new_disks >> i & 1) && block_create_grow(disk->path, disk->size, &why))
+            log_warning("cannot grow disk%u: %s", disk->number, why.message);
+    }
+}
+
 // A trial judges the disks by their own paths, before it turns to the staged files.
 static int machine_creation_begin_trial(struct process *p, struct error *err)
 {
@@ -526,6 +539,8 @@ int machine_creation_machine(struct process *p, struct error *err)
     unsigned create = p->request->lease   ? p->request->lease->new_disks
                       : p->request->again ? 0
                                           : UINT32_MAX;
+    if (p->request->lease && !trial)
+        machine_creation_grow_disks(p->config, create);
     int created = machine_files_create_disks(p->config, create, !p->request->lease, err);
     if (created < 0)
         return created;

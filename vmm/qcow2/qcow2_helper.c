@@ -521,8 +521,9 @@ int qcow2_helper_convert(const struct disk_config *disk, int target, struct erro
                               err);
 }
 
-int qcow2_helper_resize(const struct disk_config *disk, uint64_t size, struct error *err)
+int qcow2_helper_resize(const struct disk_config *disk, uint64_t size, bool may_shrink,
+                        struct error *err)
 {
-    return qcow2_helper_start(disk, (struct qcow2_task){.action = QCOW2_RESIZE, .size = size}, -1,
-                              NULL, err);
+    const struct qcow2_task task = {.action = may_shrink ? QCOW2_RESIZE : QCOW2_GROW, .size = size};
+    return qcow2_helper_start(disk, task, -1, NULL, err);
 }

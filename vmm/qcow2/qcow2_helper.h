@@ -25,5 +25,6 @@ int qcow2_helper_probe(const struct disk_config *disk, struct boot_disk *found, 
 // Writes what the guest sees to `target`, an empty file that is open for reading and writing. The
 // caller makes the file durable.
 int qcow2_helper_convert(const struct disk_config *disk, int target, struct error *err);
-// Changes the size that the guest sees, in bytes. A smaller size discards the rest.
-int qcow2_helper_resize(const struct disk_config *disk, uint64_t size, struct error *err);
+// Changes the size that the guest sees, in bytes. Shrinking the disk discards the rest.
+int qcow2_helper_resize(const struct disk_config *disk, uint64_t size, bool may_shrink,
+                        struct error *err);

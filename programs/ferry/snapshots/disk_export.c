@@ -17,10 +17,11 @@
 struct export_options {
     struct common_options common;
     const char *snapshot;
+    bool salvage;
 };
 
 static int disk_export_listed(const char *runtime_dir, const char *reference, const char *named,
-                              struct error *err)
+                              bool salvage, struct error *err)
 {
     char file[PATH_MAX];
     auto_inventory struct inventory inventory = {0};
@@ -45,6 +46,8 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
         fprintf(stderr, "note: the state of '%s' is '%s'\n", reference,
                 disk_state_names[disk->state]);
     const struct disk_config files = inventory_files_of(disk);
+    if (salvage)
+        return disk_export_salvage(&files, file, err);
     if (disk->number < 0)
         return disk_export_files(&files, file, err);
     return disk_export(SNAPSHOTS_OF(runtime_dir, machine->name), NULL,
@@ -99,7 +102,8 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
     else if (is_name && name_is_valid(machine))
         r = disk_export_deleted(o->common.runtime_dir, machine, slash + 1, file, err);
     if (r > 0)
-        r = disk_export_listed(o->common.runtime_dir, disk, o->common.arguments[1], err);
+        r = disk_export_listed(o->common.runtime_dir, disk, o->common.arguments[1], o->salvage,
+                               err);
     if (r)
         return r;
     output_name(o->common.arguments[1], "written", o->common.format);
@@ -109,6 +113,8 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
 static const struct option_spec options[] = {
     TEXT_OPTION("snapshot", "NAME", struct export_options, snapshot,
                 "export the disk from this snapshot; the machine may keep running"),
+    FLAG_OPTION("salvage", struct export_options, salvage,
+                "Export what remains of a truncated overlay on this host"),
     OPTIONS_COMMON,
     {0},
 };

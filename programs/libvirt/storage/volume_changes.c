@@ -294,7 +294,7 @@ static int volume_resize(struct libvirt_call *call)
     if (volume.format == VOLUME_QCOW2) {
         r = volume_check_changeable(&storage, volume.path) ?: volume_allow_backing(&storage, &disk);
         if (!r)
-            r = qcow2_helper_resize(&disk, (size + 511) / 512 * 512, call->err);
+            r = qcow2_helper_resize(&disk, (size + 511) / 512 * 512, true, call->err);
         disk_config_clear_backing(&disk);
         return r;
     }

@@ -98,9 +98,9 @@ says "and is no image" 1 "*only the changes*" ferry image import "$work/copy"
 cp "$work/b" "$work/c"
 says "another overlay in its place is refused" 1 "*of another disk than its map*" ferry start thin
 cp "$work/then" "$work/c"
-says "and so is a whole image" 1 "*replaced or resized*" ferry start thin
-says "also for a snapshot" 1 "*replaced or resized*" ferry snapshot thin mixed
-says "and a clone" 1 "*replaced or resized*" ferry clone thin
+says "and so is a whole image" 1 "*truncated or replaced*" ferry start thin
+says "also for a snapshot" 1 "*truncated or replaced*" ferry snapshot thin mixed
+says "and a clone" 1 "*truncated or replaced*" ferry clone thin
 cp "$work/copy" "$work/c"
 check "the right file runs" ferry start thin
 says "an import respects the lock" 1 "*being written*" sh -c "ferry start web && ferry image import $work/ssd"

@@ -1,0 +1,52 @@
+#!/bin/sh
+# test: quick kvm
+# Overlays that another program grew or truncated.
+. tests/lib/machine.sh
+GUEST=$PWD/$GUEST lib=$PWD/tests/lib
+cd "$work" || exit 1
+
+# guest NAME CODE: runs Python with the test guest as `guest`.
+guest() {
+    await grep -q "disks ready" "$FERRY_RUNTIME_DIR/$1/console.log" &&
+        PYTHONPATH=$lib python3 -c "from disk_guest import *; guest = Guest('$FERRY_RUNTIME_DIR/$1'); $2"
+}
+sees_expected() { guest "$1" "assert guest.disks()['disk0'] == summary(open('expected', 'rb').read(), False)"; }
+exports_expected() { rm -f exported && ferry disk export web/disk0 exported "$@" && cmp exported expected; }
+
+says "a size in place of a file leads to --disk-size" 1 "*--disk-size 20G*" run web disks --disk 20G
+
+# The disk ends within a block that the guest has written, so a leftover mark would be visible.
+head -c 64K /dev/urandom >base
+require "an overlay" run web disks --disk top,base=base,size=129K,format=raw
+guest web "guest.ask('do=write disk=disk0 at=240 count=18 value=7 flush=1')"
+ferry kill web >/dev/null
+[ "$(stat -c %s top)" != 132096 ] || finish # the file system has reflinks, so the disk is complete
+ferry disk export web/disk0 expected >/dev/null
+cp top original
+
+truncate -s 200K top expected
+check "a grown overlay is exported without its old mark" exports_expected
+cp original top && truncate -s +71K top
+check "a snapshot of a grown overlay" ferry snapshot web grown
+check "has the new size" exports_expected --snapshot grown
+cp original top && head -c 71K /dev/zero >>top
+check "a grown overlay without holes is cloned" ferry clone web --name copy
+check "with its data" sees_expected copy
+cp original top && truncate -s 1T top
+check "a large hole is skipped" ferry disk check
+cp original top && truncate -s 200K top
+check "a grown overlay starts" ferry start web
+check "at its new size" sees_expected web
+ferry kill web >/dev/null
+
+cp original top && echo data >>top && truncate -s 200K top
+says "data after the mark is rejected" 1 "*truncated or replaced*" ferry start web
+cp original top && truncate -s 129K top && truncate -s 132K expected
+says "so is an overlay without its mark" 1 "*ferry disk export --salvage $work/top *" ferry start web
+check "but all of its data can be recovered" exports_expected --salvage
+truncate -s 124K top expected && truncate -s 132K expected
+says "lost blocks are reported" 0 "*8192 bytes*" ferry disk export --salvage "$work/top" recovered
+check "and read as zeros" cmp recovered expected
+truncate -s 200K top
+says "growing the file again doesn't hide the loss" 1 "*truncated or replaced*" ferry start web
+finish
