@@ -269,7 +269,8 @@ static int create_net_device(struct machine *m, unsigned index, struct io_thread
 {
     const struct net_config *net = &m->config.nets[index];
     const struct net_facts *facts = &m->files.net_facts[index];
-    struct virtio_net_options config = {.limits = net->limits, .addressing = facts->addressing};
+    struct virtio_net_options config = {
+        .link_down = net->link_down, .limits = net->limits, .addressing = facts->addressing};
     machine_net_mac(&m->config, index, config.mac);
     int *fds = m->files.net_fds[index];
     int rc = net_has_tap(net) ? net_tap_create(&config.backend, fds, net->queues, facts->mtu, err)

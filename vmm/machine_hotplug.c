@@ -486,6 +486,7 @@ int machine_set_link(struct machine *m, const char *id, bool up, struct error *e
     struct device *d = machine_devices_find(m, id);
     const bool was_up = virtio_net_link_is_up(d);
     virtio_net_set_link(d, up); // a link that is down for a renewal then stays down
+    m->config.nets[find_net(m, id)].link_down = !up;
     if (was_up != up)
         hotplug_tell(m, "device-changed", id);
     return 0;

@@ -244,7 +244,7 @@ api_method api_host_history, api_vm_history;
 api_wait api_event_wait;
 enum { API_EVENT_WAIT_MS = 2000 }; // event.wait answers after this time at the latest
 enum { API_DEVICE_SECONDS = 60 };  // how long a method waits for a hotplug or unplug
-api_method api_vm_device_add, api_vm_device_remove, api_vm_device_set;
+api_method api_vm_device_add, api_vm_device_remove, api_vm_device_set, api_vm_device_resize;
 api_method api_vm_cpu, api_vm_addresses, api_vm_device_list;
 api_method api_vm_snapshot_list, api_vm_snapshot_create, api_vm_snapshot_remove;
 // Calls the machine's own method with the same parameters.

@@ -747,7 +747,8 @@ enum {
     FORMAT_PENDING = 10,  // capability only: a clone's pending changes wait for its second start
     FORMAT_RESTARTS = 10, // machines with an end request, which an older host would forget
     FORMAT_PROOFS = 10,   // capability only: the host proves its shared storage
-    FORMAT_NEWEST = FORMAT_PENDING
+    FORMAT_EDITS = 11,    // capability only: saved link states, and disks that grow at boot
+    FORMAT_NEWEST = FORMAT_EDITS
 };
 
 #define RECORD_PREFIX "ferry/" // all keys begin with it

@@ -397,7 +397,7 @@ static uint64_t virtio_net_fill_config(struct virtio_net *net, const uint8_t mac
     uint64_t features = NET_F_MAC | NET_F_MRG_RXBUF | NET_F_STATUS | NET_F_CTRL_VQ |
                         NET_F_GUEST_ANNOUNCE | NET_F_CTRL_MAC_ADDR;
     memcpy(config + CONFIG_MAC, mac, 6);
-    bytes_put_u16(config + CONFIG_STATUS, VIRTIO_NET_S_LINK_UP);
+    bytes_put_u16(config + CONFIG_STATUS, net->link_up ? VIRTIO_NET_S_LINK_UP : 0);
     bytes_put_u16(config + CONFIG_MAX_PAIRS, (uint16_t)b->queue_pairs);
     if (b->queue_pairs > 1)
         features |= NET_F_MQ;
@@ -446,7 +446,7 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
         goto fail;
     }
     net->active_pairs = 1;
-    net->link_up = true;
+    net->link_up = !config->link_down;
     net->addressing = config->addressing;
     memcpy(net->mac, config->mac, sizeof(net->mac));
     for (unsigned i = 0; i < pairs; i++) {

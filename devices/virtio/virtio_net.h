@@ -11,6 +11,7 @@
 struct virtio_net_options {
     struct net_backend *backend; // belongs to the device after a successful create
     uint8_t mac[6];
+    bool link_down;
     struct rate_limits limits;
     struct net_addressing addressing;
 };

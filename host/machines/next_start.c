@@ -69,6 +69,7 @@ static int next_start_merge_card(struct net_config *next, const struct net_confi
     if (now->slot != later->slot)
         next->slot = later->slot;
     next_start_merge_limits(&next->limits, &now->limits, &later->limits);
+    next->link_down = later->link_down;
     if (old->limits_ports != new->limits_ports || old->open_count != new->open_count ||
         memcmp(old->open, new->open, old->open_count * sizeof(*old->open)) != 0)
         rules = *new;

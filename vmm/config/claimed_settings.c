@@ -140,6 +140,7 @@ int claimed_settings_add_card(struct claimed_settings *claims, const struct gues
     if (is_settled && claimed != &unknown)
         claims->settled_cards |= 1u << (claimed - claims->unchecked.nets);
     card.slot = seen->slot;
+    card.link_down |= seen->link_down;
     if (!asked || bytes_are_zero(card.mac, sizeof(card.mac)))
         memcpy(card.mac, seen->mac, sizeof(card.mac));
     return machine_config_append_net(config, &card, seen->number, err);

@@ -11,7 +11,7 @@
 // The allow lists of devices. That of the settings is CONFIG_GUEST_SETTINGS.
 static const char *const guest_disk_members[] = {"id",          "slot",   "read_only",
                                                  "sector_size", "serial", NULL};
-static const char *const guest_card_members[] = {"id", "slot", "mac", "queues", NULL};
+static const char *const guest_card_members[] = {"id", "slot", "mac", "queues", "link", NULL};
 
 // The values are checked by the code that checks a user's description. For that, they go into a
 // trial description, in which placeholders stand for the host's part.
@@ -98,6 +98,7 @@ static void guest_hardware_take(struct guest_hardware *hardware, const struct ma
         *card = (struct guest_card){.number = net->number,
                                     .slot = net->slot,
                                     .has_offloads = net_has_tap(net),
+                                    .link_down = net->link_down,
                                     .queues = net->queues};
         memcpy(card->mac, net->mac, sizeof(card->mac));
     }
@@ -155,10 +156,11 @@ static json_t *guest_card_to_json(const struct guest_card *card)
     static const uint8_t derived[6];
     char mac[NET_MAC_TEXT_SIZE];
     return json_pack(
-        "{s:o, s:o*, s:s*, s:o*}", "id", json_sprintf("net%u", card->number), "slot",
+        "{s:o, s:o*, s:s*, s:o*, s:s*}", "id", json_sprintf("net%u", card->number), "slot",
         card->slot ? json_integer(card->slot) : NULL, "mac",
         memcmp(card->mac, derived, sizeof(derived)) != 0 ? net_mac_format(card->mac, mac) : NULL,
-        "queues", card->has_offloads ? json_integer(card->queues) : NULL);
+        "queues", card->has_offloads ? json_integer(card->queues) : NULL, "link",
+        card->link_down ? "down" : NULL);
 }
 
 int guest_hardware_apply(const struct guest_hardware *hardware, config_members members,
@@ -182,6 +184,7 @@ void guest_card_apply(const struct guest_card *seen, struct net_config *net)
 {
     net->number = seen->number;
     net->slot = seen->slot;
+    net->link_down = seen->link_down;
     net->queues = net_has_tap(net) ? seen->queues : 1;
     memcpy(net->mac, seen->mac, sizeof(net->mac));
 }

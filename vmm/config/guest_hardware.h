@@ -18,6 +18,7 @@ struct guest_disk {
 struct guest_card {
     unsigned number, slot;
     bool has_offloads; // as with a tap
+    bool link_down;
     unsigned queues;
     uint8_t mac[6];
 };

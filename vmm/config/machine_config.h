@@ -90,6 +90,7 @@ struct net_config {
     unsigned queues;           // of taps and named networks: queue pairs of the card
     struct rate_limits limits; // of each direction
     struct card_rules rules;   // for NET_NAMED
+    bool link_down;            // as if the cable were unplugged
     uint8_t mac[6];            // all zero: derived from the machine's name and the network's number
 };
 
@@ -325,6 +326,14 @@ struct disk_config *machine_config_find_identity(const struct machine_config *co
                                                  const struct disk_identity *identity);
 struct net_config *machine_config_find_net(const struct machine_config *config, unsigned number);
 struct net_config *machine_config_find_net_id(const struct machine_config *config, const char *id);
+// A running machine and its saved configuration can number their devices differently. These return
+// the device in `config` that corresponds to a device of the other configuration, or NULL. NICs are
+// matched by MAC address. Disks are matched by UUID, or by path if either of them has none.
+struct disk_config *machine_config_match_disk(const struct machine_config *config,
+                                              const struct disk_config *disk);
+struct net_config *machine_config_match_net(const struct machine_config *config,
+                                            const struct machine_config *other,
+                                            const struct net_config *net_of_other);
 bool machine_config_has_device(const struct machine_config *config, const char *id);
 // Like net_count, but "none" doesn't count.
 unsigned machine_config_card_count(const struct machine_config *config);

@@ -117,6 +117,37 @@ struct disk_config *machine_config_find_identity(const struct machine_config *co
     return NULL;
 }
 
+struct disk_config *machine_config_match_disk(const struct machine_config *config,
+                                              const struct disk_config *disk)
+{
+    const struct disk_config *match = NULL;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *own = &config->disks[i];
+        const bool have_uuids =
+            disk_identity_is_set(&own->identity) && disk_identity_is_set(&disk->identity);
+        const bool is_same = have_uuids ? disk_identity_same_disk(&own->identity, &disk->identity)
+                                        : strcmp(own->path, disk->path) == 0;
+        // A read-only file can be attached twice, so prefer the disk with the same number.
+        if (is_same && (!match || own->number == disk->number))
+            match = own;
+    }
+    return (struct disk_config *)match;
+}
+
+struct net_config *machine_config_match_net(const struct machine_config *config,
+                                            const struct machine_config *other,
+                                            const struct net_config *net_of_other)
+{
+    uint8_t wanted[6], mac[6];
+    machine_config_net_mac(other, (unsigned)(net_of_other - other->nets), wanted);
+    for (unsigned i = 0; i < machine_config_card_count(config); i++) {
+        machine_config_net_mac(config, i, mac);
+        if (memcmp(mac, wanted, sizeof(mac)) == 0)
+            return (struct net_config *)&config->nets[i];
+    }
+    return NULL;
+}
+
 unsigned machine_config_card_count(const struct machine_config *config)
 {
     return config->net_count && config->nets[0].kind == NET_NONE ? 0 : config->net_count;

@@ -281,6 +281,8 @@ static int read_net_key(struct net_config *net, const char *key, const json_t *v
             return error_set(err, EINVAL, "mac: must be a string");
         return net_config_parse_mac(text, net->mac, err) ? error_prefix(err, "mac") : 0;
     }
+    if (strcmp(key, "link") == 0 && net->kind != NET_NONE)
+        return config_parse_link(text ?: "", &net->link_down, err);
     if (net->kind == NET_NAMED && card_rules_have_key(key))
         return card_rules_set_member(&net->rules, key, value, err);
     if (config_find_name(net_keys[net->kind], key, strlen(key)) < 0)
@@ -403,6 +405,8 @@ json_t *net_config_to_json(const struct net_config *net)
         r |= json_object_set_new(object, "forward", write_list(net->forwards));
     if (!machine_limits_are_none(&net->limits))
         r |= json_object_set_new(object, "limits", machine_limits_to_json(&net->limits));
+    if (net->link_down)
+        r |= json_object_set_new(object, "link", json_string("down"));
     if (memcmp(net->mac, derived, 6) != 0)
         r |= json_object_set_new(object, "mac", json_string(net_mac_format(net->mac, mac)));
     return config_whole_or_null(object, r);

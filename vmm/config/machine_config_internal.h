@@ -24,6 +24,8 @@ json_t *config_write_shares(const struct machine_config *config);
 // Copies the text up to the next comma, and moves *at there. A doubled comma stands for one that
 // belongs to the text. Returns NULL if memory is exhausted.
 char *config_take_text(const char **at);
+// Parses a link state, "up" or "down". Returns 0, or -EINVAL with a message.
+int config_parse_link(const char *text, bool *is_down, struct error *err);
 void config_clear_disks(struct machine_config *config);
 void config_clear_nets(struct machine_config *config);
 void config_free_net(struct net_config *net);

@@ -181,6 +181,14 @@ int net_config_parse_mac(const char *text, uint8_t mac[6], struct error *err)
     return 0;
 }
 
+int config_parse_link(const char *text, bool *is_down, struct error *err)
+{
+    *is_down = strcmp(text, "down") == 0;
+    if (!*is_down && strcmp(text, "up") != 0)
+        return error_set(err, EINVAL, "link must be up or down, not '%.40s'", text);
+    return 0;
+}
+
 static int parse_queues(const char *text, unsigned *queues, struct error *err)
 {
     uint64_t count;
@@ -246,18 +254,21 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
                           struct error *err)
 {
     static const char *const known[] = {
-        [NET_TAP] = "not an option of a tap (known: queues=, mac=, " MACHINE_LIMITS_KEYS ")",
+        [NET_TAP] = "not an option of a tap (known: queues=, mac=, link=, " MACHINE_LIMITS_KEYS ")",
         [NET_NONE] = "not allowed: the network 'none' has no options",
         [NET_USER] = "not an option of the network 'user' (known: tcp=, udp=, allow=, "
-                     "mac=, " MACHINE_LIMITS_KEYS ")",
-        [NET_SOCKET] = "not an option of a socket (known: listen, mac=, " MACHINE_LIMITS_KEYS ")",
+                     "mac=, link=, " MACHINE_LIMITS_KEYS ")",
+        [NET_SOCKET] =
+            "not an option of a socket (known: listen, mac=, link=, " MACHINE_LIMITS_KEYS ")",
         [NET_NAMED] = "no option of a named network (known: ip=, open=, router, tcp=, udp=, "
-                      "queues=, mac=, " MACHINE_LIMITS_KEYS ")",
+                      "queues=, mac=, link=, " MACHINE_LIMITS_KEYS ")",
         [NET_MACVTAP] =
-            "not an option of a macvtap (known: queues=, mac=, " MACHINE_LIMITS_KEYS ")"};
+            "not an option of a macvtap (known: queues=, mac=, link=, " MACHINE_LIMITS_KEYS ")"};
     const bool has_ports = net->kind == NET_USER || net->kind == NET_NAMED;
     if (strcmp(key, "mac") == 0)
         return net_config_parse_mac(value, net->mac, err);
+    if (strcmp(key, "link") == 0)
+        return config_parse_link(value, &net->link_down, err);
     if (net_has_tap(net) && strcmp(key, "queues") == 0)
         return parse_queues(value, &net->queues, err);
     if (has_ports && (strcmp(key, "tcp") == 0 || strcmp(key, "udp") == 0))

@@ -132,6 +132,7 @@ int machine_offer_describe(const struct machine_offer *offer, struct machine_con
         struct net_config net = {.number = seen->number,
                                  .slot = seen->slot,
                                  .queues = seen->queues,
+                                 .link_down = seen->link_down,
                                  .kind = NET_TAP,
                                  .interface = strdup("")};
         memcpy(net.mac, seen->mac, sizeof(net.mac));

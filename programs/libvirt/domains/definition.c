@@ -140,6 +140,7 @@ static int definition_inherit_card(const struct merging *m, struct net_config *c
     card->queues = before->queues;
     card->listens = before->listens;
     card->limits = before->limits;
+    card->link_down = before->link_down;
     const uint32_t address = card->rules.address;
     card->rules = before->rules;
     if (card->kind == NET_NAMED && strcmp(card->interface, before->interface) != 0) {
