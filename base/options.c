@@ -12,7 +12,7 @@
 #include "base/units.h"
 
 // getopt codes below LETTER_BASE are letters. The others are rows of the table.
-enum { ARGUMENT = 1, LETTER_BASE = 256 };
+enum { ARGUMENT = 1, HELP_ALL = 2, LETTER_BASE = 256 };
 
 // What users write before the name of a subcommand.
 static const char *ferry(const struct subcommand *command)
@@ -21,11 +21,24 @@ static const char *ferry(const struct subcommand *command)
 }
 
 static const struct option_spec help_option = {
-    .name = "help", .letter = 'h', .kind = OPTION_FLAG, .help = "print this help"};
+    .name = "help", .letter = 'h', .kind = OPTION_FLAG, .help = "Show this help"};
 
 // ---- help ----
 
 enum { HELP_COLUMN = 30 }; // where the descriptions of options begin
+
+static bool (*cluster_probe)(const struct subcommand *command);
+
+void options_set_cluster_probe(bool (*probe)(const struct subcommand *command))
+{
+    cluster_probe = probe;
+}
+
+bool options_is_help(const char *argument, bool *all)
+{
+    *all = strcmp(argument, "--help-all") == 0;
+    return *all || strcmp(argument, "--help") == 0 || strcmp(argument, "-h") == 0;
+}
 
 // `ferry vm` is only for machines of a cluster.
 bool options_has(const struct subcommand *command, const struct option_spec *option)
@@ -90,11 +103,16 @@ static void options_print_section(const struct subcommand *command, enum option_
     }
 }
 
+static void options_print_indented(const char *lines)
+{
+    for (const char *end; (end = strchr(lines, '\n')); lines = end + 1)
+        printf("  %.*s\n", (int)(end - lines), lines);
+}
+
 void options_print_examples(const char *lines)
 {
     printf("\nExamples:\n");
-    for (const char *end; (end = strchr(lines, '\n')); lines = end + 1)
-        printf("  %.*s\n", (int)(end - lines), lines);
+    options_print_indented(lines);
 }
 
 static void options_print_groups(const struct subcommand *command)
@@ -119,22 +137,54 @@ static void options_print_groups(const struct subcommand *command)
     print_option(command, &help_option);
 }
 
-static void options_print_table(const struct subcommand *command)
+// Returns whether it omitted cluster options.
+static bool options_print_table(const struct subcommand *command, bool all)
 {
+    bool omits = false;
+    for (const struct option_spec *o = command->options; o->name; o++)
+        omits |= o->help && options_section(command, o) == OPTION_IN_CLUSTER;
+    omits = omits && !all && cluster_probe && !cluster_probe(command);
+
     const struct option_spec *o = command->options;
     for (; o->name && !o->heading; o++)
         if (options_section(command, o) == OPTION_ANYWHERE)
             print_option(command, o);
+    if (omits)
+        options_print_section(command, OPTION_HERE, NULL);
     print_option(command, &help_option);
     for (; o->name; o++)
         if (options_section(command, o) == OPTION_ANYWHERE)
             print_option(command, o);
-    options_print_section(command, OPTION_HERE, "Not for clusters");
-    options_print_section(command, OPTION_IN_CLUSTER, "For clusters");
+    if (!omits) {
+        options_print_section(command, OPTION_HERE, "Not for clusters");
+        options_print_section(command, OPTION_IN_CLUSTER, "For clusters");
+    }
+    return omits;
 }
 
-void options_print_help(const struct subcommand *command)
+// Commands can share a list, because rows for options that a command doesn't have are skipped.
+static void options_print_short(const struct subcommand *command)
 {
+    struct option_spec rows[OPTIONS_LIMIT + 1] = {0}, *row = rows;
+    for (const struct short_help *entry = command->short_help; entry->option; entry++) {
+        const struct option_spec *option = options_find_name(command, entry->option);
+        if (!option || !option->help)
+            continue;
+        *row++ = (struct option_spec){.name = option->name,
+                                      .letter = option->letter,
+                                      .argument = entry->argument ?: option->argument,
+                                      .help = entry->help ?: option->help,
+                                      .scope = option->scope};
+    }
+    struct subcommand shortened = *command;
+    shortened.options = rows;
+    options_print_table(&shortened, false);
+}
+
+void options_print_help(const struct subcommand *command, bool all)
+{
+    const bool is_short = command->short_help && !all;
+    bool has_more = is_short;
     const char *before = command->options_first || command->takes_command ? " [OPTION]..." : "";
     char usage[300];
     snprintf(usage, sizeof(usage), "Usage: %s%s%s%s%s%s", ferry(command), command->name, before,
@@ -142,17 +192,24 @@ void options_print_help(const struct subcommand *command)
     wrapped_text_paragraphs(usage);
     wrapped_text_paragraphs(command->summary);
     printf("\n");
-    if (command->groups)
+    if (is_short)
+        options_print_short(command);
+    else if (command->groups)
         options_print_groups(command);
     else
-        options_print_table(command);
-    if (command->details) {
+        has_more = options_print_table(command, all);
+    if (has_more)
+        printf("\nTo see all options, run `%s%s --help-all`.\n", ferry(command), command->name);
+    if (command->details && !is_short) {
         printf("\n");
         wrapped_text_paragraphs(command->details);
     }
     // A command that `ferry vm` shares with single hosts has examples for single hosts.
-    if (command->examples && (!command->cluster_only || strstr(command->examples, "ferry vm ")))
-        options_print_examples(command->examples);
+    if (!command->examples || (command->cluster_only && !strstr(command->examples, "ferry vm ")))
+        return;
+    options_print_examples(command->examples);
+    if (all && command->more_examples)
+        options_print_indented(command->more_examples);
 }
 
 // ---- values ----
@@ -230,7 +287,7 @@ int options_set(void *values, const struct option_spec *option, const char *text
 // ---- parsing ----
 
 struct getopt_tables {
-    struct option longs[OPTIONS_LIMIT + 2];
+    struct option longs[OPTIONS_LIMIT + 3];
     char shorts[2 * OPTIONS_LIMIT + 5];
 };
 
@@ -254,6 +311,7 @@ static void build_tables(const struct subcommand *command, struct getopt_tables 
         }
     }
     tables->longs[count++] = (struct option){"help", no_argument, NULL, 'h'};
+    tables->longs[count++] = (struct option){"help-all", no_argument, NULL, HELP_ALL};
     tables->longs[count] = (struct option){0};
     *s++ = 'h';
     *s = 0;
@@ -289,6 +347,15 @@ static int count_options_with(const struct subcommand *command, const char *pref
     return matches;
 }
 
+static bool options_hint_applies(const struct subcommand *command, const char *hint)
+{
+    char name[32];
+    if (sscanf(hint, "use --%31[a-z-]", name) != 1)
+        return true;
+    const struct option_spec *option = options_find_name(command, name);
+    return option && options_has(command, option);
+}
+
 // Returns what to do instead of an option that only similar tools have, or NULL.
 static const char *find_hint(const struct subcommand *command, const char *option, size_t length)
 {
@@ -296,34 +363,56 @@ static const char *find_hint(const struct subcommand *command, const char *optio
     for (int i = 0; i < 2; i++)
         for (const struct option_hint *h = tables[i]; h && h->option; h++)
             if (strlen(h->option) == length && strncmp(h->option, option, length) == 0)
-                return h->hint;
+                return options_hint_applies(command, h->hint) ? h->hint : NULL;
     return NULL;
 }
 
-// Recognises words such as QEMU's "-smp", which would be several letters here, or a letter with its
-// value, and docker's "--init", which would abbreviate another option. Returns the hint, or NULL.
-static const char *options_find_word_hint(const struct subcommand *command, const char *word)
+static int options_report_unknown(const struct subcommand *command, const char *option)
 {
-    if (!word || strlen(word) <= 2 || *word != '-')
-        return NULL;
-    const bool is_misread =
-        word[1] != '-' || (count_options_with(command, word + 2, strlen(word + 2)) == 1 &&
-                           !options_find_name(command, word + 2));
-    return is_misread ? find_hint(command, word, strlen(word)) : NULL;
+    const size_t length = strcspn(option, "=");
+    const char *hint = find_hint(command, option, length) ?: find_hint(command, "*", 1);
+    return options_usage_error(command, "unknown option %.*s%s%s", (int)length, option,
+                               hint ? ": " : "", hint ?: "");
 }
 
-static const char *find_foreign_word(const struct subcommand *command, char **argv,
-                                     const char **word)
+// Whether `name`, which followed a single dash, is a word rather than a series of short options.
+static bool options_is_word(const struct subcommand *command, const char *name)
 {
-    for (argv++; *argv && strcmp(*argv, "--") != 0; argv++) {
-        if (**argv != '-' && command->options_first)
-            break;
-        *word = *argv;
-        const char *hint = options_find_word_hint(command, *argv);
-        if (hint)
-            return hint;
+    if (name[strspn(name, "abcdefghijklmnopqrstuvwxyz-")])
+        return false;
+    for (; *name; name++) {
+        const struct option_spec *option = find_option(command, *name);
+        if (!option)
+            return true;
+        // People paste QEMU options into the commands that boot kernels, where -no-reboot must not
+        // become `-n o-reboot`. Only the customary -uroot, -nuser and -nnone are unambiguous.
+        if (option->argument)
+            return name[1] && options_find_name(command, "kernel") &&
+                   !text_list_has("root user none", ' ', name + 1);
     }
-    return NULL;
+    return false;
+}
+
+// Rejects the next option in `argv` if getopt would mistake it for a different one, as it would
+// Docker's --init for --initrd. Returns OPTIONS_GO or STATUS_USAGE.
+static int options_reject_misread(const struct subcommand *command, char **argv)
+{
+    while (*argv && **argv != '-' && !command->options_first && !command->takes_command)
+        argv++;
+    const char *word = *argv;
+    if (!word || *word != '-' || strlen(word) <= 2)
+        return OPTIONS_GO;
+    if (word[1] == '-') {
+        char name[64];
+        snprintf(name, sizeof(name), "%.*s", (int)strcspn(word, "="), word);
+        if (find_hint(command, name, strlen(name)) && !options_find_name(command, name + 2))
+            return options_report_unknown(command, word);
+    } else if (options_find_name(command, word + 1)) {
+        return options_usage_error(command, "%s: write -%s, with two dashes", word, word);
+    } else if (options_is_word(command, word + 1)) {
+        return options_report_unknown(command, word);
+    }
+    return OPTIONS_GO;
 }
 
 // Prints the error that getopt found in argv[optind - 1], or in the letter optopt.
@@ -342,10 +431,7 @@ static int complain(const struct subcommand *command, char **argv, int code)
     if (is_long && count_options_with(command, word + 2, (size_t)length - 2) > 1)
         return options_usage_error(
             command, "option %.*s is ambiguous: several options have this prefix", length, shown);
-    const char *hint = find_hint(command, shown, (size_t)length);
-    hint = hint ? hint : find_hint(command, "*", 1);
-    return options_usage_error(command, "unknown option %.*s%s%s", length, shown, hint ? ": " : "",
-                               hint ? hint : "");
+    return options_report_unknown(command, shown);
 }
 
 // Words in brackets may be missing, "..." repeats one, and options aren't arguments. The arguments
@@ -452,11 +538,7 @@ static const char *options_join(const struct option_spec *option, const char *ea
 static int options_read(const struct subcommand *command, int argc, char **argv, void *values,
                         bool given[OPTIONS_LIMIT])
 {
-    // Only the loop below finds out where a command begins, whose words aren't options.
-    const char *word,
-        *foreign = command->takes_command ? NULL : find_foreign_word(command, argv, &word);
-    if (foreign)
-        return options_usage_error(command, "%s: %s", word, foreign);
+    const char *word;
     struct getopt_tables tables = {0};
     char *first = NULL; // the first argument, with `takes_command`
     const char *texts[OPTIONS_LIMIT] = {0};
@@ -468,9 +550,8 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
     optind = 0; // makes glibc's getopt start again
     for (;;) {
         word = argv[optind ? optind : 1];
-        foreign = command->takes_command ? options_find_word_hint(command, word) : NULL;
-        if (foreign)
-            return options_usage_error(command, "%s: %s", word, foreign);
+        if (options_reject_misread(command, argv + (optind ? optind : 1)) != OPTIONS_GO)
+            return STATUS_USAGE;
         const int code = getopt_long(argc, argv, tables.shorts, tables.longs, NULL);
         if (code == ARGUMENT && !first) {
             first = optarg;
@@ -484,8 +565,8 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
         if (code == 'h' && command->takes_command && strcmp(word, "-h") == 0 && optind < argc &&
             *argv[optind] != '-')
             return options_usage_error(command, "-h takes no value: for a host name, use --name");
-        if (code == 'h') {
-            options_print_help(command);
+        if (code == 'h' || code == HELP_ALL) {
+            options_print_help(command, code == HELP_ALL);
             return STATUS_OK;
         }
         if (code == ':' || code == '?')
@@ -495,10 +576,6 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
             return options_usage_error(command, "--%s is only for machines of this host",
                                        option->name);
         struct error err = {0};
-        // QEMU's "-name web" would be the option -n with the value "ame".
-        word = argv[optind - 1];
-        if (optarg == word + 2 && options_find_name(command, word + 1))
-            return options_usage_error(command, "%s: write -%s, with two dashes", word, word);
         const ptrdiff_t row = option - command->options;
         given[row] = true;
         texts[row] = options_join(option, texts[row], optarg ?: "");
@@ -520,8 +597,6 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
 {
     memset(given, 0, OPTIONS_LIMIT * sizeof(*given));
     const int status = options_read(command, argc, argv, values, given);
-    if (status == STATUS_USAGE && command->advise)
-        command->advise(command, argv);
     if (status != OPTIONS_GO)
         return status;
     for (const struct option_spec *o = command->options; o->name; o++) {

@@ -118,8 +118,9 @@ struct option_spec {
 
 enum { OPTIONS_LIMIT = 64 }; // rows of a table
 
-// An option of similar tools, such as "--rm", and what to do here instead. "*" stands for all
-// other unknown options.
+// An option from a similar tool, such as "--volume", and what to do instead. A hint that starts
+// with "use --OPTION" is shown only by commands that have that option. "*" matches any other
+// unknown option.
 struct option_hint {
     const char *option, *hint;
 };
@@ -127,6 +128,13 @@ struct option_hint {
 // A part of the help. `options` has their names without dashes, with spaces between.
 struct option_group {
     const char *heading, *options;
+};
+
+// A row of a command's short help.
+struct short_help {
+    const char *option;   // without the dashes; NULL ends the list
+    const char *argument; // NULL: as in the option table
+    const char *help;     // NULL: as in the option table
 };
 
 struct method_command;
@@ -150,9 +158,12 @@ struct subcommand {
     bool takes_command;
     // The order of the help; ends with {0}. Options that no group names come last. May be NULL.
     const struct option_group *groups;
-    // Optional: prints more advice after an error in the options. With `takes_command` or
-    // `options_first`, argv still has the user's order.
-    void (*advise)(const struct subcommand *command, char *const *argv);
+    // If set, --help shows only these options and `examples`, and leaves the rest to --help-all.
+    const struct short_help *short_help;
+    const char *more_examples; // only for --help-all; may be NULL
+    // The commands in `group` from this one on are listed only by --help-all, and --help prints
+    // `details` in their place. May be NULL.
+    const struct subcommand *first_unlisted;
     // Called as `ferry vm ...`, so that it only finds machines of the cluster.
     bool cluster_only;
     // What the command does, in one of these ways (programs/ferry/command.h).
@@ -192,6 +203,11 @@ int options_usage_error(const struct subcommand *command, const char *format, ..
     __attribute__((format(printf, 2, 3)));
 // Whether the command has this option where the user has called it.
 bool options_has(const struct subcommand *command, const struct option_spec *option);
-void options_print_help(const struct subcommand *command);
+// Prints the output of --help or, with `all`, of --help-all.
+void options_print_help(const struct subcommand *command, bool all);
+// Returns whether `argument` is -h, --help or --help-all, and sets *all for the last of these.
+bool options_is_help(const char *argument, bool *all);
+// Registers the function that decides whether a command's --help includes its cluster options.
+void options_set_cluster_probe(bool (*probe)(const struct subcommand *command));
 // Prints the lines of subcommand.examples below a heading.
 void options_print_examples(const char *lines);

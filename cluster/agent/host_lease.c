@@ -95,7 +95,7 @@ static void remove_replaced_members(struct host_lease *lease)
         status = store_admin_remove(lease->records.client, ids, count, &err);
     if (status != STORE_OK)
         log_warning("this host has replaced another host, which is still a member of the store "
-                    "(%s): run `ferry store members remove`",
+                    "(%s): run `ferry cluster store members remove`",
                     store_status_text(status));
 }
 

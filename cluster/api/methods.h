@@ -1,6 +1,7 @@
 // The methods of ferryd's API. One table has all that is known about them (method_table.h). It
 // drives the parameter checks of the socket and of HTTPS, the rights, the audit log, the HTTP
-// routes, /openapi.json, the reference page, `ferry api`, and the control proxy to machines.
+// routes, /openapi.json, the reference page, `ferry cluster api`, and the control proxy to
+// machines.
 //
 // To add a method, add an entry to the table and write its function (api.h has what it needs).
 #pragma once

@@ -27,7 +27,7 @@ void lost_writes_stop_member(struct member *member, const char *what)
         log_error("%s", err.message);
     member_end(member, EUCLEAN,
                "%s. Other members rely on that data, so this member must not continue: remove it "
-               "from the cluster (`ferry store members remove %016" PRIx64
+               "from the cluster (`ferry cluster store members remove %016" PRIx64
                "`, or `ferry cluster remove` for a host), empty '%s', and let it join again as a "
                "new member. If it was the only voter, restore the cluster from a backup "
                "instead (`ferry cluster restore`)",
@@ -40,12 +40,13 @@ int lost_writes_check(const char *directory, struct error *err)
     int n = snprintf(path, sizeof(path), "%s/" MARKER_FILE, directory);
     if (n < 0 || (size_t)n >= sizeof(path) || access(path, F_OK) != 0)
         return 0;
-    return error_set(err, EUCLEAN,
-                     "the member in '%s' must not start again: its disk has lost data that other "
-                     "members rely on ('%s' has the details). Remove it from the cluster (`ferry "
-                     "store members remove`, or `ferry cluster remove` for a host), empty the "
-                     "directory, and let it join again as a new member",
-                     directory, path);
+    return error_set(
+        err, EUCLEAN,
+        "the member in '%s' must not start again: its disk has lost data that other "
+        "members rely on ('%s' has the details). Remove it from the cluster (`ferry "
+        "cluster store members remove`, or `ferry cluster remove` for a host), empty the "
+        "directory, and let it join again as a new member",
+        directory, path);
 }
 
 void lost_writes_note_durable(struct lost_writes *lost_writes, uint64_t index)

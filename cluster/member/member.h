@@ -136,9 +136,9 @@ void member_stop(struct member *member);
 void member_free(struct member *member);
 
 // Creates the directory of a new cluster with one member from a snapshot of another cluster (`ferry
-// store snapshot`). The new cluster has the snapshot's keys and leases, but none of its members.
-// `bytes` is the snapshot. The data goes to the URL and prefix in `etcd`, or to a log if it is
-// NULL. `change` may edit the state; then the cluster's CA is kept as well. It may be NULL.
+// cluster store snapshot`). The new cluster has the snapshot's keys and leases, but none of its
+// members. `bytes` is the snapshot. The data goes to the URL and prefix in `etcd`, or to a log if
+// it is NULL. `change` may edit the state; then the cluster's CA is kept as well. It may be NULL.
 int member_restore(const char *directory, const json_t *etcd, const struct member_record *self,
                    const void *bytes, size_t length,
                    int (*change)(void *context, struct state_machine *machine), void *context,

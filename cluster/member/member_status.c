@@ -1,4 +1,5 @@
-// The answers of `ferry store status`, `ferry store members` and similar commands, as JSON.
+// The answers of `ferry cluster store status`, `ferry cluster store members` and similar commands,
+// as JSON.
 #include <inttypes.h>
 #include <jansson.h>
 #include <stdlib.h>

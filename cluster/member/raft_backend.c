@@ -336,7 +336,7 @@ static enum store_status request_hash(struct member *member, const struct reques
     return member_answer_hash(member, request, machine->applied, state_machine_hash(machine));
 }
 
-// ---- what `ferry store` shows ----
+// ---- what `ferry cluster store` shows ----
 
 // The other voters that this member doesn't hear from: their names, with the cause if it is known.
 static json_t *silent_voters(struct member *member, const struct raft_status *status)

@@ -1,5 +1,5 @@
-// This is a separate file, so that `ferry store restore` can use it without linking the code of a
-// running member.
+// This is a separate file, so that `ferry cluster store restore` can use it without linking the
+// code of a running member.
 #include "cluster/member/backend.h"
 
 int raft_backend_create(const struct wal_options *options, const struct wal_identity *identity,

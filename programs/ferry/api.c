@@ -1,4 +1,4 @@
-// ferry api: calls any method of a cluster by its name
+// ferry cluster api: calls any method of a cluster by its name
 #include <stdio.h>
 #include <string.h>
 
@@ -50,8 +50,8 @@ static int api(const struct subcommand *command, void *values, struct error *err
     }
     const struct api_method_entry *method = api_find_method(*words);
     if (!method || !api_method_is_served(method))
-        return options_usage_error(command, "there is no method '%s': `ferry api` lists them",
-                                   *words);
+        return options_usage_error(
+            command, "there is no method '%s': `ferry cluster api` lists them", *words);
     json_t *result = NULL, *params = json_object();
     if (api_read_params(method, words + 1, params, err)) {
         json_decref(params);
@@ -64,13 +64,13 @@ static int api(const struct subcommand *command, void *values, struct error *err
 }
 
 const struct subcommand command_api = {
-    .name = "api",
+    .name = "cluster api",
     .arguments = "[METHOD [PARAMETER=VALUE]...]",
-    .summary = "calls a method of the cluster's API, or lists the methods",
+    .summary = "Call a cluster API method, or list the methods",
     .details = "docs/reference/methods.md describes the methods. Objects and lists of objects are "
                "written as JSON. For a list of\n"
                "strings, repeat the parameter. Example:\n"
-               "  ferry api vm.log name=web tail=20",
+               "  ferry cluster api vm.log name=web tail=20",
     .options = options_common,
     .act = api,
 };

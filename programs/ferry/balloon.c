@@ -33,6 +33,10 @@ static void balloon_print_status(const struct balloon_options *o, const char *na
     json_t *value;
     json_object_foreach (json_object_get(status, "statistics"), key, value)
         printf("  %s %lld\n", key, (long long)json_integer_value(value));
+    if (o->has_size && o->size < output_number_of(status, "size_bytes"))
+        printf("This lasts until the machine stops. To make it permanent, run: ferry set %s "
+               "--memory %s\n",
+               name, o->common.arguments[1]);
 }
 
 // Waits until the guest has given the memory that the host asked for. Returns 0, or -ETIMEDOUT with
@@ -103,7 +107,7 @@ static const struct option_spec options[] = {
 const struct subcommand command_balloon = {
     .name = "balloon",
     .arguments = "NAME [SIZE]",
-    .summary = "shows or sets how much RAM a guest may use",
+    .summary = "Temporarily reclaim memory from a running guest",
     .details = "The machine must have been started with --balloon, and its guest needs a driver. "
                "Memory that the\n"
                "guest gives up returns to the host at once. A larger SIZE gives it back to the "

@@ -356,7 +356,7 @@ static const struct option_hint bench_hints[] = {
 const struct subcommand command_bench = {
     .name = "bench",
     .arguments = "IMAGE [-- COMMAND...] | IMAGE 'SCRIPT'... | compare DIR DIR",
-    .summary = "measures a command in fresh clones of a machine",
+    .summary = "Benchmark a command in fresh clones of a machine",
     .details = "Options of `ferry run` work here too, such as --cpus --memory --kernel --initrd "
                "--append --disk-cache --hugepages --in --env and --timeout.\n"
                "Each run starts from the same memory and disk. The directory gets report.html, "

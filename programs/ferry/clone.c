@@ -351,17 +351,14 @@ static int clone_run(const struct subcommand *command, void *values, struct erro
 
 // Hints for options that users know from virt-clone and Proxmox.
 static const struct option_hint hints[] = {
-    {"--original", "name the original as the argument: ferry clone MACHINE"},
-    {"--snapname", "use `ferry clone MACHINE/SNAPSHOT`"},
     {"--snapshot", "use `ferry clone MACHINE/SNAPSHOT`"},
-    {"--full", "`ferry restore MACHINE SNAPSHOT --name NAME` copies the disks"},
     {0},
 };
 
 const struct subcommand command_clone = {
     .name = "clone",
     .arguments = "MACHINE[/SNAPSHOT]",
-    .summary = "makes machines that continue where another one is",
+    .summary = "Create copies of a machine or a snapshot",
     .details = "Each clone has its own name, addresses, keys and disks. Clones share the memory "
                "and the disk blocks that they haven't changed.\n"
                "The clones of a stopped machine boot. Without --name, clones get the next free "

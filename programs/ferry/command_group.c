@@ -16,20 +16,18 @@ static const char *command_group_word(const struct subcommand *command)
     return space ? space + 1 : command->name;
 }
 
+// Allows only a prefix or a single typo, since anything looser pairs unrelated words such as
+// "export" and "port", or "get" and "set".
 static const char *command_group_find_similar(const struct subcommand *const *commands,
                                               const char *name)
 {
     const char *best = NULL;
-    // A short word has many near matches that mean something else.
-    unsigned limit = strlen(name) > 4 ? 3 : 2;
-    for (; *commands; commands++) {
+    for (; *commands && strlen(name) > 2; commands++) {
         const char *command = command_group_word(*commands);
-        bool begins = strlen(name) > 2 && strncmp(command, name, strlen(name)) == 0;
-        unsigned away = begins ? 0 : word_distance(name, command);
-        if (away < limit) {
-            limit = away;
+        if (strncmp(command, name, strlen(name)) == 0)
+            return command;
+        if (!best && *command == *name && word_distance(name, command) == 1)
             best = command;
-        }
     }
     return best;
 }
@@ -56,35 +54,51 @@ static const struct subcommand *find_words(const struct subcommand *const *comma
     return command && rest ? command_group_find_own(command->group, rest + 1) : command;
 }
 
-static void command_group_report_unknown(const char *group,
-                                         const struct subcommand *const *commands, const char *name,
-                                         const struct other_name *other)
-{
-    const char *space = *group ? " " : "";
-    const char *similar = other ? NULL : command_group_find_similar(commands, name);
-    if (*group)
-        fprintf(stderr, "ferry: %s: there is no command '%s'", group, name);
-    else
-        fprintf(stderr, "ferry: '%s' is not a command", name);
-    if (other && other->kind == OTHER_NAME_ADVICE)
-        fprintf(stderr, ": %s", other->ours);
-    else if (other)
-        fprintf(stderr, ": use `ferry %s%s%s`", group, space, other->ours);
-    else if (similar)
-        fprintf(stderr, ": did you mean `ferry %s%s%s`?", group, space, similar);
-    fprintf(stderr, " (`ferry help%s%s` lists them)\n", space, group);
-}
-
-const struct subcommand *
-command_group_find(const char *group, const struct subcommand *const *commands, const char *name)
+const struct subcommand *command_group_find(const struct subcommand *const *commands,
+                                            const char *name)
 {
     const struct subcommand *command = command_group_find_own(commands, name);
-    const struct other_name *other = command ? NULL : other_name_find(group, name);
-    if (other && other->kind == OTHER_NAME_SAME)
-        command = find_words(commands, other->ours);
-    if (!command)
-        command_group_report_unknown(group, commands, name, other);
+    for (const struct other_name *alias = command_aliases; alias->typed && !command; alias++)
+        if (strcmp(alias->typed, name) == 0)
+            command = find_words(commands, alias->replacement);
     return command;
+}
+
+// Returns the first entry that `line` starts with. Each word in `line` is followed by a space.
+static const struct other_name *command_group_match(const struct other_name *table,
+                                                    const char *line)
+{
+    for (; table->typed; table++) {
+        const size_t length = strlen(table->typed);
+        if (strncmp(line, table->typed, length) == 0 && line[length] == ' ')
+            return table;
+    }
+    return NULL;
+}
+
+int command_group_report_unknown(const char *group, const struct subcommand *const *commands,
+                                 char **arguments)
+{
+    const char *space = *group ? " " : "", *name = arguments[0];
+    char line[128];
+    snprintf(line, sizeof(line), "%s%s%s %s ", group, space, name, arguments[1] ?: "");
+    const char *without_vm = strcmp(group, "vm") == 0 ? line + strlen("vm ") : line;
+    const struct other_name *removed = command_group_match(removed_commands, without_vm);
+    if (removed) {
+        fprintf(stderr, "ferry: '%s' was removed in 0.5.0: %s\n", removed->typed,
+                removed->replacement);
+        return STATUS_USAGE;
+    }
+    const struct other_name *hint = command_group_match(command_hints, line);
+    const char *similar = command_group_find_similar(commands, name);
+    fprintf(stderr, "ferry: '%s%s%s' is not a command", group, space, name);
+    if (hint)
+        fprintf(stderr, ": %s\n", hint->replacement);
+    else if (similar)
+        fprintf(stderr, ": did you mean `ferry %s%s%s`?\n", group, space, similar);
+    else
+        fprintf(stderr, " (see `ferry %s%s--help`)\n", group, space);
+    return STATUS_USAGE;
 }
 
 // ---- running a group ----
@@ -104,37 +118,44 @@ static struct subcommand command_group_member(const struct subcommand *group,
     return member;
 }
 
-static void command_group_print_help(FILE *out, const struct subcommand *group)
+static void command_group_print_help(FILE *out, const struct subcommand *group, bool all)
 {
     fprintf(out, "Usage: ferry %s COMMAND [ARGUMENT]... [OPTION]...\n", group->name);
     wrapped_text_print(out, group->summary, 0);
     fputc('\n', out);
     for (const struct subcommand *const *commands = group->group; *commands; commands++) {
         char name[40];
+        if (*commands == group->first_unlisted && !all)
+            break;
         snprintf(name, sizeof(name), "  %s", command_group_word(*commands));
         wrapped_text_row(out, name, 22, (*commands)->summary);
     }
-    fprintf(out, "\n`ferry %s COMMAND --help` shows the options of a command.\n", group->name);
+    if (group->first_unlisted && !all) {
+        fputc('\n', out);
+        wrapped_text_print(out, group->details, 0);
+    }
+    fprintf(out, "\nRun `ferry %s COMMAND --help` for a command's options.\n", group->name);
 }
 
 int command_group_run(const struct subcommand *group, int argc, char **argv)
 {
     char name[COMMAND_NAME_SIZE];
-    if (argc >= 2 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0)) {
-        command_group_print_help(stdout, group);
+    bool all;
+    if (argc >= 2 && options_is_help(argv[1], &all)) {
+        command_group_print_help(stdout, group, all);
         if (group->examples)
             options_print_examples(group->examples);
         return STATUS_OK;
     }
     if (argc < 2) {
-        command_group_print_help(stderr, group);
+        command_group_print_help(stderr, group, false);
         return STATUS_USAGE;
     }
     if (argv[1][0] == '-')
         return options_usage_error(group, "unknown option %s", argv[1]);
-    const struct subcommand *found = command_group_find(group->name, group->group, argv[1]);
+    const struct subcommand *found = command_group_find(group->group, argv[1]);
     if (!found)
-        return STATUS_USAGE;
+        return command_group_report_unknown(group->name, group->group, argv + 1);
     const struct subcommand member = command_group_member(group, found, name);
     return command_execute(&member, argc - 1, argv + 1);
 }

@@ -6,8 +6,10 @@
 // Runs the command of the group that argv[1] names.
 int command_group_run(const struct subcommand *group, int argc, char **argv);
 
-// Finds the command `name` of a group ("" for ferry's own commands), also by the name that it has
-// in similar tools (programs/ferry/text/other_names.h). If there is none, prints an error that says
-// what to use, and returns NULL.
-const struct subcommand *
-command_group_find(const char *group, const struct subcommand *const *commands, const char *name);
+// Returns the command in `commands` that has this name or alias, or NULL.
+const struct subcommand *command_group_find(const struct subcommand *const *commands,
+                                            const char *name);
+// Reports that `group` ("" for the top level) has no command arguments[0], and what to use instead.
+// `arguments` ends with NULL. Returns STATUS_USAGE.
+int command_group_report_unknown(const char *group, const struct subcommand *const *commands,
+                                 char **arguments);

@@ -126,7 +126,7 @@ static const struct option_spec commit_options[] = {
 const struct subcommand command_commit = {
     .name = "commit",
     .arguments = "NAME IMAGE",
-    .summary = "makes an image from a machine's disk",
+    .summary = "Create an image from a machine's disk",
     .details = "The machine may be running: its file systems are frozen for a moment. The image "
                "has all files of the machine, also its users and secrets. New machines from it get "
                "their own identity.",

@@ -162,7 +162,7 @@ static int console_in_cluster(const char *name, void *opaque, struct error *err)
 const struct subcommand command_console = {
     .name = "console",
     .arguments = "NAME",
-    .summary = "connects this terminal to a machine's console",
+    .summary = "Attach to a machine's serial console",
     .details = "On a terminal Ctrl-] opens a menu. Otherwise standard input is sent to the guest, "
                "and the console\n"
                "output is printed until the machine ends.",

@@ -182,7 +182,7 @@ static const struct option_spec options[] = {
 const struct subcommand command_events = {
     .name = "events",
     .arguments = "[NAME]",
-    .summary = "prints what happens to a machine, or to a whole cluster, as it happens",
+    .summary = "Stream events from a machine or a cluster",
     .details = "Without NAME, the command prints the events of all machines and hosts of the "
                "cluster. With --format json these\n"
                "include each step of a start or a migration. Each event has a store revision. Pass "

@@ -15,7 +15,6 @@
 #include "programs/ferry/guest/guest_access.h"
 #include "programs/ferry/guest/run_files.h"
 #include "programs/ferry/guest/stop_signals.h"
-#include "programs/ferry/text/foreign_line.h"
 #include "programs/ferry/text/guest_text.h"
 
 enum {
@@ -377,7 +376,7 @@ static const struct option_spec options[] = {
 const struct subcommand command_exec = {
     .name = "exec",
     .arguments = "NAME [--] COMMAND [ARGUMENT]...",
-    .summary = "runs a command in a guest",
+    .summary = "Run a command in a running machine",
     .details = "The command runs without a shell: use `sh -c '...'` for pipes. Ctrl-C ends it.\n"
                "In a machine from an image, ferry-guest runs the command, which continues through "
                "migrations.\n"
@@ -392,7 +391,6 @@ const struct subcommand command_exec = {
                 "ferry exec -it web bash\n",
     .options = options,
     .options_first = true,
-    .advise = foreign_line_print,
     OPTION_VALUES(struct exec_options),
     .act = exec,
 };

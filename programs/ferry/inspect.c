@@ -125,7 +125,7 @@ const struct subcommand command_inspect = {
     .name = "inspect",
     .hints = hints,
     .arguments = "NAME",
-    .summary = "prints a machine's description as JSON, for `ferry run --config`",
+    .summary = "Print a machine's configuration as JSON",
     .details = "The description is JSON in either format. For a machine of a cluster, it is in the "
                "member \"description\",\n"
                "and the other members give the machine's host and state.",

@@ -70,7 +70,7 @@ static const struct option_hint hints[] = {
 const struct subcommand command_kill = {
     .name = "kill",
     .arguments = "NAME...",
-    .summary = "ends machines at once, without a shutdown",
+    .summary = "Power off machines without shutting them down",
     .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.\n"
                "The data of a disk whose file was deleted is lost: `ferry stop` saves it.",
     .examples = "ferry kill web\n",

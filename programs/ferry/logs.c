@@ -127,7 +127,7 @@ static int logs_in_cluster(const char *name, void *opaque, struct error *err)
 const struct subcommand command_logs = {
     .name = "logs",
     .arguments = "NAME",
-    .summary = "prints the output of a machine's command, or of its console",
+    .summary = "Show a machine's console or command output",
     .details = "A machine keeps the newest 2 to 4 MiB of each, also for its previous run.",
     .examples = "ferry logs web --follow --tail 20\n"
                 "ferry logs web --previous --vmm\n",

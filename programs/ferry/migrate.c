@@ -25,6 +25,7 @@
 #include "programs/ferry/access/ssh_target.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/stop_forwarding.h"
 #include "programs/ferry/text/migration_plan.h"
 #include "programs/ferry/text/migration_progress.h"
 #include "programs/ferry/text/output.h"
@@ -38,7 +39,7 @@ struct migrate_options {
     const char *to; // as the user has written it; NULL: not given
     int disks;      // enum migrate_disks
     const char *token, *tls_certificate, *tls_key, *tls_ca, *tls_name;
-    bool detach, status, no_snapshots;
+    bool detach, status, no_snapshots, stop_forwarding, all;
     // For a target that SSH reaches.
     struct grants changes;
     const char *new_disks, *new_name, *ferry_path;
@@ -131,6 +132,12 @@ static const struct option_spec options[] = {
                 .needs = "cancel", .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("status", struct migrate_options, status,
                 "print the progress, or the result of the last migration"),
+    FLAG_OPTION("stop-forwarding", struct migrate_options, stop_forwarding,
+                "Free the ports that this host still forwards to migrated machines, and close the "
+                "forwarded connections",
+                .scope = OPTION_HERE),
+    FLAG_OPTION("all", struct migrate_options, all, "Stop forwarding to all machines",
+                .letter = 'a', .needs = "stop-forwarding", .scope = OPTION_HERE),
     TEXT_OPTION("to", "HOST", struct vm_options, host,
                 "another way to write HOST, or CLUSTER:", .scope = OPTION_IN_CLUSTER),
     VM_OPTIONS_NO_WAIT,
@@ -666,10 +673,29 @@ static int migrate_check_options(const struct subcommand *command, const struct 
                               "to offline dry-run net disk vsock new-disks name ferry-path");
 }
 
+static int migrate_stop_forwarding(const struct subcommand *command,
+                                   const struct migrate_options *o, char **names)
+{
+    struct error err = {0};
+    if (options_check_form(command, o->vm.common.given, "with --stop-forwarding",
+                           "stop-forwarding all format runtime-dir") != OPTIONS_GO)
+        return STATUS_USAGE;
+    if (o->all == (*names != NULL))
+        return options_usage_error(command,
+                                   "--stop-forwarding needs either machine names or --all");
+    return stop_forwarding(&o->vm.common, names, &err) ? command_fail(command, &err) : STATUS_OK;
+}
+
 static int migrate_with_options(const struct subcommand *command, struct migrate_options *o,
                                 char **arguments)
 {
     struct error err = {0};
+    if (o->stop_forwarding)
+        return migrate_stop_forwarding(command, o, arguments);
+    if (!arguments[0])
+        return options_usage_error(command, "an argument is missing: ferry migrate NAME HOST");
+    if (arguments[1] && arguments[2])
+        return options_usage_error(command, "unexpected argument '%s'", arguments[2]);
     o->to = arguments[1];
     int status = migrate_check_options(command, o);
     if (status != OPTIONS_GO)
@@ -700,8 +726,8 @@ static int migrate(const struct subcommand *command, int argc, char **argv)
 
 const struct subcommand command_migrate = {
     .name = "migrate",
-    .arguments = "NAME [[USER@]HOST|tcp://HOST:PORT|tls://HOST:PORT]",
-    .summary = "migrates a machine to another host",
+    .arguments = "NAME [[USER@]HOST|tcp://HOST:PORT|tls://HOST:PORT] | --stop-forwarding [NAME]...",
+    .summary = "Move a machine to another host",
     .details =
         "HOST needs only ferry and an SSH login. With tcp:// or tls://, `ferry receive` must wait "
         "there.\n"

@@ -34,23 +34,24 @@ extern const char *const output_format_names[];
 
 #define OPTIONS_RUNTIME_DIR                                                                        \
     TEXT_OPTION("runtime-dir", "DIR", struct common_options, runtime_dir,                          \
-                "the directory of this host's running machines (or FERRY_RUNTIME_DIR)")
+                "Directory for the state of running machines (env: FERRY_RUNTIME_DIR)")
 // For commands that also work with a remote cluster (programs/ferry/cluster/cluster_access.h).
 #define OPTIONS_CLUSTER                                                                            \
     TEXT_OPTION("cluster", "DIR|tls://A,B|none", struct common_options, cluster,                   \
-                "a remote cluster, or none to use only this host's machines (or FERRY_CLUSTER)",   \
+                "Remote cluster to use, or none for local machines only (env: FERRY_CLUSTER)",     \
                 .environment = "FERRY_CLUSTER", .scope = OPTION_CHOOSES_CLUSTER),                  \
-        TEXT_OPTION("certificates", "DIR", struct common_options, certificates,                    \
-                    "with tls://: where cert.pem, key.pem and ca.pem are (or FERRY_CERTIFICATES)", \
-                    .environment = "FERRY_CERTIFICATES", .scope = OPTION_CHOOSES_CLUSTER,          \
-                    .needs = "cluster")
+        TEXT_OPTION(                                                                               \
+            "certificates", "DIR", struct common_options, certificates,                            \
+            "Directory with cert.pem, key.pem and ca.pem for tls:// (env: FERRY_CERTIFICATES)",    \
+            .environment = "FERRY_CERTIFICATES", .scope = OPTION_CHOOSES_CLUSTER,                  \
+            .needs = "cluster")
 #define OPTIONS_COMMON OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER
 #define OPTIONS_WIDE                                                                               \
     FLAG_OPTION("wide", struct common_options, wide,                                               \
-                "show more columns, and don't truncate them to fit the terminal")
+                "Show more columns, and don't truncate them to fit the terminal")
 #define OPTIONS_FORMAT                                                                             \
     CHOICE_OPTION("format", "text|json", output_format_names, struct common_options, format,       \
-                  "output format (text)")
+                  "Output format (default: text)")
 // For commands without options of their own; `options_here` only reach this host.
 extern const struct option_spec options_common[], options_here[];
 

@@ -33,7 +33,7 @@ static int change_state(struct machine_link *link, void *opaque, struct error *e
 const struct subcommand command_pause = {
     .name = "pause",
     .arguments = "NAME...",
-    .summary = "pauses machines until `ferry resume`",
+    .summary = "Pause running machines",
     .details = "A machine of a cluster keeps its host and its memory. It stays paused when it "
                "migrates. If its host\n"
                "fails, the machine restarts on another host, and is no longer paused.",
@@ -46,7 +46,7 @@ const struct subcommand command_pause = {
 const struct subcommand command_reset = {
     .name = "reset",
     .arguments = "NAME...",
-    .summary = "resets machines, as a reset button does",
+    .summary = "Reset machines without shutting them down",
     .options = options_common,
     OPTION_VALUES(struct state_options, .method = "reset"),
     .machines = &(const struct machine_command){.on_link = change_state},
@@ -62,7 +62,7 @@ static const struct option_spec resume_options[] = {
 const struct subcommand command_resume = {
     .name = "resume",
     .arguments = "NAME...",
-    .summary = "resumes paused machines, and wakes guests that have suspended themselves",
+    .summary = "Resume paused machines, or wake suspended guests",
     .examples = "ferry resume web\n",
     .options = resume_options,
     OPTION_VALUES(struct state_options, .method = "resume"),

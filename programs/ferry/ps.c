@@ -447,7 +447,7 @@ static const struct option_hint hints[] = {
 const struct subcommand command_ps = {
     .name = "ps",
     .arguments = "",
-    .summary = "lists the machines of this host",
+    .summary = "List machines",
     .examples = "ferry ps --all\n"
                 "ferry ps --format json\n",
     .options = options,

@@ -156,7 +156,7 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
 const struct subcommand command_receive = {
     .name = "receive",
     .arguments = "[NAME]",
-    .summary = "receives a machine from `ferry migrate` on another host, and runs it",
+    .summary = "Receive a machine that is migrating from another host",
     .details = "The machine keeps its name, or gets NAME. It can use only the files and networks "
                "of this host that\n"
                "an option names or allows. If some are missing, the error message lists the "

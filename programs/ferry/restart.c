@@ -157,7 +157,7 @@ static const struct option_spec options[] = {
 const struct subcommand command_restart = {
     .name = "restart",
     .arguments = "NAME...",
-    .summary = "restarts machines, which applies the changes from `ferry set`",
+    .summary = "Restart machines and apply their pending changes",
     .details = "A trial start comes first. If it fails, the machine runs on.\n"
                "A cluster finishes the restart even if you interrupt the command. A single host's "
                "machine may stay stopped then, but not if only the terminal closes.",

@@ -207,8 +207,8 @@ static int rm_end_forwarding(const char *directory, const char *name, struct err
                 forwarding_text_format(cards, text));
     if (!r && has_others)
         fprintf(stderr,
-                "note: %s: the traffic of former hosts still passes through this host: `ferry "
-                "unforward %s` ends that\n",
+                "note: %s: traffic from its former hosts still passes through this host. To stop "
+                "it, run: ferry migrate --stop-forwarding %s\n",
                 name, name);
     return r;
 }
@@ -409,6 +409,7 @@ static int rm_in_cluster(const char *name, void *opaque, struct error *err)
 struct removal {
     const struct runtime_dir *dir;
     const struct common_options *common;
+    json_t *seen; // a set of names, since a machine can be both saved and in the runtime directory
 };
 
 static int remove_if_dead(const char *name, bool alive, void *opaque)
@@ -420,15 +421,14 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
     // Machines of a cluster have their UUIDs as names. `ferry vm logs` still needs their logs.
     if (alive || uuid_parse(name, &uuid) == 0)
         return 0;
-    if (saved_machine_has_files(runtime_dir, name)) {
-        fprintf(stderr, "note: '%s' stays, because it has a disk: remove it by its name\n", name);
+    if (json_object_get(removal->seen, name))
         return 0;
-    }
+    json_object_set_new(removal->seen, name, json_true());
     json_auto_t *forwarded = forwarding_list(removal->dir->path, name);
-    if (json_array_size(forwarded)) {
-        fprintf(stderr,
-                "note: '%s' stays, because this host forwards to it: remove it by its name\n",
-                name);
+    const bool has_disk = saved_machine_has_files(runtime_dir, name);
+    if (has_disk || json_array_size(forwarded)) {
+        fprintf(stderr, "note: skipped '%s' because %s. To remove it, run: ferry rm %s\n", name,
+                has_disk ? "it has a disk" : "this host still forwards to it", name);
         return 0;
     }
     // It is not an error if the machine has just been started again, or was removed by another
@@ -453,7 +453,8 @@ static int rm_all(const struct common_options *common, struct error *err)
     int r = runtime_dir_open(&dir, common->runtime_dir, err);
     if (r)
         return r;
-    struct removal removal = {.dir = &dir, .common = common};
+    json_auto_t *seen = json_object();
+    struct removal removal = {.dir = &dir, .common = common, .seen = seen};
     r = saved_machine_list(common->runtime_dir, remove_saved, &removal, err);
     if (!r)
         r = runtime_dir_list(&dir, remove_if_dead, &removal, err);
@@ -480,7 +481,7 @@ static const struct machine_command rm_machines = {.here = rm_here, .in_cluster 
 const struct subcommand command_rm = {
     .name = "rm",
     .arguments = "NAME... | --all",
-    .summary = "removes ended machines, with their logs and their own disks",
+    .summary = "Remove stopped machines and the disks they own",
     .details = "The command lists the disks and snapshots that it deletes. Files that you have "
                "named with --disk are kept.",
     .examples = "ferry rm web\n"

@@ -32,7 +32,6 @@
 #include "programs/ferry/report/machine_report.h"
 #include "programs/ferry/snapshots/snapshots.h"
 #include "programs/ferry/start.h"
-#include "programs/ferry/text/foreign_line.h"
 #include "programs/ferry/text/image_progress.h"
 #include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
@@ -141,6 +140,28 @@ static const struct option_spec run_options[] = {
     OPTION_SANDBOX(struct run_options, sandbox),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+static const struct short_help run_short_help[] = {
+    {"name", NULL, "Machine name (default: generated)"},
+    {"detach", NULL, "Run in the background"},
+    {"rm", NULL, "Remove the machine and its disk when it stops"},
+    {"interactive", NULL, "Pass standard input to the command"},
+    {"tty", NULL, "Allocate a terminal for the command"},
+    {"env", NULL, "Set an environment variable for the command"},
+    {"cpus", NULL, "Number of vCPUs, 1 to 64 (default: 1)"},
+    {"memory", NULL, "Memory (default: 1G for images, otherwise 512M)"},
+    {"disk-size", NULL, "Root disk size for an image (default: 10G)"},
+    {"disk", "FILE[,size=SIZE]", "Attach a disk; with a size, create it if needed"},
+    {"net", "NETWORK",
+     "Add a NIC on a named network, or use 'user' for unprivileged NAT (default for images: user)"},
+    {"publish", "PORT[:GUESTPORT]", "Forward a host port to the guest (repeatable)"},
+    {"share", NULL, "Share a host directory with the guest (repeatable)"},
+    {"ssh-key", NULL, "Authorize a public key in addition to ~/.ssh/*.pub"},
+    {"user-data", NULL, "Apply a cloud-init file at the first boot"},
+    {"restart", "POLICY",
+     "Restart policy: no, on-failure[:N], always, unless-stopped or on-boot (default: no)"},
     {0},
 };
 
@@ -648,7 +669,7 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
 const struct subcommand command_run = {
     .name = "run",
     .arguments = "[IMAGE|DISK|ISO|KERNEL] [COMMAND...]",
-    .summary = "starts a machine, or runs a command in a new one",
+    .summary = "Start a new machine, or run a command in one",
     .details = "Without --detach the terminal is the guest's console, and the machine ends with "
                "the command.\n"
                "Ctrl-] opens a menu. SIGINT and SIGTERM press the power button, and kill the "
@@ -674,18 +695,26 @@ const struct subcommand command_run = {
                "copied into the guest. 123: the guest crashed or was reset. 124: the timeout. "
                "125: ferry failed. 126, 127: the command can't be executed, or was not found. 128 "
                "+ N: signal N.",
-    .examples = "ferry run debian\n"
-                "ferry run ubuntu:24.04 --name web -p 8080:80 --memory 2G -d\n"
+    .examples = "# Start Debian and attach to its console\n"
+                "ferry run debian\n"
+                "# Open a shell in a temporary machine\n"
                 "ferry run -it --rm debian bash\n"
-                "ferry run --rm --setup 'apt-get update; apt-get install -y jq' debian jq -V\n"
-                "ferry run debian --rm --timeout 10m --in job.fio --out results/ -- fio job.fio\n"
-                "ferry run installer.iso --name new --disk new.img,size=20G -d\n"
-                "ferry run --kernel bzImage --initrd initrd.gz --append console=ttyS0\n",
+                "# Run a server in the background, and publish its port 80 on port 8080\n"
+                "ferry run ubuntu:24.04 --name web -p 8080:80 --memory 2G -d\n",
+    .more_examples =
+        "# Install a package once, and reuse the result in later runs\n"
+        "ferry run --rm --setup 'apt-get update; apt-get install -y jq' debian jq -V\n"
+        "# Copy a job into the guest, run it, and collect the results\n"
+        "ferry run debian --rm --timeout 10m --in job.fio --out results/ -- fio job.fio\n"
+        "# Install from an ISO image onto a new disk\n"
+        "ferry run installer.iso --name new --disk new.img,size=20G -d\n"
+        "# Boot your own kernel\n"
+        "ferry run --kernel bzImage --initrd initrd.gz --append console=ttyS0\n",
+    .short_help = run_short_help,
     .options = run_options,
     .groups = run_groups,
     .takes_command = true,
     .hints = other_machine_options,
-    .advise = foreign_line_print,
     .run = run_main,
 };
 

@@ -308,7 +308,7 @@ static const struct option_spec options[] = {
 const struct subcommand command_screen = {
     .name = "screen",
     .arguments = "NAME",
-    .summary = "shows a machine's screen in a VNC viewer",
+    .summary = "Open a machine's screen in a VNC viewer",
     .details = "On a desktop with TigerVNC, the command opens its viewer. Otherwise it prints "
                "where viewers\n"
                "can connect, and waits for them. Only this user can use the socket.",

@@ -85,7 +85,7 @@ static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTE
 const struct subcommand command_screenshot = {
     .name = "screenshot",
     .arguments = "NAME FILE",
-    .summary = "saves a picture of a machine's screen",
+    .summary = "Save a screenshot of a machine",
     .details =
         "The picture is a PNG, or a PPM if FILE ends with .ppm. Use - as FILE for standard output.",
     .options = options,

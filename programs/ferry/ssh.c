@@ -212,7 +212,7 @@ static const struct option_spec ssh_options[] = {
 const struct subcommand command_ssh = {
     .name = "ssh",
     .arguments = "[USER@]NAME [[--] COMMAND [ARGUMENT]...]",
-    .summary = "logs in to a machine, or runs a command in it",
+    .summary = "Log in to a machine over SSH",
     .details = "As with ssh, the guest's shell reads the command. Exit status: the command's, or "
                "255 if the\n"
                "connection failed.\n\n"
@@ -349,7 +349,7 @@ static const struct option_spec cp_options[] = {
 const struct subcommand command_cp = {
     .name = "cp",
     .arguments = "SOURCE TARGET",
-    .summary = "copies files and directories between this computer and a machine",
+    .summary = "Copy files to or from a machine",
     .details =
         "Files of a machine are written [USER@]NAME:PATH. A relative PATH starts in the home\n"
         "directory. The copy goes through ferry-guest, and needs no network. It uses scp if that\n"
@@ -413,7 +413,7 @@ static int ssh_config(const struct subcommand *command, void *values, struct err
 const struct subcommand command_ssh_config = {
     .name = "ssh-config",
     .arguments = "[NAME]",
-    .summary = "prints an SSH configuration for ssh, rsync and editors",
+    .summary = "Print an SSH configuration for ssh, rsync and editors",
     .details = "In this configuration, the machine 'web' is called web.ferry:\n"
                "  ferry ssh-config >~/.ssh/ferry      # and in ~/.ssh/config: Include ferry\n"
                "  rsync -a site/ web.ferry:/srv/",

@@ -192,7 +192,7 @@ const struct subcommand command_start = {
     .name = "start",
     .hints = hints,
     .arguments = "NAME... | --at-boot",
-    .summary = "starts machines that have ended",
+    .summary = "Start stopped machines",
     .details = "A machine that `ferry run --name` started keeps its description until `ferry rm`. "
                "The command of `ferry run --detach` runs again. With --attach, its output and its "
                "exit status are those of `ferry start`.",

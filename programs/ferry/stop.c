@@ -370,7 +370,7 @@ static const struct option_hint hints[] = {
 const struct subcommand command_stop = {
     .name = "stop",
     .arguments = "NAME... | --at-shutdown",
-    .summary = "shuts machines down: presses the power button, and kills them after a timeout",
+    .summary = "Shut down running machines",
     .details = "If a disk's file was deleted or replaced while the machine ran, the command saves "
                "that disk as FILE.rescued. In a cluster, it refuses to stop such a machine.",
     .examples = "ferry stop web db\n"

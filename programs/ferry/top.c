@@ -355,7 +355,7 @@ static int top(const struct subcommand *command, void *values, struct error *err
 const struct subcommand command_top = {
     .name = "top",
     .arguments = "",
-    .summary = "shows the CPU time that machines and vCPUs use, live",
+    .summary = "Show live CPU usage by machine and vCPU",
     .details = "Keys: q quits; c, n, s, e sort by CPU, name, steal time, exits; v hides vCPUs.",
     .examples = "ferry top --once\n",
     .options = options,

@@ -74,7 +74,7 @@ static const struct option_spec options[] = {
 const struct subcommand command_type = {
     .name = "type",
     .arguments = "NAME [TEXT]",
-    .summary = "types on the keyboard of a machine with a screen",
+    .summary = "Send keystrokes to a machine that has a screen",
     .details =
         "Each key is sent when the guest has read the previous key. Characters are typed as on a "
         "US\n"

@@ -27,7 +27,7 @@ static int version(const struct subcommand *command, void *values, struct error 
 const struct subcommand command_version = {
     .name = "version",
     .arguments = "",
-    .summary = "prints ferry's version",
+    .summary = "Show ferry's version",
     .options = options,
     .act = version,
 };

@@ -239,7 +239,7 @@ static int wait_for_machines(const struct subcommand *command, void *values, str
 const struct subcommand command_wait = {
     .name = "wait",
     .arguments = "NAME...",
-    .summary = "waits until machines end, and prints how they ended",
+    .summary = "Wait for machines to stop or become ready",
     .details = "Exit status: that of the machine or of its command, or 1 when it isn't known, as "
                "after a migration. Of several machines, the first that has failed counts.\n"
                "For a machine of a cluster: 1 if it has failed, or was killed.",

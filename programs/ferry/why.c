@@ -100,7 +100,7 @@ static int why_in_cluster(const char *name, void *opaque, struct error *err)
 const struct subcommand command_why = {
     .name = "why",
     .arguments = "NAME",
-    .summary = "says what slows a machine down, and what to do about it",
+    .summary = "Explain why a machine is slow, and how to fix it",
     .details =
         "The command compares the machine with the other machines on its host. The most "
         "important reason comes first. After a restart, the last line says how the previous run "

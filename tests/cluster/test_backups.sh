@@ -35,7 +35,7 @@ says "each host can verify it" 0 "*is intact*" on 2 backup verify db
 check "only root reads a member's copy" test "$(stat -c %a "$work"/data2/backup-secrets/*)" = 600
 invariant "the store, the audit and the logs lack it" not grep -rlaF --exclude-dir=backup-secrets -f "$work/password" "$work"/data? "$work"/log?
 quiet on 1 cluster client-certificate olga --out "$work/olga"
-says "an operator doesn't get it" 1 "*only the cluster's hosts*" as olga api backup.secrets "location=$nas"
+says "an operator doesn't get it" 1 "*only the cluster's hosts*" as olga cluster api backup.secrets "location=$nas"
 says "nor chooses a directory" 1 "*has no repository*" as olga backup db --to "$work/elsewhere"
 says "but lists the backups" 0 "*db*$nas*" as olga backup ls db
 
@@ -48,7 +48,7 @@ check "in the form for ferry cluster restore" eval 'quiet on 2 backup restore cl
 spy=$(on 1 backup ls cluster-records --format json | jq -c --arg nas "$nas" --arg guest "$guest" '.[0] |
     {memory: 33554432, cpus: 1, kernel: $guest, disks: [{path: "data:spy-12345678/disk"}], image: {copy: {
         id, machine, location: $nas, directory: "data:spy-12345678", files: [{name: "disk", file: "cluster.backup"}]}}}')
-quiet on 1 api vm.create name=spy "description=$spy"
+quiet on 1 cluster api vm.create name=spy "description=$spy"
 check "which no description gets as a disk" await eval 'machine_field spy reason | grep "no machine may get"'
 quiet on 1 vm delete spy --wait
 first=$(status db id)
@@ -79,7 +79,7 @@ quiet on 1 cluster undrain h1
 
 order='{"boot": ["disk2", "disk0", "disk1"]}'
 require "a backup leaves a boot disk out" eval 'create some idle --disk data:1M,backup=off --disk data:1M --disk data:1M &&
-    quiet on 1 vm kill some && quiet on 1 api vm.set name=some "revision=$(machine_field some revision)" "next=$order" &&
+    quiet on 1 vm kill some && quiet on 1 cluster api vm.set name=some "revision=$(machine_field some revision)" "next=$order" &&
     quiet on 1 backup some --to "$nas" && quiet on 1 vm backup restore some --name rest'
 says "the other disks keep their order" 0 '*"disk2",*"disk1"*' machine_field rest description.boot
 quiet on 1 vm delete some rest --wait
@@ -107,7 +107,7 @@ check "the last copy of its former snapshots is listed" lists_snapshots
 host_boot 2
 check "the host returns" await hosts_alive 2
 invariant "and keeps its newer disk" cmp "$work/newer" "$newer"
-says "for an operator" 0 "*$(basename "$(dirname "$newer")")*" on 1 api disk.list host=h2
+says "for an operator" 0 "*$(basename "$(dirname "$newer")")*" on 1 cluster api disk.list host=h2
 check "which is no obstacle to a migration" quiet on 1 vm migrate db --wait
 invariant "and outlasts it" cmp "$work/newer" "$newer"
 quiet on 1 disk prune --cluster --old

@@ -39,10 +39,10 @@ check "and runs" machine_is "$uuid" running
 job_pid() { pgrep --ns "$(ferryd_pid 2)" --nslist pid -x ferry-job; }
 begin_stuck_job() { # the job waits for the machine's answer
     process=$(pgrep -of "ferry-machine $(machine_field solo uuid) ")
-    kill -STOP "$process" && quiet on 1 api vm.backup.create name=solo "location=$nas" && await job_pid
+    kill -STOP "$process" && quiet on 1 cluster api vm.backup.create name=solo "location=$nas" && await job_pid
 }
 check "a job begins" begin_stuck_job
-says "a second one has to wait" 1 "*another backup*" on 1 api vm.backup.create name=solo "location=$nas"
+says "a second one has to wait" 1 "*another backup*" on 1 cluster api vm.backup.create name=solo "location=$nas"
 kill -KILL "$(job_pid)"
 kill -CONT "$process"
 await has_no_job solo
@@ -60,7 +60,7 @@ stall_job() { # as soon as it reads the disk
         grep -qa progress "/proc/$stalled/fd/3" && kill -STOP "$stalled"
 }
 tests/lib/restic_repository.py "$work/slow" "$(cat "$work/password")" && add "$work/slow"
-quiet on 1 api vm.backup.create name=large "location=$work/slow"
+quiet on 1 cluster api vm.backup.create name=large "location=$work/slow"
 check "the backup of the stopped machine is slow" await stall_job
 quiet on 1 vm start --no-wait large
 await eval 'machine_field large reason | grep "in use"'
@@ -95,7 +95,7 @@ check "it adds a schedule" quiet as ada backup schedule --all --to "$work/acme"
 await eval 'as ada backup schedule ls --format json | jq -e ".[0].due == 0"'
 invariant "which backs up only its own machine" test "$(as ada backup ls --format json | jq -c '[.[].machine] | unique')" = '["acme/box"]'
 quiet on 1 backup acme/box --to "$nas"
-check "it doesn't learn where operators keep backups" eval '! as ada api vm.backup.status name=box | grep "$nas"'
+check "it doesn't learn where operators keep backups" eval '! as ada cluster api vm.backup.status name=box | grep "$nas"'
 check "it restores a copy" quiet as ada backup restore box --name copy
 check "with a new seed" grep -aq "$(machine_field acme/copy uuid)" "$(disk_of acme/copy 1)"
 says "within its quota" 1 "*limit of tenant 'acme' for disk*" as ada backup restore box --name third

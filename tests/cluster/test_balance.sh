@@ -46,7 +46,7 @@ create() { # NAME TEST
 plan_is() { on 1 cluster balance --format json | tee "$work/plan" | jq -e "$1" >/dev/null || { cat "$work/plan"; false; }; }
 places() { echo "$(machine_field one host) $(machine_field two host) $(machine_field idle host)"; }
 has_metric() { hub curl -s --max-time 20 http://10.77.0.1:9100/metrics | grep -qxF "$1"; }
-report_of() { hub "$ferry" store get "ferry/loads/$1" --store "$(member_address 1)" --timeout 5s 2>/dev/null; }
+report_of() { hub "$ferry" cluster store get "ferry/loads/$1" --store "$(member_address 1)" --timeout 5s 2>/dev/null; }
 
 require "an idle guest starts" create idle test=idle
 quiet on 1 set idle --balance on

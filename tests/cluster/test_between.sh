@@ -73,7 +73,7 @@ check "it has run all the time" works shop 1
 check "and paris has nothing of it" is_empty 2
 
 offer() { # MEMBERS of a description [UUID]
-    in_berlin api arrival.offer name=evil "uuid=${2:-00000000-0000-4000-8000-000000000001}" epoch=1 order=1 restart=never \
+    in_berlin cluster api arrival.offer name=evil "uuid=${2:-00000000-0000-4000-8000-000000000001}" epoch=1 order=1 restart=never \
         migration=00000000-0000-4000-8000-000000000002 "description={\"cpus\":1,\"memory\":67108864,$1}"
 }
 check "berlin can't name a tap of paris" refuses "other networks" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
@@ -97,7 +97,7 @@ former=$(machine_field former uuid 2)
 on 2 vm delete berlin/shy former --wait >/dev/null
 on 2 cluster tenant set berlin --accept-kernels /kernels >/dev/null # which no host offers, so no receiver waits
 offer '"kernel":"/etc/shadow","disks":[{"path":"/etc/passwd","base":"/etc/shadow","size":512}]' "$former" >"$work/output" 2>&1
-in_berlin api event.list since_ms=1 --format json >"$work/events"
+in_berlin cluster api event.list since_ms=1 --format json >"$work/events"
 check "the UUID of a deleted machine doesn't give its events" \
     jq -e "[.events[] | select(.uuid == \"$former\") | .event] | index(\"desired\") and (index(\"gone\") | not)" "$work/events"
 paths_are_own() {
@@ -105,9 +105,9 @@ paths_are_own() {
         '.description | .kernel == "/kernels/shadow" and (.disks[0] | (.path | test("^far:evil-.{8}/disk$")) and .base == null)' >/dev/null
 }
 check "paris chooses all paths itself" paths_are_own
-check "a decision needs the ticket" refuses "knows nothing" in_berlin api arrival.commit name=evil ticket=guess
+check "a decision needs the ticket" refuses "knows nothing" in_berlin cluster api arrival.commit name=evil ticket=guess
 check "berlin's certificate changes nothing else" refuses "may not do this" in_berlin vm delete evil
-check "berlin withdraws its offer" quiet in_berlin api arrival.withdraw name=evil migration=00000000-0000-4000-8000-000000000002
+check "berlin withdraws its offer" quiet in_berlin cluster api arrival.withdraw name=evil migration=00000000-0000-4000-8000-000000000002
 check "which leaves nothing" await is_empty 2
 agree 2 berlin far
 

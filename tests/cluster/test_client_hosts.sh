@@ -112,7 +112,7 @@ check "which wasn't started anew" as_before
 store_as() { # HOST ARGUMENT...
     tls=$work/data$1/tls
     shift
-    hub "$ferry" store "$@" --store "$(addresses)" --timeout 5s --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" \
+    hub "$ferry" cluster store "$@" --store "$(addresses)" --timeout 5s --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" \
         --tls-ca "$tls/ca.pem"
 }
 host4() {
@@ -219,7 +219,7 @@ removed() {
 }
 check "a client host is removed" await removed
 worthless() {
-    refuses "not allowed" hub "$ferry" store get ferry/settings --store "$(addresses)" --timeout 5s --tls-cert \
+    refuses "not allowed" hub "$ferry" cluster store get ferry/settings --store "$(addresses)" --timeout 5s --tls-cert \
         "$work/stolen/host.pem" --tls-key "$work/stolen/host.key" --tls-ca "$work/stolen/ca.pem"
 }
 check "then its certificate is worth nothing" worthless

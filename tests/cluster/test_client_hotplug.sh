@@ -19,7 +19,7 @@ secret=$work/private/secret # stands for a file of h1
 truncate -s 1M "$secret"
 tls=$work/data2/tls
 client() {
-    hub "$ferry" store "$@" --store "$(member_address 1)" --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
+    hub "$ferry" cluster store "$@" --store "$(member_address 1)" --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
 }
 # Sends device.add with the client host's certificate, and prints the answer.
 plug() {
@@ -43,7 +43,7 @@ is_refused() { plug | grep "$1"; }
 
 uuid=$(on 2 vm create spy --kernel "$guest" --memory 64M --append test=idle --host h1 --restart never --wait)
 require "the client host has a machine on h1" await machine_runs_with spy .has_run
-require "and names a file for it" quiet on 2 api vm.set name=spy "revision=$(machine_field spy revision)" \
+require "and names a file for it" quiet on 2 cluster api vm.set name=spy "revision=$(machine_field spy revision)" \
     "next={\"disks\":[{\"path\":\"$secret\"}]}"
 check "h1 refuses a file that it doesn't offer" is_refused "doesn't offer it"
 ferryd_stop 2 # its own agent would start the machine

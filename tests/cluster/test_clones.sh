@@ -27,7 +27,7 @@ says "a name is given once" 1 "*there is a machine named 'web-1'*" on 1 clone we
 says "a missing snapshot is refused" 1 "*no snapshot 'none'*" on 1 clone web/none
 quiet on 1 vm set web --memory 48M
 require "with a pending change, it is cloned with and without its memory" eval 'quiet on 1 clone web --name warm && quiet on 1 clone web --name cold --disks-only'
-sizes() { on 1 api vm.show "name=$1" --format json | jq -r '"\(.memory / 1048576) \(.next.memory)"'; }
+sizes() { on 1 cluster api vm.show "name=$1" --format json | jq -r '"\(.memory / 1048576) \(.next.memory)"'; }
 check "the first clone continues" eval 'works warm && test "$(requests "$(console warm)" | head -n 1)" -gt "$before"'
 says "as the original runs, and the change waits" 0 "[1-3]* 50331648" sizes warm
 says "the second clone boots with the change" 0 "48 null" sizes cold

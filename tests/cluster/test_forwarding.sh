@@ -27,6 +27,6 @@ check "each by itself" await is_direct
 check "the operator shortens the time" on 1 cluster drain h1 --forward-for 100ms
 check "which ends that host's forwarding" await has_no_helpers 1
 invariant "and not the other one's" streams_work second
-says "a user ends that by the machine's name" 0 web on 2 unforward web
+says "a user ends that by the machine's name" 0 web on 2 migrate --stop-forwarding web
 check "the machine's port answers on its host" port_answers 10.77.0.3
 finish

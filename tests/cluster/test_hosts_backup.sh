@@ -7,7 +7,7 @@ security=
 lease_times="--lease 12s --deadline 8s --stop 1s --renew 1s" # a busy host must refuse `release` within one lease
 last_host() { # as host 1 has it in the store
     own=$work/data1/tls
-    hub "$ferry" store get "ferry/owners/$(machine_field "$1" uuid)" --store "$(member_address 1)" --timeout 5s \
+    hub "$ferry" cluster store get "ferry/owners/$(machine_field "$1" uuid)" --store "$(member_address 1)" --timeout 5s \
         --tls-cert "$own/host.pem" --tls-key "$own/host.key" --tls-ca "$own/ca.pem" | jq -r .home
 }
 

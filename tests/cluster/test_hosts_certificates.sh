@@ -39,7 +39,7 @@ ferryd_start 2
 check "a host that is started then is let in by the new one" await hosts_alive_at 2 3
 check "the client host has contact with its new one" quiet on 3 cluster status
 as() { # DIRECTORY-OF-CERTIFICATES HOST-ASKED
-    ip netns exec "$net-hub" "$ferry" store get a --stale --store "$(member_address "$2")" --timeout 3s --tls-cert \
+    ip netns exec "$net-hub" "$ferry" cluster store get a --stale --store "$(member_address "$2")" --timeout 3s --tls-cert \
         "$1/host.pem" --tls-key "$1/host.key" --tls-ca "$1/ca.pem"
 }
 # Its last second is still one of its life.

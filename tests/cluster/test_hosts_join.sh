@@ -76,11 +76,11 @@ if command -v openssl >/dev/null; then
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other \
         -keyout "$work/other.key" -out "$work/other.pem" 2>/dev/null
     check "a certificate of another CA isn't let in" refuses "not allowed: the certificate" \
-        ip netns exec "$net-4" "$ferry" store get a --store "$(member_address 1)" --timeout 3s --tls-cert \
+        ip netns exec "$net-4" "$ferry" cluster store get a --store "$(member_address 1)" --timeout 3s --tls-cert \
         "$work/other.pem" --tls-key "$work/other.key" --tls-ca "$work/data1/tls/ca.pem"
 fi
 as_host() {
-    ip netns exec "$net-4" "$ferry" store "$@" --store "$(member_address 1)" --timeout 5s --tls-cert \
+    ip netns exec "$net-4" "$ferry" cluster store "$@" --store "$(member_address 1)" --timeout 5s --tls-cert \
         "$work/data1/tls/host.pem" --tls-key "$work/data1/tls/host.key" --tls-ca "$work/data1/tls/ca.pem"
 }
 check "one of the cluster's is" as_host put from-afar yes

@@ -60,7 +60,7 @@ as() { # DIRECTORY HOST-ASKED STORE-COMMAND...
     directory=$work/$1
     asked=$2
     shift 2
-    hub "$ferry" store "$@" --store "$(member_address "$asked")" --timeout 5s --tls-cert "$directory/cert.pem" \
+    hub "$ferry" cluster store "$@" --store "$(member_address "$asked")" --timeout 5s --tls-cert "$directory/cert.pem" \
         --tls-key "$directory/key.pem" --tls-ca "$directory/ca.pem"
 }
 lines() { # HOST-ASKED PROTOCOL LINES

@@ -123,7 +123,7 @@ no_certificate() {
     raw 1 </dev/null | grep -q '"refused".*no certificate of this cluster'
 }
 check "without a certificate one gets nothing" no_certificate
-check "it reads no store" refuses "not allowed: the certificate isn't that of a host" hub "$ferry" store get a \
+check "it reads no store" refuses "not allowed: the certificate isn't that of a host" hub "$ferry" cluster store get a \
     --store "$(member_address 1)" --timeout 3s --tls-cert "$work/alice/cert.pem" --tls-key \
     "$work/alice/key.pem" --tls-ca "$work/alice/ca.pem"
 as_member() { # a whole ferryd that has the client's certificate in place of a host's
@@ -133,7 +133,7 @@ as_member() { # a whole ferryd that has the client's certificate in place of a h
 }
 check "it becomes no member" refuses "token is wrong" as_member
 told_at_members_port() {
-    refuses "TLS" hub "$ferry" store get a --store 10.77.0.1:7000 --timeout 3s --tls-cert "$work/alice/cert.pem" \
+    refuses "TLS" hub "$ferry" cluster store get a --store 10.77.0.1:7000 --timeout 3s --tls-cert "$work/alice/cert.pem" \
         --tls-key "$work/alice/key.pem" --tls-ca "$work/alice/ca.pem" &&
         grep -q "port for members at 10.77.0.254:.*it is a client's" "$work/log1"
 }
@@ -222,7 +222,7 @@ cp "$work/stolen/host.pem" "$work/stolen/cert.pem"
 cp "$work/stolen/host.key" "$work/stolen/key.pem"
 power_off 3
 stolen() { # HOST-ASKED
-    hub "$ferry" store members --store "$(member_address "$1")" --timeout 5s --tls-cert "$work/stolen/host.pem" \
+    hub "$ferry" cluster store members --store "$(member_address "$1")" --timeout 5s --tls-cert "$work/stolen/host.pem" \
         --tls-key "$work/stolen/host.key" --tls-ca "$work/stolen/ca.pem"
 }
 check "a copy of its certificate is as good as the host's" quiet stolen 2

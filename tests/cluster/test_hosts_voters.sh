@@ -87,7 +87,7 @@ check "one is down, and the status says what that means" \
 check "it can't be left as the only voter" refuses "only 0 can be reached" on "$ask" cluster voter remove "h$ask" "$2"
 check "nor can the other one be removed" refuses "only 1 can be reached" on "$ask" cluster remove "$2"
 check "the store refuses it too, and not only after the client's timeout" refuses "too few of the remaining voters" \
-    hub timeout 60 "$ferry" store members remove "$2" --store "$(addresses)" --timeout 10m
+    hub timeout 60 "$ferry" cluster store members remove "$2" --store "$(addresses)" --timeout 10m
 degraded() {
     on "$ask" cluster status >/dev/null
     [ $? = 3 ]

@@ -31,7 +31,7 @@ image_make "$work/own" 6
 image_import 3 "$work/own" own
 check "the cluster learns of an image that is imported on a client host" await holders_are own h3
 check "the list for new machines has it on each host" test \
-    "$(on 1 api image.list --format json | jq '[.images[].name] | index("own") != null')" = true
+    "$(on 1 cluster api image.list --format json | jq '[.images[].name] | index("own") != null')" = true
 check "a machine starts from it" create near own
 check "on the host that has it" test "$(machine_field near host)" = h3
 check "and on another host" create far own --host h2
@@ -130,7 +130,7 @@ check "but only one has downloaded it" test "$(grep -c 'qcow2 0' "$web/.requests
 image_make "$web/mine.raw" 1
 address=http://10.77.0.254:$(cat "$web/.port")/mine.raw
 sum=sha256:$(sha256sum <"$web/mine.raw" | awk '{print $1}')
-import() { on 1 api image.import name="$1" url="$2" checksum="$3" hosts=h2 >/dev/null; }
+import() { on 1 cluster api image.import name="$1" url="$2" checksum="$3" hosts=h2 >/dev/null; }
 has_fault() { on 1 image ls --cluster 2>&1 | grep -q "$1"; }
 check "an import needs an address of the web" refuses "must begin with" import mine file:///etc/shadow "$sum"
 check "without a password, which all could read" refuses "password" import mine "http://a:b@10.77.0.254/x" "$sum"

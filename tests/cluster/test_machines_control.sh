@@ -88,8 +88,8 @@ check "nor in its record" test "$(machine_field other next)" = null
 check "nor does a program of that host" refuses "a cluster manages this machine" \
     on "$there" device add "$other" --disk "$work/third.img,size=1M"
 check "a client that may only read adds nothing" refuses "may not do this" far bob vm device add web --disk "$work/third.img,size=1M"
-check "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" api vm.balloon name=other size=33554432
-check "with the rights of the caller" refuses "may not do this" far bob api vm.balloon name=other size=1
+check "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" cluster api vm.balloon name=other size=33554432
+check "with the rights of the caller" refuses "may not do this" far bob cluster api vm.balloon name=other size=1
 check "who may see the size all the same" answers "^other: .*wanted: 32 MiB" far bob balloon other
 check "but not change it" refuses "read-only certificate" far bob balloon other 64M
 on 1 vm delete --no-wait other >/dev/null
@@ -197,7 +197,7 @@ check "and by a client" answers "^three" far alice vm exec agent echo three
 check "with its exit status" test "$(guest_exec "$here" sh -c 'exit 7'; echo $?)" = 7
 check "but not by one that may only read" refuses "read-only certificate" far bob vm exec agent true
 check "who may only read sees its addresses, and nothing else that the guest calls so" \
-    test "$(far bob api vm.addresses name=agent --format json | jq -c .addresses)" = '["10.9.8.7","2001:db8::7"]'
+    test "$(far bob cluster api vm.addresses name=agent --format json | jq -c .addresses)" = '["10.9.8.7","2001:db8::7"]'
 check "a snapshot freezes its file systems" quiet on "$here" vm snapshot agent "$work/agent.snap" --freeze on
 check "and thaws them" grep -q '^guest-fsfreeze-thaw' "$work/agent.log"
 

@@ -80,7 +80,7 @@ check "which ends the warning" await is_quiet
 on 1 vm stop web --wait >/dev/null
 on 1 vm set web --any-host >/dev/null
 uefi=$(ls /usr/share/OVMF/OVMF_CODE_4M.fd 2>/dev/null)
-[ -z "$uefi" ] || on 1 api vm.set name=web "revision=$(machine_field web revision)" 'next={"kernel": null, "append": null, "firmware": "uefi",
+[ -z "$uefi" ] || on 1 cluster api vm.set name=web "revision=$(machine_field web revision)" 'next={"kernel": null, "append": null, "firmware": "uefi",
     "firmware_vars": "near:web.vars", "memory": 134217728, "force": true}' >"$work/output" 2>&1
 check "an offline migration comes up to its switch" migrate_until arbiter-before-done 2 3 --offline
 [ -z "$uefi" ] || check "the target has the UEFI variables by then" cmp "$work/near2/web.vars" "$work/near3/web.vars"

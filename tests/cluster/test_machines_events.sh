@@ -89,10 +89,10 @@ strace -qq -s 200 -e trace=sendmsg,sendto,write -o "$work/waits" \
     "$ferry" wait brief --runtime-dir "$work/run1" >"$work/brief" 2>&1 &
 waiter=$!
 check "a command waits for a change of the records" await grep -qs 'event.wait.*changed..:[1-9]' "$work/waits"
-last_change() { on 1 api event.wait changed="$1" --format json | jq .changed; }
+last_change() { on 1 cluster api event.wait changed="$1" --format json | jq .changed; }
 changed=$(last_change 0)
 check "ferryd also answers without one" test "$(last_change "$changed")" -ge "$changed"
-wait_for_text() { # not by `ferry api`, which checks parameters itself
+wait_for_text() { # not by `ferry cluster api`, which checks parameters itself
     echo '{"id": 1, "method": "event.wait", "params": {"changed": "1"}}' | socat -t 30 - "UNIX-CONNECT:$work/run1/.ferryd.sock" |
         grep -q 'invalid-params.*must be a whole number'
 }
@@ -122,7 +122,7 @@ on 1 vm stop web --wait >/dev/null
 check "its log is there after its end" answers "beat=" on 1 vm logs web
 on 1 vm start web --wait >/dev/null
 check "and as that of the previous run after a start" answers "beat=" on 1 vm logs web --previous
-check "also for the API" answers "beat=" on 1 api vm.log name=web previous=true
+check "also for the API" answers "beat=" on 1 cluster api vm.log name=web previous=true
 on 1 vm delete web --wait >/dev/null
 check "a deletion is an event" await stream_has ".event == \"gone\" and .uuid == \"$uuid\""
 daemons_kill 2

@@ -13,7 +13,7 @@ quiet on 1 vm set only --any-host
 require "a machine has a deadline" await machine_runs_with only .deadline
 truncate -s 1M "$work/pool/other.img"
 mv "$work/pool/other.img" "$work/pool/only.img"
-require "the API stops it after its disk was replaced" quiet on 1 api vm.stop name=only
+require "the API stops it after its disk was replaced" quiet on 1 cluster api vm.stop name=only
 process_is() { [ "$(process_field "$uuid" 1 state)" = "$1" ]; }
 require "it stays paused" await process_is paused
 pid=$(process_field "$uuid" 1 pid)

@@ -117,7 +117,7 @@ on 1 vm create still --kernel "$guest" --append "test=blk mode=write size=1M" --
     --disk near:still.img,base=near:base >"$work/output" 2>&1
 check "a machine has written to a disk with a base, and has ended" await ends still h2
 on 1 vm set still --any-host >"$work/output" 2>&1
-on 1 api vm.set name=still "revision=$(machine_field still revision)" 'next={"append": "test=blk mode=check size=1M"}' >"$work/output" 2>&1
+on 1 cluster api vm.set name=still "revision=$(machine_field still revision)" 'next={"append": "test=blk mode=check size=1M"}' >"$work/output" 2>&1
 check "it needs --offline to migrate" refuses "doesn't run (--offline" on 1 vm migrate still --to h1
 touch "$(disk_of h1)"
 check "which fails if a file is in the way" refuses "'still.img' exists.*rename it; 'still' is on 'h2' as before" \

@@ -17,8 +17,8 @@ create() { # NAME TEST [OPTION]...
         await is_fresh "$name" && quiet on 1 set "$name" --any-host
 }
 was_pressed() { console "$1" | tail -n 1 | grep -q "presses="; }
-begin() { on 1 api "$@" --format json | jq -r .operation; }
-operation_is() { on 1 api operation.show "id=$1" --format json | jq -e "$2" >/dev/null; }
+begin() { on 1 cluster api "$@" --format json | jq -r .operation; }
+operation_is() { on 1 cluster api operation.show "id=$1" --format json | jq -e "$2" >/dev/null; }
 hour=3600000000000
 
 # ---- the grace period ----
@@ -71,7 +71,7 @@ check "and doesn't boot" not grep -q " ready" "$work/run2/$(machine_field db uui
 quiet on 1 kill db && quiet on 1 set db --host h2 && quiet on 1 cluster drain h2
 restore=$(begin vm.restore name=db snapshot=good)
 says "a restore that waits keeps its snapshot" 1 "*restore of 'db' still needs*" on 1 snapshot rm db good
-quiet on 1 api vm.restore name=db snapshot=good disks_only=true
+quiet on 1 cluster api vm.restore name=db snapshot=good disks_only=true
 says "a start doesn't join a restore that ends with a stop" 1 "*being restored*" on 1 start db
 quiet on 1 stop db && quiet on 1 cluster undrain h2 && quiet on 1 start db
 check "after a stop and a start, it doesn't count as done" operation_is "$restore" '.state == "cancelled"'

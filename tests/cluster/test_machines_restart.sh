@@ -48,7 +48,7 @@ quiet on 1 pause plugged
 check "a paused guest doesn't release a disk" refuses "as soon as the guest releases it" on 1 device remove plugged disk1 --timeout 100ms
 quiet on 1 resume plugged
 check "but does so later" await lacks_disk1
-check "that doesn't prevent a restart" test "$(on 1 api vm.check_restart name=plugged --format json | jq .obstacle)" = '""'
+check "that doesn't prevent a restart" test "$(on 1 cluster api vm.check_restart name=plugged --format json | jq .obstacle)" = '""'
 has_one_disk() { [ "$(machine_field plugged 'next == null and (.description.disks | length) == 1')" = true ]; }
 check "the removal completes by itself" await has_one_disk
 check "so a snapshot succeeds" quiet on 1 snapshot plugged one
@@ -93,7 +93,7 @@ require "a machine has a disk" create only --disk data:only.img,format=raw
 rm "$work/pool/only.img"
 says "after its deletion, a stop is refused" 1 "*'only' runs on*only copy of disk0*ferry backup only*" on 2 stop only
 says "and so is a restart" 1 "*'only' runs on*only copy of disk0*" on 1 restart only
-require "the API accepts a stop" quiet on 1 api vm.stop name=only
+require "the API accepts a stop" quiet on 1 cluster api vm.stop name=only
 keeps_its_disk() { on 1 vm show "$1" | grep -q "only copy of a deleted disk"; }
 check "but the machine keeps the disk, and says so" await keeps_its_disk only
 echo secret >"$work/password"

@@ -31,8 +31,8 @@ check "is complete" is_black "$work/host.ppm"
 check "also that of a client" quiet far alice screenshot web "$work/client.ppm"
 check "is complete" is_black "$work/client.ppm"
 check "keys reach the machine" refuses "takes no keys, after 0" far alice type web secret --timeout 1
-check "also by the API" test "$(far alice api vm.type name=web text=secret --format json | jq -r .rest)" = secret
-type_once() { far alice api vm.type name=web text=hunter2 request=login --format json | jq -r .rest; }
+check "also by the API" test "$(far alice cluster api vm.type name=web text=secret --format json | jq -r .rest)" = secret
+type_once() { far alice cluster api vm.type name=web text=hunter2 request=login --format json | jq -r .rest; }
 check "a repeated request gets the same answer" test "$(type_once) $(type_once)" = "hunter2 hunter2"
 hides_text() {
     host_store get --prefix ferry/ >"$work/records" && grep -q requests/login "$work/records" && ! grep hunter2 "$work/records"
@@ -58,7 +58,7 @@ check "a viewer finds it at the same socket" await views
 kill "$(cat "$work/vnc.pid")"
 
 check "ferry set takes the screen away" quiet on 1 vm set web --no-screen
-check "for the next start" test "$(on 1 api vm.show name=web --format json | jq -c '[.description.screen, .next.cpus, .next.screen]')" = '[true,1,null]'
+check "for the next start" test "$(on 1 cluster api vm.show name=web --format json | jq -c '[.description.screen, .next.cpus, .next.screen]')" = '[true,1,null]'
 
 for method in screenshot type screen.connect; do
     check "the audit has vm.$method" await audited "client 'alice'" vm.$method

@@ -32,7 +32,7 @@ check "limits of a disk don't reach its replacement" record_is '.description.dis
 check "the old disk is unplugged" quiet on 1 vm device remove web disk0 --force
 check "and its replacement still waits" record_is '[.description, .next | [.disks[].id]] == [["disk2"], ["disk0", "disk2"]]'
 check "the API refuses a description that can't start" refuses "2 KiB of memory" \
-    on 1 api vm.set name=web "revision=$(machine_field web revision)" 'next={"memory": 2048}'
+    on 1 cluster api vm.set name=web "revision=$(machine_field web revision)" 'next={"memory": 2048}'
 check "a refused change names the part that was made" refuses "CPU time of 'web' was changed" on 1 set web --cpu-weight 200 --memory 900G
 check "a disk that replaces another gets its slot" restarts_with "disk0=3 disk2=6 net0=5"
 check "and its place in the list" record_is '.description.disks[0].path | endswith("/d.img")'

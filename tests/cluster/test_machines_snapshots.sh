@@ -56,7 +56,7 @@ check "both are listed" lists web "first second"
 check "the first one is removed" quiet on 1 vm snapshot rm web first
 check "and the other one stays" lists web second
 # The guest only reads from now on.
-quiet on 1 api vm.set name=web "revision=$(machine_field web revision)" 'next={"append": "test=idle"}'
+quiet on 1 cluster api vm.set name=web "revision=$(machine_field web revision)" 'next={"append": "test=idle"}'
 head -c 2M /dev/urandom 1<>"$(disk)"
 check "without memory, the machine boots" quiet on 1 restore web second --yes
 check "from the disk of the snapshot" test "$(digest)" = "$at_rest"
@@ -193,7 +193,7 @@ check "a restart fails while the host's ferryd is dead" refuses "'roams'" on 1 r
 check "and leaves no request to stop" test "$(machine_field roams desired)" = running
 FERRY_FAILURE_POINT=snapshot-unnamed:stop ferryd_start 2
 await lists roams home 2>/dev/null
-job() { on 1 api vm.snapshot.list name=roams --format json | jq -r ".$1"; }
+job() { on 1 cluster api vm.snapshot.list name=roams --format json | jq -r ".$1"; }
 find_worker() {
     worker=$(ps -eo pid=,stat=,args= | awk '$2 ~ /^T/ && /__worker snapshots/ {print $1}' | while read -r pid; do
         [ "$(ip netns identify "$pid")" = "$net-2" ] && echo "$pid"
@@ -201,7 +201,7 @@ find_worker() {
     [ -n "$worker" ]
 }
 check "a long snapshot goes on in the background" \
-    test "$(on 1 api vm.snapshot.create name=roams snapshot=slow --format json | jq .done)" = false
+    test "$(on 1 cluster api vm.snapshot.create name=roams snapshot=slow --format json | jq .done)" = false
 check "which the list says" test "$(job busy)" = "making the snapshot 'slow'"
 check "no other one begins meanwhile" refuses "another command is working" on 1 snapshot roams other
 await find_worker && kill -KILL "$worker"

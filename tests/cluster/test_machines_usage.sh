@@ -13,7 +13,7 @@ used() { # MACHINE FIELD [OPTION...]
     machine=$1
     field=$2
     shift 2
-    on "${ask:-1}" usage --format json "$@" | jq "[.[] | select(.name == \"$machine\") | .$field] | add // 0"
+    on "${ask:-1}" cluster usage --format json "$@" | jq "[.[] | select(.name == \"$machine\") | .$field] | add // 0"
 }
 now() { date +%s%3N; }
 all_are_summed_up() {
@@ -68,8 +68,8 @@ shows_past() {
 }
 check "a month of $whole hours has $whole hours" shows_past
 check "the table for people says so too" sh -c "on() { '$ferry' \"\$@\" --runtime-dir '$work/run$ask'; }
-    on usage --month $(month 2 %Y-%m) | grep -Eq '^old +$whole.00 +$((3 * whole)).00 +$((2 * whole)).00 +$((2 * whole)).00\$'"
-check "and the one for programs" test "$(on "$ask" usage --month "$(month 2 %Y-%m)" --format csv | awk -F, -v OFS=, '{ print $1, $2, $3, $5, $6, $7, $8 }')" = \
+    on cluster usage --month $(month 2 %Y-%m) | grep -Eq '^old +$whole.00 +$((3 * whole)).00 +$((2 * whole)).00 +$((2 * whole)).00\$'"
+check "and the one for programs" test "$(on "$ask" cluster usage --month "$(month 2 %Y-%m)" --format csv | awk -F, -v OFS=, '{ print $1, $2, $3, $5, $6, $7, $8 }')" = \
     "month,tenant,machine,machine_hours,vcpu_hours,memory_gib_hours,disk_gib_hours
 $(month 2 %Y-%m),,old,$whole.0000,$((3 * whole)).0000,$((2 * whole)).0000,$((2 * whole)).0000"
 on "$ask" vm delete old --wait >/dev/null
@@ -77,6 +77,6 @@ check "when it is deleted, all its months are summed up" await all_are_summed_up
 check "with the same hours" shows_past
 check "older months than asked for are gone" test \
     "$(store get "ferry/months/$(month 3 %Y-%m)" --prefix --count) $(store get "ferry/months/$(month 2 %Y-%m)" --prefix --count)" = "0 1"
-check "a wrong month is refused" refuses "'2026-13' is not a month such as 2026-11" on "$ask" usage --month 2026-13
+check "a wrong month is refused" refuses "'2026-13' is not a month such as 2026-11" on "$ask" cluster usage --month 2026-13
 
 finish

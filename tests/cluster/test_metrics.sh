@@ -41,7 +41,7 @@ if promtool=$(scripts/debian-package prometheus); then
 else
     skip "promtool accepts it" "promtool (Debian: prometheus) is neither in the cache nor to be had"
 fi
-quiet on 1 api backup.repository_add "location=$work/missing" password=none
+quiet on 1 cluster api backup.repository_add "location=$work/missing" password=none
 quiet on 1 backup schedule web --to "$work/missing"
 check "a backup that fails stays due" await shows "ferry_backup_due{machine=\"web\",repository=\"$work/missing\"} 1"
 subtests tests/repo/monitoring.py "$work/text"

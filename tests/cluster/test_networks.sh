@@ -43,7 +43,7 @@ network_add 2
 members=2
 host_boot 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
 require "a client host joins" await hosts_alive 2
-obstacle_on() { on "$1" api vm.check_restart name=shop_db here=true --format json | jq -r '"[\(.obstacle)]"'; }
+obstacle_on() { on "$1" cluster api vm.check_restart name=shop_db here=true --format json | jq -r '"[\(.obstacle)]"'; }
 says "a machine could restart there, although that host has no part of its network yet" 0 "\[\]" obstacle_on 2
 check "the trial sets nothing up" not inside 2 ip link show br-shop
 require "it starts a machine" net_guest evil shop "ip=dhcp mode=echo" --host h2 --wait

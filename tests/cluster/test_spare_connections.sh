@@ -26,7 +26,7 @@ has_spares() {
     done
 }
 renewed_at() { # the revision, as a living member has it
-    "$ferry" store get ferry/renewals/h4 --store "unix:$work/run$((lead % 3 + 1))/.store.sock" --format json \
+    "$ferry" cluster store get ferry/renewals/h4 --store "unix:$work/run$((lead % 3 + 1))/.store.sock" --format json \
         --stale 2>/dev/null | jq -r '.. | .mod_revision? // empty' | grep .
 }
 note_renewal() { before=$(renewed_at); }
@@ -71,7 +71,7 @@ ip netns exec "$net-4" "$ferryd" --store-only --bootstrap --data "$work/impostor
 impostor=$!
 tls=$work/data1/tls
 check "a store with the certificate of a client host isn't believed" await refuses "certificate of a client host" \
-    hub "$ferry" store put key value --store 10.77.0.4:7011 --timeout 2s \
+    hub "$ferry" cluster store put key value --store 10.77.0.4:7011 --timeout 2s \
     --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
 ferryd_kill 4
 sed -i '/^member /d' "$work/data4/client-host"
@@ -79,6 +79,6 @@ echo "member 10.77.0.4:7011" >>"$work/data4/client-host"
 ferryd_start 4
 check "nor by a client host that knows no other member" await grep -q "no contact .* certificate of a client host" "$work/log4"
 check "and its proxy doesn't lead there" refuses "no answer in time" \
-    "$ferry" store members --store "unix:$work/run4/.store.sock" --timeout 1s
+    "$ferry" cluster store members --store "unix:$work/run4/.store.sock" --timeout 1s
 kill "$impostor"
 finish

@@ -49,7 +49,7 @@ leads() {
     [ "$(leader)" = "$1" ]
 }
 is_full() {
-    hub "$ferry" store status --store "$(member_address 3)" --format json | jq -e .disk_full >/dev/null
+    hub "$ferry" cluster store status --store "$(member_address 3)" --format json | jq -e .disk_full >/dev/null
 }
 await leads 3
 dd if=/dev/zero of="$work/data3/filler" bs=1M 2>/dev/null
@@ -76,7 +76,7 @@ one=$((lead % 3 + 1))
 other=$((6 - lead - one))
 id=$(store members --format json | jq -r ".[] | select(.name == \"m$one\") | .id")
 applied() {
-    hub "$ferry" store status --store "$(member_address "$1")" --format json | jq .applied
+    hub "$ferry" cluster store status --store "$(member_address "$1")" --format json | jq .applied
 }
 has_all() {
     [ "$(applied "$one")" = "$(applied "$lead")" ]
@@ -96,7 +96,7 @@ cp -a "$work/older/." "$work/data$one"
 await leads "$other"
 member_start "$one"
 check "a member with an older copy of its disk stops" await gone "$one"
-check "and says what to do" grep -q "forgotten entries.*ferry store members remove $id.*join again" "$work/log$one"
+check "and says what to do" grep -q "forgotten entries.*ferry cluster store members remove $id.*join again" "$work/log$one"
 member_start "$one"
 check "it doesn't start again" await gone "$one"
 check "and says why" grep -q "must not start again" "$work/log$one"
@@ -128,7 +128,7 @@ alone_start() {
     alone=$!
 }
 alone_store() {
-    ip netns exec "$net-1" "$ferry" store "$@" --store 127.0.0.1:7801 --timeout 3s
+    ip netns exec "$net-1" "$ferry" cluster store "$@" --store 127.0.0.1:7801 --timeout 3s
 }
 alone_works() {
     [ "$(alone_store put one "$1" >/dev/null 2>&1 && alone_store get one)" = "$1" ]

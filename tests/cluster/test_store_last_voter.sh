@@ -27,7 +27,7 @@ check "and has all changes" test "$(store get after)" = refusal
 join 4 member 3
 join 5 member 3
 check "three hosts vote" await voters_are 3
-remove_at_leader() { hub "$ferry" store members remove "$1" --store "$(member_address 3)" --timeout 20s; }
+remove_at_leader() { hub "$ferry" cluster store members remove "$1" --store "$(member_address 3)" --timeout 20s; }
 # Neither removal can be committed before the leader has both requests.
 remove_separately() {
     stopped="$(ferryd_pid 4) $(ferryd_pid 5)"

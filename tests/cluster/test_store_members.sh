@@ -98,24 +98,24 @@ member_start "$one"
 check "without renewals it goes" await lease_over
 
 store put kept value >/dev/null
-hub "$ferry" store snapshot "$work/saved" --store "$(member_address "$(leader)")"
-"$ferry" store restore "$work/saved" --data "$work/restored" --name r --peer 10.77.0.3:7800 \
+hub "$ferry" cluster store snapshot "$work/saved" --store "$(member_address "$(leader)")"
+"$ferry" cluster store restore "$work/saved" --data "$work/restored" --name r --peer 10.77.0.3:7800 \
     --client 10.77.0.3:7801
 ip netns exec "$net-3" "$ferryd" --store-only --data "$work/restored" --name r --listen-peer \
     10.77.0.3:7800 --listen-client 10.77.0.3:7801 --insecure >"$work/logR" 2>&1 &
 restored=$!
 has_key() {
-    [ "$(hub "$ferry" store get kept --store 10.77.0.3:7801 2>/dev/null)" = value ]
+    [ "$(hub "$ferry" cluster store get kept --store 10.77.0.3:7801 2>/dev/null)" = value ]
 }
 check "a snapshot becomes a new cluster with the same keys" await has_key
 one_member() {
-    [ "$(hub "$ferry" store members --format json --store 10.77.0.3:7801 | jq length)" = 1 ]
+    [ "$(hub "$ferry" cluster store members --format json --store 10.77.0.3:7801 | jq length)" = 1 ]
 }
 check "of one member" one_member
 kill -KILL "$restored"
 wait "$restored" 2>/dev/null
 is_sound() {
-    "$ferry" store check "$work/restored" >/dev/null
+    "$ferry" cluster store check "$work/restored" >/dev/null
 }
 check "and its directory is sound" is_sound
 

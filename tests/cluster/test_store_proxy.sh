@@ -47,7 +47,7 @@ history_end "held back words and broken connections"
 # A watch at a member that was cut off goes on at another one.
 one=$(follower)
 others=$(addresses | sed "s/$(member_address "$one"),*//")
-ip netns exec "$net-hub" "$ferry" store watch watched --store "$(member_address "$one"),$others" >"$work/watched" 2>&1 &
+ip netns exec "$net-hub" "$ferry" cluster store watch watched --store "$(member_address "$one"),$others" >"$work/watched" 2>&1 &
 watch_pid=$!
 sees() {
     store put watched "$1" >/dev/null 2>&1

@@ -38,7 +38,7 @@ check "all are answered: they were not done" grep -qx "40 not leader" "$work/out
 check "it leads again" await leads_again
 answered() {
     for i in 1 2 3 4 5; do
-        hub "$ferry" store put "again$i" yes --store "$(member_address "$one")" --timeout 20s >/dev/null ||
+        hub "$ferry" cluster store put "again$i" yes --store "$(member_address "$one")" --timeout 20s >/dev/null ||
             return 1
     done
 }
@@ -47,7 +47,7 @@ check "and what it commits is answered" answered
 # Large answers that the client doesn't read.
 one=$(leader)
 term() {
-    hub "$ferry" store status --store "$(member_address "$one")" --format json | jq .term
+    hub "$ferry" cluster store status --store "$(member_address "$one")" --format json | jq .term
 }
 before=$(term)
 requests unread "$(member_address "$one")" "$work/go" 400 >"$work/unread" &
@@ -73,7 +73,7 @@ check "one that also writes is answered" grep -qx "beside a write: done" "$work/
 # The events of one revision are sent together, and these don't fit into a frame.
 removed=$(requests remove "$(member_address "$one")")
 check "a watch isn't stuck at a revision that is too large" refuses "compacted" \
-    timeout 60 ip netns exec "$net-hub" "$ferry" store watch many --prefix --revision "$removed" \
+    timeout 60 ip netns exec "$net-hub" "$ferry" cluster store watch many --prefix --revision "$removed" \
     --store "$(member_address "$one")"
 same_term() {
     [ "$(term)" = "$before" ]
@@ -85,12 +85,12 @@ network_add 4
 members=4
 member_start 4 --bootstrap --heartbeat 2s --election 4s-4s
 alone() {
-    hub "$ferry" store put ready yes --store "$(member_address 4)" --timeout 20s >/dev/null
+    hub "$ferry" cluster store put ready yes --store "$(member_address 4)" --timeout 20s >/dev/null
 }
 check "a member alone takes writes" alone
 check "a patch only fits the request before it, and stays within that" \
     test "$(requests patches "$(member_address 4)")" = "invalid invalid invalid invalid invalid done done"
 check "and is that request with other bytes" \
-    test "$(hub "$ferry" store get patched --store "$(member_address 4)")" = c
+    test "$(hub "$ferry" cluster store get patched --store "$(member_address 4)")" = c
 check "a host's renewal waits for the next write" await requests renewal "$(member_address 4)"
 finish

@@ -51,7 +51,7 @@ as() { # certificate, then a store command
     certificate=$1
     shift
     # shellcheck disable=SC2046
-    hub "$ferry" store "$@" --store "$(member_address 1)" --timeout 2s $(tls "$certificate")
+    hub "$ferry" cluster store "$@" --store "$(member_address 1)" --timeout 2s $(tls "$certificate")
 }
 # shellcheck disable=SC2046
 member_start 1 --bootstrap $(tls member)
@@ -73,20 +73,20 @@ weak_out() {
 check "a key that is too short isn't" weak_out
 check "one of another CA isn't, and gets that error" refuses "TLS: the other side refused" as unknown get key
 check "nor is plain text, which gets the reason" refuses "the member speaks TLS: give --tls-cert" \
-    hub "$ferry" store get key --store "$(member_address 1)" --timeout 2s
+    hub "$ferry" cluster store get key --store "$(member_address 1)" --timeout 2s
 check "also if its length looks like a header of SSL 2" refuses "the member speaks TLS: give --tls-cert" \
-    hub "$ferry" store put key "$(printf '%120s' x)" --store "$(member_address 1)" --timeout 10s
+    hub "$ferry" cluster store put key "$(printf '%120s' x)" --store "$(member_address 1)" --timeout 10s
 # A member may refer to an address that leads to another program from the client's network.
 hub timeout 60 python3 -c 'import socket
 client, _ = socket.create_server(("10.77.0.254", 7001)).accept()
 client.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 while client.recv(4096): pass' 2>/dev/null &
 check "an answer of another program is reported with its address" refuses "10.77.0.254:7001 .*check that a member" \
-    hub "$ferry" store get key --store 10.77.0.254:7001 --timeout 30s
+    hub "$ferry" cluster store get key --store 10.77.0.254:7001 --timeout 30s
 make_certificate expired ca "$key" expired
 check "nor one that has expired" refuses "TLS: the other side refused" as expired get key
 with_ca() { # CA file that the client trusts
-    hub "$ferry" store get key --store "$(member_address 1)" --timeout 2s --tls-cert \
+    hub "$ferry" cluster store get key --store "$(member_address 1)" --timeout 2s --tls-cert \
         "$work/member.pem" --tls-key "$work/member.key" --tls-ca "$work/$1.pem"
 }
 check "a client refuses a member of another CA" refuses "another CA has signed it" with_ca other
@@ -102,7 +102,7 @@ plain_member() { # a client with TLS at a member without
     plain=$!
     await grep -q "clients at" "$work/plain.log"
     # shellcheck disable=SC2046
-    refuses "TLS" ip netns exec "$net-2" "$ferry" store get key --store 127.0.0.1:7801 --timeout 2s \
+    refuses "TLS" ip netns exec "$net-2" "$ferry" cluster store get key --store 127.0.0.1:7801 --timeout 2s \
         $(tls member)
     said=$?
     kill "$plain"
@@ -133,7 +133,7 @@ joined() {
 check "members talk by TLS" await joined
 caught_up() {
     # shellcheck disable=SC2046 # several options
-    [ "$(hub "$ferry" store get key --stale --store "$(member_address 2)" $(tls member))" = value ]
+    [ "$(hub "$ferry" cluster store get key --stale --store "$(member_address 2)" $(tls member))" = value ]
 }
 check "and copy what there is" await caught_up
 finish

@@ -90,8 +90,8 @@ says "an operator reads which file a start lacks" 1 "*no where/secret*" \
     on 1 vm create broken --tenant apart --kernel "/no where/secret" --restart never --memory 32M --wait
 check "the tenant reads the cause" answers "No such file" tess vm show broken
 tess_reads_reasons() {
-    tess vm ls && tess vm ls --format json && tess vm explain broken && tess api event.list since_ms=1 &&
-        tess api vm.show name=broken --format json | jq 'del(.description)'
+    tess vm ls && tess vm ls --format json && tess vm explain broken && tess cluster api event.list since_ms=1 &&
+        tess cluster api vm.show name=broken --format json | jq 'del(.description)'
 }
 check "but not the path" eval 'tess_reads_reasons >"$work/reasons" && ! grep secret "$work/reasons"'
 quiet on 1 vm delete apart/reach apart/broken --wait

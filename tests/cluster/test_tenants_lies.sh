@@ -18,7 +18,7 @@ on 1 cluster token create --role admin --name root >"$work/root"
 require "an operator makes a machine with limits" quiet on 1 vm create box --tenant acme --kernel "$guest" --memory 32M \
     --net user,bps=1M,allow=192.0.2.0/24 --stopped
 require "and one for another tenant" quiet on 1 vm create other --tenant zeta --kernel /confidential --stopped
-has_image() { on 1 api image.copies --format json | grep -q '"h1"'; }
+has_image() { on 1 cluster api image.copies --format json | grep -q '"h1"'; }
 require "the cluster knows the image" await has_image
 
 of_host() {
@@ -36,5 +36,5 @@ check "a machine's record gives no image's name other contents" attack image_nam
 on 1 cluster tenant set zeta --cpus 1 --label license:sql=0 >/dev/null
 require "a machine without a licence is started" quiet on 1 vm start --no-wait zeta/other
 check "it doesn't get one by its rules" refuses "for license:sql is 0" \
-    on 1 api vm.rules name=zeta/other 'placement={"labels": ["license:sql"]}'
+    on 1 cluster api vm.rules name=zeta/other 'placement={"labels": ["license:sql"]}'
 finish

@@ -79,7 +79,7 @@ check "whatever it says" \
 
 # Host 2 refers to the leader, which speaks TLS.
 check "the local store says which options are missing" refuses "the member speaks TLS: give --tls-cert" \
-    ip netns exec "$net-2" "$ferry" store members --store "unix:$work/run2/.store.sock"
+    ip netns exec "$net-2" "$ferry" cluster store members --store "unix:$work/run2/.store.sock"
 
 # ---- machines ----
 

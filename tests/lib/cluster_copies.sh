@@ -25,7 +25,7 @@ as() {
     shift
     hub env FERRY_CLUSTER="$work/$client" "$ferry" "$@"
 }
-status() { on 1 api vm.backup.status "name=$1" --format json | jq -r ".$2"; } # NAME FIELD
+status() { on 1 cluster api vm.backup.status "name=$1" --format json | jq -r ".$2"; } # NAME FIELD
 # Random data in $work/raw, which passes for a disk.
 head -c 1M /dev/urandom >"$work/raw"
 printf '\125\252' | dd of="$work/raw" bs=1 seek=510 conv=notrunc status=none

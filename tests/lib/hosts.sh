@@ -278,13 +278,13 @@ leading_host() { # ASKED-HOST
     on "$1" cluster hosts --format json | jq -er '.[] | select(.role == "leader") | .name[1:]'
 }
 
-# `ferry store` at the own socket of host $store_host (1). The command has that host's network and certificate, to follow a referral
+# `ferry cluster store` at the own socket of host $store_host (1). The command has that host's network and certificate, to follow a referral
 # to the leader.
 host_store() {
     local i="${store_host:-1}"
     local tls="$work/data$i/tls"
     [ ! -e "$tls/host.pem" ] || set -- "$@" --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
-    ip netns exec "$net-$i" "$ferry" store "$@" --store "unix:$work/run$i/.store.sock"
+    ip netns exec "$net-$i" "$build/ferry" cluster store "$@" --store "unix:$work/run$i/.store.sock"
 }
 
 # Asks for the leadership, and succeeds if the host has it. Use it with await.

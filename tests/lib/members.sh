@@ -118,7 +118,7 @@ member_kill() {
 }
 
 store() {
-    hub "$ferry" store "$@" --store "$(addresses)" --timeout "${timeout:-5s}"
+    hub "$build/ferry" cluster store "$@" --store "$(addresses)" --timeout "${timeout:-5s}"
 }
 
 voters_are() {

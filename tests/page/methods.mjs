@@ -383,7 +383,7 @@ await check('an image is spread, watched and removed', async () => {
 
 await check('an image is imported from an address', async () => {
     const digits = 'ab'.repeat(32);
-    same(await use('Import an image', 'Import', { Name: 'mine', Address: 'https://example.org/a.img', Checksum: digits }), `ferry api image.import name=mine url=https://example.org/a.img checksum=sha256:${digits}`);
+    same(await use('Import an image', 'Import', { Name: 'mine', Address: 'https://example.org/a.img', Checksum: digits }), `ferry cluster api image.import name=mine url=https://example.org/a.img checksum=sha256:${digits}`);
     same(sent('image.import'), `{"url":"https://example.org/a.img","checksum":"sha256:${digits}"}`);
 });
 

@@ -30,7 +30,7 @@ measure_ferry() { # LAST-HOST
         is_whole "$i" "$image" || return 1
         sent=$((sent + $(jq '[.sources[] | select(.host == "h2") | .bytes] | add // 0' "$(image_path "$i" "$image")/transfer")))
     done
-    on 1 api image.remove name=demo $(seq -f 'hosts=h%g' 3 "$1") >/dev/null && await holders_are demo h2
+    on 1 cluster api image.remove name=demo $(seq -f 'hosts=h%g' 3 "$1") >/dev/null && await holders_are demo h2
 }
 
 all_say() { [ "$(cat "$work"/torrent/said* 2>/dev/null | grep -c "^$1")" = "$2" ]; }

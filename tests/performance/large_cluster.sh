@@ -101,7 +101,7 @@ bash -c 'TIMEFORMAT="10 times vm ls: CPU time %U s in the command and %S s in th
     time for i in {1..10}; do "$@" >/dev/null; done' - "$ferry" vm ls --runtime-dir "$work/run1" 2>&1
 time_of 3 on 1 cluster hosts
 time_of 20 on 1 cluster status
-time_of 3 on 1 usage --month 2026-11
+time_of 3 on 1 cluster usage --month 2026-11
 for n in 0 1 2 3 4 5 6 7 8 9; do
     pretend_started "m8$n"
     on 1 vm start --no-wait "m8$n" >/dev/null

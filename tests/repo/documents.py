@@ -4,7 +4,7 @@
 
 Links lead to files and headings that exist, and so do the sources' mentions of pages.
 Each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
-in the guide is one that --help has, each of its blocks of shell commands has a test, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
+in the guide is one that --help-all has, each of its blocks of shell commands has a test, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
 the functions that architecture.md follows, each promise of the threat model names a test, and the reference of methods is up to date.
 """
 
@@ -90,7 +90,7 @@ def check_width():
 
 @functools.lru_cache(None)
 def help_of(*command):
-    result = subprocess.run([ROOT / "build" / command[0], *command[1:], "--help"], capture_output=True, text=True, check=False)
+    result = subprocess.run([ROOT / "build" / command[0], *command[1:], "--help-all"], capture_output=True, text=True, check=False)
     return result.stdout if result.returncode == 0 else ""
 
 
@@ -110,8 +110,8 @@ def check_options():
             options = [word.split("=")[0] for word in words if word.startswith("-")]
             command = words[:1]
             if words[0] == "ferry" and len(words) > 1 and re.match("[a-z]", words[1]):
-                command = words[:3] if words[1] in ("cluster", "vm", "device", "store", "image", "net", "disk") and len(words) > 2 else words[:2]
-                if command[2:] and command[2] in ("device", "tenant", "token") and re.match("[a-z]", " ".join(words[3:4])):
+                command = words[:3] if words[1] in ("cluster", "vm", "device", "image", "net", "disk") and len(words) > 2 else words[:2]
+                if command[2:] and command[2] in ("device", "store", "tenant", "token") and re.match("[a-z]", " ".join(words[3:4])):
                     command = words[:4]
                 if words[1:3] in (["snapshot", "rm"], ["bench", "compare"]) or words[1] == "backup":
                     command = words[:3]
@@ -121,9 +121,9 @@ def check_options():
             if not text:
                 faults.append(f"{page.relative_to(ROOT)}: there is no `{' '.join(command)}`")
             for option in options if text else []:
-                if option not in ("--help", "--version") and not re.search(rf"(^|[\s\[|]){option}\b", text, re.M):
+                if option not in ("--help", "--help-all", "--version") and not re.search(rf"(^|[\s\[|]){option}\b", text, re.M):
                     faults.append(f"{page.relative_to(ROOT)}: `{' '.join(command)}` has no {option}")
-    return report("commands and options are those of --help")
+    return report("commands and options are those of --help-all")
 
 
 def block_faults(name, text, tests):

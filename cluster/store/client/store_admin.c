@@ -80,7 +80,7 @@ static enum store_status store_admin_explain_removal(enum store_status status, s
     if (status == STORE_BUSY)
         error_set(err, EAGAIN,
                   "the store hasn't finished changing its voters: check that they are up (`ferry "
-                  "store members`), and try again");
+                  "cluster store members`), and try again");
     else if (status != STORE_OK && !err->code)
         error_set(err, EBUSY, "%s", store_status_text(status));
     return status;

@@ -48,7 +48,7 @@ const char *store_status_text(enum store_status status)
                              "a learner the vote (`ferry cluster voter replace`)",
         [STORE_TOO_FEW_VOTERS] =
             "too few of the remaining voters are up, so the store would stop: "
-            "start those that are down, or remove them first (`ferry store members`)",
+            "start those that are down, or remove them first (`ferry cluster store members`)",
         [STORE_LAST_MEMBER] = "no member would be left: join another host as a member first",
     };
     if ((size_t)status < sizeof(texts) / sizeof(texts[0]) && texts[status])

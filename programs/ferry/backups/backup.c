@@ -16,7 +16,6 @@
 #include "programs/ferry/command.h"
 #include "programs/ferry/command_group.h"
 #include "programs/ferry/commands.h"
-#include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
 
 // ---- a machine of this host ----
@@ -225,14 +224,11 @@ int backups_run_group(const struct subcommand *command, int argc, char **argv)
     struct subcommand create = *command->group[0];
     create.cluster_only = command->cluster_only;
     create.name = command->name;
-    const struct other_name *other = argc < 2 ? NULL : other_name_find(command->name, argv[1]);
-    bool is_member = argc < 2 || (other && other->kind == OTHER_NAME_SAME);
-    for (const struct subcommand *const *member = command->group; *member && !is_member; member++)
-        is_member = strcmp(strrchr((*member)->name, ' ') + 1, argv[1]) == 0;
-    if (!is_member && strcmp(argv[1], "--help") != 0 && strcmp(argv[1], "-h") != 0)
-        return command_execute(&create, argc, argv);
-    if (!is_member) {
-        options_print_help(&create);
+    if (argc >= 2 && !command_group_find(command->group, argv[1])) {
+        bool all;
+        if (!options_is_help(argv[1], &all))
+            return command_execute(&create, argc, argv);
+        options_print_help(&create, all);
         putchar('\n');
     }
     return command_group_run(command, argc, argv);
@@ -246,7 +242,7 @@ static const struct subcommand *const backup_commands[] = {
 const struct subcommand command_backup = {
     .name = "backup",
     .arguments = "NAME...",
-    .summary = "saves machines on other storage, and restores them",
+    .summary = "Back up machines to other storage, and restore them",
     .examples = "ferry backup web --to /mnt/nas/backups\n"
                 "ferry backup web db --to sftp:anna@nas:backups --keep 7d,4w,12m\n"
                 "ferry backup ls web\n"

@@ -530,13 +530,16 @@ static const struct subcommand *const subcommands[] = {
     &cluster_audit,
     &cluster_declare_dead,
     &cluster_set,
+    &command_usage,
+    &command_api,
+    &command_store,
     NULL,
 };
 
 const struct subcommand command_cluster = {
     .name = "cluster",
     .arguments = "COMMAND ...",
-    .summary = "creates and manages a cluster of hosts",
+    .summary = "Create and manage a cluster of hosts",
     .examples = "ferry cluster init\n"
                 "ferry cluster status\n"
                 "ferry cluster drain host2 --wait\n",

@@ -74,8 +74,7 @@ static int declare_machine(const struct subcommand *command, void *values, struc
 const struct subcommand vm_declare_dead = {
     .name = "vm declare-dead",
     .arguments = "NAME",
-    .summary =
-        "confirms that a machine without a deadline has ended, so that it can start elsewhere",
+    .summary = "Confirm that a machine on a lost host has stopped",
     .details = "A machine with --no-ha, --host or a local disk keeps running when its host is cut "
                "off. The cluster can't\n"
                "know when the machine has ended: only you can. Check that its host has no power, "

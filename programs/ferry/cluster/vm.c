@@ -116,7 +116,7 @@ static int vm_list(const struct subcommand *command, void *values, struct error 
 static const struct subcommand vm_ls = {
     .name = "vm ls",
     .arguments = "",
-    .summary = "lists machines with their desired and present state",
+    .summary = "List the cluster's machines",
     .options = list_options,
     OPTION_VALUES(struct vm_options),
     .act = vm_list,
@@ -338,57 +338,39 @@ static void vm_print_explanation(const json_t *result)
 static const struct subcommand vm_explain = {
     .name = "vm explain",
     .arguments = "NAME",
-    .summary = "explains for each host why a machine fits there or not",
+    .summary = "Explain which hosts can run a machine, and why",
     .calls = &(const struct method_command){"vm.explain", .print = vm_print_explanation},
 };
 
 // Most commands are shared with local machines. Under `ferry vm`, they only find machines of the
 // cluster.
 static const struct subcommand *const subcommands[] = {
-    &vm_create,
-    &vm_ls,
-    &vm_show,
-    &command_start,
-    &command_stop,
-    &command_restart,
-    &command_kill,
-    &command_rm,
-    &vm_delete,
-    &vm_migrate_command,
-    &vm_explain,
-    &command_events,
-    &command_wait,
-    &command_logs,
-    &command_console,
-    &command_screen,
-    &command_screenshot,
-    &command_type,
-    &command_exec,
-    &command_ssh,
-    &command_restore,
-    &command_cp,
-    &command_pause,
-    &command_resume,
-    &command_reset,
-    &command_set,
-    &command_cpu,
-    &command_device,
-    &command_balloon,
-    &command_stats,
-    &command_why,
-    &command_snapshot,
-    &command_clone,
-    &command_backup,
-    &vm_declare_dead,
-    NULL,
+    &vm_create,       &vm_ls,           &vm_explain,
+    &vm_declare_dead, &vm_show,         &command_start,
+    &command_stop,    &command_restart, &command_kill,
+    &command_rm,      &vm_delete,       &vm_migrate_command,
+    &command_events,  &command_wait,    &command_logs,
+    &command_console, &command_screen,  &command_screenshot,
+    &command_type,    &command_exec,    &command_ssh,
+    &command_restore, &command_cp,      &command_pause,
+    &command_resume,  &command_reset,   &command_set,
+    &command_cpu,     &command_device,  &command_balloon,
+    &command_stats,   &command_why,     &command_snapshot,
+    &command_clone,   &command_backup,  NULL,
 };
 
 const struct subcommand command_vm = {
     .name = "vm",
     .arguments = "COMMAND ...",
-    .summary = "machines that the cluster places on its hosts",
-    .examples = "ferry vm create web --image debian --wait\n"
+    .summary = "Create and list cluster machines",
+    .details = "Everyday commands such as `ferry stop` and `ferry set` also work on cluster "
+               "machines. If a local machine has the same name, put `vm` before the command to "
+               "select the cluster's machine. Run `ferry vm --help-all` to list these commands.",
+    .examples = "# Start a machine on the best host\n"
+                "ferry vm create web --image debian --wait\n"
+                "# See where it is running\n"
                 "ferry vm ls\n",
     .group = subcommands,
+    .first_unlisted = &vm_show,
     .cluster_only = true,
 };

@@ -197,7 +197,7 @@ static const struct option_hint hints[] = {
 const struct subcommand vm_create = {
     .name = "vm create",
     .arguments = "NAME",
-    .summary = "creates a machine, which the cluster starts on one of its hosts",
+    .summary = "Create a machine and start it on a cluster host",
     .details =
         "Hosts find files by absolute paths, which are the same on all hosts, or as POOL:FILE.\n"
         "Options override the file's settings, and replace its disks and networks.\n"

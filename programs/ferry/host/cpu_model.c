@@ -79,7 +79,7 @@ static const struct option_spec options[] = {OPTIONS_FORMAT, {0}};
 const struct subcommand command_cpu_model = {
     .name = "cpu-model",
     .arguments = "[HOST|MODEL]...",
-    .summary = "prints the best CPU model that this host and others share",
+    .summary = "Print the best CPU model that a set of hosts supports",
     .details = "A machine with this model as its --cpu can migrate between these hosts.\n"
                "A HOST is asked through SSH. A MODEL is what this command prints on another host.",
     .options = options,

@@ -457,7 +457,7 @@ static const struct subcommand *const subcommands[] = {
 const struct subcommand command_disk = {
     .name = "disk",
     .arguments = "COMMAND ...",
-    .summary = "the disks of machines, and their old copies",
+    .summary = "Manage disks and their old copies",
     .examples = "ferry disk ls\n"
                 "ferry disk export web/disk0 web.qcow2\n",
     .group = subcommands,

@@ -262,7 +262,7 @@ static int doctor(const struct subcommand *command, void *values, struct error *
 const struct subcommand command_doctor = {
     .name = "doctor",
     .arguments = "",
-    .summary = "checks whether this host can run machines, and what is missing",
+    .summary = "Check whether this host is ready to run machines",
     .details = "Exit status: 1 when no machine can run here, or the self-test fails.",
     .examples = "ferry doctor --self-test\n",
     .options = options,

@@ -320,7 +320,7 @@ static const struct subcommand *const subcommands[] = {
 const struct subcommand command_image = {
     .name = "image",
     .arguments = "COMMAND ...",
-    .summary = "disk images that machines start from",
+    .summary = "Download, import and manage images",
     .examples = "ferry image search ubuntu\n"
                 "ferry image pull debian:12\n"
                 "ferry image import appliance.ova --name appliance\n",

@@ -142,6 +142,6 @@ static const struct subcommand *const subcommands[] = {&serve_command, &check_co
 const struct subcommand command_libvirt = {
     .name = "libvirt",
     .arguments = "COMMAND ...",
-    .summary = "serves libvirt's clients, such as virsh and virt-manager",
+    .summary = "Serve libvirt clients such as virsh and virt-manager",
     .group = subcommands,
 };

@@ -479,7 +479,7 @@ static const struct subcommand *const subcommands[] = {
 const struct subcommand command_net = {
     .name = "net",
     .arguments = "COMMAND ...",
-    .summary = "networks on which machines reach each other by name",
+    .summary = "Manage the networks that connect machines",
     .examples = "ferry net create lan --nat\n"
                 "ferry run debian --net lan -d\n",
     .group = subcommands,

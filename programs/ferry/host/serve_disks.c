@@ -103,7 +103,7 @@ static int serve_disks(const struct subcommand *command, int argc, char **argv)
 const struct subcommand command_serve_disks = {
     .name = "serve-disks",
     .arguments = "DIRECTORY",
-    .summary = "serves the disk images of a directory to machines of a cluster on other hosts",
+    .summary = "Serve a directory of disks to other cluster hosts",
     .details = "A machine uses DIRECTORY/NAME as ferry://HOST/NAME. `ferryd --host-pool "
                "far=nbd:HOST` makes the\n"
                "directory a pool, in which `ferry vm create --disk far:20G` creates disks. Only a "

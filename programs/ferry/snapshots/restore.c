@@ -215,7 +215,7 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
 const struct subcommand command_restore = {
     .name = "restore",
     .arguments = "MACHINE SNAPSHOT | --file=FILE",
-    .summary = "restores a machine from a snapshot",
+    .summary = "Restore a machine from a snapshot",
     .details = "MACHINE gets the disks and the memory of its snapshot, and continues in the "
                "background.\n"
                "\n"

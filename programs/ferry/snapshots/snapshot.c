@@ -139,7 +139,7 @@ static const struct option_spec options[] = {
 const struct subcommand command_snapshot = {
     .name = "snapshot",
     .arguments = "MACHINE SNAPSHOT | MACHINE --file=FILE",
-    .summary = "saves a machine's state for `ferry restore`",
+    .summary = "Take and manage snapshots of a machine",
     .details = "A snapshot contains the memory, the devices and the disks. For disks, it stores "
                "only the changes\n"
                "since the previous snapshot.\n"

@@ -379,6 +379,7 @@ const struct subcommand *snapshots_command(const char *word)
     } commands[] = {{"ls", &snapshot_ls},
                     {"list", &snapshot_ls},
                     {"rm", &snapshot_rm},
+                    {"remove", &snapshot_rm},
                     {"delete", &snapshot_rm},
                     {"verify", &snapshot_verify_command},
                     {"export", &snapshot_export_command},

@@ -1,4 +1,4 @@
-// ferry store: the subcommands of the cluster's key-value store.
+// ferry cluster store: the subcommands of the cluster's key-value store.
 #include "programs/ferry/store/store.h"
 #include "base/text/hex.h"
 
@@ -111,8 +111,8 @@ void store_print_bytes(struct store_bytes bytes)
 }
 
 const struct subcommand command_store = {
-    .name = "store",
+    .name = "cluster store",
     .arguments = "COMMAND ...",
-    .summary = "reads and writes the cluster's key-value store",
+    .summary = "Inspect and repair the cluster's key-value store",
     .group = subcommands,
 };

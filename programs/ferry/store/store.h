@@ -1,4 +1,4 @@
-// Shared by the files of `ferry store`.
+// Shared by the files of `ferry cluster store`.
 #pragma once
 
 #include <jansson.h>

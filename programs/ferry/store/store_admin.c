@@ -1,4 +1,4 @@
-// ferry store status, members, move-leader, snapshot, restore, check
+// ferry cluster store status, members, move-leader, snapshot, restore, check
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,7 +27,7 @@ static int status_main(const struct subcommand *command, struct store_options *o
 }
 
 const struct subcommand store_status = {
-    .name = "store status",
+    .name = "cluster store status",
     .arguments = "",
     .summary = "shows the status of one member",
     .options = store_plain_options,
@@ -78,8 +78,8 @@ static int make_token(const struct store_options *o, struct store_client *client
     return STATUS_OK;
 }
 
-// Finds a member by id or name, as `ferry store members` shows them. Returns 0 if there is none, or
-// more than one.
+// Finds a member by id or name, as `ferry cluster store members` shows them. Returns 0 if there is
+// none, or more than one.
 static uint64_t find_member(const struct store_members *list, const char *what)
 {
     uint64_t found = 0;
@@ -139,7 +139,7 @@ static int members_main(const struct subcommand *command, struct store_options *
         return make_token(o, client, err);
     if (strcmp(arguments[0], "remove") == 0 && arguments[1])
         return remove_members(client, arguments + 1, err);
-    options_print_help(command);
+    options_print_help(command, false);
     return STATUS_USAGE;
 }
 
@@ -150,7 +150,7 @@ static const struct option_spec members_options[] = {
 };
 
 const struct subcommand store_members = {
-    .name = "store members",
+    .name = "cluster store members",
     .arguments = "[list | token | remove MEMBER...]",
     .summary = "lists members, creates join tokens, removes members",
     .details = "A token admits one member: ferryd --join TOKEN@HOST:PORT. The member becomes a "
@@ -169,7 +169,7 @@ static int move_leader(const struct subcommand *command, struct store_options *o
 }
 
 const struct subcommand store_move_leader = {
-    .name = "store move-leader",
+    .name = "cluster store move-leader",
     .arguments = "MEMBER",
     .summary = "makes a member the leader",
     .options = store_plain_options,
@@ -201,7 +201,7 @@ static int snapshot_main(const struct subcommand *command, struct store_options 
 }
 
 const struct subcommand store_snapshot = {
-    .name = "store snapshot",
+    .name = "cluster store snapshot",
     .arguments = "FILE",
     .summary = "saves all keys of one member to a file",
     .options = store_plain_options,
@@ -214,7 +214,7 @@ static int restore_main(const struct subcommand *command, void *values, struct e
     struct member_record self = {0};
     size_t length;
     if (!o->data || !o->name || !o->peer || !o->client || !name_is_valid(o->name)) {
-        options_print_help(command);
+        options_print_help(command, false);
         return STATUS_USAGE;
     }
     snprintf(self.name, sizeof(self.name), "%s", o->name);
@@ -240,7 +240,7 @@ static const struct option_spec restore_options[] = {
 };
 
 const struct subcommand store_restore_command = {
-    .name = "store restore",
+    .name = "cluster store restore",
     .arguments = "FILE",
     .summary = "creates a new one-member cluster from a snapshot",
     .details = "The keys are restored, but not the membership: other members must join the new "
@@ -314,7 +314,7 @@ static int check_main(const struct subcommand *command, void *values, struct err
 static const struct option_spec check_options[] = {OPTIONS_FORMAT, {0}};
 
 const struct subcommand store_check = {
-    .name = "store check",
+    .name = "cluster store check",
     .arguments = "DIR",
     .summary = "checks the directory of a member that isn't running",
     .options = check_options,

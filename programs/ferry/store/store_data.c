@@ -1,4 +1,4 @@
-// ferry store get, put, del, txn, compact
+// ferry cluster store get, put, del, txn, compact
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -107,7 +107,7 @@ static const struct option_spec get_options[] = {
 };
 
 const struct subcommand store_get = {
-    .name = "store get",
+    .name = "cluster store get",
     .arguments = "KEY",
     .summary = "prints a key's value, or a range",
     .details = "Fails silently (status 1) if KEY isn't there.",
@@ -147,7 +147,7 @@ static const struct option_spec put_options[] = {
 };
 
 const struct subcommand store_put = {
-    .name = "store put",
+    .name = "cluster store put",
     .arguments = "KEY [VALUE]",
     .summary = "writes a key",
     .details = "Without VALUE, or with -, the value is read from the standard input.",
@@ -170,7 +170,7 @@ static const struct option_spec del_options[] = {
 };
 
 const struct subcommand store_del = {
-    .name = "store del",
+    .name = "cluster store del",
     .arguments = "KEY",
     .summary = "deletes a key or a range, and prints the number of deleted keys",
     .options = del_options,
@@ -325,7 +325,7 @@ static int txn_main(const struct subcommand *command, struct store_options *o,
 }
 
 const struct subcommand store_txn_command = {
-    .name = "store txn",
+    .name = "cluster store txn",
     .arguments = "",
     .summary = "runs a transaction that it reads as JSON",
     .details = "{\"if\": [{\"key\": \"a\", \"target\": \"version|create|mod|value|lease\",\n"
@@ -353,7 +353,7 @@ static int compact(const struct subcommand *command, struct store_options *o,
 }
 
 const struct subcommand store_compact = {
-    .name = "store compact",
+    .name = "cluster store compact",
     .arguments = "REVISION",
     .summary = "discards the history before a revision",
     .options = store_plain_options,

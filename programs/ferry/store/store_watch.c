@@ -1,4 +1,4 @@
-// ferry store watch, lease
+// ferry cluster store watch, lease
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -103,7 +103,7 @@ static const struct option_spec watch_options[] = {
 };
 
 const struct subcommand store_watch = {
-    .name = "store watch",
+    .name = "cluster store watch",
     .arguments = "KEY",
     .summary = "prints changes of a key or a range as they happen",
     .details = "Prints one line per event: revision, put or del, key, value. Each change appears "
@@ -179,7 +179,7 @@ static int store_watch_lease_main(const struct subcommand *command, struct store
     for (size_t i = 0; i < sizeof(verbs) / sizeof(verbs[0]); i++)
         if (strcmp(verb, verbs[i].name) == 0 && (verbs[i].kind == REQUEST_GRANT || number))
             return lease_request(o, client, verbs[i].kind, id, err);
-    options_print_help(command);
+    options_print_help(command, false);
     return STATUS_USAGE;
 }
 
@@ -190,7 +190,7 @@ static const struct option_spec lease_options[] = {
 };
 
 const struct subcommand store_lease = {
-    .name = "store lease",
+    .name = "cluster store lease",
     .arguments = "grant|revoke|renew|list [ID]",
     .summary = "manages key leases: keys are deleted when their lease isn't renewed",
     .options = lease_options,

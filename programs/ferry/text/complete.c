@@ -103,7 +103,8 @@ static void offer_options(const char *word, const struct subcommand *command)
         if (o->help)
             complete_offer(word, name, o->help);
     }
-    complete_offer(word, "--help", "print this help");
+    complete_offer(word, "--help", "Show this help");
+    complete_offer(word, "--help-all", "Show all options");
 }
 
 // The last word is "--option=VALUE".
@@ -125,6 +126,8 @@ static void offer_form(const char *form, const struct subcommand *command, char 
 {
     char copy[TEXT_SIZE], *part = NULL, *next;
     unsigned at = 0;
+    if (*form == '-') // this form applies only with its option
+        return;
     snprintf(copy, sizeof(copy), "%s", form);
     for (char *rest = copy; (next = strsep(&rest, " "));) {
         next += strspn(next, "[");
@@ -143,8 +146,8 @@ static void offer_form(const char *form, const struct subcommand *command, char 
         offer_values(given[index], part, command);
 }
 
-// Offers the parameters of `ferry api METHOD` as "NAME=", or as "NAME=VALUE" if the table lists the
-// values.
+// Offers the parameters of `ferry cluster api METHOD` as "NAME=", or as "NAME=VALUE" if the table
+// lists the values.
 static void offer_params(const char *word, const struct api_method_entry *method)
 {
     for (const struct api_field *param = method ? method->params : NULL; param && param->name;
@@ -199,7 +202,7 @@ static void complete_command(const struct subcommand *command, int count, char *
         offer_joined(last, command);
     else if (!ended && last[0] == '-')
         offer_options(last, command);
-    else if (arguments && strcmp(command->name, "api") == 0)
+    else if (arguments && strcmp(command->name, "cluster api") == 0)
         offer_params(last, api_find_method(given[0]));
     else
         offer_arguments(command, given, arguments);

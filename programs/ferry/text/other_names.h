@@ -1,22 +1,18 @@
-// The names that docker, virsh, incus, Proxmox's qm and QEMU use for ferry's commands and options,
-// so that their users need no manual.
+// Names that users type although ferry doesn't have them: the most common commands and options of
+// Docker and Multipass, and the commands that this release removed.
 #pragma once
 
 #include "programs/ferry/options.h"
 
-enum other_name_kind {
-    OTHER_NAME_SIMILAR, // `ours` is the command to use
-    OTHER_NAME_SAME,    // it also takes the same arguments, so ferry runs it
-    OTHER_NAME_ADVICE,  // `ours` says what to do instead
-};
-
 struct other_name {
-    const char *group, *theirs, *ours; // "" is ferry itself
-    enum other_name_kind kind;
+    const char *typed, *replacement; // NULL ends a table
 };
 
-// Returns NULL if no similar tool has this command.
-const struct other_name *other_name_find(const char *group, const char *name);
+// Commands that take the same arguments as their replacement, which ferry runs instead. An alias
+// applies in every group that has the replacement.
+extern const struct other_name command_aliases[];
+// Commands that fail with advice. `typed` includes the group, and the first match wins.
+extern const struct other_name command_hints[], removed_commands[];
 
-// Options of other tools for new machines. It ends with {0}.
+// Hints for the commands that configure a machine. Ends with {0}.
 extern const struct option_hint other_machine_options[];

@@ -1,4 +1,4 @@
-// ferry usage: what the machines of the cluster have used in a month
+// ferry cluster usage: what the machines of the cluster have used in a month
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -124,9 +124,9 @@ static int usage(const struct subcommand *command, void *values, struct error *e
 }
 
 const struct subcommand command_usage = {
-    .name = "usage",
+    .name = "cluster usage",
     .arguments = "",
-    .summary = "shows what the machines of the cluster have used in a month",
+    .summary = "Show the monthly resource usage of cluster machines",
     .details = "HOURS counts the time in which a machine ran. The next two columns multiply it by "
                "the machine's vCPUs\nand by its memory. DISK GIB HOURS is the size of its disks, "
                "multiplied by the time from its first\nstart until it is deleted. Deleted "

@@ -25,7 +25,7 @@ require "one has nearly all options" ferry set full --initrd "$work/initrd" --cp
     --io-affinity 0 --numa-node 0 --prealloc --hugepages --on-reboot exit --on-triple-fault reset --on-panic pause --debug-exit --force
 require "another has the rest" ferry set firmware --firmware uefi --firmware-vars "$work/variables" --no-screen --balloon \
     --disk "$work/three,format=raw" --disk "$work/scratch,format=raw" --boot disk1,disk0
-untried=$(ferry set --help | sed -n '/^For clusters/q; s/^ \+\(-., \)\?\(--[a-z-]*\) .*/\2/p' | while read -r option; do
+untried=$(ferry set --help-all | sed -n '/^For clusters/q; s/^ \+\(-., \)\?\(--[a-z-]*\) .*/\2/p' | while read -r option; do
     case $option in --kernel | --append | --unpublish | --remove | --format | --runtime-dir | --help) continue ;; esac
     grep -q -e " $option\\b" "$0" || echo "$option"
 done)

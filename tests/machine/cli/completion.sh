@@ -14,16 +14,16 @@ offers() {
     want=$(printf '%s\n' "$@" | sort)
     if [ "$got" = "$want" ]; then ok "'$line'"; else not_ok "'$line'" "$got" "instead of" "$want"; fi
 }
-offers "ferry st" start stats stop store
+offers "ferry st" start stats stop
 offers "ferry vm st" start stats stop
 offers "ferry vm ss" ssh
 offers "ferry vm device res" resize
 offers "ferry frobnicate " ""
 # A group of commands whose table isn't known would offer nothing.
-for group in $(ferry help | sed -n 's/^  \([a-z-]*\) .*/\1/p'); do
-    ferry help "$group" | grep -q "^Usage: ferry $group COMMAND" || continue
+for group in $(ferry help --all | sed -n 's/^  \([a-z-]*\) .*/\1/p'); do
+    ferry help --all "$group" | grep -q "^Usage: ferry $group COMMAND" || continue
     check "all commands of $group" [ "$(ferry __complete ferry "$group" "" | wc -l)" = \
-        "$(ferry help "$group" | sed '/^Examples:/,$d' | grep -c '^  [a-z]')" ]
+        "$(ferry help --all "$group" | sed '/^Examples:/,$d' | grep -c '^  [a-z]')" ]
 done
 offers "ferry run --mem" --memory
 offers "ferry ps --format " text json
@@ -34,15 +34,15 @@ offers "ferry run --kernel " :files
 offers "ferry run --name " ""
 offers "ferry run -d debian:1" debian:12 debian:13 :files
 offers "ferry cluster voter re" remove replace
-offers "ferry api vm.res" vm.reset vm.restart vm.restore vm.resume
-offers "ferry api vm.log " name= tail= vmm=true vmm=false previous=true previous=false
-offers "ferry api vm.history name=web period=w" period=week
+offers "ferry cluster api vm.res" vm.reset vm.restart vm.restore vm.resume
+offers "ferry cluster api vm.log " name= tail= vmm=true vmm=false previous=true previous=false
+offers "ferry cluster api vm.history name=web period=w" period=week
 offers "ferry cluster token create --t" --tenant --ttl
 offers "ferry cluster token create --role " viewer operator admin
-offers "ferry store lease g" grant
+offers "ferry cluster store lease g" grant
 offers "ferryd --host-m" --host-memory --host-memory-ratio
 offers "/usr/bin/ferryd --log-level w" warning
-offers "ferry device add --" "$(ferry device add --help | grep -oE '^ {2}.{4}--[a-z-]*' | grep -o -e '--.*')"
+offers "ferry stop --" --help-all "$(ferry stop --help-all | grep -oE '^ {2}.{4}--[a-z-]*' | grep -o -e '--.*')"
 
 mkdir -p "$FERRY_RUNTIME_DIR/web" "$FERRY_RUNTIME_DIR/db" && chmod 700 "$FERRY_RUNTIME_DIR"
 touch "$FERRY_RUNTIME_DIR"/{web,db}/lock

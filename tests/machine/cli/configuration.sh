@@ -110,7 +110,7 @@ stop_loopback() {
     wait $ferryd
 }
 warns() { ferry cluster status | grep -q "^warning .*without certificates.*ferry cluster restore"; }
-anyone() { ferry store get key --store "127.0.0.1:$port" --timeout 1s; }
+anyone() { ferry cluster store get key --store "127.0.0.1:$port" --timeout 1s; }
 start_loopback old --bootstrap --insecure
 check "--insecure: a cluster without certificates" await ferry cluster init
 says "lets everyone read" 1 "" anyone

@@ -205,7 +205,7 @@ def download_in_cluster():
            {"the host's key", "its parent's environment"} - secrets_in(Path(f"/proc/{daemon.pid}")))
     replace_program("ferryd")
     with socket.create_server(("127.0.0.1", 3128)) as proxy:
-        run(f"ferry api image.import name=far url=http://far.example/disk checksum=sha256:{1:064}", host="c")
+        run(f"ferry cluster api image.import name=far url=http://far.example/disk checksum=sha256:{1:064}", host="c")
         await_kinds("download")
         proxy.settimeout(WAIT_SECONDS)
         request = proxy.accept()[0].recv(999)

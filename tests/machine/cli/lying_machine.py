@@ -29,7 +29,7 @@ from model import Wrong
 READING = {
     "ps": ["ps --format json", "ps --wide"],
     "inspect": ["inspect web"],
-    "stats": ["stats web --all", "top --once --interval 10ms", "why web --interval 10ms", "?unforward web"],
+    "stats": ["stats web --all", "top --once --interval 10ms", "why web --interval 10ms", "?migrate --stop-forwarding web"],
     "devices": ["device list web"],
     "pause": ["pause web", "resume web", "balloon web", "cpu web", "reset web"],
     "screen": ["screenshot web shot.png", "?screen web --socket missing/socket"],
@@ -50,7 +50,7 @@ CHANGING = {
             "rm web --yes"],
 }
 # These commands call no machine of this host, or only through ferryd.
-OTHERS = set("run image receive net doctor bench cpu-model version cluster vm usage api store serve-disks".split())
+OTHERS = set("run image receive net doctor bench cpu-model version cluster vm serve-disks".split())
 OTHERS.add("libvirt")  # a server, which only calls machines for its clients
 
 

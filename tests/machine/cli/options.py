@@ -2,7 +2,7 @@
 # test: quick
 """An option that a command accepts has an effect. Prints TAP.
 
-The commands and their options come from --help, which is made from their tables, so new ones are tested, too.
+The commands and their options come from --help-all, which is made from their tables, so new ones are tested, too.
 """
 
 import os
@@ -19,7 +19,7 @@ VALUES = {"TIME": "1s", "SIZE": "1G", "N": "1", "PERCENT": "1", "FILE": "./empty
           "DISK": "web/disk0", "DISK[,DISK]...": "disk0", "KEY=VALUE": "a=b", "TOKEN@HOST:PORT": "t@h:1"}
 # Arguments of the commands whose usage line doesn't say enough.
 ARGUMENTS = {"cp": "web:a b", "set": "web --cpus 2", "device add": "web --net user", "device set": "web disk0 iops=1",
-             "type": "web a", "commit": "web image", "api": "vm.list", "create": "web --kernel /kernel", "migrate": "web host2",
+             "type": "web a", "commit": "web image", "cluster api": "vm.list", "create": "web --kernel /kernel", "migrate": "web host2",
              **{f"backup{words}": "web --to nas" for words in ("", " create", " schedule", " schedule add", " schedule rm")},
              "backup restore": "web", "declare-dead": "web --yes", "cluster declare-dead": "h --yes"}
 failed = False
@@ -50,10 +50,10 @@ def value_for(name):
 
 class Command:
     def __init__(self, words):
-        self.words, self.help = words, ferry(*words, "--help").stdout
+        self.words, self.help = words, ferry(*words, "--help-all").stdout
         rows = re.findall(r"^  (?:-., |    )--([a-z-]+)(?: (\S+))?(.*(?:\n {30}.*)*)", self.help, re.M)
         self.options = {name: (value, " ".join(text.split())) for name, value, text in rows}
-        self.examples = self.help.partition("\nExamples:\n")[2].splitlines()
+        self.examples = re.findall(r"^  [^#].*", self.help.partition("\nExamples:\n")[2], re.M)
         usage = self.help.splitlines()[0].split(" | ")[0]
         for _ in range(3):
             usage = re.sub(r"\[[^][]*\]|\.\.\.", "", usage)

@@ -44,7 +44,7 @@ check "it starts" ferry start web
 check "with them" has web '.cpus == 2 and (.disks | length) == 1'
 ends web
 
-options_of() { ferry "$1" --help | grep -oE '^ +(-[a-z], )?--[a-z-]+' | grep -oE -- '--[a-z-]+' | LC_ALL=C sort; }
+options_of() { ferry "$1" --help-all | grep -oE '^ +(-[a-z], )?--[a-z-]+' | grep -oE -- '--[a-z-]+' | LC_ALL=C sort; }
 options_of run >"$work/of-run"
 options_of set >"$work/of-set"
 says "only the options of a first start and of a command are missing" 0 \

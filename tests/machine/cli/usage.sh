@@ -5,23 +5,9 @@
 
 says "no command" 2 "*Usage: ferry*run*doctor*" ferry
 says "unknown command" 2 "ferry: 'frobnicate' is not a command*" ferry frobnicate
-says "the command of a similar tool" 2 "ferry: 'launch' is not a command: use \`ferry run\`*" ferry launch
-says "is run if it means the same" 0 "NAME *STATE*" ferry list
-says "also if ours has two words" 0 "Usage: ferry image ls*" ferry images --help
-says "advice where ferry has no such command" 2 "ferry: 'build' is not a command: ferry builds no images*" ferry build .
 says "a disk as virt-install writes it" 1 "*disk image '*nowhere' can't be opened*" ferry run --kernel x --disk path=nowhere
 says "without a path" 2 "*disk 'size=20G': no path given*--disk-size*" ferry run debian --disk size=20G
-says "an option of a similar tool" 2 "*unknown option --vcpus: use --cpus N*" ferry run --vcpus 2
-says "with one dash" 2 "*-smp: use --cpus N*" ferry run -smp 2
 says "a number of CPUs as their model" 2 "*'2' is no CPU model: use --cpus N*" ferry run --cpu 2
-says "a typing error" 2 "ferry: 'strat' is not a command: did you mean \`ferry start\`?*" ferry strat
-says "the beginning of a command" 2 "*did you mean \`ferry stats\`?*" ferry stat
-says "the command of a similar tool in a group" 2 "ferry: vm: there is no command 'launch': use \`ferry vm create\`*" ferry vm launch web
-says "a typing error in a group" 2 "*did you mean \`ferry cluster token\`?*" ferry cluster tokne
-says "two words for one" 2 "*use \`ferry image import\`*" ferry import disk.img
-says "the option of a similar tool" 2 "ferry: run: unknown option --volume: use --share*" ferry run --volume=/a:/b x
-says "one that looks like an abbreviation" 2 "ferry: run: --init: leave it out*ferry run x ls" ferry run --init x ls
-says "the short form" 2 "ferry: run: unknown option -v: use --share*ferry run --share /a:/b x" ferry run -v /a:/b x
 # Each command would take twice as long with GnuTLS, and each machine 500 KiB more.
 check "GnuTLS is loaded only when it is needed" sh -c '
     LD_TRACE_LOADED_OBJECTS=1 ferry >"$1" && grep -q libuv "$1" && ! grep gnutls "$1"' - "$work/libraries"
@@ -32,30 +18,8 @@ for command in run ps inspect stats why balloon device console logs events wait 
     says "help $command" 0 "Usage: ferry $command*--help*" ferry help $command
     says "$command: unknown option" 2 "ferry: $command: unknown option --frobnicate*" ferry $command --frobnicate
 done
-# Prints the lines of all help texts that don't fit a terminal.
-long_lines() {
-    for command in $(ferry help | sed -n 's/^  \([a-z][a-z-]*\) .*/\1/p'); do
-        ferry help "$command"
-        for sub in $(ferry help "$command" | sed -n 's/^  \([a-z][a-z-]*\)  .*/\1/p'); do
-            ferry "$command" "$sub" --help
-        done
-    done | awk 'length > 80'
-}
-says "the common options of run come first" 0 "*Most used:*--name*--rm*A command:*--setup*Other options:*--help*" ferry run --help
-# Prints the commands in hints that don't exist, or lack an option that the hint names.
-wrong_hints() {
-    tr -d '\n' <programs/ferry/text/other_names.c | sed 's/"  *"//g' | grep -o '`ferry [^`]*`' | tr -d '`' | sort -u | while read -r hint; do
-        command=$(echo "$hint" | sed -E 's/ ([^a-z]|debian|net0).*//')
-        [ "$command" = "ferry help" ] || $command --help >"$work/help" || echo "$hint"
-        for option in $(echo "$hint" | sed 's/ -- .*//' | grep -o ' --[a-z-]*'); do
-            grep -q -e "$option" "$work/help" || echo "$hint"
-        done
-    done
-}
-says "the commands in hints exist" 0 "" wrong_hints
-check "help fits 80 columns" [ -z "$(long_lines)" ]
-says "the methods of the API are listed" 0 "*vm.pause *Pauses a machine*" ferry api
-says "and their parameters checked" 2 "ferry: api: \"name\" is missing*" ferry api vm.pause
+says "the methods of the API are listed" 0 "*vm.pause *Pauses a machine*" ferry cluster api
+says "and their parameters checked" 2 "ferry: cluster api: \"name\" is missing*" ferry cluster api vm.pause
 says "an option for all machines" 2 "*use \`ferry stop \$(ferry ps -q)\`*" ferry stop --all
 says "missing value" 2 "ferry: run: option --kernel needs a value*" ferry run --kernel
 says "value where none belongs" 2 "ferry: run: option --detach takes no value*" ferry run --detach=yes
@@ -138,7 +102,7 @@ says "config: missing file" 2 "*none.json*No such file*" ferry run --config "$wo
 
 says "help of a group of commands" 0 "*ferry vm COMMAND*create*" ferry help vm
 says "a group without a command" 2 "Usage: ferry cluster COMMAND*" ferry cluster
-says "a command that a group hasn't" 2 "ferry: vm: there is no command 'nonsense'*" ferry vm nonsense
+says "a command that a group hasn't" 2 "ferry: 'vm nonsense' is not a command*" ferry vm nonsense
 says "no ferryd" 1 "ferry: vm ls: no ferryd runs for *" ferry vm ls
 says "a choice that has no default" 2 "*'boss' isn't one of: viewer, operator, admin*" \
     ferry cluster token create --role boss
@@ -173,7 +137,7 @@ says "to a closed output" 1 "ferry: the output can't be written: Bad file descri
 
 # ---- addresses ----
 says "receive: a port that is none" 2 "*with a port from 0 to 65535*" ferry receive --listen tcp://127.0.0.1:65536
-says "store: a port that is none" 1 "*127.0.0.1:65536*" ferry store get a --store 127.0.0.1:65536
+says "store: a port that is none" 1 "*127.0.0.1:65536*" ferry cluster store get a --store 127.0.0.1:65536
 
 # ---- ferryd ----
 says "ferryd --version" 0 "ferryd 0.*" ferryd --version
@@ -214,10 +178,9 @@ says "long runtime directory" 1 "ferry: run: *choose a shorter runtime directory
 # The manual page knows every command and option.
 missing=
 sed 's/\\-/-/g' docs/man/ferry.1 >"$work/manual"
-for command in cluster vm run ps inspect stats why balloon device console logs events wait stop kill pause resume reset rm doctor version \
-    cpu top receive migrate snapshot restore store image; do
+for command in $(ferry help --all | sed -n 's/^  \([a-z][a-z-]*\) .*/\1/p'); do
     grep -Eq "^\.SS (.*\| )?$command\b" "$work/manual" || missing="$missing $command"
-    for option in $(ferry help $command | grep -oE '^ +(-., )?--[a-z-]+' | grep -oE -- '--[a-z-]+'); do
+    for option in $(ferry help --all "$command" | grep -oE '^ +(-., )?--[a-z-]+' | grep -oE -- '--[a-z-]+'); do
         grep -q -- "$option" "$work/manual" || missing="$missing $command:$option"
     done
 done

@@ -44,7 +44,7 @@ check "free page reporting: a guest starts" start reporter report=1
 check "and reports" await says_console reporter "balloon reported"
 check "what is free is the host's" json balloon reporter '.reported_bytes == (64 * 1048576) and .discarded_bytes == 0'
 check "by its resident memory" less_by 0 reporter $((40 << 20))
-check "the change was seen" ferry balloon reporter 64M
+says "the change was seen, and is temporary" 0 "*until the machine stops*ferry set reporter --memory 64M" ferry balloon reporter 64M
 check "and finds zeroes" passed reporter
 
 check "a machine without one" run plain idle

@@ -43,11 +43,11 @@ on 3 resume web >/dev/null
 check "the guest gets each of them" await grep -q "echoes=100 " "$work/3/web/console.log"
 check "the first host no longer needs the second" await not links 1 2
 invariant "both connections go on" streams_work first second
-says "the user ends the second host's forwarding" 0 web on 2 unforward web
+says "the user ends the second host's forwarding" 0 web on 2 migrate --stop-forwarding web
 check "which frees its port" port_is_closed 2
 check "and breaks its connection" await stream_has_ended second
 invariant "but not the first host's" streams_work first
-says "there is nothing to end twice" 1 "*forwards nothing to 'web'*" on 2 unforward web
+says "there is nothing to end twice" 1 "*forwards nothing to 'web'*" on 2 migrate --stop-forwarding web
 
 require "a client connects to the third host" stream_open third hub 10.9.0.3 8080
 check "the machine returns" on 3 migrate web 1

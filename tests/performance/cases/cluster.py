@@ -135,7 +135,7 @@ class Watch:
     def __init__(self, hosts, host):
         addresses = ",".join(f"10.77.0.{other}:7001" for other in hosts.numbers() if other != host)
         self.renewed, self.host, self.moved = None, f"h{host}", {}
-        self.child = subprocess.Popen(["ip", "netns", "exec", f"{hosts.net}-hub", f"{BUILD}/ferry", "store", "watch",
+        self.child = subprocess.Popen(["ip", "netns", "exec", f"{hosts.net}-hub", f"{BUILD}/ferry", "cluster", "store", "watch",
                                        "ferry/", "--prefix", "--store", addresses], stdout=subprocess.PIPE, text=True)
         threading.Thread(target=self.read, daemon=True).start()
         until(lambda: self.renewed, "a renewal is seen")

@@ -47,7 +47,7 @@ class Members:
             if number == 1:
                 command.append("--bootstrap")
             elif not os.path.exists(data):
-                token = subprocess.run([FERRY, "store", "members", "token", "--store", self.clients()],
+                token = subprocess.run([FERRY, "cluster", "store", "members", "token", "--store", self.clients()],
                                        capture_output=True, text=True, check=True).stdout.strip()
                 command += ["--join", f"{token}@{self.client(1)}"]
         else:
@@ -68,7 +68,7 @@ class Members:
         return there
 
     def members(self):
-        run = subprocess.run([FERRY, "store", "members", "--format", "json", "--timeout", "2s", "--store", self.clients()],
+        run = subprocess.run([FERRY, "cluster", "store", "members", "--format", "json", "--timeout", "2s", "--store", self.clients()],
                              capture_output=True, text=True, check=False)
         return json.loads(run.stdout) if run.returncode == 0 else []
 

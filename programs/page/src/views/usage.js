@@ -37,7 +37,7 @@ async function readMonth(month) {
     return { month, all: all.sort((a, b) => byName(fullName(a), fullName(b))) };
 }
 
-// The same as `ferry usage --format csv`.
+// The same as `ferry cluster usage --format csv`.
 function downloadMonth(month, list) {
     const head = ['month', 'tenant', 'machine', 'uuid', ...SUMS.map(({ key }) => key)];
     const lines = list.map((one) => [month, one.tenant, one.name, one.uuid, ...SUMS.map(({ key }) => one[key].toFixed(4))]);

@@ -1,0 +1,68 @@
+#include "programs/ferry/stop_forwarding.h"
+
+#include <errno.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "host/machines/forwarding.h"
+#include "programs/ferry/text/forwarding_text.h"
+#include "programs/ferry/text/output.h"
+#include "vmm/runtime_dir.h"
+
+// Adds the machine's name on this host to `chosen`, with the name that people know as its value.
+static void stop_forwarding_choose(json_t *chosen, const json_t *card)
+{
+    const char *known = *json_field_text(card, "cluster_name") ? "cluster_name" : "name";
+    json_object_set(chosen, json_field_text(card, "name"), json_object_get(card, known));
+}
+
+static bool stop_forwarding_affects_others(const json_t *cards)
+{
+    for (size_t i = 0; i < json_array_size(cards); i++)
+        if (json_field_number(json_array_get(cards, i), "former_hosts"))
+            return true;
+    return false;
+}
+
+static int stop_forwarding_in(const char *directory, char **names, int format, struct error *err)
+{
+    json_auto_t *cards = forwarding_list(directory, NULL), *chosen = json_object();
+    const json_t *known;
+    const char *name;
+    for (size_t i = 0; !*names && i < json_array_size(cards); i++)
+        stop_forwarding_choose(chosen, json_array_get(cards, i));
+    for (char **argument = names; *argument; argument++) {
+        const json_t *card = json_list_find(cards, "name", *argument);
+        if (!card && **argument)
+            card = json_list_find(cards, "cluster_name", *argument);
+        if (!card)
+            return error_set(err, ENOENT,
+                             "this host forwards nothing to '%s': see `ferry ps` on the host that "
+                             "the machine has left",
+                             *argument);
+        stop_forwarding_choose(chosen, card);
+    }
+    json_object_foreach (chosen, name, known) {
+        char text[FORWARDING_TEXT_SIZE];
+        json_auto_t *ended = forwarding_list(directory, name);
+        int r = forwarding_end(directory, name, false, err);
+        if (r)
+            return r;
+        if (stop_forwarding_affects_others(ended))
+            fprintf(stderr, "note: %s: this host no longer forwards %s\n", output_text(known),
+                    forwarding_text_format(ended, text));
+        output_name(output_text(known), "ended", format);
+    }
+    return 0;
+}
+
+int stop_forwarding(const struct common_options *common, char **names, struct error *err)
+{
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, common->runtime_dir, err);
+    if (r)
+        return r;
+    r = stop_forwarding_in(dir.path, names, common->format, err);
+    runtime_dir_close(&dir);
+    return r;
+}
