@@ -80,11 +80,6 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
 // message. Needs no claim.
 int saved_machine_read(const char *runtime_dir, const char *name, struct machine_config *config,
                        struct error *err);
-// Checks whether a new machine may replace the ended machine of the same name. It may not if a disk
-// would be lost. Nor may it if the old machine might be running on another host, and either has
-// disks or is the same machine according to its description. Returns 0 or -errno with a message.
-int saved_machine_check_new(const char *runtime_dir, const struct machine_config *config,
-                            struct error *err);
 // Removes the machine's data, and the disks that ferry has made for it. Returns 0, even if there is
 // none, or -errno with a message: -EBUSY if the machine is being created, or runs with another
 // runtime directory, or its disk is in use, or another machine needs one of its files.

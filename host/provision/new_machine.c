@@ -346,6 +346,10 @@ static int create_directory(struct new_machine *machine, const char *name, struc
     r = saved_migration_open(machine->runtime_dir, name, true, err);
     if (r < 0)
         return r;
+    if (saved_machine_exists(machine->runtime_dir, name)) { // another command locked it first
+        close(r);
+        return saved_machine_refuse_name(name, err);
+    }
     machine->record = r;
     machine->created = true;
     return 0;

@@ -299,11 +299,11 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
 static int machine_saving_write_new(struct machine_saving *saving, struct error *err)
 {
     const char *runtime_dir = saving->request->runtime_dir;
-    int r = saved_machine_check_new(runtime_dir, saving->config, err);
-    if (r)
-        return r;
+    // This process holds the record's lock, so no other command can take the name after the check.
+    if (saved_machine_exists(runtime_dir, saving->config->name))
+        return saved_machine_refuse_name(saving->config->name, err);
     saving->is_new = true;
-    r = saved_machine_write(runtime_dir, saving->config, err);
+    int r = saved_machine_write(runtime_dir, saving->config, err);
     return r ? r : migration_record_write(saving->migration_fd, SAVED_AT_HOME, NULL, err);
 }
 

@@ -1,7 +1,7 @@
 # shellcheck shell=dash
 # For tests of machines on one host. They have a runtime directory of their own, and are killed at the script's end.
 #
-# GUEST is the test guest; `run NAME TEST [OPTION]...` starts it detached.
+# GUEST is the test guest; `run NAME TEST [OPTION]...` starts it detached, after removing any stopped machine with that name.
 . tests/lib/test.sh
 # Its ferry has the failure points (docs/internals/testing.md).
 DEFECTS=$build/defects
@@ -31,9 +31,16 @@ on_terminal_of() {
     TERM=xterm socat -lf /dev/null -u "EXEC:sh $work/terminal.sh,pty,setsid,ctty,stderr" STDOUT | tr -d '\r'
 }
 
+# free_name NAME: removes a stopped machine with this name, if there is one, so that `ferry run` accepts the name again.
+free_name() {
+    [ -e "$FERRY_RUNTIME_DIR/.machines/$1/description.json" ] || [ -e "${FERRY_DATA_DIR:-}/machines/$1/description.json" ] || return 0
+    ferry rm --cluster none "$1" >/dev/null 2>&1 </dev/null || true
+}
+
 run() {
     run_name=$1 run_test=$2
     shift 2
+    free_name "$run_name"
     ferry run --name "$run_name" --detach --kernel "$GUEST" --append "test=$run_test" --memory 32M "$@"
 }
 

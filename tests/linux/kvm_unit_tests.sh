@@ -35,7 +35,7 @@ while IFS='|' read -r name file cpus arguments; do
     set -- --kernel "$KVM_UNIT_TESTS/$file" --debug-exit --memory 256M --cpus "$cpus"
     [ -f "$KVM_UNIT_TESTS/environ" ] && set -- "$@" --initrd "$KVM_UNIT_TESTS/environ"
     [ -n "$arguments" ] && set -- "$@" --append "$arguments"
-    timeout 300 ferry run --name kut "$@" >"$work/out" 2>&1 </dev/null
+    timeout 300 ferry run --rm --name kut "$@" >"$work/out" 2>&1 </dev/null
     status=$?
     case $status in
     1) ok "kvm-unit-tests $name" ;;

@@ -190,7 +190,7 @@ bool domain_has_autostart(const struct domain *domain)
 
 // ---- labels ----
 
-// `ferry run` can replace a machine, whose labels then stay in the directory.
+// Up to version 0.4.0, `ferry run` could replace a machine and leave its labels in the directory.
 json_t *domain_read_labels(const char *runtime_dir, const char *machine, const struct uuid *uuid)
 {
     char path[PATH_MAX], text[UUID_TEXT_SIZE];

@@ -15,6 +15,7 @@ says "its console can be read afterwards" 0 "*test=hello*result=pass*" ferry log
 says "and ferry's log" 0 "*machine 'fg'*machine stopped: exit*" ferry logs --vmm fg
 says "wait gives the status again" 1 "fg: exit" ferry wait fg
 says "its description stays" 0 '*"name": "fg"*' ferry inspect fg
+ferry rm fg
 says "power-off without --debug-exit" 0 "*result=pass*" ferry run --name fg --kernel "$GUEST" --append test=hello --memory 32M
 check "the name was used again" jq -e '.reason == "power-off" and .exit_status == 0' "$FERRY_RUNTIME_DIR/fg/exit.json"
 says "rm" 0 "" ferry rm fg
@@ -34,6 +35,7 @@ else
 fi
 # Nothing that ferry opens gets the number of a stream that its caller has closed.
 head -c 64k /dev/urandom >"$work/closed.img" && cp "$work/closed.img" "$work/before.img"
+ferry rm g
 sh -c 'exec ferry run --name g --kernel "$1" --append test=hello --memory 32M --disk "$2" <&- >&- 2>&-' - "$GUEST" "$work/closed.img"
 check "without any stream a machine runs" jq -e '.reason == "power-off"' "$FERRY_RUNTIME_DIR/g/exit.json"
 check "and nothing is printed to its disk" cmp "$work/before.img" "$work/closed.img"
@@ -63,6 +65,7 @@ says "a crash is reported, status 4" 4 "*the guest crashed*" \
     ferry run --name boom --kernel "$GUEST" --append "test=crash mode=triple" --memory 32M
 check "exit.json has the report" jq -e '.reason == "crash" and .exit_status == 4 and (.crash_report | length > 100)' \
     "$FERRY_RUNTIME_DIR/boom/exit.json"
+ferry rm boom
 says "with --debug-exit as well" 4 "*the guest crashed*" \
     ferry run --name boom --kernel "$GUEST" --append "test=crash mode=triple" --memory 32M --debug-exit
 last=$(jq -r .crash_report "$FERRY_RUNTIME_DIR/boom/exit.json" | grep . | tail -n 1)
@@ -125,6 +128,7 @@ grep -q 'stopped {"reason":"power-off"}' "$work/events" && grep -q ' reset' "$wo
     not_ok "events" "$(cat "$work/events")"
 
 # ---- the description makes the same machine again ----
+ferry rm web
 says "run --config" 0 "web" ferry run --detach --config "$work/web.json"
 check "inspect prints what it was given" sh -c 'ferry inspect web | cmp - "$1"' sh "$work/web.json"
 says "another name from the same description" 0 "web2" ferry run --name web2 --detach --config "$work/web.json" --memory 48M
@@ -253,6 +257,7 @@ kill -TERM $pid
 wait $pid
 status=$?
 [ $status = 1 ] && grep -q "was killed" "$work/sig" && ok "a second one kills" || not_ok "a second one kills" "$status" "$(cat "$work/sig")"
+ferry rm sig
 ferry run --name sig --kernel "$GUEST" --append test=idle --memory 32M >/dev/null 2>&1 &
 pid=$!
 await is_state sig running

@@ -10,6 +10,7 @@ says "starting a running machine changes nothing" 0 "web" ferry start web
 check "it is stopped" ferry kill web
 says "a stopped machine has a description" 0 '*"memory": 33554432*' ferry inspect web
 uuid=$(ferry inspect web | jq -r .uuid)
+says "its name can't be reused" 1 "*already a machine named 'web'*ferry rm web*" start web
 says "it starts again" 0 web ferry start web
 check "it is the same machine" [ "$(ferry inspect web | jq -r .uuid)" = "$uuid" ]
 says "a running machine stays" 1 "*'web' is running: stop it first*" ferry rm web
@@ -39,7 +40,7 @@ says "a machine that may run elsewhere does not start" 1 "*in the middle of a mi
 
 # The same machine from its own description is still the same one.
 ferry inspect web >"$work/web.json"
-says "nor does it with its description" 1 "*in the middle of a migration*" ferry run --config "$work/web.json" --detach
+says "nor does it with its description" 1 "*already a machine named 'web'*" ferry run --config "$work/web.json" --detach
 says "which stays" 0 '*"memory": 33554432*' ferry inspect web
 
 mv "$FERRY_RUNTIME_DIR/.machines/web" "$FERRY_RUNTIME_DIR/.machines/copy"

@@ -56,6 +56,7 @@ shows 'status=1' && ok "the menu kills" || not_ok "the menu kills" "$(cat "$out"
 restored run
 end_terminal
 
+free_name t
 script crash "ferry run --name t --kernel $GUEST --append test=input --memory 32M"
 on_terminal crash
 shows "input ready"
@@ -85,6 +86,7 @@ paste
 type_keys '\035q'
 check "the console can be left after a paste" shows 'status=0'
 end_terminal
+free_name t
 script pasted "ferry run --name t --kernel $GUEST --append test=power --memory 32M"
 on_terminal pasted
 shows "power ready"

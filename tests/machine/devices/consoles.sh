@@ -40,6 +40,7 @@ require "a machine waits for the reader of its output" await is_blocked
 says "ferry kill ends it without a signal" 0 "stuck: killed" ferry kill stuck
 wait $!
 check "and its process says so" grep -q killed "$work/errors"
+free_name stuck
 ferry run --kernel "$GUEST" --name stuck --memory 32M --append "test=console mode=bulk size=1M exit=none" >&8 2>"$work/errors" </dev/null &
 require "another machine waits for that reader" await is_blocked
 receive b

@@ -12,6 +12,7 @@ at_exit '[ -z "$have_tap" ] || $ip link delete $tap'
 
 # bench NAME FIELD LEAST MOST DISK-OPTIONS TEST: the guest's own figure lies between these.
 bench() {
+    free_name bench
     bench_out=$(ferry run --name bench --kernel "$GUEST" --memory 64M --debug-exit --append "$6" $5 </dev/null 2>&1)
     figure=$(echo "$bench_out" | grep -ao " $2=[0-9]*" | tail -n 1 | sed 's/.*=//')
     if [ "${figure:-0}" -ge "$3" ] && [ "$figure" -le "$4" ]; then

@@ -6,6 +6,7 @@
 says_console() { ferry logs "$1" | tr -d '\r' | grep -q "$2"; }
 says_log() { ferry logs --vmm "$1" | grep -q "$2"; }
 net() { # NAME PARAMETERS NETWORK
+    free_name "$1"
     ferry run --name "$1" --detach --kernel "$GUEST" --append "test=net $2" --memory 32M --debug-exit --net "$3"
 }
 

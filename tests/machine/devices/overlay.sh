@@ -7,7 +7,7 @@ cd "$work" || exit 1
 GUEST=$OLDPWD/$GUEST
 
 # guest TEST DISK: the guest's test passes with this disk.
-guest() { ferry run "$GUEST" --name once --memory 32M --append "test=$1" --debug-exit --disk "$2" </dev/null | grep -q 'result=pass'; }
+guest() { ferry run "$GUEST" --rm --name once --memory 32M --append "test=$1" --debug-exit --disk "$2" </dev/null | grep -q 'result=pass'; }
 size() { stat -c %s "$1"; }
 blocks() { stat -c %b "$1"; }
 

@@ -4,7 +4,7 @@
 # pages that are given away and taken back while they are being copied are neither lost nor old.
 . tests/lib/migration.sh
 
-start() { at a ferry run --name "$1" --detach --kernel "$GUEST" --append "test=balloon $2" --memory 128M --balloon --debug-exit; }
+start() { at a free_name "$1" && at a ferry run --name "$1" --detach --kernel "$GUEST" --append "test=balloon $2" --memory 128M --balloon --debug-exit; }
 # stat HOST NAME FILTER: of `ferry balloon`; resident HOST NAME: bytes of the process.
 stat() { at "$1" ferry balloon "$2" --format json | jq "$3"; }
 resident() { at "$1" ferry stats "$2" --format json | jq .memory.process_resident_bytes; }

@@ -7,6 +7,7 @@
 file=$FERRY_RUNTIME_DIR/.cpu-board
 # spin NAME: a machine that never sleeps, on the same CPU as the others.
 spin() {
+    free_name "$1"
     ferry run --name "$1" --detach --kernel "$GUEST" --append "test=spin seconds=0" --memory 32M --cpu-backend own --cpu-affinity 0
 }
 refused() {

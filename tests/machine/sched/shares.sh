@@ -11,6 +11,7 @@ pid_of() { ferry ps --format json | jq --arg name "$1" '.[] | select(.name == $n
 spin() {
     spin_name=$1
     shift
+    free_name "$spin_name"
     ferry run --name "$spin_name" --detach --kernel "$GUEST" --append "test=spin seconds=0" --memory 32M "$@" >/dev/null || return
     mkdir -p "$work/threads"
     for spin_thread in "/proc/$(pid_of "$spin_name")"/task/*; do
@@ -63,12 +64,14 @@ says "CPUs that the host does not have" 1 "ferry: run: none of the CPUs 255*" fe
 says "the removed backend becomes the default" 0 "*'sched' no longer exists*result=pass*" \
     ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-cap 50% --cpu-backend sched
 echo '{"cpu_time": {"backend": "sched", "cap": "50%"}}' >"$work/removed.json"
+free_name x
 says "so does that of a description" 0 "*'sched' no longer exists*result=pass*" \
     ferry run --config "$work/removed.json" --name x --kernel "$GUEST" --append test=hello --memory 32M
 require "a machine has a saved description" ferry run --config "$work/removed.json" --name old --kernel "$GUEST" --append test=hello --memory 32M
 sed -i 's/"backend": *"auto"/"backend": "sched"/' "$(find "$work" -path '*/old/description.json')"
 says "a list doesn't mention its removed backend" 0 "" eval 'ferry ps -a 2>&1 >/dev/null'
 says "its start does" 0 "*'sched' no longer exists*result=pass*" ferry start old --attach
+free_name x
 if ! ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-group own >"$work/group" 2>&1; then
     grep -q "no core scheduling" "$work/group" && ok "a group where there's no core scheduling" ||
         not_ok "a group where there's no core scheduling" "$(cat "$work/group")"

@@ -253,7 +253,7 @@ def measure_cost(backend):
         host.start("probe", "test=hello")  # says what this host lacks
         for place, other in (("0", "1"), ("1", "0")):
             def run(name, cpu, *options):
-                return Guest(["/usr/bin/env", f"FERRY_RUNTIME_DIR={host.folder}", "taskset", "-c", cpu, FERRY, "run", "--name", name,
+                return Guest(["/usr/bin/env", f"FERRY_RUNTIME_DIR={host.folder}", "taskset", "-c", cpu, FERRY, "run", "--name", f"{name}-{place}",
                               "--kernel", GUEST, "--memory", "32M", "--debug-exit", "--append",
                               f"test=spin seconds={WINDOW:.0f} exit=debug", *options])
 
