@@ -124,7 +124,8 @@ static void options_print_groups(const struct subcommand *command)
         printf("%s:\n", group->heading);
         for (char *rest = names, *name; (name = strsep(&rest, " "));) {
             const struct option_spec *option = options_find_name(command, name);
-            assert(option);
+            if (!option) // commands with different options can share their groups
+                continue;
             print_option(command, option);
             is_printed[option - command->options] = true;
         }

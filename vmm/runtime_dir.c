@@ -292,7 +292,7 @@ static bool runtime_dir_keep_run(int machine_fd, int end)
 static int runtime_dir_remove_machine(const struct runtime_dir *dir, const char *name)
 {
     char record[sizeof(RUNTIME_RUN_RECORD) + NAME_LIMIT];
-    if (unlinkat(dir->fd, name, AT_REMOVEDIR) != 0)
+    if (unlinkat(dir->fd, name, AT_REMOVEDIR) != 0 && errno != ENOENT)
         return -1;
     snprintf(record, sizeof(record), RUNTIME_RUN_RECORD "%.*s", NAME_LIMIT, name);
     unlinkat(dir->fd, record, 0);
@@ -342,8 +342,8 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
             runtime_dir_remove_machine(dir, name);
         if (r == -EAGAIN)
             return error_set(err, EEXIST,
-                             "a machine named '%s' is running: choose another name, or stop that "
-                             "machine first (ferry stop %s)",
+                             "a machine named '%s' is running: choose another name, or stop and "
+                             "remove that machine first (ferry stop %s)",
                              name, name);
         return error_set_errno(err, -r, "locking '%s/%s/lock'", dir->path, name);
     }
@@ -603,8 +603,7 @@ bool runtime_dir_remove_empty(const struct runtime_dir *dir, const char *name)
     pid_t pid;
     auto_close int process = recorded_process_open(dir, name, &pid);
     auto_close int own_lock = open_lock(dir, name);
-    bool gone = process >= 0 ? own_lock == -ENOENT
-                             : runtime_dir_remove_machine(dir, name) == 0 || errno == ENOENT;
+    bool gone = process >= 0 ? own_lock == -ENOENT : runtime_dir_remove_machine(dir, name) == 0;
     close(lock);
     return gone;
 }
@@ -794,6 +793,25 @@ json_t *runtime_dir_read_previous_end(const struct runtime_dir *dir, const char 
     if (end || !runtime_dir_find_death(dir, name, "log" RUNTIME_PREVIOUS, death))
         return end;
     return json_pack("{s:s, s:o*}", "reason", "died", "death", json_string(death));
+}
+
+int runtime_dir_rename(const struct runtime_dir *dir, const char *from, const char *to,
+                       struct error *err)
+{
+    auto_close int lock = list_lock(dir, err);
+    if (lock < 0)
+        return lock;
+    auto_close int fd = openat(dir->fd, from, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    auto_close int lock_fd = open_lock(dir, from);
+    if (lock_fd >= 0 && lock_is_held(lock_fd))
+        return error_set(err, EBUSY, "another command is starting or removing '%s'", from);
+    const int code = renameat(dir->fd, from, dir->fd, to) == 0 ? 0 : errno;
+    if (code == ENOTEMPTY || code == EEXIST)
+        runtime_dir_remove_files(fd, MACHINE_FILES);
+    else if (code && code != ENOENT)
+        return error_set_errno(err, code, "renaming '%s/%s'", dir->path, from);
+    runtime_dir_remove_machine(dir, from);
+    return 0;
 }
 
 int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct error *err)

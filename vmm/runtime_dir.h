@@ -144,6 +144,10 @@ void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, cha
 // Returns how the previous run has ended as a new object: its exit.json, or else {"reason": "died",
 // "death": TEXT}. Returns NULL if there was no such run.
 json_t *runtime_dir_read_previous_end(const struct runtime_dir *dir, const char *name);
+// Renames a stopped machine's directory, if there is one. Either name may be a hidden one. If `to`
+// already has files, deletes those of `from` instead. Returns 0 or -errno with a message.
+int runtime_dir_rename(const struct runtime_dir *dir, const char *from, const char *to,
+                       struct error *err);
 // Removes a dead machine. Returns 0, -ENOENT, or -EBUSY if it is running; with a message.
 int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct error *err);
 // Removes a machine's directory if it is empty. A start that failed in its sandbox, or was killed

@@ -190,7 +190,7 @@ static int inventory_write_entry(struct inventory_disk disk, json_t *copies, str
 int inventory_save(const struct inventory *inventory, const struct inventory_machine *machine,
                    struct error *err)
 {
-    json_auto_t *document = json_pack("{s:[]}", "copies");
+    json_auto_t *document = json_pack("{s:s, s:[]}", "name", machine->name, "copies");
     int r = 0;
     inventory_update_mounts(machine);
     for (size_t i = 0; i < machine->disk_count && !r; i++)

@@ -385,7 +385,7 @@ static struct disk_facts inventory_facts_of_removal(const struct inventory_disk 
 static bool inventory_is_own_name(const char *name)
 {
     static const char pattern[] =
-        "@(description.json|description.next|" MIGRATION_RECORD "|" INVENTORY_FILE "|restoring|"
+        "@(description.@(json|next|rename)|" MIGRATION_RECORD "|" INVENTORY_FILE "|restoring|"
         "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_@(key|credential)|ssh_"
         "config|" CHANGE_FILE_NAME "|"
         "command|description.libvirt|memory?(.json)|"

@@ -10,7 +10,7 @@ enum { STATE_SIZE = 10, RECORD_LIMIT = 8192, FORMAT_VERSION = 1 };
 static const char *const state_lines[SAVED_DAMAGED] = {
     [SAVED_AT_HOME] = "here     \n",  [SAVED_MIGRATING] = "migrating\n",
     [SAVED_MIGRATED] = "migrated \n", [SAVED_STOPPED] = "stopped  \n",
-    [SAVED_ARRIVING] = "arriving \n",
+    [SAVED_ARRIVING] = "arriving \n", [SAVED_CREATED] = "created  \n",
 };
 
 static const struct record_field outgoing_disk_fields[] = {

@@ -22,12 +22,13 @@ enum saved_migration {
     SAVED_MIGRATED,
     SAVED_STOPPED, // here, and stopped by a user: the restart policy "unless-stopped" doesn't apply
     SAVED_ARRIVING, // the first migration to this host is in progress; the disks are incomplete
+    SAVED_CREATED,  // here, but never started, so its restart policy doesn't apply yet
     SAVED_DAMAGED,  // never written, only returned by a read
 };
 
 static inline bool migration_record_is_here(int migration)
 {
-    return migration == SAVED_AT_HOME || migration == SAVED_STOPPED;
+    return migration == SAVED_AT_HOME || migration == SAVED_STOPPED || migration == SAVED_CREATED;
 }
 
 struct outgoing_record {

@@ -464,6 +464,26 @@ static unsigned login_read_port(const char *directory)
     return line ? (unsigned)strtoul(line + strlen("\n    Port "), NULL, 10) : 0;
 }
 
+int login_follow_name(const struct machine_config *config, const char *directory, struct error *err)
+{
+    auto_free char *text = NULL, *key = NULL;
+    char user[LOGIN_USER_SIZE], alias[NAME_LIMIT + 32];
+    snprintf(alias, sizeof(alias), "HostKeyAlias %s.ferry\n", config->name);
+    int r = login_read_file(directory, "ssh_config", &text, NULL);
+    if (r)
+        return r == -ENOENT ? 0 : error_set_errno(err, -r, "reading '%s/ssh_config'", directory);
+    if (!strstr(text, "HostKeyAlias") || strstr(text, alias))
+        return 0;
+    r = login_read_user(directory, user, err);
+    if (!r)
+        r = login_read_file(directory, "ssh_host_key.pub", &key, err);
+    if (r)
+        return r;
+    key[strcspn(key, "\n")] = 0;
+    r = write_known_hosts(config, &(struct login_files){directory, .public_host_key = key}, err);
+    return r ? r : write_ssh_config(config, directory, user, err);
+}
+
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err)
 {
     char user[LOGIN_USER_SIZE];
@@ -472,6 +492,8 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
         *err = (struct error){0};
         return 0;
     }
+    if (!r) // a rename may have been interrupted
+        r = login_follow_name(config, directory, err);
     if (!r)
         r = login_free_port(config, err);
     if (!r) // `ferry set` may have changed the cards

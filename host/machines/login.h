@@ -84,6 +84,10 @@ int login_create(struct machine_config *config, const char *directory,
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads the login user's name from the ssh_config in the machine's data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
+// Updates ssh_config and known_hosts if they still have a former name of the machine. Returns 0 or
+// -errno with a message.
+int login_follow_name(const struct machine_config *config, const char *directory,
+                      struct error *err);
 // Call this before the machine starts again. Chooses a port if the machine has none, or if another
 // program uses it now, and updates ssh_config. Does nothing for machines without login files.
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err);

@@ -83,6 +83,16 @@ int removal_proof_void(const char *runtime_dir, const struct uuid *uuid, const c
     return removal_proof_write(&proof, 0, proof.lineage, name);
 }
 
+int removal_proof_rename(const char *runtime_dir, const struct machine_config *config,
+                         const char *old_name)
+{
+    struct removal_proof proof;
+    const int r = removal_proof_read(&proof, runtime_dir, &config->uuid);
+    if (r || strcmp(proof.machine, old_name) != 0)
+        return r == -ENOENT ? 0 : r;
+    return removal_proof_write(&proof, 0, proof.lineage, config->name);
+}
+
 uint64_t removal_proof_find(const char *runtime_dir, const struct uuid *uuid,
                             struct machine_lineage *lineage)
 {

@@ -21,6 +21,9 @@ void removal_proof_record(const char *runtime_dir, const struct machine_config *
                           bool was_here);
 // Voids a proof, because the machine exists again, perhaps under a new `name`. Returns 0 or -errno.
 int removal_proof_void(const char *runtime_dir, const struct uuid *uuid, const char *name);
+// Watches the machine under its new name, if it was watched as `old_name`. Returns 0 or -errno.
+int removal_proof_rename(const char *runtime_dir, const struct machine_config *config,
+                         const char *old_name);
 // Returns when the machine was removed, in nanoseconds since 1970, or 0 without a proof.
 uint64_t removal_proof_find(const char *runtime_dir, const struct uuid *uuid,
                             struct machine_lineage *lineage);

@@ -393,7 +393,8 @@ static int lock_record(int fd, const char *runtime_dir, const char *name, struct
         return error_set(err, EBUSY, "%s", why.message);
     return error_set(
         err, EBUSY,
-        "'%s' is just being created, backed up or restored, or running with another runtime "
+        "'%s' is just being created, renamed, backed up or restored, or running with another "
+        "runtime "
         "directory (see --runtime-dir; "
         "each needs a FERRY_DATA_DIR of its own): wait, or stop the machine there first",
         name);
@@ -595,8 +596,9 @@ int saved_migration_open(const char *runtime_dir, const char *name, bool create,
     int fd = open_record(runtime_dir, name, err);
     r = fd < 0 ? fd : lock_record(fd, runtime_dir, name, err);
     struct stat st;
-    if (!r && fstat(fd, &st) == 0 && !st.st_nlink)
-        r = error_set(err, ENOENT, "another command has just removed '%s'", name);
+    if (!r &&
+        ((fstat(fd, &st) == 0 && !st.st_nlink) || !saved_machine_has_directory(runtime_dir, name)))
+        r = error_set(err, ENOENT, "another command just removed or renamed '%s'", name);
     if (!r)
         return fd;
     if (fd >= 0)
@@ -634,7 +636,10 @@ bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
     auto_close int fd = restarts ? saved_migration_open(runtime_dir, name, false, NULL) : -1;
     if (fd < 0)
         return false;
-    return migration_record_is_here(read_migration(runtime_dir, name, NULL)) &&
+    const int migration = read_migration(runtime_dir, name, NULL);
+    if (migration == SAVED_CREATED)
+        return true;
+    return migration_record_is_here(migration) &&
            migration_record_write(fd, SAVED_STOPPED, NULL, NULL) == 0;
 }
 

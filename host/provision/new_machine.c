@@ -344,6 +344,7 @@ static int create_directory(struct new_machine *machine, const char *name, struc
     if (r)
         return r;
     r = saved_migration_open(machine->runtime_dir, name, true, err);
+    machine->created = r < 0 && r != -EBUSY && !saved_machine_exists(machine->runtime_dir, name);
     if (r < 0)
         return r;
     if (saved_machine_exists(machine->runtime_dir, name)) { // another command locked it first
@@ -353,6 +354,19 @@ static int create_directory(struct new_machine *machine, const char *name, struc
     machine->record = r;
     machine->created = true;
     return 0;
+}
+
+static int new_machine_take_name(struct new_machine *machine, struct machine_config *config,
+                                 struct error *err)
+{
+    int r = create_directory(machine, config->name, err);
+    // Another command has chosen the same name. Both may have waited for one download.
+    while (r == -EEXIST && machine->chose_name) {
+        new_machine_choose_name(machine, config);
+        err->code = 0;
+        r = create_directory(machine, config->name, err);
+    }
+    return r;
 }
 
 int new_machine_choose_size(const struct image *image, uint64_t wanted, uint64_t *size,
@@ -426,13 +440,7 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
     int chosen = new_machine_choose_size(&machine->image, machine->options.disk_size, &size, err);
     if (chosen)
         return chosen;
-    int r = create_directory(machine, config->name, err);
-    // Another command has chosen the same name. Both may have waited for one download.
-    while (r == -EEXIST && machine->chose_name) {
-        new_machine_choose_name(machine, config);
-        err->code = 0;
-        r = create_directory(machine, config->name, err);
-    }
+    int r = new_machine_take_name(machine, config, err);
     if (!r)
         r = add_own_disk(machine, config, &machine->image, "disk", size, err);
     if (!r)
@@ -458,6 +466,44 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
                                                             &machine->options.login, err);
     return r || !machine->imported ? r
                                    : imported_machine_arrange_disks(machine, config, has_seed, err);
+}
+
+// Ports, memory and disk locks aren't checked, because they only have to be free at the start.
+static int new_machine_admit(const char *runtime_dir, struct machine_config *config,
+                             struct error *err)
+{
+    char root[PATH_MAX];
+    if (config->kernel && access(config->kernel, R_OK) != 0)
+        return error_set_errno(err, errno, "kernel '%s'", config->kernel);
+    if (config->initrd && access(config->initrd, R_OK) != 0)
+        return error_set_errno(err, errno, "initrd '%s'", config->initrd);
+    int r = machine_files_check_host(config, err);
+    if (!r)
+        r = host_path_check_neighbours(config, runtime_dir, err);
+    if (!r)
+        r = saved_machine_root(runtime_dir, root, err);
+    return r ? r : inventory_admit(root, config, config->force ? ADMIT_FORCE : 0, err);
+}
+
+int new_machine_save(struct new_machine *machine, struct machine_config *config, struct error *err)
+{
+    int r = machine->created ? 0 : new_machine_take_name(machine, config, err);
+    if (!r)
+        r = new_machine_admit(machine->runtime_dir, config, err);
+    if (!r)
+        r = migration_record_write(machine->record, SAVED_CREATED, NULL, err);
+    if (r)
+        return r;
+    machine_config_choose_macs(config);
+    const int created = machine_files_create_disks(config, UINT32_MAX, true, err);
+    if (created < 0)
+        return created;
+    r = saved_machine_write(machine->runtime_dir, config, err);
+    if (r)
+        machine_files_undo_disks(config, (unsigned)created);
+    else
+        saved_machine_note_files(machine->runtime_dir, config->name);
+    return r;
 }
 
 void new_machine_end(struct new_machine *machine, const struct machine_config *config, bool started)

@@ -124,7 +124,10 @@ int new_machine_choose_size(const struct image *image, uint64_t wanted, uint64_t
 // other machines.
 int new_machine_create(struct new_machine *machine, struct machine_config *config,
                        struct error *err);
-// Chooses an unused name for a machine from an image: "debian", or else "debian-2".
+// Call this after new_machine_create() instead of starting the machine. Creates its missing disks
+// and saves its configuration for `ferry start`. Returns 0 or -errno with a message.
+int new_machine_save(struct new_machine *machine, struct machine_config *config, struct error *err);
+// Chooses an unused name, such as "debian" or "debian-2", or "vm" if there is no distribution.
 void new_machine_choose_name(struct new_machine *machine, struct machine_config *config);
 // Frees the struct. If the machine did not start, removes what was created for it.
 void new_machine_end(struct new_machine *machine, const struct machine_config *config,

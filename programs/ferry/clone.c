@@ -131,7 +131,7 @@ static struct clone_outcome clone_carry_out(const struct clone_options *o, struc
     int r = clone_create(c, &outcome.err);
     outcome.owns_name = c->record || (r != -EEXIST && r != -EBUSY);
     if (!r)
-        r = o->no_start ? migration_record_write(c->record, SAVED_STOPPED, NULL, &outcome.err)
+        r = o->no_start ? migration_record_write(c->record, SAVED_CREATED, NULL, &outcome.err)
                         : clone_start(c, &outcome.err);
     if (!r && c->from->has_memory) {
         r = clone_introduce(c->from, &c->config, c->login, &outcome.err);

@@ -22,6 +22,7 @@
 // clang-format off
 static const struct subcommand *const commands[] = {
     &command_run,
+    &command_create,
     &command_ps,
     &command_start,
     &command_stop,
@@ -60,6 +61,7 @@ static const struct subcommand *const commands[] = {
     &command_libvirt,
     &command_pause,
     &command_receive,
+    &command_rename,
     &command_reset,
     &command_resume,
     &command_screen,

@@ -51,6 +51,7 @@ struct run_options {
     struct boot_cache cache;
     char login_user[LOGIN_USER_SIZE]; // the first part of --user NAME:GROUP
     bool detach, no_wait;
+    bool only_creates; // `ferry create`, which otherwise behaves like --detach
     int sandbox;
 };
 
@@ -111,19 +112,33 @@ static int run_set_restart(void *values, const char *text, struct error *err)
     return machine_config_parse_restart(text, &config->restart, &config->restart_limit, err);
 }
 
+// The options that `ferry run` and `ferry create` share.
+#define OPTIONS_RUN_AND_CREATE                                                                     \
+    TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (generated)"),       \
+        OPTIONS_DESCRIPTION(struct run_options, config, new_machine.options, cpu_time,             \
+                            machine_option_add_net),                                               \
+        OPTIONS_FIRST_BOOT(struct run_options, new_machine.options),                               \
+        CALL_OPTION(                                                                               \
+            "restart", "no|on-failure[:N]|always|unless-stopped|on-boot", run_set_restart,         \
+            "restart the machine when it ends, except after `ferry stop`; with N: at most N "      \
+            "times in a row (no)",                                                                 \
+            .choices = machine_restart_names),                                                     \
+        FLAG_OPTION(                                                                               \
+            "rm", struct run_options, config.temporary,                                            \
+            "remove the machine with its disk, its logs and its description when it has ended"),   \
+        CALL_OPTION("config", "FILE", read_config,                                                 \
+                    "a description that `ferry inspect` printed; later options override it")
+
+static const struct option_spec create_options[] = {
+    OPTIONS_RUN_AND_CREATE,
+    OPTIONS_COMMAND(struct run_options, command.options),
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
 static const struct option_spec run_options[] = {
-    TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (generated)"),
-    OPTIONS_DESCRIPTION(struct run_options, config, new_machine.options, cpu_time,
-                        machine_option_add_net),
-    OPTIONS_FIRST_BOOT(struct run_options, new_machine.options),
-    CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", run_set_restart,
-                "restart the machine when it ends, except after `ferry stop`; with N: at most N "
-                "times in a row (no)",
-                .choices = machine_restart_names),
-    FLAG_OPTION("rm", struct run_options, config.temporary,
-                "remove the machine with its disk, its logs and its description when it has ended"),
-    CALL_OPTION("config", "FILE", read_config,
-                "a description that `ferry inspect` printed; later options override it"),
+    OPTIONS_RUN_AND_CREATE,
     OPTION_REPORT(struct run_options, command.options.report),
     FLAG_OPTION("detach", struct run_options, detach,
                 "run in the background: return when the machine runs, or, with an image, when "
@@ -184,7 +199,7 @@ static int publish_ports(struct run_options *o, struct error *err)
 {
     struct machine_config *config = &o->config;
     int r = new_machine_publish(&o->new_machine.options, config, err);
-    for (unsigned i = 0; i < config->net_count && !r; i++) {
+    for (unsigned i = 0; i < config->net_count && !o->only_creates && !r; i++) {
         r = network_check_unpublished(config->nets[i].forwards, "", err); // names the machine
         if (!r)
             r = port_forwards_check_free(config->nets[i].forwards, err);
@@ -282,8 +297,8 @@ static int run_check_form(const struct subcommand *command, struct run_options *
     o->command.options.is_in_background = o->detach;
     for (const char *const *name = only_with; *name && !o->command.arguments; name++)
         if (options_is_given(command, o->common.given, *name) && (!*what || !run_wants_shell(o)))
-            return options_usage_error(command, "--%s needs a command: ferry run IMAGE COMMAND",
-                                       *name);
+            return options_usage_error(command, "--%s needs a command: ferry %s IMAGE COMMAND",
+                                       *name, command->name);
     for (const char *const *name = only_without; *name && o->command.arguments; name++)
         if (options_is_given(command, o->common.given, *name))
             return options_usage_error(command,
@@ -349,6 +364,12 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
     if (o->command.arguments)
         run_files_add_program(&o->command.files, &o->command.options, &o->config,
                               o->command.arguments[0]);
+    if (o->only_creates && o->command.files.inputs.count) {
+        error_set(err, EINVAL,
+                  "cannot copy '%s' into a machine that isn't running: use `ferry run`",
+                  o->command.files.inputs.texts[0]);
+        return STATUS_USAGE;
+    }
     if (run_open_files(o, err) != 0)
         return failure;
     if (o->file)
@@ -397,7 +418,7 @@ static int run_complete_config(struct run_options *o, struct error *err)
         r = machine_option_complete_append(config, err);
     if (r)
         return r;
-    if (o->new_machine.from_image && !*config->name)
+    if ((o->new_machine.from_image || o->only_creates) && !*config->name)
         new_machine_choose_name(&o->new_machine, config);
     r = start_request_manage(config, lease_option_params(&o->lease), err);
     if (r)
@@ -546,7 +567,6 @@ static int run_with_command(struct run_options *o)
     struct error err = {0};
     o->command.options.image_digest = o->new_machine.image.digest;
     o->command.first_phase = run_first_phase(o);
-    o->command.runtime_dir = o->common.runtime_dir;
     o->command.format = o->common.format;
     o->command.no_wait = o->no_wait;
     o->cache.setup = o->command.setup;
@@ -564,7 +584,8 @@ static int run_with_command(struct run_options *o)
         (!o->command.no_cache &&
          boot_cache_look_up(&o->cache, &o->new_machine, &o->config, &err) != 0) ||
         new_machine_create(&o->new_machine, &o->config, &err) != 0 ||
-        run_command_save(&o->command, &o->config, &err) != 0 || stop_signals_status())
+        (!o->config.temporary && run_command_save(&o->command, &o->config, &err) != 0) ||
+        stop_signals_status())
         status = command_session_fail(&command_run, NULL, &err);
     else if (run_start(o, true) != STATUS_OK)
         status = stop_signals_status() ?: STATUS_FERRY_FAILED;
@@ -605,6 +626,36 @@ static int run_machine(struct run_options *o)
     return status;
 }
 
+// A running machine may have no data directory, for example after `ferry restore --file`.
+static int run_check_not_running(const struct run_options *o, struct error *err)
+{
+    struct runtime_dir dir;
+    const int r = runtime_dir_open(&dir, o->common.runtime_dir, err);
+    if (r)
+        return r;
+    const bool is_running = runtime_dir_may_run(&dir, o->config.name);
+    runtime_dir_close(&dir);
+    return is_running ? saved_machine_refuse_name(o->config.name, err) : 0;
+}
+
+static int run_create_only(struct run_options *o)
+{
+    struct error err = {0};
+    int r = run_check_not_running(o, &err);
+    if (!r)
+        r = new_machine_create(&o->new_machine, &o->config, &err);
+    if (!r && o->command.arguments)
+        r = run_command_save(&o->command, &o->config, &err);
+    if (!r)
+        r = new_machine_save(&o->new_machine, &o->config, &err);
+    new_machine_end(&o->new_machine, &o->config, r == 0);
+    if (r)
+        return command_fail(&command_create, &err);
+    start_note_boot(o->config.restart);
+    output_name(o->config.name, "created", o->common.format);
+    return STATUS_OK;
+}
+
 // `ferry snapshot import` takes only archives, also if an image has the file's name.
 static int run_prepare_archive(struct run_options *o, const char *file, struct error *err)
 {
@@ -633,6 +684,7 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
         return STATUS_FAILED;
     }
     o.config.memory = o.config.cpus = 0; // run_complete_config() sets the defaults
+    o.detach = o.only_creates = command == &command_create;
     new_machine_begin_options(&o.config);
     int status = options_parse_given(command, argc, argv, &o, &arguments, o.common.given);
     if (status == OPTIONS_GO)
@@ -641,7 +693,7 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
         error_set(&err, ENOMEM, "out of memory");
         status = command_fail(&command_run, &err);
     }
-    o.new_machine.runtime_dir = o.common.runtime_dir;
+    o.new_machine.runtime_dir = o.command.runtime_dir = o.common.runtime_dir;
     if (status == OPTIONS_GO &&
         host_path_check_description(o.file, &o.config, o.common.runtime_dir, &err) != 0)
         status = options_usage_error(command, "--config: %s", err.message);
@@ -655,10 +707,12 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
         if (status != OPTIONS_GO) {
             command_fail(command, &err);
             new_machine_end(&o.new_machine, &o.config, false);
-            status = o.command.arguments ? STATUS_FERRY_FAILED : status;
+            status = o.command.arguments && !o.only_creates ? STATUS_FERRY_FAILED : status;
         }
     }
-    if (status == OPTIONS_GO)
+    if (status == OPTIONS_GO && o.only_creates)
+        status = run_create_only(&o);
+    else if (status == OPTIONS_GO)
         status = o.command.arguments ? run_with_command(&o) : run_machine(&o);
     run_files_close(&o.command.files);
     command_options_free(&o.command.options);
@@ -712,6 +766,25 @@ const struct subcommand command_run = {
         "ferry run --kernel bzImage --initrd initrd.gz --append console=ttyS0\n",
     .short_help = run_short_help,
     .options = run_options,
+    .groups = run_groups,
+    .takes_command = true,
+    .hints = other_machine_options,
+    .run = run_main,
+};
+
+const struct subcommand command_create = {
+    .name = "create",
+    .arguments = "[IMAGE|DISK|ISO|KERNEL] [COMMAND...]",
+    .summary = "Create a machine without starting it",
+    .details = "Creates the machine and its disks as `ferry run` does, and prints its name. Use "
+               "`ferry start` to boot it. A COMMAND is saved and runs at every start.",
+    .examples = "# Create a Debian machine, then start it\n"
+                "ferry create debian --name web -p 8080:80\n"
+                "ferry start web\n"
+                "# Save a command to run later\n"
+                "ferry create --name job debian uname -a\n",
+    .short_help = run_short_help,
+    .options = create_options,
     .groups = run_groups,
     .takes_command = true,
     .hints = other_machine_options,

@@ -132,7 +132,7 @@ static int boot_follow_policy(struct boot *boot, const char *name,
     const char *runtime_dir = boot->request->runtime_dir;
     int migration = saved_migration_read(runtime_dir, name);
     bool stopped = migration == SAVED_STOPPED;
-    if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING)
+    if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING || migration == SAVED_CREATED)
         return 0;
     if (config->temporary && (stopped || migration == SAVED_AT_HOME))
         return saved_machine_remove_whole(&boot->dir, runtime_dir, name, err);

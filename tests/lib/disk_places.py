@@ -60,6 +60,21 @@ class PlaceOperations:
         if (found := self.places(machine)) != wanted:
             raise Wrong(f"the disks of {machine} have changed places or UUIDs\n{found} instead of {wanted}")
 
+    @operation(4)
+    def rename(self, dice):
+        """The model matches a machine to its old copies by name, so it only renames machines that never migrated."""
+        machine = self.pick_machine(dice, lambda machine: not machine.has_migrated)
+        name = dice.pick({"m1", "m2", "r1", "r2"} - {other.name for other in self.machines})
+        old, new = f"/machines/{machine.name}/", f"/machines/{name}/"
+        wanted = [(path.replace(old, new), uuid) for path, uuid in self.places(machine)]
+        if not self.ferry(machine.host, "rename", machine.name, name, must_refuse=machine.runs and "the machine is running"):
+            return
+        machine.name = name
+        for disk in machine.known_disks():
+            disk.path = disk.path and disk.path.replace(old, new)
+        if (found := self.places(machine)) != wanted:
+            raise Wrong(f"the disks of {machine} have changed places or UUIDs\n{found} instead of {wanted}")
+
     def virsh_migrate(self, machine, target, obstacles):
         """Returns whether the machine has migrated."""
         with libvirt_server(machine.host) as source_uri, libvirt_server(target) as target_uri:

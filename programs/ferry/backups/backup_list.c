@@ -36,6 +36,23 @@ static int backups_refuse_locations(struct error *err)
     return error_set(err, EINVAL, "this host has several repositories: choose one with --from");
 }
 
+// Like backup_list(), but includes the backups from before a local machine was renamed.
+static int backups_list_all_names(const struct backup_options *o,
+                                  const struct backup_target *target, const char *machine,
+                                  json_t **list, struct error *err)
+{
+    char text[UUID_TEXT_SIZE];
+    const char *uuid = machine ? backups_find_uuid(o->common.runtime_dir, machine, text) : NULL;
+    const int r = backup_list(target, uuid ? NULL : machine, list, err);
+    for (size_t i = json_array_size(*list); uuid && i-- > 0;) {
+        const json_t *summary = json_array_get(*list, i);
+        if (strcmp(json_field_text(summary, "uuid"), uuid) != 0 &&
+            strcmp(json_field_text(summary, "machine"), machine) != 0)
+            json_array_remove(*list, i);
+    }
+    return r;
+}
+
 // Appends the backups of a name or UUID in one repository to `all`, even if some are damaged.
 static int backups_collect(const struct backup_options *o, const char *machine,
                            const json_t *location, struct backup_target *target, json_t *all,
@@ -47,7 +64,7 @@ static int backups_collect(const struct backup_options *o, const char *machine,
                       : backups_find_target(o, json_string_value(location), target, err);
     if (!r)
         r = is_remote ? backups_cluster_list(o, machine, target->location, &list, err)
-                      : backup_list(target, machine, &list, err);
+                      : backups_list_all_names(o, target, machine, &list, err);
     for (size_t i = 0; i < json_array_size(list); i++)
         json_object_set_new(json_array_get(list, i), "repository", json_string(target->location));
     json_array_extend(all, list);

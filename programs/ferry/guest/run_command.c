@@ -75,7 +75,7 @@ static int run_write_command(struct run_command *command, const char *name, bool
 int run_command_save(struct run_command *command, const struct machine_config *config,
                      struct error *err)
 {
-    command->is_saved = command->options.is_in_background && !config->temporary;
+    command->is_saved = command->options.is_in_background;
     if (!command->is_saved)
         return 0;
     return run_write_command(command, config->name, !run_has_preparation(command), err);

@@ -37,8 +37,8 @@ int run_command_add_setup(void *command, const char *script, struct error *err);
 // A Linux kernel of the user's may lack the pvpanic driver, and would hang after a panic. Makes it
 // reboot instead, which ends the command. Returns 0 or -errno with a message.
 int run_command_reboot_at_panic(struct machine_config *config, struct error *err);
-// Saves a command in the background for later starts, unless the machine is temporary. Call it when
-// the machine has its data directory. Returns 0 or -errno with a message.
+// Saves a command in the background for later starts. Call it when the machine has its data
+// directory. Returns 0 or -errno with a message.
 int run_command_save(struct run_command *command, const struct machine_config *config,
                      struct error *err);
 // Runs the command in a machine that has just started, and ends the machine, wherever it is by

@@ -35,9 +35,6 @@ enum {
 // Removes a stopped domain, or makes a running one transient. Fails if a disk or a snapshot would
 // be deleted, or something that `allowed` lacks.
 int definition_remove(struct libvirt_call *call, const struct domain *domain, unsigned allowed);
-// Gives a stopped domain the name of `renamed`, which is locked, and doesn't exist yet.
-int definition_rename(struct libvirt_call *call, const struct domain *domain,
-                      struct domain *renamed);
 
 // The label of an undefined domain whose UEFI variables outlive it.
 #define DOMAIN_KEEPS_VARIABLES "keeps_variables"

@@ -9,6 +9,7 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
+#include "host/rename/machine_rename.h"
 #include "host/snapshots/snapshots.h"
 #include "migrate/snapshot/snapshot.h"
 #include "programs/libvirt/domains/definition.h"
@@ -348,7 +349,12 @@ static int lifecycle_rename(struct libvirt_call *call, struct domain *domain)
     if (r != -ENOENT)
         return r ?: libvirt_fail(call, LIBVIRT_WRONG_STATE, "the name '%s' is taken", name);
     snprintf(renamed.name, sizeof(renamed.name), "%s", name);
-    return definition_rename(call, domain, &renamed) ?: libvirt_reply_u32(call, 0);
+    renamed.uuid = domain->uuid;
+    renamed.labels = json_deep_copy(domain->labels);
+    r = machine_rename(call->dir, call->runtime_dir, domain->machine, machine, call->err);
+    if (r)
+        return r;
+    return domain_save_labels(call, &renamed, NULL) ?: libvirt_reply_u32(call, 0);
 }
 
 static int lifecycle_set_autostart(struct libvirt_call *call, struct domain *domain)
@@ -399,8 +405,7 @@ const struct libvirt_procedure libvirt_lifecycle_procedures[] = {
     {231, "DomainUndefineFlags", "Df", .on_domain = lifecycle_undefine, DOMAIN_EDITS,
      .flags = UNDEFINE_ALL_FLAGS,
      .note = "never deletes snapshots, or a file that `<nvram>` names"},
-    {358, "DomainRename", "Dof", .on_domain = lifecycle_rename, DOMAIN_EDITS,
-     .note = "not with snapshots, saved memory, or disks that ferry has made"},
+    {358, "DomainRename", "Dof", .on_domain = lifecycle_rename, DOMAIN_EDITS},
     {182, "DomainManagedSave", "Df", SAVE, .note = "`ferry start` continues the guest, too"},
     {184, "DomainManagedSaveRemove", "Df", .on_domain = lifecycle_remove_managed_save,
      DOMAIN_EDITS},

@@ -79,7 +79,7 @@ class Command:
 
 def check_tables(commands):
     remote = [c for c in commands if c.options.get("cluster", [""])[0]]
-    refusals("--cluster is never ignored", [(c.line("--cluster", NOWHERE), f"{NOWHERE}|is a machine of a cluster: use") for c in remote])
+    refusals("--cluster is never ignored", [(c.line("--cluster", NOWHERE), f"{NOWHERE}|is a machine of a cluster: use|cluster machines can.t") for c in remote])
     refusals("nor in the forms without a name", [([*c.words, form, "--cluster", NOWHERE], "no effect|name the cluster's|of this host")
                                                  for c in remote for form in re.findall(r"\| (--\S+)", c.help.splitlines()[0])])
     refusals("options for this host are refused with a cluster", [

@@ -98,4 +98,6 @@ check "a command runs in the foreground" ferry run $command_image --name once tr
 require "its machine starts" ferry start once
 says "without it" 0 null command_of once
 says "and takes no policy" 2 "*--restart needs --detach*" ferry run $command_image --restart always true
+require "ferry create saves a command" ferry create $command_image --name later -e WORD=hush sh -c 'echo "$WORD"; exit 3'
+says "which the first start runs" 3 "*hush" ferry start --attach later
 finish

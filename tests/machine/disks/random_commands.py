@@ -2,6 +2,7 @@
 # test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure,virsh_disk,migrate_by_virsh
 # test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2,migrate_by_virsh:1
 # test[virsh-overlay]: check kvm namespaces -- --replay run:1,clone:1,stop:1,stop:2,virsh_disk:3,start:1,start:2
+# test[rename]: check kvm namespaces -- --replay run:1,write:1,snapshot:1,write:2,stop:1,rename:1,start:1,snapshot:2,restore:1,clone:1
 # test[deleted]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,delete_running_disk:1,start:1,snapshot:2,restore:1
 # test[other-file]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,stop:1,restore_over_another_file:1,restore:1
 # test[qcow2]: soak kvm namespaces cpu limit=1800 -- --seed 6000 --runs 20 --qcow2 100

@@ -94,7 +94,7 @@ check "restores the hardware" described web '.memory == 33554432 and (.disks | l
 echo "<domainsnapshot><disks all='no'/></domainsnapshot>" >snapshot.xml
 says "a snapshot's unknown attribute" 1 "*<disks all='no'>*" virsh snapshot-create web snapshot.xml
 says "a stopped domain has no memory to keep" 1 "*isn't running*" virsh snapshot-create-as web --memspec snapshot=internal
-says "snapshots keep a domain's name" 1 "*has snapshots*" virsh domrename web shop
+says "a renamed domain keeps its snapshots" 0 "*before*" virsh "domrename web shop; snapshot-list shop; domrename shop web"
 says "undefine --snapshots-metadata deletes no data" 1 "*snapshot-delete*" virsh undefine web --snapshots-metadata
 says "nor does snapshot-delete --metadata" 1 "*unsupported*" virsh snapshot-delete web before --metadata
 check "the snapshot is still there" virsh snapshot-delete web before

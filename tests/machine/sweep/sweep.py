@@ -377,6 +377,54 @@ class DiskMove(Command):
         self.world.check_data()
 
 
+class Create(Command):
+    line = f"create {MACHINE} --name db --disk db.img,size={64 * SECTOR}"
+    stops = True
+    advice = ("rm db",)
+
+    def prepare(self):
+        pass
+
+    def is_done(self):
+        return not self.world.ferry("inspect db").status
+
+    def check_failure(self, result):
+        if not self.is_done() and self.world.row()["state"] != "missing":
+            raise Wrong("the failed command left an incomplete machine")
+
+
+class Rename(Command):
+    line = "rename db shop"
+    stops = True
+
+    def prepare(self):
+        self.world.data[510:512] = b"\x55\xaa"
+        self.boot(f"tiny --no-wait --net none --disk-size {64 * SECTOR}")
+        self.world.must("snapshot db first")
+        self.world.write(9)
+        self.world.must("kill db")
+
+    def is_done(self):
+        names = self.world.must("ps -aq").output.split()
+        if names not in (["db"], ["shop"]):
+            raise Wrong(f"the machine is listed as {names}")
+        self.world.must(f"inspect {names[0]}")
+        return names == ["shop"]
+
+    def check_failure(self, result):
+        if self.is_done() and "cannot rename" in result.errors:
+            raise Wrong("the machine was renamed, but the message denies it")
+
+    def check_end(self):
+        """The machine must work even if nobody finishes an interrupted rename."""
+        self.world.check_data("shop")
+        if "/shop/ssh_key" not in (self.world.path / "a-data/machines/shop/ssh_config").read_text():
+            raise Wrong("the SSH configuration still has the old name")
+        self.world.must("restore shop first --yes")
+        fill(self.world.data, 8, 2, 7)
+        self.world.check_data("shop")
+
+
 class Migrate(Command):
     stops = True
 
@@ -425,7 +473,8 @@ class Migrate(Command):
                     os.kill(process, signal.SIGKILL)
 
 
-COMMANDS = {"run": Run, "run-image": RunImage, "stop": Stop, "start": Start, "restart": Restart, "restore": Restore,
+COMMANDS = {"create": Create, "rename": Rename,
+            "run": Run, "run-image": RunImage, "stop": Stop, "start": Start, "restart": Restart, "restore": Restore,
             "snapshot": Snapshot, "set": Set, "clone": Clone, "backup": Backup, "rm": Remove, "disk-move": DiskMove, "migrate": Migrate}
 
 

@@ -1,0 +1,36 @@
+#!/bin/sh
+# test: quick kvm
+# `ferry create` saves a machine without starting it, and never takes another machine's name.
+. tests/lib/machine.sh
+create() { ferry create --kernel "$GUEST" --append test=idle --memory 32M "$@"; }
+truncate -s 1M "$work/raw" && printf '\125\252' | dd of="$work/raw" bs=1 seek=510 conv=notrunc status=none
+ferry image import -q "$work/raw" --name tiny >/dev/null
+
+says "a missing kernel is rejected" 1 "*nowhere*No such file*" ferry create --kernel nowhere
+says "so is a disk that can't be created" 1 "*nowhere*" create tiny --disk "$work/new,size=1M" --disk "$work/nowhere/new,size=1M"
+says "these failures leave no machine" 0 "" ferry ps -aq
+check "and no disk" [ ! -e "$work/new" ]
+says "options that need a running machine are rejected" 2 "*--detach*" create --detach
+
+says "an image-based machine is created" 0 "*web" create tiny --name web --disk-size 1M --restart always
+says "its name is taken for create" 1 "*already a machine named 'web'*" create --name web
+says "and for run" 1 "*already a machine named 'web'*" ferry run "$GUEST" --name web --detach
+says "a name is generated" 0 vm create --disk "$work/new,size=1M"
+says "and so is a second one" 0 vm-2 create --rm
+check "set works before the first start" ferry set web --memory 48M
+check "so does snapshot" ferry snapshot web fresh
+check "and clone" ferry clone web --name copy --no-start
+check "and stop" ferry stop web
+says "a host boot starts none of them" 0 "" ferry start --at-boot
+check "they start" ferry start web vm vm-2 copy
+says "with an SSH login" 0 "*Host web.ferry*Port *" ferry ssh-config web
+ferry kill web vm vm-2 >/dev/null
+says "now the restart policy applies" 0 web ferry start --at-boot
+
+for _ in 1 2 3; do
+    create --name race &
+    ferry run "$GUEST" --name race --detach --append test=hello --memory 32M &
+done >"$work/winners" 2>/dev/null
+wait
+says "only one of several concurrent commands takes a name" 0 race cat "$work/winners"
+finish
