@@ -1,15 +1,11 @@
 #include "programs/ferry/text/other_names.h"
 
 const struct other_name command_aliases[] = {
-    {"attach", "console"},    {"delete", "rm"},
-    {"find", "image search"}, {"images", "image ls"},
-    {"inspect", "show"},      {"list", "ls"},
-    {"list", "ps"},           {"ls", "ps"},
-    {"network", "net"},       {"pull", "image pull"},
-    {"reboot", "restart"},    {"remove", "rm"},
-    {"rmi", "image rm"},      {"search", "image search"},
-    {"shell", "ssh"},         {"transfer", "cp"},
-    {"unpause", "resume"},    {0},
+    {"attach", "console"}, {"delete", "rm"},   {"find", "image search"}, {"images", "image ls"},
+    {"inspect", "show"},   {"list", "hosts"},  {"list", "ls"},           {"list", "ps"},
+    {"ls", "hosts"},       {"ls", "ps"},       {"network", "net"},       {"pull", "image pull"},
+    {"reboot", "restart"}, {"remove", "rm"},   {"rmi", "image rm"},      {"search", "image search"},
+    {"shell", "ssh"},      {"transfer", "cp"}, {"unpause", "resume"},    {0},
 };
 
 const struct other_name command_hints[] = {

@@ -144,9 +144,9 @@ says "a detached run as JSON" 0 '{"name":"web2","state":"running"}' \
 says "its end" 0 "web2: killed" ferry kill web2
 says "rm --all" 0 "*web*web2*" ferry rm --all
 check "leaves nothing" [ -z "$(ls "$FERRY_RUNTIME_DIR")" ]
-run original idle --disk "$work/original.img,size=1M" && quiet ferry kill original
+run original idle --disk "$work/original.img,size=1M" >/dev/null && ferry kill original >/dev/null
 require "a clone owns its disk" ferry clone original --name owner
-quiet ferry kill owner
+ferry kill owner >/dev/null
 says "rm --all skips it, and reports that once" 0 1 sh -c "ferry rm --all --yes 2>&1 | grep -c 'skipped .owner.'"
 check "it can be removed by name" ferry rm --yes owner
 
