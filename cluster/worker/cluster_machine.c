@@ -248,7 +248,7 @@ static int add_files(struct machine_config *config, const char *directory, struc
     int r = machine_option_add_disk_path(config, path, "", true, err);
     snprintf(path, sizeof(path), "%s/seed.iso", directory);
     if (!r)
-        r = machine_option_add_disk_path(config, path, ",ro", false, err);
+        r = machine_option_add_seed(config, path, err);
     snprintf(path, sizeof(path), "%s/uefi-variables", directory);
     if (!r && !config->kernel && config->firmware != FIRMWARE_BIOS && !config->firmware_vars)
         r = machine_config_set_text(&config->firmware_vars, path, err);

@@ -407,7 +407,7 @@ int login_create(struct machine_config *config, const char *directory,
         r = login_write_seed(config, &files, options, seed, err);
     }
     if (!r)
-        r = machine_option_add_disk_path(config, seed, ",ro", false, err);
+        r = machine_option_add_seed(config, seed, err);
     if (!r)
         r = write_known_hosts(config, &files, err);
     if (!r)

@@ -12,6 +12,7 @@
 #include "base/text/text_list.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/boot/boot_disk.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/cpu/cpu_model.h"
 
 int machine_option_set_kernel(void *config, const char *text, struct error *err)
@@ -135,6 +136,16 @@ int machine_option_add_disk_path(struct machine_config *config, const char *path
     int r = machine_config_add_disk(config, text, err);
     if (!r && first)
         move_to_front(config);
+    return r ? r : machine_config_refuse_equal_serials(config, 0, err);
+}
+
+int machine_option_add_seed(struct machine_config *config, const char *path, struct error *err)
+{
+    const struct disk_config seed = {.path = (char *)path, .read_only = true, .slot = SEED_SLOT};
+    unsigned number = MACHINE_DISKS_LIMIT - 1;
+    if (machine_config_find_disk(config, number))
+        number = DEVICE_NUMBER_ANY;
+    const int r = machine_config_append_disk(config, &seed, number, err);
     return r ? r : machine_config_refuse_equal_serials(config, 0, err);
 }
 

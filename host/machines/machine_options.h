@@ -22,6 +22,9 @@ int machine_option_add_root(struct machine_config *config, const char *image, st
 // `first`, the disk becomes the guest's first one, from which it boots.
 int machine_option_add_disk_path(struct machine_config *config, const char *path,
                                  const char *options, bool first, struct error *err);
+// Adds a cloud-init seed as a read-only disk. It takes the last ID and PCI slot, which leaves disk1
+// and /dev/vdb to the user.
+int machine_option_add_seed(struct machine_config *config, const char *path, struct error *err);
 // Adds copies of the disks and networks of `added`. They get free IDs.
 int machine_options_add_devices(struct machine_config *config, const struct machine_config *added,
                                 struct error *err);

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "vmm/config/card_changes.h"
+#include "vmm/config/machine_slots.h"
 
 // The target chooses these members. All others migrate, also those that are added in future.
 #define HOST_MEMBERS                                                                               \
@@ -162,6 +163,7 @@ int next_start_merge_on_host(struct machine_config *next, const struct machine_c
 
 void next_start_forget_details(struct machine_config *config)
 {
+    machine_slots_sort_disks(config); // a running machine lists hot-plugged disks last
     machine_config_reset(config, CONFIG_SLOTS, &(struct error){0});
     for (unsigned i = 0; i < config->disk_count; i++) {
         config->disks[i].slot = 0;

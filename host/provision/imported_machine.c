@@ -9,6 +9,7 @@
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
 #include "vmm/config/guest_hardware.h"
+#include "vmm/config/machine_slots.h"
 
 // A placeholder for a file's path, until the machine's directory exists.
 #define IMPORTED_FILE "/(imported)"
@@ -216,12 +217,15 @@ int imported_machine_arrange_disks(const struct new_machine *machine, struct mac
     imported_move_disk(config, 0, (unsigned)position);
     if (json_object_get(export, "seed"))
         imported_move_disk(config, config->disk_count - 1, (unsigned)seed);
-    for (unsigned i = 0, unused = 0; i < config->disk_count; i++) {
+    for (unsigned i = 0; i < config->disk_count; i++)
+        config->disks[i].number = DEVICE_NUMBER_ANY;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        unsigned unused = config->disks[i].slot == SEED_SLOT ? MACHINE_DISKS_LIMIT - 1 : 0;
+        while (machine_config_find_disk(config, unused))
+            unused = (unused + 1) % MACHINE_DISKS_LIMIT;
         config->disks[i].number = unused;
         if (i < hardware.disk_count)
             imported_restore_disk(&config->disks[i], &hardware.disks[i]);
-        if (config->disks[i].number >= unused)
-            unused = config->disks[i].number + 1;
     }
     r = config->boot_count ? 0 : guest_hardware_apply(&hardware, CONFIG_BOOT, config, err);
     return r ? r : machine_config_check(config, err);

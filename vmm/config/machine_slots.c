@@ -78,7 +78,7 @@ static unsigned slots_find_last_disk(const struct machine_config *config, unsign
 static void slots_assign_disk(struct machine_config *config, unsigned index, uint32_t *used)
 {
     unsigned *slot = &config->disks[index].slot;
-    unsigned above = SLOT_LIMIT;
+    unsigned above = SEED_SLOT;
     // There may be no slot above an ISO image, to which libvirt's adapter gives the last slots.
     while (!*slot && above) {
         above = slots_find_last_disk(config, index, above);

@@ -4,6 +4,10 @@
 
 #include "vmm/config/machine_config.h"
 
+// A new machine's seed has the last slot that is free with any firmware, so that it follows the
+// user's disks, including those that are added later.
+enum { SEED_SLOT = 30 };
+
 // A set of slots has bit N for slot N.
 
 // Gives a slot to each device without one. That is the lowest free slot, but a disk comes after the

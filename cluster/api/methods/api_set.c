@@ -261,6 +261,19 @@ static void api_set_take_slots(struct machine_config *now, const struct machine_
     }
 }
 
+// The seed doesn't count, because a hot-plugged disk follows it in the running machine's list.
+// Sorting only the next start's list would leave a pending change.
+static bool api_set_disks_are_sorted(const struct machine_config *config)
+{
+    for (unsigned i = 0, last = 0; i < config->disk_count; i++) {
+        if (config->disks[i].slot < last)
+            return false;
+        if (i == 0 || config->disks[i].slot != SEED_SLOT)
+            last = config->disks[i].slot;
+    }
+    return true;
+}
+
 // Keeps all devices of the changed descriptions `now` and `next` in their PCI slots.
 static int api_set_keep_slots(struct api_call *call, const struct machine_entry *entry,
                               struct cluster_description *now, struct cluster_description *next)
@@ -279,7 +292,8 @@ static int api_set_keep_slots(struct api_call *call, const struct machine_entry 
     if (!(config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS))
         return 0;
     // A disk that replaces another one also takes its place in the boot order.
-    machine_slots_sort_disks(&next->config);
+    if (!api_set_disks_are_sorted(&next->config))
+        machine_slots_sort_disks(&next->config);
     cluster_description_keep_slots(next, &old_next.config, reserved);
     return 0;
 }

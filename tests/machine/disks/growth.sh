@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# Overlays that another program grew or truncated.
+# Overlays that another program grew or truncated, and the seed's place among the disks.
 . tests/lib/machine.sh
 GUEST=$PWD/$GUEST lib=$PWD/tests/lib
 cd "$work" || exit 1
@@ -14,6 +14,15 @@ sees_expected() { guest "$1" "assert guest.disks()['disk0'] == summary(open('exp
 exports_expected() { rm -f exported && ferry disk export web/disk0 exported "$@" && cmp exported expected; }
 
 says "a size in place of a file leads to --disk-size" 1 "*--disk-size 20G*" run web disks --disk 20G
+
+{ head -c 510 /dev/zero && printf '\125\252'; } >tiny.raw && truncate -s 64K tiny.raw
+ferry image import tiny.raw --name tiny >/dev/null
+require "an image-based machine" ferry run tiny -k "$GUEST" -a test=disks -m 32M --disk-size 64K --net none -d --no-wait --name cloud
+guest cloud pass
+check "a disk is plugged in" ferry set cloud --disk data,size=64K
+says "which leaves no pending change" 0 "" sh -c 'ferry inspect cloud >/dev/null'
+ferry kill cloud >/dev/null && ferry set cloud --disk more,size=64K >/dev/null && ferry start cloud >/dev/null
+says "the user's disks precede the seed" 0 "disk0 disk1 disk2 disk15" guest cloud 'print(*guest.disks())'
 
 # The disk ends within a block that the guest has written, so a leftover mark would be visible.
 head -c 64K /dev/urandom >base

@@ -364,7 +364,7 @@ require "a machine from an image" at a ferry run blank --name imaged --kernel "$
     --disk-size 1M --net none --detach --no-wait
 take b
 require "migrates without an option for disks" at a ferry migrate imaged "$place" --token secret --downtime 5s
-check "it has its own copy of the seed" cmp "$a/imaged/seed.iso" "$b/imaged/disk1-ro"
+check "it has its own copy of the seed" cmp "$a/imaged/seed.iso" "$b/imaged/disk15-ro"
 check "so the old machine can be removed" at a ferry rm --yes imaged
 
 # ---- another file in the place of a moved disk ----

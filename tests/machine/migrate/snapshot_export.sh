@@ -45,9 +45,9 @@ ferry image import -q "$work/wide" --name empty >/dev/null
 says "an image is no archive" 1 "*No such file*" ferry snapshot import empty --no-wait
 require "a machine from an image" run seeded idle empty --no-wait --user anna --net none --disk-size 2M
 ferry kill seeded >/dev/null
-require "gets a disk after its seed" ferry set seeded --disk "$work/later,size=1M"
+require "gets another disk" ferry set seeded --disk "$work/later,size=1M"
 check "its copy has the same hardware" round_trip seeded
-check "and a seed for the same user" grep -qa anna "$(content seeded-2 1)"
+check "and a seed for the same user" grep -qa anna "$(content seeded-2 2)"
 
 # The guest needn't boot for this.
 end_machine() { ferry kill "$1"; ferry wait "$1"; await ferry inspect "$1"; } >/dev/null 2>&1

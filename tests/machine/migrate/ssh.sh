@@ -192,8 +192,8 @@ check "a machine from an image works" works_on a shop
 says "it migrates" 0 "*shop migrated to host-b: *" at a ferry migrate shop host-b --disks copy
 check "and works on" works_on b shop
 files=$work/b/.machines/shop
-bsdtar -xOf "$files/disk1-ro" meta-data | jq -r '."public-keys"[]' >"$work/allowed"
-(umask 077 && bsdtar -xOf "$files/disk1-ro" vendor-data | tail -n +2 |
+bsdtar -xOf "$files/disk15-ro" meta-data | jq -r '."public-keys"[]' >"$work/allowed"
+(umask 077 && bsdtar -xOf "$files/disk15-ro" vendor-data | tail -n +2 |
     jq -r '.[0].content | fromjson | .ssh_keys.ed25519_private' >"$work/guest_key")
 serve guest "$work/guest_key" "$work/allowed" GUEST=shop
 old=$(sed -n 's/ *Port //p' "$files/ssh_config")
