@@ -66,8 +66,7 @@ static struct device *find_removable(struct machine *m, const char *id, struct e
 {
     struct device *d = machine_devices_find(m, id);
     if (!d)
-        error_set(err, ENODEV, "there is no device '%s' (`ferry device list` lists the devices)",
-                  id);
+        error_set(err, ENODEV, "there is no device '%s' (`ferry info` lists the devices)", id);
     else if (hotplug_find_disk(m, id) < 0 && find_net(m, id) < 0)
         error_set(err, ENOTSUP,
                   "'%s' is not a disk or a network: other devices can't be added or removed", id);

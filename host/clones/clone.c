@@ -8,6 +8,7 @@
 #include "host/clones/clone_identity.h"
 #include "host/clones/template_files.h"
 #include "host/machines/copy_identity.h"
+#include "host/machines/image_name.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/machine_spawn.h"
@@ -143,6 +144,8 @@ int clone_create(struct new_clone *c, struct error *err)
     int r = seed ? clone_create_login(c, seed, err) : 0;
     if (!r)
         r = clone_create_disks(c->from, &c->config, c->is_preloaded, err);
+    if (!r)
+        r = image_name_record(runtime_dir, name, json_field_text(c->from->facts, "image"), err);
     if (!r)
         r = machine_config_check(&c->config, err);
     return r ? r : clone_save(c, err);

@@ -19,6 +19,7 @@
 #include "host/clones/template_files.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/relocation.h"
+#include "host/machines/image_name.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_descriptions.h"
 #include "host/machines/machine_options.h"
@@ -244,6 +245,9 @@ static int template_fill(struct clone_template *t, const struct snapshot_source 
         r = clone_identity_check(config, err);
     if (!r && t->has_memory)
         r = template_note_pending(t, source, config, next, err);
+    char image[IMAGE_NAME_SIZE];
+    if (!r && *image_name_find(t->runtime_dir, config, image))
+        json_object_set_new(t->facts, "image", json_string(image));
     for (unsigned i = config->disk_count; !r && i-- > 0;) {
         const struct disk_config *then =
             machine_config_find_disk(&source->then, config->disks[i].number);

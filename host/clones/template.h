@@ -16,7 +16,7 @@ struct clone_template {
     // Besides those of the inventory: the "key" by which the template is found, and for a machine
     // with a login, {"number", "size", "user"} of its "seed". If changes were pending for the next
     // start of a machine with memory, "pending" has its two descriptions, {"now", "next"}. A "note"
-    // names the pending changes that clones don't get.
+    // names the pending changes that clones don't get. "image" is the original's image name.
     json_t *facts;
     bool has_memory;
     bool is_new; // this process has made it

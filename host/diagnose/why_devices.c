@@ -121,9 +121,8 @@ static void why_devices_check_net(struct why *why, const json_t *before, const j
     double dropped = why_growth(old, drops, "received") + why_growth(old, drops, "sent");
     double requests = requests_of(before, after);
     if (json_is_false(json_object_get(after, "connected")))
-        why_add(why, "lost", 1, "see `ferry device list`",
-                "Its network card %s isn't connected: %s.", json_field_text(after, "id"),
-                json_field_text(after, "reason"));
+        why_add(why, "lost", 1, "see `ferry info`", "Its network card %s isn't connected: %s.",
+                json_field_text(after, "id"), json_field_text(after, "reason"));
     check_limit(why, "network", before, after);
     if (dropped / why->seconds >= 1)
         why_add(why, "drops", dropped / (dropped + requests),

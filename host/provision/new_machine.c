@@ -15,6 +15,7 @@
 #include "host/machines/copy_identity.h"
 #include "host/machines/host_path.h"
 #include "host/machines/image_check.h"
+#include "host/machines/image_name.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
@@ -443,6 +444,8 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
     int r = new_machine_take_name(machine, config, err);
     if (!r)
         r = add_own_disk(machine, config, &machine->image, "disk", size, err);
+    if (!r)
+        r = image_name_record(machine->runtime_dir, config->name, machine->image.name, err);
     if (!r)
         r = add_further_disks(machine, config, err);
     if (!r)

@@ -15,3 +15,4 @@ extern const struct subcommand command_run, command_start, command_ps, command_i
 extern const struct subcommand command_clone, command_commit, command_template, command_bench;
 extern const struct subcommand command_libvirt;
 extern const struct subcommand command_create, command_rename;
+extern const struct subcommand command_info, command_port;

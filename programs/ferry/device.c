@@ -1,4 +1,4 @@
-// ferry device add|remove|list|resize|set
+// ferry device add|remove|resize|set
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -211,65 +211,6 @@ static const struct subcommand remove_command = {
                                                 .in_cluster = device_remove_in_cluster},
 };
 
-// ---- list ----
-
-static const struct table_column columns[] = {
-    {.title = "ID"},
-    {.title = "KIND"},
-    {.title = "SLOT", .right = true},
-    {.title = "SOURCE", .optional = true},
-    {.title = "SIZE", .right = true, .optional = true},
-    {.title = "STATE", .optional = true},
-    {0},
-};
-
-// The file of a disk, or what a network card is connected to.
-static const char *source_of(const json_t *device)
-{
-    const json_t *disk = json_object_get(device, "disk"), *net = json_object_get(device, "net");
-    if (disk)
-        return output_text_of(disk, "path");
-    return output_text_of(net, json_object_get(net, "interface") ? "interface"
-                               : json_object_get(net, "network") ? "network"
-                               : json_object_get(net, "path")    ? "path"
-                                                                 : "kind");
-}
-
-static void device_add_row(struct table *table, const json_t *device)
-{
-    bool down = strcmp(output_text_of(device, "link"), "down") == 0;
-    const char *reason = output_text_of(device, "reason");
-    char size[32] = "";
-    if (json_object_get(device, "disk"))
-        units_format_size(output_number_of(device, "size_bytes"), size, sizeof(size));
-    table_add(table, "%s", output_text_of(device, "id"));
-    table_add(table, "%s", output_text_of(device, "kind"));
-    table_add(table, "%" PRIu64, output_number_of(device, "slot"));
-    table_add(table, "%s", source_of(device));
-    table_add(table, "%s", size);
-    table_add(table, "%s%s%s%s", down ? "link down" : "", down && *reason ? ", " : "",
-              *reason ? "not connected: " : "", reason);
-}
-
-static int device_list_on_link(struct machine_link *link, void *opaque, struct error *err)
-{
-    const struct device_options *o = opaque;
-    json_auto_t *result = NULL;
-    int r = machine_link_call(link, "device.list", NULL, &result, err);
-    if (r == 0)
-        output_list(json_object_get(result, "devices"), &o->common, columns, device_add_row);
-    return r;
-}
-
-static const struct subcommand list_command = {
-    .name = "device list",
-    .arguments = "NAME",
-    .summary = "prints a machine's devices on the PCI bus",
-    .options = options_common,
-    OPTION_VALUES(struct device_options),
-    .machines = &(const struct machine_command){.on_link = device_list_on_link},
-};
-
 // ---- resize ----
 
 static int resize_device(struct machine_link *link, void *opaque, struct error *err)
@@ -421,12 +362,12 @@ static const struct subcommand set_command = {
 
 // ---- the command ----
 
-static const struct subcommand *const subcommands[] = {
-    &add_command, &remove_command, &list_command, &resize_command, &set_command, NULL};
+static const struct subcommand *const subcommands[] = {&add_command, &remove_command,
+                                                       &resize_command, &set_command, NULL};
 
 const struct subcommand command_device = {
     .name = "device",
     .arguments = "COMMAND ...",
-    .summary = "adds, removes, lists, resizes and limits the devices of a running machine",
+    .summary = "adds, removes, resizes and limits the devices of a running machine",
     .group = subcommands,
 };

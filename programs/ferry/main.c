@@ -36,6 +36,7 @@ static const struct subcommand *const commands[] = {
     &command_logs,
 
     &command_set,
+    &command_info,
     &command_why,
     &command_bench,
 
@@ -60,6 +61,7 @@ static const struct subcommand *const commands[] = {
     &command_kill,
     &command_libvirt,
     &command_pause,
+    &command_port,
     &command_receive,
     &command_rename,
     &command_reset,

@@ -13,19 +13,25 @@
 #include "base/units.h"
 #include "host/backups/backup_schedules.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/image_name.h"
+#include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/supervisor.h"
+#include "host/networks/network.h"
 #include "programs/ferry/access/agent_access.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/guest/command_record.h"
+#include "programs/ferry/port.h"
+#include "programs/ferry/ps.h"
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/table.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/recorded_process.h"
 
 // A busy host may be slow. A machine that takes longer than this is shown as hanging.
@@ -40,7 +46,7 @@ struct ps_options {
 };
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("all", struct ps_options, all, "include machines that have ended", .letter = 'a'),
+    FLAG_OPTION("all", struct ps_options, all, "Include stopped machines", .letter = 'a'),
     FLAG_OPTION("quiet", struct ps_options, quiet,
                 "print only names, for `ferry stop $(ferry ps -q)`; without machines of a cluster",
                 .letter = 'q', .excludes = "wide"),
@@ -53,8 +59,57 @@ static const struct option_spec options[] = {
     {0},
 };
 
+// Returns a new array of the addresses that named networks assigned to a machine's NICs.
+static json_t *ps_list_leased_addresses(const struct machine_config *config)
+{
+    json_t *addresses = json_array();
+    for (unsigned i = 0; i < config->net_count; i++) {
+        const struct net_config *net = &config->nets[i];
+        char text[NET_MAC_TEXT_SIZE];
+        uint8_t mac[6];
+        machine_config_net_mac(config, i, mac);
+        json_auto_t *leases = net->kind == NET_NAMED ? network_list_leases(net->interface) : NULL;
+        const json_t *lease = json_list_find(leases, "mac", net_mac_format(mac, text));
+        if (net->rules.address)
+            json_array_append_new(addresses,
+                                  json_string(subnet_format_address(net->rules.address, text)));
+        else
+            json_array_append(addresses, json_object_get(lease, "ip"));
+    }
+    return addresses;
+}
+
+// Adds "image" and "ports". Without an image, the machine's kernel or first disk takes its place.
+static void ps_add_config(json_t *machine, const struct machine_config *config, const char *image)
+{
+    const char *file = config->kernel ?: config->disks[0].path;
+    json_t *ports = json_array();
+    for (unsigned i = 0; i < config->net_count; i++)
+        port_list_add(ports, config->nets[i].forwards);
+    json_object_set_new(machine, "ports", ports);
+    json_object_set_new(machine, "image", json_string(*image || !file ? image : basename(file)));
+}
+
+// Uses the run record if there is one, because the saved configuration may have pending changes.
+static void ps_add_local_config(json_t *machine, const char *runtime_dir, const json_t *record)
+{
+    const char *name = json_field_text(machine, "name");
+    auto_config struct machine_config config = {0};
+    char image[IMAGE_NAME_SIZE];
+    if (record)
+        run_record_describe(record, &config, &(struct error){0});
+    else if (machine_config_init(&config) == 0)
+        saved_machine_read(runtime_dir, name, &config, &(struct error){0});
+    ps_add_config(machine, &config, image_name_find(runtime_dir, &config, image));
+    json_auto_t *addresses = record ? ps_list_leased_addresses(&config) : NULL;
+    if (json_array_size(addresses))
+        json_object_set(machine, "addresses", addresses);
+    if (!json_object_get(machine, "pid") && saved_migration_check(runtime_dir, name, NULL) != 0)
+        json_array_clear(json_object_get(machine, "ports")); // they moved with the machine
+}
+
 // Asks a running machine for its description. Returns NULL if it has ended meanwhile.
-static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
+static json_t *describe_alive(const struct runtime_dir *dir, const char *name, json_t **record)
 {
     struct error err = {0};
     struct control_client *client;
@@ -64,6 +119,7 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
         r = running_machine_query(client, name, ANSWER_MS, &summary, &err);
         json_object_del(summary, "deleted_disks"); // a machine could claim these
         json_object_set_new(summary, "deleted_disks", running_disks_list_deleted(client));
+        *record = run_record_read(client);
         control_client_close(client);
     }
     if (!r) {
@@ -115,7 +171,8 @@ static void ps_add_start_error(const struct runtime_dir *dir, const char *name, 
 static int ps_visit(const char *name, bool alive, void *opaque)
 {
     struct ps_options *o = opaque;
-    json_t *summary = alive ? describe_alive(o->dir, name) : NULL;
+    json_auto_t *record = NULL;
+    json_t *summary = alive ? describe_alive(o->dir, name, &record) : NULL;
     if (!summary && supervisor_is_restarting(o->dir, o->common.runtime_dir, name))
         summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
     if (!summary && o->all)
@@ -126,6 +183,7 @@ static int ps_visit(const char *name, bool alive, void *opaque)
         ps_add_start_error(o->dir, name, summary);
     auto_close int command = command_record_open(o->dir, name);
     command_record_describe(command, summary);
+    ps_add_local_config(summary, o->common.runtime_dir, record);
     json_array_append_new(o->list, summary);
     return 0;
 }
@@ -141,7 +199,9 @@ static int visit_saved(const char *name, void *opaque)
     const char *state = saved_machine_is_being_created(runtime_dir, name) ? "creating"
                         : saved_machine_exists(runtime_dir, name)         ? "ended"
                                                                           : "incomplete";
-    json_array_append_new(o->list, json_pack("{s:s, s:s}", "name", name, "state", state));
+    json_t *summary = json_pack("{s:s, s:s}", "name", name, "state", state);
+    ps_add_local_config(summary, runtime_dir, NULL);
+    json_array_append_new(o->list, summary);
     return 0;
 }
 
@@ -163,9 +223,9 @@ static void ps_add_unreachable(const struct runtime_dir *dir, json_t *list)
 }
 
 // A machine that has migrated away is listed for as long as this host forwards to it.
-static void ps_add_forwarding(const struct runtime_dir *dir, json_t *list)
+static void ps_add_forwarding(const struct runtime_dir *dir, const char *only, json_t *list)
 {
-    json_auto_t *cards = forwarding_list(dir->path, NULL);
+    json_auto_t *cards = forwarding_list(dir->path, only);
     const json_t *card;
     size_t i;
     json_array_foreach (cards, i, card) {
@@ -178,8 +238,9 @@ static void ps_add_forwarding(const struct runtime_dir *dir, json_t *list)
         }
         if (*json_field_text(card, "cluster_name"))
             json_object_set(machine, "cluster_name", json_object_get(card, "cluster_name"));
-        if (!json_object_get(machine, "forwarding"))
-            json_object_set_new(machine, "forwarding", json_array());
+        json_object_update_missing_new(machine, json_pack("{s:[], s:[]}", "forwarding", "ports"));
+        if (!json_object_get(machine, "pid") && json_array_size(json_object_get(card, "ports")))
+            port_list_add(json_object_get(machine, "ports"), json_field_text(card, "forwards"));
         json_array_append_new(
             json_object_get(machine, "forwarding"),
             json_pack("{s:o, s:O, s:O, s:O, s:O}", "id",
@@ -188,6 +249,62 @@ static void ps_add_forwarding(const struct runtime_dir *dir, json_t *list)
                       json_object_get(card, "connections"), "udp_flows",
                       json_object_get(card, "udp_flows"), "former_hosts",
                       json_object_get(card, "former_hosts")));
+    }
+}
+
+json_t *ps_describe_local(const struct runtime_dir *dir, const struct common_options *common,
+                          const char *name, struct error *err)
+{
+    json_auto_t *list = json_array();
+    struct ps_options o = {.common = *common, .all = true, .dir = dir, .list = list};
+    const int alive = name_is_valid(name) ? runtime_dir_is_alive(dir, name) : -EINVAL;
+    if (alive >= 0)
+        ps_visit(name, runtime_dir_may_run(dir, name), &o);
+    else if (saved_machine_has_directory(common->runtime_dir, name))
+        visit_saved(name, &o);
+    agent_access_add_addresses(dir, list);
+    ps_add_unreachable(dir, list);
+    ps_add_forwarding(dir, name, list);
+    json_t *machine = json_list_find(list, "name", name);
+    if (!machine)
+        error_set(
+            err, ENOENT,
+            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
+            name);
+    return json_incref(machine);
+}
+
+json_t *ps_describe_in_cluster(const struct common_options *common, const char *name,
+                               int timeout_ms, struct error *err)
+{
+    auto_description struct cluster_description description = {0};
+    json_t *machine = NULL, *nic;
+    size_t i;
+    if (daemon_call_for(common, timeout_ms, "vm.show", json_pack("{s:s}", "name", name), &machine,
+                        err))
+        return NULL;
+    cluster_description_read(&description, json_object_get(machine, "description"), NULL);
+    ps_add_config(machine, &description.config, json_field_text(description.image, "name"));
+    json_object_set_new(machine, "addresses", json_array());
+    json_array_foreach (json_object_get(machine, "cards"), i, nic)
+        json_array_append(json_object_get(machine, "addresses"), json_object_get(nic, "ip"));
+    return machine;
+}
+
+// Only ferryd knows the image names and assigned addresses of cluster machines.
+static void ps_add_cluster_details(const char *runtime_dir, json_t *list)
+{
+    struct error why = {0};
+    for (size_t i = 0; i < json_array_size(list) && !why.code; i++) {
+        json_t *machine = json_array_get(list, i);
+        if (!json_object_get(machine, "lease"))
+            continue;
+        json_auto_t *known =
+            ps_describe_in_cluster(&(struct common_options){.runtime_dir = runtime_dir},
+                                   json_field_text(machine, "name"), DAEMON_ANSWER_MS, &why);
+        json_object_set(machine, "image", json_object_get(known, "image"));
+        if (!json_object_get(machine, "addresses"))
+            json_object_set(machine, "addresses", json_object_get(known, "addresses"));
     }
 }
 
@@ -256,12 +373,14 @@ static const char *address_of(const json_t *machine)
 static const struct table_column columns[] = {
     {.title = "NAME", .least = 12},
     {.title = "STATE", .is_state = true, .least = 8},
+    {.title = "IMAGE", .least = 12},
     {.title = "CPUS", .right = true},
     {.title = "MEMORY", .right = true},
+    {.title = "ADDRESS", .least = 15},
+    {.title = "PORTS", .least = 16},
     {.title = "UPTIME", .right = true},
-    {.title = "PID", .right = true},
-    {.title = "VERSION", .optional = true},              // only if it isn't the installed one
-    {.title = "ADDRESS", .optional = true, .least = 15}, // only guests with an agent have one
+    {.title = "PID", .right = true, .wide = true},
+    {.title = "VERSION", .optional = true}, // only if it isn't the installed one
     {.title = "BACKUP", .optional = true, .right = true},
     {.title = "FORWARDING", .optional = true, .least = 24},
     {.title = "COMMAND", .optional = true, .least = 12},
@@ -302,6 +421,21 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
     return out;
 }
 
+const char *ps_format_state(const json_t *machine, char out[PS_STATE_SIZE])
+{
+    char text[112];
+    const char *state = output_text_of(machine, "state");
+    const char *reason = explain_state(machine, text, sizeof(text));
+    snprintf(out, PS_STATE_SIZE, *reason ? "%s (%s)" : "%s%s",
+             strcmp(state, "ended") == 0 ? "stopped" : state, reason);
+    return out;
+}
+
+static void ps_add_text(struct table *table, const char *text)
+{
+    table_add(table, "%s", *text ? text : "-");
+}
+
 static void ps_add_command(struct table *table, const json_t *words)
 {
     char text[200] = "";
@@ -312,17 +446,20 @@ static void ps_add_command(struct table *table, const json_t *words)
 
 static void ps_add_row(struct table *table, const json_t *machine)
 {
-    char memory[32] = "-", uptime[32] = "-", state[112], carried[FORWARDING_TEXT_SIZE];
-    const char *reason = explain_state(machine, state, sizeof(state));
+    char memory[32] = "-", uptime[32] = "-", text[PS_STATE_SIZE], carried[FORWARDING_TEXT_SIZE];
     bool runs = json_object_get(machine, "memory") != NULL;
     if (runs) {
         units_format_size(output_number_of(machine, "memory"), memory, sizeof(memory));
         format_uptime((json_int_t)output_number_of(machine, "uptime_ms"), uptime, sizeof(uptime));
     }
     table_add(table, "%s", ps_name_of(machine));
-    table_add(table, reason[0] ? "%s (%s)" : "%s%s", output_text_of(machine, "state"), reason);
+    table_add(table, "%s", ps_format_state(machine, text));
+    ps_add_text(table, output_text_of(machine, "image"));
     table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "cpus"));
     table_add(table, "%s", memory);
+    ps_add_text(table, address_of(machine));
+    ps_add_text(table,
+                port_list_format(json_object_get(machine, "ports"), false, text, sizeof(text)));
     table_add(table, "%s", uptime);
     table_add(table, json_object_get(machine, "pid") ? "%" PRIu64 : "-",
               output_number_of(machine, "pid"));
@@ -330,7 +467,6 @@ static void ps_add_row(struct table *table, const json_t *machine)
         table_add(table, "%.20s (old)", output_text_of(machine, "version"));
     else
         table_add(table, "%s", "");
-    table_add(table, "%s", address_of(machine));
     const json_t *age = json_object_get(machine, "backup_age_ms");
     if (json_object_get(machine, "backup_damaged"))
         table_add(table, "damaged");
@@ -417,10 +553,11 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
         agent_access_add_addresses(&dir, o->list);
     if (!r)
         ps_add_unreachable(&dir, o->list);
-    if (!r && !o->quiet)
-        ps_add_forwarding(&dir, o->list);
-    if (!r && !o->quiet)
+    if (!r && !o->quiet) {
+        ps_add_forwarding(&dir, NULL, o->list);
+        ps_add_cluster_details(o->common.runtime_dir, o->list);
         ps_add_backups(o->common.runtime_dir, o->list);
+    }
     if (!r && o->quiet)
         ps_print_names(o->list);
     else if (!r)

@@ -62,7 +62,7 @@ sizes() {
 check "and not before" test "$(sizes "$there")" = "64 96"
 check "a client that may only read changes nothing" refuses "may not do this" far bob vm set web --memory 32M
 check "impossible sizes are refused" refuses "16 MiB" on "$there" vm set web --memory 1M
-check "its devices are listed" answers "virtio" on "$there" device list web
+check "its devices are listed" answers "virtio" on "$there" info web
 
 check "a disk is added with the next start, too" answers "^web: disk added: at the next start" \
     on "$there" vm set web --disk "$work/extra.img,size=16M"
@@ -71,7 +71,7 @@ check "a path of this host alone is refused" refuses "absolute paths" on "$there
 # ---- devices while it runs ----
 disk=$work/hot.img
 check "a disk is added at once" answers "^disk1$" on "$there" device add web --disk "$disk,size=16M"
-check "and the running machine has it" answers "^disk1 .*hot.img" on "$there" vm device list web
+check "and the running machine has it" answers "^disk1 .*hot.img" on "$there" info web
 check "for its epoch" test -s "$disk.epoch"
 check "it is limited" answers "^disk1: .* operations a second 5000" on "$there" device set web disk1 iops=5000
 check "also after a migration or a new start" test "$(on 1 vm show web --format json |
@@ -98,10 +98,11 @@ target=$((there % 3 + 1))
 check "it still migrates" quiet on 1 vm migrate web --to "h$target" --wait
 check "with its weight" test "$(weight "$here")" = 300
 check "and with its old size" test "$(sizes "$there")" = "64 96"
-check "and with its new disk" answers "^disk1 .*hot.img" on "$there" vm device list web
+check "and with its new disk" answers "^disk1 .*hot.img" on "$there" info web
+check "which info does not list as pending" eval 'on "$there" info web --format json | jq -e "all(.pending[]; .what + .value | test(\"^disk1|hot.img\") | not)"'
 check "which is removed at once" answers "^disk1: removed" on "$there" vm device remove web disk1 --force
 without_disk() { # FILE
-    on "$there" vm device list web >"$work/output" && ! grep -q "$1" "$work/output"
+    on "$there" info web >"$work/output" && ! grep -q "$1" "$work/output"
 }
 check "and gone" without_disk hot.img
 check "also from its record" test "$(on 1 vm show web --format json | grep -c hot.img)" = 0
@@ -157,7 +158,7 @@ check "and which client has a copy of its memory" await audited "client 'alice'"
 check "it stops and starts by one command" answers "^web$" on 1 vm restart web --wait
 check "with its next start it has its new size" test "$(sizes "$there")" = "96 0"
 check "and still its weight" test "$(weight "$there")" = 300
-check "and its disk" answers "^disk0 .*extra.img" on "$there" vm device list web
+check "and its disk" answers "^disk0 .*extra.img" on "$there" info web
 check "which a machine of the cluster has now" test -s "$work/extra.img.epoch"
 on "$there" vm stop web --wait >/dev/null
 rm "$work/extra.img.epoch"

@@ -43,7 +43,7 @@ delete parked
 require "a machine has a disk in a pool behind a link" create plugged --disk data:1M
 check "it gets another one" quiet on 1 device add plugged --disk data:2M
 check "which a snapshot finds" quiet on 1 snapshot plugged both
-lacks_disk1() { ! on 1 device ls plugged | grep disk1; }
+lacks_disk1() { ! on 1 info plugged | grep ^disk1; }
 quiet on 1 pause plugged
 check "a paused guest doesn't release a disk" refuses "as soon as the guest releases it" on 1 device remove plugged disk1 --timeout 100ms
 quiet on 1 resume plugged
@@ -54,7 +54,7 @@ check "the removal completes by itself" await has_one_disk
 check "so a snapshot succeeds" quiet on 1 snapshot plugged one
 check "the guest ejects its other disk unasked" env PYTHONPATH="$root/tests/lib" python3 -c \
     'import disk_guest, sys; disk_guest.Guest(sys.argv[1]).ask("do=eject disk=disk0")' "$work/run1/$(machine_field plugged uuid)"
-keeps_disk0() { on 1 device ls plugged | grep disk0; }
+keeps_disk0() { on 1 info plugged | grep ^disk0; }
 check "but the machine keeps it" keeps_disk0
 check "for its snapshots, too" quiet on 1 snapshot plugged two
 delete plugged

@@ -7,7 +7,7 @@ require "a cluster starts" hosts_start 1
 require "with a machine" quiet on 1 vm create web --kernel "$guest" --append test=power --memory 32M --wait \
     --disk "$work/a.img,size=1M" --disk "$work/b.img,size=1M" --net user
 uuid=$(machine_field web uuid)
-slots() { on 1 vm device list web --format json | jq -r 'map(select(.id | test("^(disk|net)")) | "\(.id)=\(.slot)") | sort | join(" ")'; }
+slots() { on 1 info web --format json | jq -r '.devices | map(select(.id | test("^(disk|net)")) | "\(.id)=\(.slot)") | sort | join(" ")'; }
 slots_are() { [ "$(slots)" = "$1" ] || { slots; false; }; }
 restarts_with() {
     await grep -qs "power ready" "$work/run1/$uuid/console.log" && quiet on 1 restart web && slots_are "$1"

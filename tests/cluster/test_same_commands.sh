@@ -44,7 +44,8 @@ rows() {
 0|*|running|set M --restart always
 0|*|running|set M --restart unless-stopped
 1|*missing.img*|off|kill M; set M --disk D/missing.img
-0|*disk0*|running|device list M
+0|*State:*running*disk0*|running|info M
+1|*publish this guest port*|running|port M 80
 0|*|running|device add M --disk D/more.img,size=1M
 0|*|running|device resize M disk0 2M
 1|*|off|kill M; device resize M disk0 2M

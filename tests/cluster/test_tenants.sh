@@ -79,8 +79,8 @@ check "resumes it" answers "reach: running" tess resume reach
 check "and resets it" quiet tess reset reach
 check "typing reaches the machine, which has no screen" refuses "no screen" tess type reach a
 check "the audit has these changes" answers "tess.*pause" on 1 cluster audit
-check "it lists the devices" answers "^net0 " tess device ls reach
-has_no_sources() { tess device ls reach --format json | jq -e 'all(.[]; (.disk // .net // {}) == {})'; }
+check "it lists the devices" answers "^net0 " tess info reach
+has_no_sources() { tess info reach --format json | jq -e 'all(.devices[]; (.disk // .net // {}) == {})'; }
 check "without what they use of the host" has_no_sources
 check "what is closed to tenants says so" refuses "tenant's certificate" tess screenshot reach "$work/picture"
 on 1 cluster client-certificate vera --tenant apart --read-only --out "$work/vera" >/dev/null

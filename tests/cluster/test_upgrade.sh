@@ -46,7 +46,7 @@ check "the new version sets a priority" quiet with_new vm set still1 --priority 
 check "and clones a machine of an old host" quiet "$new_ferry" vm clone still1 --name twin --runtime-dir "$work/run1"
 quiet with_new vm delete twin --wait
 check "a machine with two disks starts on an old host" create slots --host h1 --disk "$work/a.img,size=1M" --disk "$work/b.img,size=1M"
-slot_of_disk() { with_new vm device list slots --format json | jq -e '.[] | select(.id == "disk1").slot'; }
+slot_of_disk() { with_new info slots --format json | jq -e '.devices[] | select(.id == "disk1").slot'; }
 slot=$(slot_of_disk)
 check "the new version removes the first one" quiet with_new vm set slots --remove disk0
 check "the old host starts the machine again" quiet with_new restart slots

@@ -254,7 +254,7 @@ class Hosts:
 
     def verify_slots(self, machine, seen):
         """`seen` has the IDs of the disks in the guest's order. Attachments count by identity: equal ones may be new."""
-        slots = {entry["id"]: entry["slot"] for entry in self.query(machine.host, "device", "list", machine.name)}
+        slots = {entry["id"]: entry["slot"] for entry in self.query(machine.host, "info", machine.name)["devices"]}
         if seen != sorted(seen, key=slots.get):
             raise Wrong(f"the guest of {machine} finds its disks in another order than their slots\n{seen} for {slots}")
         for disk_id, attachment in machine.disks.items():

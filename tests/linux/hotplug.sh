@@ -38,7 +38,7 @@ type_line plug 'until [ -b /dev/vda ]; do sleep 1; done; echo again $(dd if=/dev
 check "with what was written" wait_line plug "^again $sum"
 type_line plug 'for slot in /sys/bus/pci/slots/*; do [ -e /sys/bus/pci/devices/$(cat $slot/address).0/virtio*/block ] && echo 0 >$slot/power; done; [ -b /dev/vda ] || echo ejected'
 check "the guest ejects it by itself" wait_line plug '^ejected'
-without() { ferry device list plug --format json | jq -e '[.[] | select(.id == "disk0")] == []' >/dev/null; }
+without() { ferry info plug --format json | jq -e '[.devices[] | select(.id == "disk0")] == []' >/dev/null; }
 check "and the machine has it no more" without
 
 if [ "${1:-}" != many ]; then

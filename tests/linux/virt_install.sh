@@ -31,7 +31,7 @@ by_cdrom() {
     has_booted_or_failed() { has_printed fresh ferry-installer || grep ^ERROR "$work/installation"; }
     await has_booted_or_failed
     require "--cdrom boots the installer, although the disk could boot" has_printed fresh ferry-installer
-    card_slot() { ferry device list fresh --format json | jq -e '.[] | select(.id == "net0") | .slot'; }
+    card_slot() { ferry info fresh --format json | jq -e '.devices[] | select(.id == "net0") | .slot'; }
     slot=$(card_slot)
     await sh -c 'virsh list --persistent | grep fresh'
     printf '\n' | socat -u - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/fresh/console.sock"

@@ -296,8 +296,7 @@ bool port_forward_address_covers(const char *outer, const char *inner)
     return !*outer || strcmp(outer, inner) == 0 || strcmp(outer, all) == 0;
 }
 
-// `entry` is part of a card's forwards, such as "tcp=8080:80". Returns false if it has no numbers.
-static bool port_forwards_read_entry(const char *entry, struct port_forward *forward)
+bool port_forwards_read_entry(const char *entry, struct port_forward *forward)
 {
     char spec[PORT_FORWARD_SIZE];
     entry += strlen("tcp=");
@@ -307,7 +306,7 @@ static bool port_forwards_read_entry(const char *entry, struct port_forward *for
     return forward->first != 0;
 }
 
-static const char *port_forwards_next_entry(const char *entry)
+const char *port_forwards_next_entry(const char *entry)
 {
     const char *comma = strchr(entry, ',');
     return comma ? comma + 1 : NULL;

@@ -37,6 +37,10 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
 int port_forward_check_free(const struct port_forward *forward, bool tcp, struct error *err);
 // Does both for a list such as "tcp=8080:80,udp=53". NULL is an empty list.
 int port_forwards_check_free(const char *forwards, struct error *err);
+// Parses the first entry of such a list. Returns false if it has no port numbers.
+bool port_forwards_read_entry(const char *entry, struct port_forward *forward);
+// Returns the rest of the list after its first entry, or NULL.
+const char *port_forwards_next_entry(const char *entry);
 // Gets a non-blocking socket, which listens or has IP_PKTINFO, and which is closed afterwards.
 // Returns 0 or -errno.
 typedef int port_forward_taker(void *opaque, int fd, bool tcp, uint16_t guest_port);

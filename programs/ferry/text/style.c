@@ -42,7 +42,7 @@ enum style style_of_state(const char *state)
     };
     for (size_t i = 0; i < sizeof(styles) / sizeof(styles[0]); i++) {
         size_t length = strlen(styles[i].state);
-        // Details may follow, as in "ended (crash)".
+        // Details may follow, as in "stopped (crash)".
         if (strncmp(state, styles[i].state, length) == 0 &&
             (!state[length] || state[length] == ' '))
             return strstr(state, "(crash)") || strstr(state, "(died)") ? STYLE_BAD

@@ -15,7 +15,7 @@ struct table_column {
     unsigned least; // the column may shrink to this width, 4 or more; 0: never
 };
 
-enum { TABLE_COLUMNS_LIMIT = 12 };
+enum { TABLE_COLUMNS_LIMIT = 14 };
 
 struct table;
 

@@ -7,8 +7,8 @@
 # ---- foreground ----
 says "foreground run ends with the guest's status" 1 "*test=hello*result=pass*" \
     ferry run --name fg --kernel "$GUEST" --append test=hello --memory 32M --debug-exit
-says "the machine that ended is listed" 0 "*fg *ended (exit)*" ferry ps -a
-says "but not among the running" 0 "NAME*PID" ferry ps
+says "the machine that ended is listed" 0 "*fg *stopped (exit)*" ferry ps -a
+says "but not among the running" 0 "NAME*UPTIME" ferry ps
 check "exit.json" jq -e '.reason == "exit" and .guest_code == 1 and .exit_status == 1 and .name == "fg"' \
     "$FERRY_RUNTIME_DIR/fg/exit.json"
 says "its console can be read afterwards" 0 "*test=hello*result=pass*" ferry logs fg
@@ -212,7 +212,7 @@ run dead input >/dev/null
 pid=$(ferry ps --format json | jq .[0].pid)
 kill -9 "$pid"
 await is_state dead ended
-says "kill -9: ps shows it" 0 "*dead *ended (died)*" ferry ps -a
+says "kill -9: ps shows it" 0 "*dead *stopped (died)*" ferry ps -a
 says "kill -9: wait reports it" 1 "ferry: wait: the process of 'dead' died without a message: it was killed*" ferry wait dead
 says "kill -9: there is nothing left to stop" 0 "dead: stopped" ferry stop dead
 says "kill -9: the name can be used again" 0 "dead" run dead input

@@ -40,11 +40,11 @@ says "no line" 0 "" ferry logs -n 0 web
 long=a-machine-with-quite-a-long-name-in-it
 mkdir "$FERRY_RUNTIME_DIR/$long"
 : >"$FERRY_RUNTIME_DIR/$long/lock"
-fits() { ! on_terminal_of 50 env NO_COLOR=1 ferry ps -a "$@" | grep -E '^.{51}'; }
+fits() { ! on_terminal_of 80 env NO_COLOR=1 ferry ps -a "$@" | grep -E '^.{81}'; }
 check "a table fits the terminal" fits
 check "a cell that was cut shows it" sh -c '[ -n "$1" ]' - "$(on_terminal_of 50 ferry ps -a | grep 'a-mach.*\.\.\.')"
 shows "--wide cuts nothing" "*$long *" 50 ferry ps -a --wide
-shows "a problem is red" "*${escape}\[31mended (died)*${escape}\[0m*" 80 ferry ps -a
-shows "not with NO_COLOR" "*  ended (died)  *" 80 env NO_COLOR=1 ferry ps -a
-says "nothing is cut or coloured in a file" 0 "*$long  ended (died)  *" ferry ps -a
+shows "a problem is red" "*${escape}\[31mstopped (died)*${escape}\[0m*" 120 ferry ps -a
+shows "not with NO_COLOR" "*  stopped (died)  *" 120 env NO_COLOR=1 ferry ps -a
+says "nothing is cut or coloured in a file" 0 "*$long  stopped (died)  *" ferry ps -a
 finish

@@ -13,7 +13,7 @@ says "its first run has no previous one" 1 "*no logs of a previous run of 'web'"
 mv "$work/disk" "$work/aside"
 check "a start fails" not ferry start web
 says "and leaves the console's log" 0 "*crash mode=panic*" ferry logs web
-says "and the reason of the end" 0 "*ended (crash*" ferry ps -a
+says "and the reason of the end" 0 "*stopped (crash*" ferry ps -a
 mv "$work/aside" "$work/disk"
 
 ferry set web --append test=power >/dev/null

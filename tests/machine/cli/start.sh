@@ -19,7 +19,7 @@ ferry kill web >/dev/null
 # After a reboot of the host, the runtime directory is empty.
 check "its process has ended again" await sh -c '! ferry ps --format json | grep -q web'
 rm -r "$FERRY_RUNTIME_DIR/web"
-says "ps -a shows it after a reboot" 0 "*web*ended*" ferry ps -a
+says "ps -a shows it after a reboot" 0 "*web*stopped*" ferry ps -a
 says "it starts after a reboot" 0 web ferry start web
 
 flock "$work/lock" ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1

@@ -86,7 +86,7 @@ cp "$GUEST" vmlinux
 ferry run $command_image --kernel vmlinux --name kept -- true
 says "Linux gets its root file system" 0 "*panic=-1 root=/dev/vda console=ttyS0 test=program*" ferry inspect kept
 check "without --rm, the machine stays, stopped" is_state kept ended
-says "with its command and its status" 0 "*kept *ended (exited 0) * true" ferry ps -a
+says "with its command and its status" 0 "*kept *stopped (exited 0) * true" ferry ps -a
 run idle idle >/dev/null
 says "wait has a timeout" 124 "*'idle' hasn't ended*" ferry wait --timeout 100ms idle
 says "and so has run without a command" 124 "*timeout has expired*" ferry run "$GUEST" --append test=idle -m 32M --timeout 100ms

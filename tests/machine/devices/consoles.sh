@@ -62,11 +62,11 @@ ip tuntap add tap0 mode tap && ip link set tap0 up
 require "a machine has a tap" run web net --net tap=tap0
 await has_printed web ready
 ip link delete tap0
-check "its deletion is reported" await sh -c 'ferry device list web | grep "net0 .*not connected: its tap was deleted"'
+check "its deletion is reported" await sh -c 'ferry info web | grep "net0 .*not connected: its tap was deleted"'
 says "also by ferry why" 0 "*net0 isn't connected*" ferry why web
 ip tuntap add tap1 mode tap multi_queue
 require "a guest has no driver for its tap" run blind idle --net tap=tap1,queues=2
-says "which is there, although it is down" 1 "" sh -c 'ferry device list blind | grep "not connected"'
+says "which is there, although it is down" 1 "" sh -c 'ferry info blind | grep "not connected"'
 ip link delete tap1
-says "its deletion is reported, too" 0 "*not connected: its tap was deleted*" ferry device list blind
+says "its deletion is reported, too" 0 "*not connected: its tap was deleted*" ferry info blind
 finish

@@ -36,7 +36,7 @@ check "a guest waits for devices" await says_console plug "hotplug ready"
 before=$(threads plug)
 says "a disk is added, and gets an id" 0 disk0 ferry device add plug --disk "$work/a.img"
 check "the guest uses it" await says_console plug "hotplug inserted slot=[0-9]* sectors=16384"
-check "it is in the list" json device list plug '.[] | select(.id == "disk0") | .removable and .size_bytes == 8388608'
+check "it is in the list" json info plug '.devices[] | select(.id == "disk0") | .removable and .size_bytes == 8388608'
 check "and in the description, with its slot" json inspect plug '.disks[0].id == "disk0" and .disks[0].slot > 0'
 says "no other machine gets the image" 1 "*" ferry run --name other --kernel "$GUEST" --disk "$work/a.img" --memory 32M
 says "nor this machine twice" 1 "*given twice*" ferry device add plug --disk "$work/a.img"
@@ -49,7 +49,7 @@ check "the guest hears of that too" await says_console plug "hotplug sectors=491
 says "it is removed when the guest has given it up" 0 "disk0: removed*" ferry device remove plug disk0
 check "nothing is left: no slot in the guest" await says_console plug "hotplug ejected slot=[0-9]* id=0xffffffff"
 check "no thread" [ "$(threads plug)" = "$before" ]
-check "no device" json device list plug '[.[] | select(.id == "disk0")] == []'
+check "no device" json info plug '[.devices[] | select(.id == "disk0")] == []'
 check "no lock" ferry run --name other --kernel "$GUEST" --disk "$work/a.img" --memory 32M --append test=hello --debug-exit --detach
 ferry wait other >/dev/null 2>&1
 
@@ -65,7 +65,7 @@ says "and is taken away without asking" 0 "disk0: removed*" ferry device remove 
 says "console, entropy and unknown ones stay" 1 "*other devices can't be added or removed*" ferry device remove plug rng0
 says "what isn't there can't go" 1 "*no device 'disk7'*" ferry device remove plug disk7
 says "a missing file is reported" 1 "*No such file*" ferry device add plug --disk "$work/nowhere"
-check "the machine lives on" json device list plug 'length == 2'
+check "the machine lives on" json info plug '.devices | length == 2'
 ferry kill plug >/dev/null
 
 check "the snapshot has the disk in its place" ferry restore "$work/snap" plug --detach --force --allow-dir "$work"
@@ -78,7 +78,7 @@ says "gets a disk" 0 disk0 ferry device add late --disk "$work/a.img"
 check "and takes it" await says_console late "hotplug inserted"
 says "a guest that doesn't answer" 1 "*hasn't released 'disk0'*--force*" ferry device remove late disk0 --timeout 300ms
 check "has heard" await says_console late "hotplug asked=1"
-check "and keeps the disk" json device list late '.[] | select(.id == "disk0")'
+check "and keeps the disk" json info late '.devices[] | select(.id == "disk0")'
 says "asked again, it gives it up" 0 "disk0: removed*" ferry device remove late disk0
 ferry wait late >/dev/null 2>&1
 check "and passes" says_console late "test=hotplug rounds=1 result=pass"

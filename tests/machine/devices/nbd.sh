@@ -32,14 +32,14 @@ check "a machine with its disk, whose requests don't wait" run remote "blk exit=
 check "what it writes it reads again" await passed remote 1
 check "the server ends" end_server
 check "which is noticed" await says_log remote "requests fail until the server is back"
-says "and shown with the disk" 0 "*disk0 *not connected: *" ferry device list remote
+says "and shown with the disk" 0 "*disk0 *not connected: *" ferry info remote
 says "by ferry ps, too" 0 "*remote *running (disk0 is lost)*" ferry ps
 says "and by ferry why" 0 "*Its disk disk0 has lost its server: *" ferry why remote --interval 100ms
 ferry reset remote >/dev/null
 check "the guest gets errors, and goes on" await failed remote
 check "the server comes back" serve memory 32M
 check "and is found" await says_log remote "connected again"
-connected_is() { ferry device list "$1" --format json | jq -e '.[] | select(.id == "disk0") | .connected'; }
+connected_is() { ferry info "$1" --format json | jq -e '.devices[] | select(.id == "disk0") | .connected'; }
 check "and shown" connected_is remote
 ferry reset remote >/dev/null
 check "then the disk works as before" await passed remote 2
@@ -76,7 +76,7 @@ helpers="$helpers $!"
 await [ -S "$work/silent" ]
 says "a silent server isn't waited for for ever" 1 "*sends nothing*" \
     ferry device add plugged --disk "nbd+unix:///?socket=$work/silent"
-without() { ferry device list plugged --format json | jq -e '[.[] | select(.disk)] == []'; }
+without() { ferry info plugged --format json | jq -e '[.devices[] | select(.disk)] == []'; }
 check "nothing of it is left" without
 # The machine's end doesn't wait for it either.
 ferry device add plugged --disk "nbd+unix:///?socket=$work/silent" >"$work/said" 2>&1 &

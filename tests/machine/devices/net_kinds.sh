@@ -26,14 +26,14 @@ fi
 check "a machine comes again" net near "mode=rtt ip=10.9.0.1 peer=10.9.0.2 gateway=10.9.0.2 seconds=1" "socket=$work/wire"
 ferry wait near >/dev/null 2>&1
 check "and is served like the first" says_console near "test=net .*result=pass"
-lost() { ferry device list far | grep -q "net0 .*not connected: the other end hung up"; }
+lost() { ferry info far | grep -q "net0 .*not connected: the other end hung up"; }
 check "a lost connection is reported" await lost
 
-has_mac() { ferry device list far --format json | jq -r '.[] | select(.id == "net0") | .mac' | grep -Eq '^(..:){5}..$'; }
+has_mac() { ferry info far --format json | jq -r '.devices[] | select(.id == "net0") | .mac' | grep -Eq '^(..:){5}..$'; }
 check "the list has the card's MAC address" has_mac
 
 # ---- the cable ----
-link() { ferry device list far --format json | jq -r '.[] | select(.id == "net0") | .link'; }
+link() { ferry info far --format json | jq -r '.devices[] | select(.id == "net0") | .link'; }
 dropped() { ferry stats far --format json | jq -e '.devices[] | select(.id == "net0") | .drops.received > 0' >/dev/null; }
 ferry events far >"$work/events" &
 listener=$!
@@ -43,7 +43,7 @@ check "a client follows the events" await listens
 before=$(heard)
 says "the cable is pulled" 0 "net0: link down" ferry device set far net0 link=down
 check "which is known" [ "$(link)" = down ]
-says "and shown" 0 "*net0 *link down*" ferry device list far
+says "and shown" 0 "*net0 *link down*" ferry info far
 net near "mode=rtt ip=10.9.0.1 peer=10.9.0.2 gateway=10.9.0.2 seconds=1" "socket=$work/wire" >/dev/null
 check "no frame comes to the guest" await dropped
 ferry kill near >/dev/null

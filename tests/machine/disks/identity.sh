@@ -3,7 +3,7 @@
 # Devices keep their PCI slots, and disks keep their UUIDs and bases, whatever happens to the description or to the files.
 . tests/lib/machine.sh
 random() { { head -c 512 /dev/zero && head -c 1048064 /dev/urandom; } >"$work/$1"; }
-slots() { ferry device list "$1" --format json | jq -r 'sort_by(.slot) | map("\(.id)@\(.slot)") | join(" ")'; }
+slots() { ferry info "$1" --format json | jq -r '.devices | sort_by(.slot) | map("\(.id)@\(.slot)") | join(" ")'; }
 field() { ferry inspect "$1" | jq -r "$2"; }
 stop() { ferry kill "$1" && await not test -e "$FERRY_RUNTIME_DIR/$1/control.sock"; }
 random system && random log && random base

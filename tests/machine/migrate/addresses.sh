@@ -29,7 +29,7 @@ require "host 3 has another one" on 3 net create lan --nat --subnet 10.6.0.0/24
 gateway_mac() { ip -n "$net-$1" -json link show br-lan | jq -r '.[0].address'; }
 check "the same subnet has the same gateway" test "$(gateway_mac 1)" = "$(gateway_mac 2)"
 
-link_is() { on "$1" device ls web --format json | jq -e --arg link "$2" 'any(.link == $link)'; } # HOST up|down
+link_is() { on "$1" info web --format json | jq -e --arg link "$2" '.devices | any(.link == $link)'; } # HOST up|down
 log_has() { on "$1" logs --vmm web | grep -q "$2"; }
 require "a machine runs there" on 1 run "$GUEST" --name web --detach --memory 32M --append "test=net ip=dhcp" --net lan
 await grep -q "net ready" "$work/1/web/console.log"

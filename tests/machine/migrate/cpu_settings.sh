@@ -4,7 +4,7 @@
 # target has its description since the beginning.
 . tests/lib/migration.sh
 
-setting() { at "$1" ferry cpu m --format json | jq -e "$2"; }
+setting() { at "$1" ferry info m --format json | jq -e ".cpu_time | $2"; }
 
 check "a machine with a share of its own" at a run m "dirty size=2M rate=0 fill=random seconds=0" --cpu-weight 300 --cpu-cap 0=90% --cpu-backend own
 check "with memory in use" await grep -q 'dirty ms=' "$work/a/m/console.log"

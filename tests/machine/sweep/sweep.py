@@ -302,7 +302,7 @@ class Set(Command):
 
     def is_done(self):
         later = json.loads(self.world.must("inspect --next db").output)
-        has_disk = not self.world.runs() or "more.img" in self.world.must("device list db").output
+        has_disk = not self.world.runs() or "more.img" in self.world.must("info db").output.split("Pending")[0]
         return later["memory"] in (48 << 20, "48M") and "more.img" in str(later["disks"]) and has_disk
 
     def check_end(self):
