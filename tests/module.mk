@@ -76,7 +76,7 @@ $(CLI_TEST_TOOLS): $(B)/%: %.c
 	$(Q)$(CC) $(STD) $(WARN) -O2 -g -o $@ $<
 # Programs that use ferry's library.
 LIBRARY_TEST_PROGRAMS := $(B)/tests/machine/migrate/registers $(B)/tests/machine/devices/user_wire
-LIBRARY_TEST_PROGRAMS += $(B)/tests/machine/migrate/dirty_bits
+LIBRARY_TEST_PROGRAMS += $(B)/tests/machine/migrate/dirty_bits $(B)/tests/machine/devices/live_change
 $(LIBRARY_TEST_PROGRAMS): $(B)/%: $(B)/obj/%.o $(B)/obj/tests/lib/helper_entry.o $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"

@@ -150,7 +150,7 @@ int machine_add_disk(struct machine *m, json_t *disk, struct block_files *files,
         machine_config_remove_disk(&m->config, index);
         return error_set(err, EPERM,
                          "a cluster manages this machine, so a writable disk must be in its "
-                         "record: use `ferry vm device add`");
+                         "record: use `ferry vm set`");
     }
     snprintf(id, MACHINE_ID_SIZE, "disk%u", added->number);
     if (!added->slot)

@@ -1,4 +1,4 @@
-// Completes `ferry device remove` for a guest that has released its device only after the command
+// Completes `ferry set --remove` for a guest that has released its device only after the command
 // had given up. Snapshots, backups and migrations need the record to match the process.
 #pragma once
 

@@ -731,12 +731,15 @@ const struct api_method_entry api_methods[] = {
      PARAMS(MACHINE, DEVICE, {"force", API_BOOLEAN, "don't ask the guest (false)", OPTIONAL},
             {"timeout_ns", API_INTEGER, "how long to wait for the guest (30 s)", OPTIONAL,
              .max = API_DEVICE_SECONDS * NSEC_PER_SEC})},
-    {"vm.device.resize", METHOD(api_vm_forward), API_OPERATOR, .slow = true, .several_steps = true,
-     .verb = "POST", .path = "/v1/machines/{name}/resize-disk", .machine = "device.resize",
-     .summary = "Enlarges a disk of a running machine.",
-     PARAMS(MACHINE, DEVICE,
-            {"size", API_INTEGER, "bytes (the present size of its image)", OPTIONAL, .min = 1}),
-     RESULT({"size_bytes", API_INTEGER, ""})},
+    {"vm.device.resize", METHOD(api_vm_device_resize), API_OPERATOR, .slow = true,
+     .several_steps = true, .verb = "POST", .path = "/v1/machines/{name}/resize-disk",
+     .machine = "device.resize",
+     .summary = "Grows a disk, immediately or at a stopped machine's next start. Without `size` or "
+                "`increase`, a running machine rereads the disk's size.",
+     PARAMS(MACHINE, DEVICE, {"size", API_INTEGER, "the new size in bytes", OPTIONAL, .min = 1},
+            {"increase", API_INTEGER, "bytes to add, instead of `size`", OPTIONAL, .min = 1}),
+     RESULT({"size_bytes", API_INTEGER, ""},
+            {"running", API_BOOLEAN, "false if the disk only grows at the next start", OPTIONAL})},
     {"vm.ports", METHOD(api_vm_ports), API_OPERATOR, .for_tenants = true, .verb = "POST",
      .path = "/v1/machines/{name}/ports",
      .summary = "Sets which ports of a card others may reach in a network of the cluster, also "
@@ -746,8 +749,8 @@ const struct api_method_entry api_methods[] = {
              OPTIONAL})},
     {"vm.device.set", METHOD(api_vm_device_set), API_OPERATOR, .slow = true, .several_steps = true,
      .verb = "POST", .path = "/v1/machines/{name}/set-device", .machine = "device.set",
-     .summary = "Sets the limits of a running machine's device, immediately and for future starts. "
-                "Also connects or disconnects a network card, until the next start.",
+     .summary = "Sets the limits or the link state of a running machine's device, immediately and "
+                "for future starts.",
      PARAMS(MACHINE, DEVICE,
             {"limits", API_OBJECT,
              "the limits to change, as in [control.md](control.md#the-description)", OPTIONAL},

@@ -184,6 +184,22 @@ static bool record_rules_enlarges(struct machine_record before, struct machine_r
     return after.cpus > before.cpus || after.memory > before.memory;
 }
 
+// Hosts of version 0.4.0 can't read a configuration in which a link is down.
+static int record_rules_check_links(struct api_call *call, const struct machine_config *config)
+{
+    struct record_view own;
+    bool is_down = false;
+    for (unsigned i = 0; i < config->net_count; i++)
+        is_down |= config->nets[i].link_down;
+    if (!is_down)
+        return 0;
+    int r = api_all_begin(call, &own);
+    if (!r)
+        r = api_check_format(call, FORMAT_EDITS, "saved link states");
+    api_all_end(call, &own);
+    return r;
+}
+
 // `before_text` is NULL for a new machine. For a tenant's new machine, ferryd has built the
 // description itself.
 static int record_rules_check_description(struct api_call *call, const char *before_text,
@@ -200,7 +216,7 @@ static int record_rules_check_description(struct api_call *call, const char *bef
         r = record_rules_check_difference(call, &before, &after);
     if (!r && !record_rules_same_image(&before, &after))
         r = api_image_check_version(call, after.image);
-    return r;
+    return r ? r : record_rules_check_links(call, &after.config);
 }
 
 static int record_rules_check_texts(struct api_call *call, const struct machine_entry *entry,

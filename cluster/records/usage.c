@@ -116,9 +116,7 @@ void usage_follow(const struct record_view *view, struct change *change,
         put->value.owner.usage = usage;
 }
 
-// Returns the size of the disk with this path, in MiB, or 0 if there is none.
-static uint64_t usage_size_of(const struct machine_config *config, const char *sizes,
-                              const char *path)
+uint64_t usage_size_of(const struct machine_config *config, const char *sizes, const char *path)
 {
     char *rest = (char *)(uintptr_t)sizes;
     for (unsigned i = 0; i < config->disk_count; i++) {

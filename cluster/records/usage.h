@@ -37,6 +37,9 @@ struct usage_report {
 };
 
 struct machine_config;
+// Looks up the disk with this path in `sizes` (struct usage). Returns its size, rounded up to MiB,
+// or 0 if it's unknown.
+uint64_t usage_size_of(const struct machine_config *config, const char *sizes, const char *path);
 // Computes the remaining disk sizes of a stopped machine whose description changes. Returns false
 // if its disks have the same sizes as before, or if these aren't known.
 bool usage_remove_disks(const struct usage *usage, const struct machine_config *before,

@@ -7,6 +7,7 @@
 //                                             value 0 makes a hole. flush=0: no flush.
 //   do=churn disk=ID                          writes single sectors until the next command
 //   do=eject disk=ID                          ejects the disk, although the host hasn't asked
+//   do=hardware                               prints the vCPUs, the memory and each NIC
 //
 // Each answer repeats the command's tag=. Disks may be added at any time, and are ejected when the
 // host asks.
@@ -16,6 +17,7 @@
 #include "guest/drivers/serial.h"
 #include "guest/drivers/virtio_blk.h"
 #include "guest/layout.h"
+#include "guest/lib/boot_parameters.h"
 #include "guest/lib/console.h"
 #include "guest/lib/memory.h"
 #include "guest/lib/options.h"
@@ -43,6 +45,7 @@ struct disk {
 
 static struct disk disks[SLOTS], *churning;
 static uint64_t buffer[BUFFER_SECTORS * BLK_SECTOR / 8], errors, churned;
+static unsigned cpu_total;
 
 static void disk_do(struct disk *disk, enum blk_operation what, uint64_t at, void *data,
                     uint64_t size)
@@ -139,6 +142,28 @@ static void disk_run_command(struct disk *disk, const char *tag)
     }
 }
 
+static bool disks_count_nic(const struct pci_device *device, void *count)
+{
+    *(unsigned *)count += virtio_is(device, VIRTIO_NET);
+    return true;
+}
+
+static void disks_print_hardware(const char *tag)
+{
+    enum { NET_F_MAC = 1 << 5, NET_F_STATUS = 1 << 16 };
+    struct virtio_device nic;
+    uint8_t config[8]; // the MAC address and the status (virtio 1.2, 5.1.4)
+    unsigned count = 0;
+    pci_visit(disks_count_nic, &count);
+    console_line("disks tag=%s cpus=%u memory_kib=%lu", tag, cpu_total, memory_map_total() >> 10);
+    for (unsigned i = 0; i < count && virtio_open(&nic, VIRTIO_NET, i, NET_F_MAC | NET_F_STATUS);
+         i++) {
+        virtio_config_read(&nic, 0, config, sizeof(config));
+        console_line("disks tag=%s mac_end=%u link=%s", tag, config[5],
+                     config[6] & 1 ? "up" : "down");
+    }
+}
+
 static void disks_run_command(const char *line)
 {
     options_set(line);
@@ -147,6 +172,8 @@ static void disks_run_command(const char *line)
         disk_do(churning, BLK_FLUSH, 0, 0, 0);
     churning = 0;
     disks_follow_hotplug();
+    if (option_is("do", "hardware"))
+        disks_print_hardware(tag);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         if (disks[slot].id[0])
             disk_run_command(&disks[slot], tag);
@@ -156,7 +183,7 @@ static void disks_run_command(const char *line)
 bool test_disks(void)
 {
     static char line[256];
-    cpu_start_all();
+    cpu_total = cpu_start_all();
     ioapic_route_isa(SERIAL_ISA_LINE, lapic_id(), VECTOR_FIRST_FREE);
     serial_interrupt_on_input();
     pci_visit(disk_visit, &(unsigned){0});

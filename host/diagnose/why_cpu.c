@@ -108,12 +108,12 @@ static void explain_wait(struct why *why, const struct use *use)
     // Blame other machines if they use more CPU time than the host's other programs. Also blame
     // them if a CPU is idle, because then only machines pinned to the same CPUs compete.
     bool machines = others.name && (others.idle > 0.5 || others.machines >= others.programs);
-    snprintf(action, sizeof(action), "ferry cpu %s --cpu-weight %.0f", why->name,
+    snprintf(action, sizeof(action), "ferry set %s --cpu-weight %.0f", why->name,
              2 * (use->weight > 0 ? use->weight : 100));
     if (*use->affinity && others.idle > 0.5) {
         snprintf(because, sizeof(because), "it may only use CPU %.60s, and other CPUs are idle",
                  use->affinity);
-        snprintf(action, sizeof(action), "ferry cpu %s --cpu-affinity none", why->name);
+        snprintf(action, sizeof(action), "ferry set %s --cpu-affinity none", why->name);
     } else if (others.stolen > use->waited / 2) {
         snprintf(because, sizeof(because),
                  "this host is a virtual machine, and gets %.0f %% less CPU time than it needs",
@@ -122,7 +122,7 @@ static void explain_wait(struct why *why, const struct use *use)
     } else if (machines && ratio > 1.25) {
         snprintf(because, sizeof(because), "`%s` has %s its weight", others.name,
                  format_times(ratio, times, sizeof(times)));
-        snprintf(action, sizeof(action), "ferry cpu %s --cpu-weight %.0f", why->name,
+        snprintf(action, sizeof(action), "ferry set %s --cpu-weight %.0f", why->name,
                  others.weight);
     } else if (machines && others.count > 1) {
         snprintf(because, sizeof(because), "`%s` and %u more machine%s want the same CPUs",
@@ -152,7 +152,7 @@ void why_check_cpu(struct why *why)
                 "than the link carries.",
                 100 * throttled);
     } else if (waits && use.cap > 0) {
-        snprintf(action, sizeof(action), "ferry cpu %s --cpu-cap none", why->name);
+        snprintf(action, sizeof(action), "ferry set %s --cpu-cap none", why->name);
         why_add(why, "cpu-cap", use.waited, action, "It is throttled by its own cap of %.0f %%.",
                 100 * use.cap);
     } else if (waits) {

@@ -67,7 +67,8 @@ static void check_limit(struct why *why, const char *what, const json_t *before,
     char action[160];
     if (waits / why->seconds < 1)
         return;
-    snprintf(action, sizeof(action), "ferry device set %s %.32s bps=0 iops=0", why->name, id);
+    snprintf(action, sizeof(action), "ferry set %s --%s %.32s,bps=0,iops=0", why->name,
+             strncmp(id, "net", 3) == 0 ? "net" : "disk", id);
     why_add(why, "limit", requests > waits ? waits / requests : 1, action,
             "Its %s %s is held back by its own limit.", what, id);
 }

@@ -453,7 +453,7 @@ static enum disk_state inventory_find_state(const struct inventory_machine *mach
                                             struct inventory_disk *disk)
 {
     bool is_described = disk->number >= 0;
-    // A disk that the description lacks may have been hot-plugged with `ferry device add`.
+    // A disk that the description lacks may have been hot-plugged without being saved.
     bool may_be_plugged = disk->state == DISK_STATE_CURRENT || disk->state == DISK_STATE_DETACHED;
     if (disk->state == DISK_STATE_INCOMPLETE || (!is_described && !may_be_plugged))
         return disk->state;

@@ -346,7 +346,7 @@ int inventory_delete(const struct inventory *inventory, struct inventory_machine
                                      .relation = inventory_compare_with_current(machine, disk)};
     bool forgets = is_requested && !disk->made_by_ferry;
     if (forgets && inventory_is_plugged(machine, disk))
-        return error_set(err, EBUSY, "'%s' is in use: unplug it first (ferry device remove)",
+        return error_set(err, EBUSY, "'%s' is in use: unplug it first (ferry set NAME --remove ID)",
                          disk->path);
     bool is_used = disk->number >= 0 && migration_record_is_here(machine->migration);
     int r = forgets && !is_used ? 0 : inventory_check_unneeded(inventory, disk->path, NULL, err);

@@ -151,13 +151,11 @@ bool lock_helper_is_needed(const struct disk_config *disk)
 int lock_helper_check_added(const struct disk_config *disk, struct error *err)
 {
     const struct lock_helper_kind *kind = disk->read_only ? NULL : lock_helper_find_kind(disk);
-    return kind && kind->needs_start
-               ? error_set(err, ENOTSUP,
-                           "disk '%s' is locked by sanlock, with which a machine can only register "
-                           "when it starts: add the disk with `ferry vm set NAME --disk ...`, and "
-                           "then start the machine again with `ferry vm restart NAME`",
-                           disk->path)
-               : 0;
+    return kind && kind->needs_start ? error_refuse(err, "not-supported", ENOTSUP,
+                                                    "disk '%s' is locked with sanlock, so it can "
+                                                    "only be attached when the machine starts",
+                                                    disk->path)
+                                     : 0;
 }
 
 static int lock_helper_open_epoch(const struct disk_config *disk, int image_fd, bool create,

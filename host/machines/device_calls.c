@@ -19,6 +19,8 @@
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
+#include "host/networks/network.h"
+#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
@@ -37,21 +39,6 @@ static uint32_t device_list_slots(struct control_client *client)
     for (size_t i = 0; i < json_array_size(devices); i++)
         used |= UINT32_C(1) << json_field_number(json_array_get(devices, i), "slot") % PCI_SLOTS;
     return used;
-}
-
-bool device_choose_former_id(struct control_client *client, const char *runtime_dir,
-                             struct machine_config *config)
-{
-    json_auto_t *answer = NULL;
-    struct disk_config *disk = &config->disks[0];
-    const int former = saved_machine_find_former_disk(runtime_dir, config->name, disk->path);
-    if (former < 0 ||
-        control_client_call(client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer,
-                            &(struct error){0}) != 0 ||
-        json_list_find(json_object_get(answer, "devices"), "id", DISK_ID((unsigned)former)))
-        return false;
-    disk->number = (unsigned)former;
-    return true;
 }
 
 void device_choose_slots(struct control_client *client, struct machine_config *config,
@@ -301,7 +288,7 @@ int device_call_remove(struct control_client *client, const char *id, bool force
 {
     json_auto_t *result = NULL;
     if (!force && running_disks_check_not_deleted(client, id, err) != 0)
-        return error_prefix(err, "only `ferry device remove --force` removes %s", id);
+        return error_prefix(err, "removing %s requires --force", id);
     int r = control_client_call(client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                                 err);
     if (r == 0)
@@ -311,4 +298,35 @@ int device_call_remove(struct control_client *client, const char *id, bool force
     if (r == 0 && !json_is_true(json_object_get(result, "removed")))
         r = await_removal(client, id, timeout_ns, err);
     return r ? r : run_record_remove_device(client, id, err);
+}
+
+int device_call_edit(struct control_client *client, const struct machine_config *running,
+                     const struct device_edit *edit, struct error *err)
+{
+    const struct net_config *net = machine_config_find_net_id(running, edit->id);
+    json_auto_t *result = NULL;
+    int r = 0;
+    if (edit->limits || edit->sets_link)
+        r = run_record_call(client, "device.set", device_edit_to_json(edit), NULL, 0,
+                            ACCESS_TIMEOUT_MS, &result, err);
+    if (r || !edit->sets_ports)
+        return r;
+    if (net->kind != NET_NAMED)
+        return error_set(err, EINVAL, "%s isn't connected to a named network yet", edit->id);
+    struct network_card card =
+        machine_files_describe_card(running, (unsigned)(net - running->nets));
+    card_rules_take_ports(&card.rules, &edit->ports);
+    r = network_set_open_ports(net->interface, &card, err);
+    return r ? r : run_record_set_ports(client, edit->id, &edit->ports, err);
+}
+
+int device_call_measure(struct control_client *client, const char *id, uint64_t *size,
+                        struct error *err)
+{
+    json_auto_t *list = NULL;
+    const int r =
+        control_client_call(client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &list, err);
+    const json_t *disk = json_list_find(json_object_get(list, "devices"), "id", id);
+    *size = json_field_number(disk, "size_bytes");
+    return r || disk ? r : error_set(err, ENODEV, "the running machine has no disk '%s'", id);
 }

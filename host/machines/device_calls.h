@@ -1,13 +1,16 @@
-// Adds and removes the devices of a running machine of this host.
+// Adds, changes and removes the devices of a machine that is running on this host.
 #pragma once
 
 #include <jansson.h>
 
 #include "base/clock.h"
 #include "base/control/control_client.h"
-#include "vmm/config/machine_config.h"
+#include "vmm/config/device_edit.h"
 
 #define DEVICE_REMOVE_NS (30 * NSEC_PER_SEC)
+// Prefixes the error of a removal that was saved. The arguments are the ID and the machine's name.
+#define DEVICE_REMOVAL_PENDING                                                                     \
+    "%s will be removed from '%s' as soon as the guest releases it, or at the next start"
 
 // Resolves the paths of new devices, with the folders that the machine shares (host_path.h).
 // With `keeps_text`, their links are only recorded. Returns 0 or -errno with a message.
@@ -42,7 +45,10 @@ int device_call_remove(struct control_client *client, const char *id, bool force
 // running machine. Call this after removing devices, and before adding the new ones.
 void device_choose_slots(struct control_client *client, struct machine_config *config,
                          const struct machine_config *before);
-// Gives the only disk of `config` the ID that it had in that machine. Returns false if there is
-// none, or if the running machine uses the ID.
-bool device_choose_former_id(struct control_client *client, const char *runtime_dir,
-                             struct machine_config *config);
+// Applies the limits, the link state and the open ports of `edit` to a device of `running`, the
+// machine's current configuration. Returns 0 or -errno with a message.
+int device_call_edit(struct control_client *client, const struct machine_config *running,
+                     const struct device_edit *edit, struct error *err);
+// Asks for the size in bytes that the guest sees for a disk. Returns 0 or -errno with a message.
+int device_call_measure(struct control_client *client, const char *id, uint64_t *size,
+                        struct error *err);

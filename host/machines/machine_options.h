@@ -30,8 +30,9 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
                                 struct error *err);
 
 // `type` is the struct with the command's values, and `config` its member of struct machine_config.
-#define OPTIONS_MACHINE(type, config) OPTIONS_MACHINE_WITH(type, config, machine_option_add_net)
-#define OPTIONS_MACHINE_WITH(type, config, add_net)                                                \
+#define OPTIONS_MACHINE(type, config)                                                              \
+    OPTIONS_MACHINE_WITH(type, config, machine_option_add_disk, machine_option_add_net)
+#define OPTIONS_MACHINE_WITH(type, config, add_disk, add_net)                                      \
     MEMBER_CALL_OPTION(                                                                            \
         "kernel", "FILE", machine_option_set_kernel, type, config,                                 \
         "boot this kernel instead of the disk: bzImage, or ELF with a PVH note, or multiboot",     \
@@ -50,7 +51,7 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
             "CPU model: host, common (a cluster's default), what `ferry cpu-model` prints, or "    \
             "x86-64-v2 to -v4; add ,+FEATURE or ,-FEATURE to change it (host)"),                   \
         MEMBER_CALL_OPTION(                                                                        \
-            "disk", "FILE[,OPTION]...", machine_option_add_disk, type, config,                     \
+            "disk", "FILE[,OPTION]...", add_disk, type, config,                                    \
             "a raw or qcow2 disk image, a block device, nbd://HOST[:PORT][/EXPORT] or "            \
             "rbd:POOL/IMAGE. "                                                                     \
             "Options: ro; size=SIZE: creates a missing image, and enlarges a smaller one; "        \
@@ -69,13 +70,15 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
             "macvtap=CARD, the LAN at a card of the host, which itself can't reach the guest; "    \
             "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] without rights, " \
             "without privileges; socket=PATH[,listen] to another machine; or none. Each may have " \
-            "mac=ADDRESS, and LIMIT as for disks, for each direction; can be repeated (none; "     \
+            "mac=ADDRESS, link=down, and LIMIT as for disks, for each direction; can be repeated " \
+            "(none; "                                                                              \
             "with an image: user)",                                                                \
             .letter = 'n')
 
 // For tests of ferry, and for hosts that can't run ordinary kernels.
-#define OPTIONS_MACHINE_SPECIAL(type, config)                                                      \
+#define OPTIONS_MACHINE_SPECIAL(type, config) OPTIONS_MACHINE_SPECIAL_WITH(type, config, "")
+#define OPTIONS_MACHINE_SPECIAL_WITH(type, config, more_force_help)                                \
     FLAG_OPTION("debug-exit", type, config.debug_exit,                                             \
                 "add test devices; the guest ends the run through port 0xf4"),                     \
         FLAG_OPTION("force", type, config.force,                                                   \
-                    "start a stock kernel although the host's KVM emulates ring 0")
+                    "Start a stock kernel even if the host's KVM emulates ring 0" more_force_help)

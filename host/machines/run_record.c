@@ -16,7 +16,8 @@
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "host/machines/machine_client.h"
-#include "vmm/config/machine_limits.h"
+#include "vmm/config/card_changes.h"
+#include "vmm/config/device_edit.h"
 #include "vmm/recorded_process.h"
 
 // ---- the file ----
@@ -131,9 +132,6 @@ int run_record_describe(const json_t *record, struct machine_config *config, str
 
 // ---- changes ----
 
-// A pseudo-method, because "device.remove" only asks the guest to release the device.
-#define DEVICE_IS_GONE "device-removed"
-
 // Each function applies a request to the description, and returns 0 or -errno with a message.
 typedef int run_record_edit(struct machine_config *config, const json_t *request,
                             struct error *err);
@@ -165,12 +163,21 @@ static int run_record_edit_add(struct machine_config *config, const json_t *requ
     return machine_config_add_net_json(config, device, ORIGIN_HOST, err);
 }
 
-static int run_record_edit_limits(struct machine_config *config, const json_t *request,
+static int run_record_edit_device(struct machine_config *config, const json_t *request,
                                   struct error *err)
 {
-    struct rate_limits *limits = machine_limits_of(config, json_field_text(request, "id"));
-    const json_t *changes = json_object_get(request, "limits");
-    return limits && changes ? machine_limits_from_json(limits, changes, err) : 0;
+    return device_edit_apply_json(request, config, json_field_text(request, "id"), err);
+}
+
+static int run_record_edit_ports(struct machine_config *config, const json_t *request,
+                                 struct error *err)
+{
+    struct net_config *net = machine_config_find_net_id(config, json_field_text(request, "id"));
+    struct card_rules ports = {0};
+    const int r = card_rules_from_json(&ports, request, err);
+    if (!r && net)
+        card_rules_take_ports(&net->rules, &ports);
+    return r;
 }
 
 static int run_record_edit_cpu_time(struct machine_config *config, const json_t *request,
@@ -182,33 +189,31 @@ static int run_record_edit_cpu_time(struct machine_config *config, const json_t 
 
 static run_record_edit *run_record_find_edit(const char *method)
 {
-    return strcmp(method, "device.add") == 0     ? run_record_edit_add
-           : strcmp(method, "device.set") == 0   ? run_record_edit_limits
-           : strcmp(method, DEVICE_IS_GONE) == 0 ? run_record_edit_remove
-           : strcmp(method, "cpu") == 0          ? run_record_edit_cpu_time
-                                                 : NULL;
+    return strcmp(method, "device.add") == 0   ? run_record_edit_add
+           : strcmp(method, "device.set") == 0 ? run_record_edit_device
+           : strcmp(method, "cpu") == 0        ? run_record_edit_cpu_time
+                                               : NULL;
 }
 
 // The request may be invalid even though the machine has accepted it.
-static int run_record_apply(int fd, json_t *record, const char *method, const json_t *request,
+static int run_record_apply(int fd, json_t *record, run_record_edit *edit, const json_t *request,
                             struct error *err)
 {
     auto_config struct machine_config config = {0};
-    if (run_record_describe(record, &config, err) ||
-        run_record_find_edit(method)(&config, request, err))
+    if (run_record_describe(record, &config, err) || edit(&config, request, err))
         return -err->code;
     return json_object_set_new(record, "description", machine_config_to_json(&config))
                ? error_set(err, ENOMEM, "out of memory")
                : run_record_write(fd, record, err);
 }
 
-static int run_record_change(struct control_client *machine, const char *method,
+static int run_record_change(struct control_client *machine, run_record_edit *edit,
                              const json_t *request, struct error *err)
 {
     auto_close int fd = -1;
     json_auto_t *record = run_record_open(machine, LOCK_EX, &fd);
     int r = json_object_get(record, "description")
-                ? run_record_apply(fd, record, method, request, err)
+                ? run_record_apply(fd, record, edit, request, err)
                 : 0;
     return r ? error_prefix(err, "the machine has accepted the change, but this host can't record "
                                  "it (`ferry stop` and `ferry start` repair the record)")
@@ -226,11 +231,19 @@ int run_record_call(struct control_client *machine, const char *method, json_t *
         return r;
     if (edit == run_record_edit_add) // the machine may have chosen the device's number
         json_object_set(request, "id", json_object_get(*result, "id"));
-    return run_record_change(machine, method, request, err);
+    return run_record_change(machine, edit, request, err);
 }
 
 int run_record_remove_device(struct control_client *machine, const char *id, struct error *err)
 {
     json_auto_t *request = json_pack("{s:s}", "id", id);
-    return run_record_change(machine, DEVICE_IS_GONE, request, err);
+    return run_record_change(machine, run_record_edit_remove, request, err);
+}
+
+int run_record_set_ports(struct control_client *machine, const char *id,
+                         const struct card_rules *ports, struct error *err)
+{
+    json_auto_t *request = json_pack("{s:s}", "id", id);
+    card_rules_to_json(ports, request);
+    return run_record_change(machine, run_record_edit_ports, request, err);
 }

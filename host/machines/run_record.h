@@ -35,9 +35,12 @@ bool run_record_describe_running(const struct runtime_dir *dir, const char *name
                                  struct machine_config *config);
 
 // Like control_client_call(). If the machine accepts a request that adds a device, or changes
-// limits or CPU time, the request goes into the record. `result` must not be NULL.
+// limits, a link or CPU time, the request goes into the record. `result` must not be NULL.
 int run_record_call(struct control_client *machine, const char *method, json_t *params,
                     const int *fds, unsigned fd_count, int timeout_ms, json_t **result,
                     struct error *err);
 // Records that the machine no longer has a device. Returns 0 or -errno with a message.
 int run_record_remove_device(struct control_client *machine, const char *id, struct error *err);
+// Records a NIC's new open ports. Returns 0 or -errno with a message.
+int run_record_set_ports(struct control_client *machine, const char *id,
+                         const struct card_rules *ports, struct error *err);

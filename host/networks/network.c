@@ -477,6 +477,19 @@ int network_attach(const char *name, const char *tap, const struct network_card 
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 
+int network_set_open_ports(const char *name, const struct network_card *card, struct error *err)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    auto_close int lock = network_open(name, true, &network, directory, err);
+    if (lock < 0)
+        return lock;
+    int r = network_ports_update(&network, directory, card, err);
+    if (!r)
+        r = network_rules_set_ports(&network, directory, err);
+    return r ? error_prefix(err, "network '%s'", name) : 0;
+}
+
 int network_check_card(const char *name, const struct network_card *card, struct error *err)
 {
     char directory[PATH_MAX];

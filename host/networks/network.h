@@ -123,6 +123,8 @@ int network_try_connect(const char *name, const struct network_card *card, unsig
 // Gives the card its address, its name in the DNS and its rules, and then connects its tap.
 int network_attach(const char *name, const char *tap, const struct network_card *card,
                    struct error *err);
+// Replaces the open ports of an attached NIC with those in card->rules.
+int network_set_open_ports(const char *name, const struct network_card *card, struct error *err);
 // Returns -EADDRINUSE with a message if a machine of this host has the card's addresses or host
 // name in the network, or if its published ports are in use. A copy of a machine would take over
 // its traffic.

@@ -235,3 +235,20 @@ int network_ports_add(const struct network *network, const char *directory, cons
         r = network_publish_check(network, card, network->cluster.id || saved.rules.address, err);
     return r ? r : network_port_write(network, directory, tap, &saved, err);
 }
+
+int network_ports_update(const struct network *network, const char *directory,
+                         const struct network_card *card, struct error *err)
+{
+    json_auto_t *ports = network_ports_list(network, directory);
+    const json_t *port = json_list_find(ports, "mac", card->mac);
+    if (network->cluster.id)
+        return error_set(err, EPERM, "the cluster manages its rules: use `ferry vm set`");
+    if (!port)
+        return error_set(err, ENOENT, "no NIC with the address %s is attached", card->mac);
+    const int r = network_ports_check(network, ports, card, err);
+    if (r)
+        return r;
+    struct network_card saved = *card;
+    saved.rules.address = subnet_parse_address(json_field_text(port, "ip"));
+    return network_port_write(network, directory, json_field_text(port, "interface"), &saved, err);
+}

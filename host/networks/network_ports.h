@@ -24,3 +24,6 @@ int network_ports_find_address(const struct network *network, const char *direct
 // Checks the card, gives it an address if the network has a DHCP server, and writes its file.
 int network_ports_add(const struct network *network, const char *directory, const char *tap,
                       const struct network_card *card, struct error *err);
+// Rewrites the file of an attached NIC, which keeps its address.
+int network_ports_update(const struct network *network, const char *directory,
+                         const struct network_card *card, struct error *err);

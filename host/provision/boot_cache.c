@@ -177,7 +177,7 @@ int boot_cache_introduce(struct boot_cache *cache, struct guest_client *client,
     return r ? error_prefix(err, "continuing from a cached boot (--no-cache boots instead)") : 0;
 }
 
-// The key doesn't cover what other commands have done, such as `ferry device add` or `ferry exec`.
+// The key doesn't cover what other commands have done, such as `ferry set` or `ferry exec`.
 static int boot_cache_check_untouched(void *opaque, struct error *err)
 {
     enum { OWN_TOUCHES = 1 }; // the caller's connection to ferry-guest

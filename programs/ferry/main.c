@@ -53,8 +53,6 @@ static const struct subcommand *const commands[] = {
 
     &command_balloon,
     &command_commit,
-    &command_cpu,
-    &command_device,
     &command_disk,
     &command_events,
     &command_inspect,

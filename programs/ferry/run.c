@@ -116,7 +116,8 @@ static int run_set_restart(void *values, const char *text, struct error *err)
 #define OPTIONS_RUN_AND_CREATE                                                                     \
     TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (generated)"),       \
         OPTIONS_DESCRIPTION(struct run_options, config, new_machine.options, cpu_time,             \
-                            machine_option_add_net),                                               \
+                            machine_option_add_disk, machine_option_add_net),                      \
+        OPTIONS_MACHINE_SPECIAL(struct run_options, config),                                       \
         OPTIONS_FIRST_BOOT(struct run_options, new_machine.options),                               \
         CALL_OPTION(                                                                               \
             "restart", "no|on-failure[:N]|always|unless-stopped|on-boot", run_set_restart,         \

@@ -1,4 +1,4 @@
-// ferry set: changes a saved machine, at once where that is possible, or else at its next start
+// ferry set: saves changes to a machine's configuration, and applies them immediately if possible.
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -7,6 +7,7 @@
 #include "host/disks/disk_files.h"
 #include "host/disks/inventory.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/disk_growth.h"
 #include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_trial.h"
@@ -19,12 +20,15 @@
 #include "programs/ferry/commands.h"
 #include "programs/ferry/options/cpu_options.h"
 #include "programs/ferry/options/set_options.h"
+#include "programs/ferry/report/set_report.h"
 #include "programs/ferry/start.h"
 #include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
+#include "vmm/config/machine_limits.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/machine.h"
+#include "vmm/machine_hotplug.h"
 
 enum { UNCHANGED = -1 };
 
@@ -37,9 +41,12 @@ struct change {
     struct machine_config before;  // the description without the changes
     const struct runtime_dir *dir; // of this host
     struct control_client *client; // NULL: the machine doesn't run
-    // The running machine, in which `ferry device` may have added and removed devices.
+    // The running machine, whose devices libvirt or the control socket may have changed.
     struct machine_offer live;
-    struct machine_config live_config; // empty if this host can't tell its files
+    struct machine_config live_config; // empty if the machine is stopped
+    bool is_unnamed;           // there is no saved configuration, so `before` is the live one
+    const char *unreleased;    // a device that the guest didn't release in time, or NULL
+    unsigned edited;           // how many of `edits` were sent to the running machine
     unsigned kept_disks;       // one bit for each of `added` that the running machine has already
     unsigned removed, plugged; // devices removed from and added to the running machine so far
     unsigned new_disks;        // one bit for each of `added` whose image was created
@@ -70,16 +77,25 @@ static int cli_set_restart(void *values, const char *text, struct error *err)
 }
 
 static const struct option_spec options[] = {
-    OPTIONS_DESCRIPTION(struct set_options, added, options, cpu_time, set_options_add_net),
+    OPTIONS_DESCRIPTION(struct set_options, added, options, cpu_time, set_options_add_disk,
+                        set_options_add_net),
+    OPTIONS_MACHINE_SPECIAL_WITH(struct set_options, added,
+                                 ". When removing a disk or NIC: unplug it without asking the "
+                                 "guest instead, which loses unwritten data"),
+    CALL_OPTION("disk-size", "[+]SIZE", set_options_grow_root,
+                "Grow the root disk (disk0) to or by this size"),
     CALL_OPTION("unpublish", "[ADDRESS:]PORT[/udp]", set_options_close_port,
-                "stop forwarding this port of the host; can be repeated"),
-    CALL_OPTION("remove", "WHAT", set_options_add_removal,
-                "remove a disk or a network card, such as disk1 (see `ferry inspect`), a shared "
-                "folder, or what an option has added, such as vsock or balloon; can be repeated"),
+                "Stop forwarding a host port (repeatable)"),
+    CALL_OPTION("remove", "ID", set_options_add_removal,
+                "Remove a disk or NIC by the ID that `ferry info` shows, a shared folder by its "
+                "path, or a setting such as vsock or balloon (repeatable). A disk's file is kept"),
+    TIMEOUT_OPTION("timeout", "TIME", struct set_options, timeout_ns,
+                   "How long to wait for the guest to release a device; at most 60s in a cluster "
+                   "(default: 30s)",
+                   .needs = "remove"),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", cli_set_restart,
-                "the restart policy, as for `ferry run`; no applies at once, and others from the "
-                "next start on. In a cluster: "
-                "always, on-failure or never, at once",
+                "Restart policy. 'no' applies immediately, and the others after the next start. A "
+                "cluster supports no, always and on-failure, and applies them immediately",
                 .choices = machine_restart_names),
     OPTIONS_PLACEMENT(struct set_options, placement),
     FLAG_OPTION("any-host", struct set_options, any_host,
@@ -94,34 +110,28 @@ static const struct option_spec options[] = {
 
 // ---- the description ----
 
-static bool set_is_saved(const struct machine_config *config, const char *id)
+static const struct machine_config *set_running(const struct change *change)
 {
-    const int disk = disk_id_parse(id);
-    return disk >= 0 ? machine_config_find_disk(config, (unsigned)disk) != NULL
-                     : machine_config_find_net(config, (unsigned)net_id_parse(id)) != NULL;
+    return change->client ? &change->live_config : NULL;
 }
 
 static bool set_is_plugged(const struct change *change, const char *id)
 {
-    const struct guest_hardware *live = &change->live.hardware;
-    for (unsigned i = 0; i < live->disk_count; i++)
-        if ((int)live->disks[i].number == disk_id_parse(id))
-            return true;
-    for (unsigned i = 0; i < live->card_count; i++)
-        if ((int)live->cards[i].number == net_id_parse(id))
-            return true;
-    return false;
+    return machine_config_has_device(&change->live_config, id);
+}
+
+// Whether the device was in `before`, possibly under another ID.
+static bool set_is_known(const struct change *change, const char *id)
+{
+    char saved_id[DEVICE_ID_SIZE] = "";
+    device_id_find_saved(&change->before, set_running(change), id, saved_id, &(struct error){0});
+    return *saved_id;
 }
 
 // Whether the running machine has this device, and the command doesn't remove it.
-static bool set_stays_plugged(const struct change *change, const char *kind, unsigned number)
+static bool set_stays_plugged(const struct change *change, const char *id)
 {
-    char id[DEVICE_ID_SIZE];
-    device_id_format(kind, number, id);
-    for (unsigned i = 0; i < change->set->removal_count; i++)
-        if (strcmp(change->set->removals[i], id) == 0)
-            return false;
-    return set_is_plugged(change, id);
+    return set_is_plugged(change, id) && !set_options_remove(change->set, id);
 }
 
 // Returns the running machine's disk that `disk` only makes permanent, or NULL.
@@ -130,9 +140,9 @@ static const struct disk_config *set_find_plugged_disk(const struct change *chan
 {
     for (unsigned i = 0; i < change->live_config.disk_count; i++) {
         const struct disk_config *live = &change->live_config.disks[i];
-        if (set_stays_plugged(change, "disk", live->number) &&
-            !set_is_saved(&change->before, DISK_ID(live->number)) &&
-            live->read_only == disk->read_only && inventory_is_same_file(live->path, disk->path))
+        if (set_stays_plugged(change, DISK_ID(live->number)) &&
+            !set_is_known(change, DISK_ID(live->number)) && live->read_only == disk->read_only &&
+            inventory_is_same_file(live->path, disk->path))
             return live;
     }
     return NULL;
@@ -141,7 +151,7 @@ static const struct disk_config *set_find_plugged_disk(const struct change *chan
 static bool set_is_free_disk(const struct change *change, const struct machine_config *config,
                              unsigned number)
 {
-    return !machine_config_find_disk(config, number) && !set_stays_plugged(change, "disk", number);
+    return !machine_config_find_disk(config, number) && !set_stays_plugged(change, DISK_ID(number));
 }
 
 // Gives the new devices IDs that are also free in the running machine.
@@ -157,12 +167,12 @@ static void set_choose_ids(struct change *change, struct machine_config *config)
         const struct disk_config *live = set_find_plugged_disk(change, &disks[i]);
         const int former = saved_machine_find_former_disk(change->set->common.runtime_dir,
                                                           change->name, disks[i].path);
-        if (live && !machine_config_find_disk(config, live->number)) {
+        if (live)
             change->kept_disks |= 1U << i;
+        if (live && !machine_config_find_disk(config, live->number))
             disks[i].number = live->number;
-        } else if (former >= 0 && set_is_free_disk(change, config, (unsigned)former)) {
+        else if (former >= 0 && set_is_free_disk(change, config, (unsigned)former))
             disks[i].number = (unsigned)former;
-        }
     }
     for (unsigned i = 0; i < added->disk_count; i++)
         for (unsigned number = 0; disks[i].number == DEVICE_NUMBER_ANY; number++)
@@ -172,42 +182,16 @@ static void set_choose_ids(struct change *change, struct machine_config *config)
         nets[i].number = DEVICE_NUMBER_ANY;
     for (unsigned i = 0; i < added->net_count; i++) {
         unsigned number = 0;
-        while (machine_config_find_net(config, number) || set_stays_plugged(change, "net", number))
+        while (machine_config_find_net(config, number) || set_stays_plugged(change, NET_ID(number)))
             number++;
         nets[i].number = number;
     }
 }
 
-// An ID can mean one disk in the running machine, and another one in its description.
-static int set_check_removal(const struct change *change, const char *id, struct error *err)
-{
-    const int number = disk_id_parse(id);
-    if (number < 0)
-        return 0;
-    const struct disk_config *now =
-        machine_config_find_disk(&change->live_config, (unsigned)number);
-    const struct disk_config *next = machine_config_find_disk(&change->before, (unsigned)number);
-    if (!now || !next || inventory_is_same_file(now->path, next->path))
-        return 0;
-    return error_set(err, EINVAL,
-                     "%s is '%s' now, but '%s' from the next start on: unplug it first (ferry "
-                     "device remove %s %s)",
-                     id, now->path, next->path, change->name, id);
-}
-
 static int set_edit(struct machine_config *config, void *opaque, struct error *err)
 {
     struct change *change = opaque;
-    struct set_options saved = *change->set; // without devices that only the running machine has
-    saved.removal_count = 0;
-    for (unsigned i = 0; i < change->set->removal_count; i++) {
-        const char *id = change->set->removals[i];
-        if (set_check_removal(change, id, err) != 0)
-            return -err->code;
-        if (set_is_saved(config, id) || !set_is_plugged(change, id))
-            saved.removals[saved.removal_count++] = id;
-    }
-    int r = set_options_edit(&saved, config, err);
+    int r = set_options_edit(change->set, set_running(change), config, err);
     if (!r)
         set_choose_ids(change, config);
     if (change->restart != UNCHANGED) {
@@ -223,6 +207,15 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
 
 // ---- the running machine ----
 
+// Returns the effect of a change that a running machine can apply. `id` is the existing device
+// that it concerns, or NULL.
+static enum set_effect set_effect_of(const struct change *change, const char *id)
+{
+    if (!change->client || (id && !set_is_plugged(change, id)))
+        return SET_AT_NEXT_START;
+    return change->is_unnamed || (id && !set_is_known(change, id)) ? SET_NOW_UNSAVED : SET_NOW;
+}
+
 // A balloon can take memory from the guest, but not give it more than it had at its start.
 static int set_change_memory(struct change *change, struct error *err)
 {
@@ -236,8 +229,11 @@ static int set_change_memory(struct change *change, struct error *err)
                                 json_pack("{s:I}", "size", (json_int_t)possible), NULL, 0,
                                 ACCESS_TIMEOUT_MS, &balloon, err);
     const bool now = possible == wanted && json_is_true(json_object_get(balloon, "driver"));
+    if (!r && !now && change->is_unnamed)
+        return error_set(err, ENOTSUP, "the guest has no balloon driver");
     if (!r)
-        set_options_report_memory(change->set, change->report, change->name, now);
+        set_report_memory(change->report, now ? set_effect_of(change, NULL) : SET_AT_NEXT_START,
+                          wanted);
     return r;
 }
 
@@ -295,19 +291,28 @@ static void set_keep_slots(struct change *change)
         if (!set_is_kept(change, i))
             continue;
         struct disk_config *disk = &change->config.disks[set_find_added(change, i).index];
-        const unsigned slot = machine_config_find_disk(&change->live_config, disk->number)->slot;
-        if (!(machine_slots_used(&change->config) >> slot & 1))
-            disk->slot = slot;
+        const struct disk_config *live = set_find_plugged_disk(change, disk);
+        if (live && !(machine_slots_used(&change->config) >> live->slot & 1))
+            disk->slot = live->slot;
     }
 }
 
 static int set_change_devices(struct change *change, struct error *err)
 {
-    for (; change->removed < change->set->removal_count; change->removed++) {
-        const char *id = change->set->removals[change->removed];
-        int r = set_is_plugged(change, id)
-                    ? device_call_remove(change->client, id, false, DEVICE_REMOVE_NS, err)
-                    : 0;
+    const struct set_options *o = change->set;
+    while (change->edited < o->edit_count) {
+        const struct device_edit *edit = &o->edits[change->edited++];
+        if (set_is_plugged(change, edit->id) &&
+            device_call_edit(change->client, &change->live_config, edit, err) != 0)
+            return -err->code;
+    }
+    for (; change->removed < o->removal_count; change->removed++) {
+        const char *id = o->removals[change->removed];
+        if (!set_is_plugged(change, id))
+            continue;
+        int r = device_call_remove(change->client, id, o->forces_removal, o->timeout_ns, err);
+        if (r == -ETIMEDOUT)
+            change->unreleased = id;
         if (r)
             return r;
     }
@@ -324,10 +329,39 @@ static int set_change_devices(struct change *change, struct error *err)
     return 0;
 }
 
+static int set_undo_edit(const struct change *change, struct device_edit edit, struct error *err)
+{
+    const struct disk_config *disk = machine_config_find_disk_id(&change->live_config, edit.id);
+    const struct net_config *net = machine_config_find_net_id(&change->live_config, edit.id);
+    if (!disk && !net)
+        return 0;
+    json_auto_t *limits = machine_limits_to_json(disk ? &disk->limits : &net->limits);
+    if (edit.limits)
+        edit.limits = limits;
+    if (net) {
+        edit.link_down = net->link_down;
+        edit.ports = net->rules;
+        edit.sets_ports &= net->kind == NET_NAMED;
+    }
+    return device_call_edit(change->client, &change->live_config, &edit, err);
+}
+
+static int set_undo_removal(const struct change *change, const char *id, struct error *err)
+{
+    const struct machine_config *live = &change->live_config;
+    const struct disk_config *disk = machine_config_find_disk_id(live, id);
+    const struct net_config *net = machine_config_find_net_id(live, id);
+    if (!disk && !net)
+        return 0;
+    if (!set_is_known(change, id))
+        return -ENODEV; // only the client that added it can reopen it
+    const ptrdiff_t index = disk ? disk - live->disks : net - live->nets;
+    return set_plug(change->client, set_device_at(live, disk, (unsigned)index), err);
+}
+
 // Restores the running machine's previous devices. Returns false if that fails.
 static bool set_undo_devices(const struct change *change)
 {
-    const struct machine_config *before = &change->before;
     struct error ignored = {0};
     int r = 0;
     for (unsigned i = 0; i < change->plugged; i++) {
@@ -336,45 +370,97 @@ static bool set_undo_devices(const struct change *change)
             r |= device_call_remove(change->client, device.id, true, DEVICE_REMOVE_NS, &ignored);
     }
     for (unsigned i = 0; i < change->removed; i++)
-        r |= !set_is_saved(before, change->set->removals[i]);
-    for (unsigned i = 0; i < before->disk_count + before->net_count; i++) {
-        bool is_disk = i < before->disk_count;
-        struct set_device device =
-            set_device_at(before, is_disk, is_disk ? i : i - before->disk_count);
-        for (unsigned k = 0; k < change->removed; k++)
-            if (strcmp(device.id, change->set->removals[k]) == 0 &&
-                set_is_plugged(change, device.id))
-                r |= set_plug(change->client, device, &ignored);
-    }
+        r |= set_undo_removal(change, change->set->removals[i], &ignored);
+    for (unsigned i = 0; i < change->edited; i++)
+        r |= set_undo_edit(change, change->set->edits[i], &ignored);
     return r == 0;
 }
 
 static void set_report_devices(const struct change *change)
 {
-    for (unsigned i = 0; i < change->set->removal_count; i++)
-        set_options_report(change->set, change->report, change->name, change->client,
-                           "%.10s removed", change->set->removals[i]);
+    const struct set_options *o = change->set;
+    unsigned position = 0;
+    for (unsigned i = 0; i < change->live_config.disk_count; i++)
+        position += set_stays_plugged(change, DISK_ID(change->live_config.disks[i].number));
+    for (const struct device_edit *edit = o->edits; edit < o->edits + o->edit_count; edit++) {
+        set_report_edit(change->report, set_effect_of(change, edit->id), edit);
+        if (edit->sets_ports)
+            set_report_add(change->report, set_effect_of(change, edit->id), edit->id, "open ports");
+    }
+    for (unsigned i = 0; i < o->removal_count; i++)
+        set_report_add(change->report, set_effect_of(change, o->removals[i]), o->removals[i],
+                       "removed");
     for (unsigned i = 0; i < set_count_added(change); i++) {
-        struct set_device device = set_find_added(change, i);
-        set_options_report(change->set, change->report, change->name,
-                           change->client && !set_is_kept(change, i), "%s added", device.id);
+        const struct set_device device = set_find_added(change, i);
+        const enum set_effect effect =
+            set_is_kept(change, i) ? SET_AT_NEXT_START : set_effect_of(change, NULL);
+        if (device.is_disk && effect != SET_AT_NEXT_START)
+            set_report_plugged_disk(change->report, effect, &change->config.disks[device.index],
+                                    &change->config, position++);
+        else
+            set_report_add(change->report, effect, device.id, "added");
     }
 }
 
-// Applies the changes that a running machine supports. The rest waits for the next start.
+// ---- disk sizes ----
+
+// Works out a disk's new size in bytes, and fails if the disk can't grow to it.
+static int set_choose_size(const struct change *change, const struct device_edit *edit,
+                           uint64_t *size, struct error *err)
+{
+    const struct disk_config *live = machine_config_find_disk_id(&change->live_config, edit->id);
+    const struct disk_config *saved = machine_config_find_disk_id(&change->before, edit->id);
+    uint64_t current;
+    *size = 0;
+    if (edit->resize != RESIZE_TO && edit->resize != RESIZE_BY)
+        return 0;
+    int r = live ? device_call_measure(change->client, edit->id, &current, err)
+                 : disk_growth_measure(saved, &current, err);
+    if (r)
+        return r;
+    *size = edit->resize == RESIZE_BY ? current + edit->size : edit->size;
+    // Only a running machine's process can tell whether its descriptor is a regular file.
+    return live ? machine_check_disk_growth(live, true, current, *size, err)
+                : disk_growth_check(change->set->common.runtime_dir, saved, *size, err);
+}
+
+static int set_resize(struct change *change, const struct device_edit *edit, struct error *err)
+{
+    const struct disk_config *live = machine_config_find_disk_id(&change->live_config, edit->id);
+    const struct disk_config *saved = machine_config_find_disk_id(&change->before, edit->id);
+    uint64_t size;
+    int r = set_choose_size(change, edit, &size, err);
+    if (!r)
+        r = live ? device_call_resize(change->client, live, size, &size, err)
+                 : disk_growth_apply(change->set->common.runtime_dir, saved, size, err);
+    if (r)
+        return error_prefix(err, "cannot resize %s of '%s'", edit->id, change->name);
+    set_report_size(change->report, live ? set_effect_of(change, edit->id) : SET_NOW, edit->id,
+                    size);
+    return 0;
+}
+
+// Reports what was saved, and makes the remaining changes. Disks grow last, because that can't be
+// undone.
 static int set_apply(struct change *change, struct error *err)
 {
     const struct set_options *o = change->set;
     int r = set_options_have(o, "memory") ? set_change_memory(change, err) : 0;
-    if (!r)
-        set_options_report_hardware(o, change->report, change->name);
-    if (!r && change->restart != UNCHANGED)
-        set_options_report(o, change->report, change->name,
-                           change->client && change->restart == RESTART_NO, "restart %s",
-                           machine_restart_names[change->restart]);
-    if (!r && o->cpu_time)
-        set_options_report(o, change->report, change->name, change->client, "CPU time");
+    if (r)
+        error_prefix(err, "cannot change the memory of '%s'%s", change->name,
+                     change->is_unnamed ? "" : " before its next start");
+    set_options_report_deferred(o, change->report);
+    if (change->restart != UNCHANGED)
+        set_report_add(change->report,
+                       change->restart == RESTART_NO ? set_effect_of(change, NULL)
+                                                     : SET_AT_NEXT_START,
+                       NULL, "restart %s", machine_restart_names[change->restart]);
+    if (o->cpu_time)
+        set_report_add(change->report, set_effect_of(change, NULL), NULL, "CPU time");
     set_report_devices(change);
+    for (unsigned i = 0; i < o->edit_count && !r; i++)
+        if (o->edits[i].resize)
+            r = set_resize(change, &o->edits[i], err);
     return r;
 }
 
@@ -407,28 +493,76 @@ static void set_note_mounts(const struct change *change)
     }
 }
 
-// Connects to the machine if it runs, and asks for its devices.
+// Other clients of the control socket can add devices of which this host has no record. These
+// placeholders let the user address them by ID, and never match a saved device.
+static int set_add_unrecorded(struct change *change, struct error *err)
+{
+    const struct guest_hardware *seen = &change->live.hardware;
+    struct machine_config *live = &change->live_config;
+    int r = 0;
+    for (unsigned i = 0; i < seen->disk_count && !r; i++) {
+        struct disk_config disk = {.path = (char *)""};
+        guest_disk_apply(&seen->disks[i], &disk);
+        if (!machine_config_find_disk(live, disk.number))
+            r = machine_config_append_disk(live, &disk, disk.number, err);
+    }
+    for (unsigned i = 0; i < seen->card_count && !r; i++) {
+        struct net_config net = {.kind = NET_USER};
+        guest_card_apply(&seen->cards[i], &net);
+        struct net_config *recorded = machine_config_find_net(live, net.number);
+        if (recorded) // it may have replaced the recorded NIC
+            memcpy(recorded->mac, net.mac, sizeof(net.mac));
+        else
+            r = machine_config_append_net(live, &net, net.number, err);
+    }
+    return r;
+}
+
 static int set_connect(struct change *change, struct error *err)
 {
     struct unknown_devices unknown = {0};
-    if (!runtime_dir_may_run(change->dir, change->name))
-        return 0;
     int r =
         machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client, err);
     if (!r && machine_client_is_migrating(change->client))
-        r = error_set(
-            err, EBUSY,
-            "the machine is migrating, and the change would stay behind: make it afterwards");
-    const bool changes_devices = change->set->removal_count || set_count_added(change);
-    if (!r && (changes_devices || set_options_have(change->set, "memory")))
+        r = error_set(err, EBUSY, "the machine is migrating. Try again when the migration is over");
+    if (!r)
         r = running_machine_ask(change->client, &change->live, err);
-    if (!r && changes_devices &&
-        running_machine_describe(change->client, change->set->common.runtime_dir, change->name,
-                                 &change->live_config, &unknown, &(struct error){0}) != 0) {
-        machine_config_free(&change->live_config);
-        change->live_config = (struct machine_config){0};
-    }
-    return r;
+    return r ? r
+             : running_machine_describe(change->client, change->set->common.runtime_dir,
+                                        change->name, &change->live_config, &unknown, err);
+}
+
+// Reads the saved configuration, and connects to the machine if it's running.
+static int set_load(struct change *change, struct error *err)
+{
+    const char *runtime_dir = change->set->common.runtime_dir;
+    int r = runtime_dir_may_run(change->dir, change->name) ? set_connect(change, err) : 0;
+    if (r)
+        return r;
+    change->is_unnamed = change->client && !saved_machine_exists(runtime_dir, change->name);
+    r = change->is_unnamed ? machine_config_copy(&change->before, &change->live_config, err)
+                           : saved_machine_read(runtime_dir, change->name, &change->before, err);
+    return r ? r : set_add_unrecorded(change, err);
+}
+
+// An unnamed machine has no next start, so every change must be possible now.
+static int set_refuse_deferred(const struct change *change, struct error *err)
+{
+    const struct set_options *o = change->set;
+    const struct guest_hardware *live = &change->live.hardware;
+    json_auto_t *deferred = json_array();
+    set_options_report_deferred(o, deferred);
+    if (set_options_have(o, "memory") && (!live->balloon || o->added.memory > live->memory))
+        set_report_memory(deferred, SET_AT_NEXT_START, o->added.memory);
+    if (o->restart)
+        set_report_add(deferred, SET_AT_NEXT_START, NULL, "restart policy");
+    if (!json_array_size(deferred))
+        return 0;
+    return error_set(
+        err, ENOTSUP,
+        "this change (%s) needs a restart, but the machine has no saved configuration. "
+        "To keep a machine, run it with --name",
+        output_text_of(json_array_get(deferred, 0), "change"));
 }
 
 // A running guest may still have a folder that the description no longer lists.
@@ -447,15 +581,13 @@ static int set_resolve_paths(const struct change *change, struct set_options *o,
 // Tries the changes on a copy of the description, before a disk is created or enlarged.
 static int set_check(struct change *change, struct set_options *o, struct error *err)
 {
-    const char *runtime_dir = change->set->common.runtime_dir;
-    struct machine_config trial;
-    if (machine_config_init(&trial) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = saved_machine_read(runtime_dir, change->name, &change->before, err);
+    auto_config struct machine_config trial = {0};
+    uint64_t size;
+    int r = set_load(change, err);
+    if (!r && change->is_unnamed)
+        r = set_refuse_deferred(change, err);
     if (!r)
-        r = saved_machine_read(runtime_dir, change->name, &trial, err);
-    if (!r)
-        r = set_connect(change, err);
+        r = machine_config_copy(&trial, &change->before, err);
     if (!r)
         r = set_resolve_paths(change, o, err);
     if (!r)
@@ -465,10 +597,11 @@ static int set_check(struct change *change, struct set_options *o, struct error 
                 ?: host_path_admit_shares(&trial, err);
     if (!r)
         r = machine_config_check(&trial, err);
-    machine_config_free(&trial);
     if (!r)
         r = set_check_files(change->set, err);
-    return r ? error_prefix(err, "'%s'", change->name) : 0;
+    for (unsigned i = 0; i < o->edit_count && !r; i++)
+        r = set_choose_size(change, &o->edits[i], &size, err);
+    return r ? error_prefix(err, "cannot change '%s'", change->name) : 0;
 }
 
 // A guest that has seen the new size may rely on it.
@@ -507,29 +640,48 @@ static int set_edit_with_devices(struct machine_config *config, void *opaque, st
     return r ? r : device_record_disks(change->set->common.runtime_dir, &change->set->added, err);
 }
 
+static int set_save(struct change *change, struct error *err)
+{
+    const char *runtime_dir = change->set->common.runtime_dir;
+    const struct snapshot_home *home = SNAPSHOTS_OF(runtime_dir, change->name);
+    if (change->is_unnamed) {
+        const int r = machine_config_copy(&change->config, &change->before, err);
+        return r ? r : set_edit_with_devices(&change->config, change, err);
+    }
+    // Completing an interrupted restore later would undo this change.
+    int r = snapshot_restore_recover(home, err);
+    if (!r && change->set->added.disk_count)
+        r = snapshot_identify_removed_disks(home, err);
+    return r ? r
+             : saved_machine_edit(runtime_dir, change->name, &change->config, set_edit_with_devices,
+                                  change, err);
+}
+
+static int set_edit_unreleased(struct machine_config *config, void *opaque, struct error *err)
+{
+    const struct change *change = opaque;
+    return set_options_remove_device(change->unreleased, &change->live_config, config, err);
+}
+
 static int set_change_machine(struct change *change, struct error *err)
 {
-    const struct snapshot_home *home = SNAPSHOTS_OF(change->set->common.runtime_dir, change->name);
-    // Completing an interrupted restore later would undo this change.
-    if (snapshot_restore_recover(home, err) != 0 ||
-        (change->set->added.disk_count && snapshot_identify_removed_disks(home, err) != 0) ||
-        saved_machine_edit(change->set->common.runtime_dir, change->name, &change->config,
-                           set_edit_with_devices, change, err) != 0) {
-        bool is_undone = set_undo_devices(change);
-        machine_files_undo_disks(&change->set->added, change->new_disks);
-        set_undo_growth(change);
-        return error_prefix(
-            err, "'%s'%s", change->name,
-            is_undone
-                ? ""
-                : " keeps some of the device changes until it ends (see `ferry device list`)");
-    }
-    return set_apply(change, err)
-               ? error_prefix(
-                     err,
-                     "the change of '%s' is saved for its next start, but could not be applied now",
-                     change->name)
-               : 0;
+    if (set_save(change, err) == 0)
+        return set_apply(change, err);
+    const bool is_undone = set_undo_devices(change);
+    machine_files_undo_disks(&change->set->added, change->new_disks);
+    set_undo_growth(change);
+    if (!is_undone)
+        fprintf(
+            stderr,
+            "warning: some device changes remain until the machine stops (see `ferry info %s`)\n",
+            change->name);
+    // An eject request can't be withdrawn, so that removal is saved, as it is in a cluster.
+    auto_config struct machine_config saved = {0};
+    if (change->unreleased && machine_config_init(&saved) == 0 &&
+        saved_machine_edit(change->set->common.runtime_dir, change->name, &saved,
+                           set_edit_unreleased, change, &(struct error){0}) == 0)
+        return error_prefix(err, DEVICE_REMOVAL_PENDING, change->unreleased, change->name);
+    return error_prefix(err, "cannot change '%s'", change->name);
 }
 
 // Only warns, because the user may remove the obstacle before the next start.
@@ -571,12 +723,11 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         change.new_disks = (unsigned)created;
         change.report = json_array();
         r = set_change_machine(&change, err);
-        if (o->common.format == OUTPUT_JSON)
-            output_json(change.report);
+        set_report_print(change.report, name, o->common.format);
         json_decref(change.report);
         if (!r)
             set_note_mounts(&change);
-        if (!r)
+        if (!r && !change.is_unnamed)
             set_try_next_start(&change);
         if (!r && change.restart != UNCHANGED)
             start_note_boot((enum restart_policy)change.restart);
@@ -596,16 +747,20 @@ static int set_in_cluster(const char *name, void *opaque, struct error *err)
 
 static int set_run(const struct subcommand *command, int argc, char **argv)
 {
-    struct set_options o = {.command = command};
+    struct set_options o = {.command = command, .timeout_ns = DEVICE_REMOVE_NS};
     char **names;
     if (machine_config_init(&o.added) != 0)
         return STATUS_FAILED;
     int status = options_parse_given(command, argc, argv, &o, &names, o.common.given);
+    o.forces_removal = o.added.force && o.removal_count;
     if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o))
-        status = options_usage_error(command, "nothing to change: give an option");
+        status = options_usage_error(command,
+                                     "nothing to change: specify an option, such as --memory 2G");
 
     if (status == OPTIONS_GO)
         status = machine_access_each(command, &o.common, names, set_one, set_in_cluster, &o);
+    for (unsigned i = 0; i < o.edit_count; i++)
+        json_decref(o.edits[i].limits);
     json_decref(o.cpu_time);
     json_decref(o.placement.constraints);
     machine_config_free(&o.added);
@@ -613,17 +768,32 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
     return status;
 }
 
-#define FIRST_BOOT "only the first boot of a machine uses it"
+#define FIRST_BOOT "this option only applies to a machine's first boot"
 
 // The options of `ferry run` that a machine doesn't keep.
 static const struct option_hint set_hints[] = {
-    {"--name", "a machine keeps its name: `ferry clone` makes one with another name"},
-    {"--disk-size", "use `ferry device resize NAME disk0 SIZE` while the machine runs"},
-    {"--disk-cache", "a disk keeps the cache mode with which it was attached"},
+    {"--name", "use `ferry rename OLD NEW`"},
+    {"--disk-cache", "use --disk disk0,cache=MODE"},
     {"--user", FIRST_BOOT},
     {"--ssh-key", FIRST_BOOT},
     {"--user-data", FIRST_BOOT},
-    {"--rm", "use `ferry rm` when the machine has ended"},
+    {0},
+};
+
+static const struct short_help set_short_help[] = {
+    {"cpus", NULL, "Number of vCPUs"},
+    {"memory", NULL, "Memory size"},
+    {"disk-size", NULL, NULL},
+    {"disk", "FILE|ID[,OPTION]", "Add a disk, or change one: size=, bps=, iops="},
+    {"net", "NETWORK|ID[,OPTION]", "Add a NIC, or change one: link=, open=, bps="},
+    {"remove", NULL, "Remove a disk, NIC or shared folder"},
+    {"force", NULL, "Remove a disk or NIC without asking the guest"},
+    {"publish", "PORT[:GUESTPORT]", "Forward a host port to the guest (repeatable)"},
+    {"unpublish", "PORT", NULL},
+    {"share", NULL, "Share a host directory with the guest (repeatable)"},
+    {"cpu-weight", "WEIGHT", "Share of CPU time relative to other machines"},
+    {"cpu-cap", "PERCENT", "CPU time limit, where 100% is one host CPU"},
+    {"restart", "POLICY", "Restart policy: no, on-failure[:N], always, unless-stopped or on-boot"},
     {0},
 };
 
@@ -631,20 +801,31 @@ const struct subcommand command_set = {
     .name = "set",
     .hints = set_hints,
     .more_hints = other_machine_options,
+    .short_help = set_short_help,
     .arguments = "NAME",
-    .summary = "changes a machine, at once or at its next start",
-    .details = "Only the given settings change, and the defaults in parentheses are those of "
-               "`ferry run`. New and\n"
-               "removed disks and cards, CPU time, and less memory with a balloon apply at once. "
-               "All else waits\n"
-               "for the next start, which `ferry inspect --next` shows. --net net0=KIND,... "
-               "connects an existing\n"
-               "card to something else, and keeps its MAC address. Placement rules apply at once, "
-               "and replace\n"
-               "those of the same option. A running machine isn't migrated.",
-    .examples = "ferry set web --memory 4G --cpus 2\n"
-                "ferry set web -p 8080:80 --share ~/site:/srv\n"
-                "ferry set web --restart always\n",
+    .summary = "Change a running or stopped machine's configuration",
+    .details =
+        "Only the settings that you specify change; the defaults above are those of `ferry run`.\n"
+        "Changes are always saved. A running machine immediately applies added and removed disks\n"
+        "and NICs, disk sizes, I/O limits, link states, open ports, CPU time, and less memory if "
+        "it\n"
+        "has a balloon. Everything else waits for the next start, and `ferry info` lists it.\n"
+        "\n"
+        "To change a device, specify its ID from `ferry info`, followed by options. Disks accept\n"
+        "size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD export), limits,\n"
+        "cache, serial, sector, backup and reconnect-delay. NICs accept link=up|down,\n"
+        "open=RULE|all|none, limits, allow, ip, router, queues and mac. A limit of 0 removes it.\n"
+        "--net net0=NETWORK connects a NIC to a different network and keeps its MAC address.\n"
+        "\n"
+        "A placement rule replaces those of the same option, but doesn't migrate the machine.",
+    .examples = "# Give the machine more memory and CPUs\n"
+                "ferry set web --memory 4G --cpus 2\n"
+                "# Grow the root disk\n"
+                "ferry set web --disk-size 40G\n"
+                "# Add a new disk\n"
+                "ferry set web --disk data.img,size=10G\n"
+                "# Grow that disk, using its ID from `ferry info`\n"
+                "ferry set web --disk disk1,size=+5G\n",
     .options = options,
     .run = set_run,
 };

@@ -194,7 +194,7 @@ class World:
 
     def attach(self, machine, option, dice):
         if machine.runs and dice.chance(0.3):
-            self.ferry("vm", "device", "add", machine, "--disk", option)
+            self.ferry("vm", "set", machine, "--disk", option)
             self.halt(machine)
         else:
             self.halt(machine)

@@ -87,7 +87,7 @@ quiet on 1 vm delete some rest --wait
 # ---- its host is lost ----
 quiet on 1 snapshot db early
 require "a snapshot is on both hosts" eval 'quiet on 1 vm migrate db h1 --wait && quiet on 1 vm migrate db h2 --wait'
-quiet on 1 device add db --disk data:1M
+quiet on 1 set db --disk data:1M
 scribble db
 newer=$(disk_of db)
 cp "$newer" "$work/newer"

@@ -50,9 +50,9 @@ weight() { # of the running process
 }
 check "the CPU weight changes while it runs" answers "^web: CPU time: now" on "$there" vm set web --cpu-weight 300
 check "in its process" test "$(weight "$there")" = 300
-check "and another setting doesn't reset it" answers "weight *300" on "$there" vm cpu web --cpu-cap 150%
+check "and another setting doesn't reset it" eval 'on "$there" vm set web --cpu-cap 150% && test "$(weight "$there")" = 300'
 check "a setting that the running machine refuses is an error" refuses "none of the CPUs 200" \
-    on "$there" vm cpu web --cpu-affinity 200
+    on "$there" vm set web --cpu-affinity 200
 check "and isn't stored" test "$(on 1 vm show web --format json | jq -r '.description.cpu_time.affinity')" = null
 check "memory changes with the next start" answers "^web: memory 96 MiB: at the next start" \
     on "$there" vm set web --memory 96M
@@ -64,30 +64,30 @@ check "a client that may only read changes nothing" refuses "may not do this" fa
 check "impossible sizes are refused" refuses "16 MiB" on "$there" vm set web --memory 1M
 check "its devices are listed" answers "virtio" on "$there" info web
 
-check "a disk is added with the next start, too" answers "^web: disk added: at the next start" \
-    on "$there" vm set web --disk "$work/extra.img,size=16M"
+check "the API can add a disk for the next start" add_next_disk web "path: \"$work/extra.img\", size: 16777216"
 check "a path of this host alone is refused" refuses "absolute paths" on "$there" vm set web --disk extra.img
 
 # ---- devices while it runs ----
 disk=$work/hot.img
-check "a disk is added at once" answers "^disk1$" on "$there" device add web --disk "$disk,size=16M"
+check "a disk is added at once" answers "^web: disk1 added: now" on "$there" set web --disk "$disk,size=16M"
 check "and the running machine has it" answers "^disk1 .*hot.img" on "$there" info web
 check "for its epoch" test -s "$disk.epoch"
-check "it is limited" answers "^disk1: .* operations a second 5000" on "$there" device set web disk1 iops=5000
+check "it is limited" answers "^web: disk1 I/O limits: now" on "$there" set web --disk disk1,iops=5000
 check "also after a migration or a new start" test "$(on 1 vm show web --format json |
     jq -c '[.description, .next | .disks[] | select(.id == "disk1").limits.operations_per_second]')" = "[5000,5000]"
 # On its host the machine's UUID leads to its process, which now has a limit that the record hasn't.
-on "$here" device set "$(machine_field web uuid)" disk1 bps=1G >/dev/null
-check "the machine answers with all its limits" answers "^disk1: bytes a second 1 GiB" on "$there" device set web disk1 burst=1s
+on "$here" set "$(machine_field web uuid)" --disk disk1,bps=1G >/dev/null
+check "the machine answers with all its limits" answers 1073741824 \
+    on "$there" cluster api vm.device.set name=web id=disk1 'limits={"burst_ns": 1000000000}'
 check "but the record gets only those that were requested" test "$(on 1 vm show web --format json |
     jq -c '.description.disks[] | select(.id == "disk1").limits | [.bytes_per_second, .operations_per_second, .burst_ns]')" = "[0,5000,1000000000]"
 echo "{\"kernel\": \"$guest\", \"append\": \"test=idle\", \"memory\": \"64M\", \"balloon\": true}" >"$work/other.json"
 other=$(on 1 vm create other --file "$work/other.json" --host "h$there" --wait)
-check "another machine doesn't get it" refuses "hot.img" on "$there" vm device add other --disk "$disk"
+check "another machine doesn't get it" refuses "hot.img" on "$there" vm set other --disk "$disk"
 check "nor in its record" test "$(machine_field other next)" = null
 check "nor does a program of that host" refuses "a cluster manages this machine" \
-    on "$there" device add "$other" --disk "$work/third.img,size=1M"
-check "a client that may only read adds nothing" refuses "may not do this" far bob vm device add web --disk "$work/third.img,size=1M"
+    on "$there" set "$other" --disk "$work/third.img,size=1M"
+check "a client that may only read adds nothing" refuses "may not do this" far bob vm set web --disk "$work/third.img,size=1M"
 check "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" cluster api vm.balloon name=other size=33554432
 check "with the rights of the caller" refuses "may not do this" far bob cluster api vm.balloon name=other size=1
 check "who may see the size all the same" answers "^other: .*wanted: 32 MiB" far bob balloon other
@@ -100,7 +100,7 @@ check "with its weight" test "$(weight "$here")" = 300
 check "and with its old size" test "$(sizes "$there")" = "64 96"
 check "and with its new disk" answers "^disk1 .*hot.img" on "$there" info web
 check "which info does not list as pending" eval 'on "$there" info web --format json | jq -e "all(.pending[]; .what + .value | test(\"^disk1|hot.img\") | not)"'
-check "which is removed at once" answers "^disk1: removed" on "$there" vm device remove web disk1 --force
+check "which is removed at once" answers "^web: disk1 removed: now" on "$there" vm set web --remove disk1 --force
 without_disk() { # FILE
     on "$there" info web >"$work/output" && ! grep -q "$1" "$work/output"
 }

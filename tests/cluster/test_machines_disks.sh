@@ -83,7 +83,7 @@ stop db
 write own1/archive.img "ten years"
 quiet on 1 vm set db --remove disk1
 start db && quiet migrate db h2
-require "on another host, a new disk gets the name of a detached one" quiet on 1 vm device add db --disk own:archive.img,size=1M
+require "on another host, a new disk gets the name of a detached one" quiet on 1 vm set db --disk own:archive.img,size=1M
 check "the detached disk isn't replaced" refuses "is another disk" migrate db h1
 check "and keeps its data" has own1/archive.img "ten years"
 

@@ -164,7 +164,7 @@ check "its deletion removes both" await has_no_copies
 
 check "a machine can have its disk in a local pool" quiet create shop idle --pool near --disk-size 32M --wait
 
-check "a disk is plugged into an image-based machine" quiet on 1 vm device add web --disk disks:extra,size=1M
+check "a disk is plugged into an image-based machine" quiet on 1 vm set web --disk disks:extra,size=1M
 check "as disk1, before the seed and with no pending change" machine_runs_with web \
     '.next == null and (.description.disks | sort_by(.slot) | map(.id)) == ["disk0", "disk1", "disk15"]'
 

@@ -37,20 +37,20 @@ has_volumes() { [ "$(volumes "$1" "$2")" = "$3" ]; }
 check "the hosts say how much space their pools have" await shows_space
 check "a machine with a new disk in a directory" create web data:2M
 check "the disk is there" has_volumes "$work/pool" web 1
-check "it gets another one while it runs" on 1 vm device add web --disk data:1M
+check "it gets another one while it runs" on 1 vm set web --disk data:1M
 check "which is there, too" has_volumes "$work/pool" web 2
 touch "$work/pool/ferry-lockspace" # so the pool has leases of sanlock
-check "a disk with a lease waits for the next start" refuses "ferry vm set .*ferry vm restart" on 1 vm device add web --disk data:1M
+check "a disk with a lease waits for the next start" answers "disk2 added: at the next start" on 1 vm set web --disk data:1M
 check "so none is made now" has_volumes "$work/pool" web 2
 rm "$work/pool/ferry-lockspace"
 check "it is deleted" on 1 vm delete web --wait
 check "and so are its disks" await sh -c "[ -z \"\$(ls '$work/pool')\" ]"
 
 on 1 vm create grows --wait --kernel "$guest" --append test=idle --memory 32M --disk data:1M --host h1 >"$work/output" 2>&1
-quiet on 1 vm set grows --disk data:added,base=data:origin
+add_next_disk grows 'path: "data:added", base: "data:origin"'
 check "a restart needs the base of a new disk" refuses "couldn't start again.*origin" on 1 restart grows
 truncate -s 1M "$work/pool/origin"
-quiet on 1 vm set grows --disk data:nowhere/added,base=data:origin
+add_next_disk grows 'path: "data:nowhere/added", base: "data:origin"'
 check "and its directory" refuses "couldn't start again.*nowhere" on 1 restart grows
 quiet on 1 vm delete grows --wait
 
@@ -164,9 +164,9 @@ if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$grou
     check "it stops" await machine_is db stopped
     on 1 vm start --no-wait db
     check "and starts again" await machine_is db running
-    check "a second disk of the machine" on 1 vm device add db --disk fast:4M
+    check "a second disk of the machine" on 1 vm set db --disk fast:4M
     check "is a volume, too" has_volumes "/dev/$group" db 2
-    quiet on 1 vm set db --disk fast:1G
+    add_next_disk db 'path: "fast:db-0123abcd", size: 1073741824'
     check "a restart needs space for a new volume" refuses "couldn't start again.*insufficient free space" on 1 restart db
     check "it is deleted with its volumes" on 1 vm delete db --wait
     check "which frees their space" await has_volumes "/dev/$group" db 0

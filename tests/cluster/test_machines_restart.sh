@@ -41,11 +41,11 @@ delete parked
 
 # ---- disks come and go ----
 require "a machine has a disk in a pool behind a link" create plugged --disk data:1M
-check "it gets another one" quiet on 1 device add plugged --disk data:2M
+check "it gets another one" quiet on 1 set plugged --disk data:2M
 check "which a snapshot finds" quiet on 1 snapshot plugged both
 lacks_disk1() { ! on 1 info plugged | grep ^disk1; }
 quiet on 1 pause plugged
-check "a paused guest doesn't release a disk" refuses "as soon as the guest releases it" on 1 device remove plugged disk1 --timeout 100ms
+check "a paused guest doesn't release a disk" refuses "as soon as the guest releases it" on 1 set plugged --remove disk1 --timeout 100ms
 quiet on 1 resume plugged
 check "but does so later" await lacks_disk1
 check "that doesn't prevent a restart" test "$(on 1 cluster api vm.check_restart name=plugged --format json | jq .obstacle)" = '""'
@@ -62,8 +62,8 @@ delete plugged
 # ---- an added file that the machine can't have ----
 truncate -s 1M "$work/near1/second.img"
 require "a machine has two local disks" create taker --disk near:1M --disk near:second.img
-require "it leaves one on another host" eval 'quiet on 1 migrate taker h2 && quiet on 1 device remove taker disk1 && quiet on 1 migrate taker h1'
-quiet on 1 vm set taker --disk near:second.img
+require "it leaves one on another host" eval 'quiet on 1 migrate taker h2 && quiet on 1 set taker --remove disk1 && quiet on 1 migrate taker h1'
+add_next_disk taker 'path: "near:second.img"'
 says "a restart refuses that disk's old copy" 1 "*couldn't start again*old or incomplete copy*" on 1 restart taker
 quiet on 1 vm set taker --remove disk1
 epoch=$(ls "$work"/near1/taker-*.epoch)
@@ -76,9 +76,9 @@ delete taker
 # ---- a base in a pool ----
 qemu-img create -q -f qcow2 "$work/pool/base.qcow2" 1M
 require "a machine has no overlay yet" create based --disk data:1M
-says "a qcow2 file isn't plugged in as a base" 1 "*base.qcow2*must be raw*" on 1 device add based --disk data:new.img,base=data:base.qcow2
-check "unless it is called raw" quiet on 1 device add based --disk data:raw.img,base=data:base.qcow2,format=raw
-quiet on 1 vm set based --disk data:new.img,base=data:base.qcow2
+says "a qcow2 file isn't plugged in as a base" 1 "*base.qcow2*must be raw*" on 1 set based --disk data:new.img,base=data:base.qcow2
+check "unless it is called raw" quiet on 1 set based --disk data:raw.img,base=data:base.qcow2,format=raw
+add_next_disk based 'path: "data:new.img", base: "data:base.qcow2"'
 says "a restart refuses such a base" 1 "*couldn't start again*must be raw*" on 1 restart based
 says "and so does a start" 1 "*must be raw*" eval 'on 1 kill based && on 1 start based --timeout 10s'
 says "a migration to its own host doesn't say that it runs" 0 "*'based' is on 'h1' already, and its state is '[fs]*" \

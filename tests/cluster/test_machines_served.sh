@@ -50,7 +50,7 @@ detached=$work/disks/old-00000000
 touch "$detached" "$detached.machine-$(machine_field db uuid)"
 states() { on 1 disk ls --cluster --format json | jq -r 'map(select(.machine == "db") | "\(.name) \(.state)") | sort | join(", ")'; }
 says "the server's detached disks are listed" 0 "db/disk0 current, far:old-00000000 detached" states
-check "the machine gets another disk for its next start" quiet on 1 vm set db --disk far:4M
+check "the machine gets another disk for its next start" add_next_disk db 'path: "far:db-0123abcd", size: 4194304'
 check "a restart makes that disk, although its trial can't open it" quiet on 1 restart db
 check "its deletion" on 1 vm delete db --wait
 is_gone() { ! ls "$work/disks" | grep -q '^db-'; }

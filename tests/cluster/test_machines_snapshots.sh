@@ -121,15 +121,16 @@ quiet on 1 cluster undrain h2
 quiet on 1 set roams --any-host
 
 # Only h2 can look for the files of the machine.
-quiet on 1 set roams --disk near:later.img,size=1M
+add_next_disk roams 'path: "near:later.img", size: 1048576'
 check "a disk that the next start creates doesn't prevent a restart" quiet on 1 restart roams
-says "a missing disk gets a warning" 0 "*warning: *typo.img'*: No such file*" on 1 set roams --disk near:typo.img
-check "and prevents a restart" refuses "couldn't start again: on host 'h2': .*typo.img" on 1 restart roams
+says "a missing disk is rejected" 1 "*typo.img'*: No such file*" on 1 set roams --disk near:typo.img
+add_next_disk roams 'path: "near:typo.img"'
+check "a missing disk for the next start prevents a restart" refuses "couldn't start again: on host 'h2': .*typo.img" on 1 restart roams
 quiet on 1 set roams --remove disk2
 mv "$work/near2/later.img" "$work/later.img"
 check "so does a disk that was deleted" refuses "couldn't start again: .*later.img" on 2 restart roams
 check "and the machine runs on" machine_is roams running
-quiet on 1 set roams --remove disk1
+edit_next_disks roams 'del(.[1])'
 quiet on 1 set roams --numa-node 63
 check "so does a NUMA node that the host lacks" refuses "couldn't start again: .*no NUMA node 63" on 1 restart roams
 quiet on 1 set roams --remove numa-node
@@ -137,10 +138,10 @@ check "without these, it restarts" quiet on 1 restart roams
 rm -f "$work"/near2/later.img*
 quiet on 1 vm create idle --wait --kernel "$guest" --append test=idle --memory 32M --host h2
 quiet on 1 set idle --any-host
-says "a machine without disks gets the warning, too" 0 "*warning: *typo.img'*" on 1 set idle --disk data:typo.img
-quiet on 1 set idle --remove disk0
+says "a missing kernel gets a warning" 0 "*warning: *typo.img'*" on 1 set idle --kernel data:typo.img
+quiet on 1 set idle --kernel "$guest"
 head -c 1M /dev/zero >"$work/near1/there.img"
-quiet on 1 set idle --host h1 --disk near:there.img
+quiet on 1 set idle --host h1 && add_next_disk idle 'path: "near:there.img"'
 check "a file needn't be on a host that the machine leaves" quiet on 1 restart idle
 quiet on 1 vm delete idle --wait
 rm -f "$work"/near1/there.img*
@@ -165,15 +166,15 @@ quiet on 1 vm set varies --host h1
 check "nor a restart on another host" refuses "no longer the file" on 1 restart varies --timeout 1s
 quiet on 1 vm set varies --host h2
 mv "$work/away" "$own"
-quiet on 1 set varies --disk data:typo.img
+add_next_disk varies 'path: "data:typo.img"'
 check "a restore needs the disks of the next start" refuses "typo.img" on 1 restore varies old --yes
 quiet on 1 set varies --remove disk3 --kernel data:cd.copy
 check "and its kernel" refuses "not a kernel" on 1 restore varies old --yes
-quiet on 1 set varies --kernel "$guest" --disk "$work/pool/nowhere/new.img,size=1M"
+quiet on 1 set varies --kernel "$guest" && add_next_disk varies "path: \"$work/pool/nowhere/new.img\", size: 1048576"
 check "a restart needs the directory of a new disk" refuses "nowhere/new.img" on 1 restart varies
-quiet on 1 set varies --remove disk3 --remove disk1
+edit_next_disks varies 'del(.[1, 3])'
 check "a disk of the snapshot isn't left out silently" refuses "has disk1, which is no longer.*--force" on 1 restore varies old --yes
-check "no new disk gets the ID of one that is still plugged in" refuses "ID of disk1" on 1 device add varies --disk data:3M
+check "no new disk gets the ID of one that is still plugged in" refuses "ID of disk1" on 1 set varies --disk data:3M
 check "nothing of this has stopped the machine" test "$(machine_field varies state) $(machine_field varies epoch)" = "running $epoch"
 check "the other disks can be restored" quiet on 1 restore varies old --yes --force
 quiet on 1 start varies && quiet on 1 snapshot varies newer

@@ -51,10 +51,10 @@ check "its machines reach those of the other host by name" pings client shop 2 s
 says "the check passes" 0 "*1450 bytes pass*(2)" on 1 net check shop
 says "no forged frame arrives" 0 "own-arp own-dhcp" sends forged evil shop_db
 has_ports() { [ "$(sends ports evil shop_db)" = "$1" ]; }
-check "ports are closed" on 1 net ports shop_db net0 "tcp:22@$(address_of evil)" udp:53@10.5.0.3
+check "ports are closed" on 1 set shop_db --net "net0,open=tcp:22@$(address_of evil),open=udp:53@10.5.0.3"
 check "while the machine runs" await has_ports "tcp22 tcp-answer"
 says "no fragment replaces the flags of TCP" 0 "offset1400" sends fragments evil shop_db
-says "a wrong rule is refused" 1 "*is not a rule*" on 1 net ports shop_db net0 ssh
+says "a wrong rule is refused" 2 "*is not a rule*" on 1 set shop_db --net net0,open=ssh
 
 # ---- tenants ----
 quiet on 1 cluster tenant set acme --networks internet,10.77.0.0/24
@@ -69,7 +69,7 @@ says "or make a router" 1 "*a tenant can't choose*" tenant vm create spy --image
 says "or publish a port" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net acme -p 8080:80
 says "or use the LAN" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net macvtap=eth0
 check "it creates a machine in its network" tenant vm create own --image own --stopped --net acme,open=none
-check "and opens a port" tenant net ports own net0 tcp:22
+check "and opens a port" tenant set own --net net0,open=tcp:22
 require "a tenant's guest" net_guest app acme "ip=dhcp mode=echo" --tenant acme --host h1
 check "gets an address" await prints acme/app "net ready"
 inside 1 ip route add default via 10.77.0.254
@@ -117,7 +117,7 @@ inside office ip route add 10.77.0.1 dev br0
 check "is reached from there" await inside office ping -c 1 -W 1 10.8.0.5
 inside office ping -c 1 -W 0.2 10.77.0.1 >/dev/null
 check "the host doesn't even answer ARP" test -z "$(inside office ip neighbour show 10.77.0.1 | grep lladdr)"
-check "a running machine gets a card in a network that its host didn't have" on 1 vm device add evil --net office
+check "a running machine gets a card in a network that its host didn't have" on 1 vm set evil --net office
 says "which is connected" 0 "*office-0*" inside 2 ip link show master br-office
 
 quiet on 1 vm delete acme/app acme/own --wait

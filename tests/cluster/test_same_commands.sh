@@ -46,14 +46,16 @@ rows() {
 1|*missing.img*|off|kill M; set M --disk D/missing.img
 0|*State:*running*disk0*|running|info M
 1|*publish this guest port*|running|port M 80
-0|*|running|device add M --disk D/more.img,size=1M
-0|*|running|device resize M disk0 2M
-1|*|off|kill M; device resize M disk0 2M
+0|*|running|set M --disk D/more.img,size=1M
+0|*|running|set M --disk disk0,size=2M
+0|*2 MiB*|off|kill M; set M --disk-size +1M
+1|*shrink*|off|kill M; set M --disk-size 512K
+1|*shrink*|running|set M --disk-size 512K
 0|s|running|snapshot M s
 0|*SNAPSHOT*|running|snapshot M s; snapshot ls M
 0|*|running|snapshot M s; snapshot rm M s
 0|M|running|snapshot M s; restore M s --yes
-0|M|running|snapshot M s; device resize M disk0 2M; restore M s --yes
+0|M|running|snapshot M s; set M --disk disk0,size=2M; restore M s --yes
 0|M|off|kill M; snapshot M s; restore M s --yes
 0|M|off|snapshot M s; restore M s --yes --disks-only
 0|M|running|snapshot M s; restore M s --yes --disks-only; start M

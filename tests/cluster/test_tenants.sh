@@ -63,7 +63,7 @@ has_no_secret() {
     [ -n "$environments" ] && ! grep -q SECRET_OF_FERRYD $environments
 }
 check "its process has none of ferryd's other variables" has_no_secret
-check "it gets another card" quiet on 1 vm device add apart/reach --net user
+check "it gets another card" quiet on 1 vm set apart/reach --net user
 check "which obeys, too" reaches 1
 on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
 too_large() {

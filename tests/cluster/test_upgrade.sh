@@ -48,7 +48,7 @@ quiet with_new vm delete twin --wait
 check "a machine with two disks starts on an old host" create slots --host h1 --disk "$work/a.img,size=1M" --disk "$work/b.img,size=1M"
 slot_of_disk() { with_new info slots --format json | jq -e '.devices[] | select(.id == "disk1").slot'; }
 slot=$(slot_of_disk)
-check "the new version removes the first one" quiet with_new vm set slots --remove disk0
+check "the new version removes the first one" quiet with_new vm set slots --remove disk0 --force
 check "the old host starts the machine again" quiet with_new restart slots
 check "with the other disk in its slot" test "$(slot_of_disk)" = "${slot:-none}"
 says "it is killed" 0 "slots: killed" with_new kill slots

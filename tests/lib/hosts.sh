@@ -251,6 +251,13 @@ machine_field() { # NAME FIELD [HOST]
     on "${3:-1}" vm show "$1" --format json 2>/dev/null | jq -r ".$2"
 }
 
+# Edits the disks of a running machine's next start, as API clients can. `ferry set` would hot-plug them.
+edit_next_disks() { # NAME JQ-FILTER
+    quiet on 1 cluster api vm.set "name=$1" "revision=$(machine_field "$1" revision)" \
+        "next=$(on 1 vm show "$1" --format json | jq -c "{disks: ((.next // .description).disks // [] | $2)}")"
+}
+add_next_disk() { edit_next_disks "$1" ". + [{$2}]"; } # NAME JQ-MEMBERS
+
 machine_is() { # NAME STATE [HOST]
     [ "$(machine_field "$1" state "$3")" = "$2" ]
 }

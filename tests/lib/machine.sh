@@ -44,6 +44,9 @@ run() {
     ferry run --name "$run_name" --detach --kernel "$GUEST" --append "test=$run_test" --memory 32M "$@"
 }
 
+# live_change NAME --disk DISK|--net NIC|--remove ID: changes a running machine without saving the change, as libvirt can.
+live_change() { "$root/build/tests/machine/devices/live_change" "$@"; }
+
 # One request to a machine's control socket: prints the answer without the hello before it.
 ask() { printf '%s\n' "$2" | socat -t 20 - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/control.sock" | tail -n +2; }
 state() { ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .state'; }

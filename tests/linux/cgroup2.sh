@@ -46,7 +46,7 @@ check "no cap of a vCPU" has vcpu0/cpu.max "max 100000"
 check "its CPUs" has vcpu0/cpuset.cpus 1
 check "which hold for the thread" grep -q '^Cpus_allowed_list:.1$' "/proc/$(pid_of c)/task/$(thread_of 0)/status"
 check "the cap works" await sh -c "awk '/^nr_throttled/ { exit !(\$2 > 0) }' $group/cpu.stat"
-says "changes of a running machine" 0 "*" ferry cpu c --cpu-weight 1=50 --cpu-cap none --cpu-cap 0=10% --cpu-affinity 0
+says "changes of a running machine" 0 "*" ferry set c --cpu-weight 1=50 --cpu-cap none --cpu-cap 0=10% --cpu-affinity 0
 check "its weight" has vcpu1/cpu.weight 50
 check "and the machine's" has cpu.weight 250
 check "no cap any more" has cpu.max "max 20000"
@@ -71,7 +71,7 @@ mkdir "$own/scope"
 check "a machine is alone in a group" sh -c "echo \$\$ >$own/scope/cgroup.procs && exec \"\$@\"" sh \
     ferry run --name e --detach --kernel "$GUEST" --append test=idle --memory 32M --cpus 2 --cpu-backend cgroup2 --cpu-weight 100
 group=$own/scope/ferry-$(pid_of e)
-check "its user makes the groups of the vCPUs when they are needed" ferry cpu e --cpu-weight 1=50 --cpu-cap 0=10%
+check "its user makes the groups of the vCPUs when they are needed" ferry set e --cpu-weight 1=50 --cpu-cap 0=10%
 check "with their weights" has vcpu1/cpu.weight 50
 check "and caps" has vcpu0/cpu.max "2000 20000"
 check "the outer group gets the sum" has ../cpu.weight 150

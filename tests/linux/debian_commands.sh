@@ -42,7 +42,7 @@ check "a snapshot freezes" ferry snapshot job one --freeze on
 check "and thaws" ferry exec --timeout 5m job touch after
 check "the snapshot is restored" ferry restore job one --yes
 check "and thaws, too" ferry exec --timeout 5m job mkdir after
-check "a disk is added" ferry device add job --disk "$work/added,size=8M"
+check "a disk is added" ferry set job --disk "$work/added,size=8M"
 check "and works beside the other devices" ferry exec --timeout 5m job sh -c \
     'until [ -b /dev/vdc ]; do sleep 1; done; dd if=/dev/vdc of=sector count=1 conv=fsync'
 says "a kernel panic has its own status" 123 "*" ferry exec --timeout 5m job sh -c 'echo c >/proc/sysrq-trigger'

@@ -24,7 +24,7 @@ at a ferry run disk --name image --memory 256M --net none --no-wait >/dev/null
 check "the kernel of an image starts" await shows a image 'ferry-guest: started directly'
 check "without firmware" [ "$(console a image | grep -c ferry-loader)" = 0 ]
 check "after its reboot the boot loader starts" await shows a image 'ferry-loader: waiting'
-check "a disk is added while the boot loader uses the first one" at a ferry device add image --disk "$work/added,size=1M"
+check "a disk is added while the boot loader uses the first one" at a ferry set image --disk "$work/added,size=1M"
 check "the boot loader continues" await presses_enter a image
 check "by UEFI" await shows a image 'ferry-guest: booted by UEFI'
 check "the machine has the same UUID in both" [ "$(uuids)" = 1 ]

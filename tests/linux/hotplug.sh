@@ -11,29 +11,29 @@ type_line() { printf '%s\n' "$2" | socat -u - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$
 script='modprobe -a virtio_blk virtio_net; echo ready; while read -r line; do eval "$line"; done'
 truncate -s 16M "$work/a.img" "$work/b.img"
 linux plug "ferry.mode=cmd64=$(echo "$script" | base64 | tr -d '\n') console=ttyS0" --disk "$work/b.img"
-check "a disk that is removed while Linux boots goes when it can" ferry device remove plug disk0 --timeout 100s
+check "a disk that is removed while Linux boots goes when it can" ferry set plug --remove disk0 --timeout 100s
 check "Linux starts without it" wait_line plug '^ready'
-check "a disk is added" ferry device add plug --disk "$work/a.img"
+check "a disk is added" ferry set plug --disk "$work/a.img"
 type_line plug 'until [ -b /dev/vda ]; do sleep 1; done; dd if=/dev/urandom of=/tmp/p bs=1M count=4 2>/dev/null; dd if=/tmp/p of=/dev/vda bs=1M oflag=direct 2>/dev/null && sync && echo sum $(md5sum </tmp/p)'
 check "its driver takes it and writes to it" wait_line plug '^sum '
 sum=$(log plug | sed -n 's/^sum \([0-9a-f]*\).*/\1/p' | tail -n 1)
 same() { [ "$(head -c 4194304 "$work/a.img" | md5sum | cut -d' ' -f1)" = "$sum" ]; }
 check "the image has what was written" same
-check "it is made larger" ferry device resize plug disk0 24M
+check "it is made larger" ferry set plug --disk disk0,size=24M
 type_line plug 'until [ $(cat /sys/block/vda/size) = 49152 ]; do sleep 1; done; echo larger'
 check "and the guest knows" wait_line plug '^larger'
-check "the guest gives it up" ferry device remove plug disk0 --timeout 100s
+check "the guest gives it up" ferry set plug --remove disk0 --timeout 100s
 type_line plug '[ -b /dev/vda ] || echo gone'
 check "and has it no more" wait_line plug '^gone'
 if ip tuntap add name "$tap" mode tap 2>/dev/null || tunctl -t "$tap" >/dev/null 2>&1; then
-    check "a network card is added" ferry device add plug --net "tap=$tap"
+    check "a network card is added" ferry set plug --net "tap=$tap"
     type_line plug 'until ls -d /sys/class/net/e* >/dev/null 2>&1; do sleep 1; done; echo card'
     check "its driver takes it" wait_line plug '^card'
-    check "and gives it up" ferry device remove plug net0 --timeout 100s
+    check "and gives it up" ferry set plug --remove net0 --timeout 100s
 else
     not_ok "a tap can be made"
 fi
-check "a disk comes again" ferry device add plug --disk "$work/a.img"
+check "a disk comes again" ferry set plug --disk "$work/a.img"
 type_line plug 'until [ -b /dev/vda ]; do sleep 1; done; echo again $(dd if=/dev/vda bs=1M count=4 2>/dev/null | md5sum)'
 check "with what was written" wait_line plug "^again $sum"
 type_line plug 'for slot in /sys/bus/pci/slots/*; do [ -e /sys/bus/pci/devices/$(cat $slot/address).0/virtio*/block ] && echo 0 >$slot/power; done; [ -b /dev/vda ] || echo ejected'
@@ -50,7 +50,7 @@ fi
 add_disks() {
     for number in $(seq 16); do
         truncate -s 1M "$work/$number.img"
-        ferry device add plug --disk "$work/$number.img" || return 1
+        ferry set plug --disk "$work/$number.img" || return 1
     done
 }
 check "sixteen disks are added" add_disks
@@ -60,7 +60,7 @@ if [ -n "$tap" ]; then
     ip link delete "$tap"
     add_cards() {
         for number in 1 2 3 4 5 6 7 8; do
-            ip tuntap add name "$tap$number" mode tap && ferry device add plug --net "tap=$tap$number" || return 1
+            ip tuntap add name "$tap$number" mode tap && ferry set plug --net "tap=$tap$number" || return 1
         done
     }
     check "eight network cards are added" add_cards

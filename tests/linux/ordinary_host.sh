@@ -54,7 +54,7 @@ check_weights() {
     scope=/sys/fs/cgroup$(scope_of auto)
     says "its scope has its weight" 0 300 cat "$scope/cpu.weight"
     says "it has its cap" 0 "10000 20000" cat "$scope/ferry-$(pid_of auto)/cpu.max"
-    check "the weight changes" ferry cpu auto --cpu-weight 70
+    check "the weight changes" ferry set auto --cpu-weight 70
     systemctl daemon-reload
     says "and systemd keeps it" 0 70 cat "$scope/cpu.weight"
 }
@@ -122,7 +122,7 @@ after_reboot() {
     check "it starts when its storage has come" await runs late
     says "what it has started for its network has scopes of its own" 0 "*ferry-dns-lan-*ferry-firewall-*" \
         systemctl list-units 'ferry-*.scope'
-    check "a machine without a weight gets one" ferry cpu late --cpu-weight 400
+    check "a machine without a weight gets one" ferry set late --cpu-weight 400
     says "and so does its scope" 0 400 cat "/sys/fs/cgroup$(scope_of late)/cpu.weight"
     check_scopes_stop
     says "no unit has failed" 0 "" systemctl --failed --no-legend

@@ -200,7 +200,7 @@ await check('a text is typed to its end', async () => {
 });
 await check('a disk is added, enlarged, limited and removed', async () => {
     await link('Disks and networks').click();
-    same(await use('Add disk', 'Add', { Size: '20G' }), 'ferry vm device add web --disk images:20G');
+    same(await use('Add disk', 'Add', { Size: '20G' }), 'ferry vm set web --disk images:20G');
     await use('Enlarge disk1', 'Enlarge', { Size: '30G' });
     await page.getByRole('row', { name: /^disk1 .* 30 GiB/ }).waitFor();
     await use('Limit disk1', 'Apply', { 'Bytes a second': '50M' });
@@ -209,7 +209,7 @@ await check('a disk is added, enlarged, limited and removed', async () => {
     await page.getByRole('rowheader', { name: 'disk1' }).waitFor({ state: 'detached' });
 });
 await check('a file with a strange name stays one word of the command', async () => {
-    same(await use('Add disk', 'Add', { Disk: '', File: "/srv/it's $HOME,x" }), "ferry vm device add web --disk '/srv/it'\\''s $HOME,,x'");
+    same(await use('Add disk', 'Add', { Disk: '', File: "/srv/it's $HOME,x" }), "ferry vm set web --disk '/srv/it'\\''s $HOME,,x'");
 });
 await check('a network card is added and disconnected', async () => {
     await use('Add network card', 'Add', { Network: 'storage' });
@@ -217,7 +217,7 @@ await check('a network card is added and disconnected', async () => {
     await button('Connect net1').waitFor();
 });
 await check('its open ports are changed', async () => {
-    same(await use('Change the ports of net0', 'Save', { Rules: 'tcp:22, udp:53' }), 'ferry net ports web net0 tcp:22 udp:53');
+    same(await use('Change the ports of net0', 'Save', { Rules: 'tcp:22, udp:53' }), 'ferry vm set web --net net0,open=tcp:22,open=udp:53');
     same(sent('vm.ports'), '{"id":"net0","open":["tcp:22","udp:53"]}');
 });
 await check('a backup is made, and its age is shown', async () => {

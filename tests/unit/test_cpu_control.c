@@ -181,7 +181,7 @@ static void begins(const struct cpu_settings *settings, enum cpu_backend backend
     ck_assert_int_eq(control.backend, backend);
 }
 
-// Does what `ferry cpu` does.
+// Does what `ferry set` does.
 static int change(const struct cpu_settings *settings, bool with_run_queue, struct error *err)
 {
     struct cpu_prepared prepared = {.backend = CPU_BACKEND_OWN, .run_queue_fd = -1};

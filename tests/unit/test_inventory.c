@@ -199,7 +199,7 @@ START_TEST(a_users_disk_is_not_forgotten_while_it_is_used)
     scene_begin("user.img");
     scene_put(WEB, _i ? "{'disks': []}" : DISKS("'path': '@'"));
     scene_put(WEB_DISKS, COPIES(USERS("current") STATES("1")));
-    if (_i) // by ferry device add
+    if (_i) // by a live-only hot plug
         scene_put("@", SCENE_LOCKED);
     struct inventory_disk *disk = refresh();
     ck_assert_int_eq(inventory_delete(&inventory, web, disk, true, &err), -EBUSY);

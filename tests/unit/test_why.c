@@ -38,12 +38,12 @@ static const struct {
          VCPU("9", "0", "400")) "}}",
      "cpu-wait",
      "40 % of the time that it had work, it waited for a CPU, because `build` has 4 times",
-     "ferry cpu web --cpu-weight 400"},
+     "ferry set web --cpu-weight 400"},
     {"a neighbour with the same weight", "",
      HOST("20", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("5", "5", "100")) "}, \"u\": {"
                                 "\"title\": \"db\", " RUNS(VCPU("9", "0", "100")) "}}",
-     "cpu-wait", "because `db` wants the same CPUs", "ferry cpu web --cpu-weight 200"},
+     "cpu-wait", "because `db` wants the same CPUs", "ferry set web --cpu-weight 200"},
     {"other programs", "",
      HOST("20", "0") "\"machines\": {\"web\": {" RUNS(VCPU("5", "5", "100")) "}, \"db\": {" RUNS(
          VCPU("1", "0", "400")) "}}",
@@ -54,7 +54,7 @@ static const struct {
     {"the own cap", "",
      HOST("6", "0") "\"machines\": {\"web\": {\"cpu\": {\"cap\": 500}, " RUNS(
          VCPU("5", "5", "100")) "}}",
-     "cpu-cap", "its own cap of 50 %", "ferry cpu web --cpu-cap none"},
+     "cpu-cap", "its own cap of 50 %", "ferry set web --cpu-cap none"},
     {"a cap that isn't reached", "",
      HOST("20", "0") "\"machines\": {\"web\": {\"cpu\": {\"cap\": 900}, " RUNS(
          VCPU("5", "5", "100")) "}}",
@@ -90,7 +90,7 @@ static const struct {
          VCPU("0", "0", "100")) ", \"devices\": [{\"id\": \"disk0\", \"kind\": \"virtio-blk\", "
                                 "\"throttled\": 90, \"queues\": [{\"requests\": 100}]}]}}",
      "limit", "disk disk0 is held back by its own limit",
-     "ferry device set web disk0 bps=0 iops=0"},
+     "ferry set web --disk disk0,bps=0,iops=0"},
     {"a lost folder", "",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("0", "0", "100")) ", \"devices\": [{\"id\": \"share0\", \"kind\": \"virtio-fs\", "

@@ -72,3 +72,10 @@ int net_config_reconnect(struct net_config *net, const struct net_config *like, 
         return -ENOMEM;
     return 0;
 }
+
+void card_rules_take_ports(struct card_rules *rules, const struct card_rules *ports)
+{
+    rules->limits_ports = ports->limits_ports;
+    rules->open_count = ports->open_count;
+    memcpy(rules->open, ports->open, sizeof(rules->open));
+}

@@ -99,11 +99,8 @@ static void claimed_card_restrict(const struct net_config *claimed, struct net_c
         card->limits = claimed->limits;
     if (card->kind == NET_USER && !card->allow)
         card->allow = claimed_card_narrow_reach(claimed->allow, allow);
-    if (card->kind == NET_NAMED && !card->rules.limits_ports) {
-        card->rules.limits_ports = claimed->rules.limits_ports;
-        card->rules.open_count = claimed->rules.open_count;
-        memcpy(card->rules.open, claimed->rules.open, sizeof(card->rules.open));
-    }
+    if (card->kind == NET_NAMED && !card->rules.limits_ports)
+        card_rules_take_ports(&card->rules, &claimed->rules);
 }
 
 int claimed_settings_add_card(struct claimed_settings *claims, const struct guest_card *seen,

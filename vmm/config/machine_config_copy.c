@@ -219,7 +219,12 @@ int machine_config_remove_device(struct machine_config *config, const char *id, 
             return 0;
         }
     }
-    const unsigned count = config->disk_count + config->net_count;
+    return config_refuse_device_id(config, id, err);
+}
+
+int config_refuse_device_id(const struct machine_config *config, const char *id, struct error *err)
+{
+    const unsigned count = config->disk_count + machine_config_card_count(config);
     char devices[400] = "";
     for (unsigned i = 0; i < count; i++)
         text_list_add(devices, sizeof(devices), i + 1 == count ? " and " : ", ", "%s",

@@ -26,6 +26,13 @@ json_t *config_write_shares(const struct machine_config *config);
 char *config_take_text(const char **at);
 // Parses a link state, "up" or "down". Returns 0, or -EINVAL with a message.
 int config_parse_link(const char *text, bool *is_down, struct error *err);
+// Applies one option that follows a disk's path. Returns false if it's unknown or invalid.
+bool config_set_disk_option(struct disk_config *disk, const char *option);
+// Applies a NIC's comma-separated options, splitting `text` in place. Returns 0 or -errno with a
+// message.
+int config_set_net_options(struct net_config *net, char *text, struct error *err);
+// Returns -ENOENT with a message that lists the devices that `config` does have.
+int config_refuse_device_id(const struct machine_config *config, const char *id, struct error *err);
 void config_clear_disks(struct machine_config *config);
 void config_clear_nets(struct machine_config *config);
 void config_free_net(struct net_config *net);

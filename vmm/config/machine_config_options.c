@@ -65,8 +65,7 @@ static bool set_reconnect_delay(struct disk_config *disk, const char *value)
     return true;
 }
 
-// Parses one option after a disk's path. Returns false if it is unknown.
-static bool set_disk_option(struct disk_config *disk, const char *option)
+bool config_set_disk_option(struct disk_config *disk, const char *option)
 {
     const char *equals = strchr(option, '='), *value = equals ? equals + 1 : "";
     size_t length = equals ? (size_t)(equals - option) : strlen(option);
@@ -129,7 +128,7 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
                            : machine_limits_set_option(&disk->limits, option, strlen(option), err);
         if (r < 0)
             error_prefix(err, "disk '%s'", text);
-        else if (!r && !is_backing && !set_disk_option(disk, option))
+        else if (!r && !is_backing && !config_set_disk_option(disk, option))
             r = error_set(err, EINVAL,
                           "disk '%s': '%s' is not an option of a disk (known: ro, size=SIZE, "
                           "base=IMAGE, cache=writeback, cache=none, cache=unsafe, sector=512, "
@@ -154,8 +153,8 @@ int machine_config_add_disk(struct machine_config *config, const char *text, str
     const size_t digits = strncmp(text, "disk", 4) == 0 ? strspn(text + 4, "0123456789") : 0;
     if (digits && text[4 + digits] == '=') // as other options name an existing device
         return error_set(err, EINVAL,
-                         "'%s' can't change a disk, because this option adds one: write only the "
-                         "file, or use `ferry device resize` or `ferry disk move`",
+                         "cannot use '%s': write FILE to add a disk, or diskN,OPTION with `ferry "
+                         "set` to change one. To move its file, use `ferry disk move`",
                          text);
     int r = parse_disk(&disk, text, err);
     if (r) {
@@ -284,8 +283,7 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
     return error_set(err, EINVAL, "'%s' is %s", key, known[net->kind]);
 }
 
-// Parses the options after the first comma. Splits `text` in place.
-static int set_net_options(struct net_config *net, char *text, struct error *err)
+int config_set_net_options(struct net_config *net, char *text, struct error *err)
 {
     char *rest = text;
     for (char *option; (option = strsep(&rest, ","));) {
@@ -317,9 +315,10 @@ static const struct {
     {"none", NET_NONE, false, NULL},
 };
 
-// Any other word is the name of a network.
+// Anything else is a network's name. The prefix network= is for names that look like a NIC's ID.
 static int config_options_take_name(struct net_config *net, const char **at, struct error *err)
 {
+    *at += strncmp(*at, "network=", 8) == 0 ? 8 : 0;
     size_t length = strcspn(*at, ",");
     net->kind = NET_NAMED;
     net->interface = strndup(*at, length);
@@ -365,7 +364,8 @@ static int parse_net(struct net_config *net, const char *text, struct error *err
     if (r || !*at)
         return r;
     char *options = strdup(at + 1);
-    r = options ? set_net_options(net, options, err) : error_set(err, ENOMEM, "out of memory");
+    r = options ? config_set_net_options(net, options, err)
+                : error_set(err, ENOMEM, "out of memory");
     free(options);
     if (r == 0 && net->kind == NET_NONE)
         r = error_set(err, EINVAL, "the network 'none' has no options");

@@ -6,7 +6,6 @@
 
 #include "base/clock.h"
 #include "base/units.h"
-#include "vmm/config/machine_config.h"
 
 static int check_burst(uint64_t ns, struct error *err)
 {
@@ -77,9 +76,8 @@ int machine_limits_add_option(json_t *object, const char *option, struct error *
     uint64_t value;
     int key = parse_option(option, strlen(option), &value, err);
     if (key == KEYS)
-        return error_set(
-            err, EINVAL,
-            "'%s' is not a limit (known: " MACHINE_LIMITS_KEYS ", and link= of a network)", option);
+        return error_set(err, EINVAL, "'%s' is not a limit (known: " MACHINE_LIMITS_KEYS ")",
+                         option);
     if (key >= 0)
         json_object_set_new(object, keys[key].json, json_integer((json_int_t)value));
     return key < 0 ? key : 0;
@@ -120,13 +118,4 @@ json_t *machine_limits_to_json(const struct rate_limits *limits)
         json_object_set_new(object, keys[i].json,
                             json_integer((json_int_t)*member_of((struct rate_limits *)limits, i)));
     return object;
-}
-
-struct rate_limits *machine_limits_of(struct machine_config *config, const char *id)
-{
-    struct disk_config *disk = machine_config_find_disk_id(config, id);
-    struct net_config *net = machine_config_find_net_id(config, id);
-    if (disk)
-        return &disk->limits;
-    return net ? &net->limits : NULL;
 }

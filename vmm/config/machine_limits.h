@@ -23,7 +23,3 @@ int machine_limits_from_json(struct rate_limits *limits, const json_t *object, s
 bool machine_limits_are_none(const struct rate_limits *limits);
 // Returns a new object, or NULL if memory is exhausted.
 json_t *machine_limits_to_json(const struct rate_limits *limits);
-
-struct machine_config;
-// Returns the limits of the disk or the card with this ID, or NULL.
-struct rate_limits *machine_limits_of(struct machine_config *config, const char *id);

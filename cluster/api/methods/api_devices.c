@@ -1,25 +1,31 @@
-// vm.device.add, remove and set. A device is added or removed in three steps, so that no step can
-// be lost: first in the description of the next start, then in the running machine, then in its
-// present description, which the target of a migration uses.
+// vm.device.add, remove, set and resize. A device is added or removed in three steps, so that no
+// step can be lost: first in the description of the next start, then in the running machine, then
+// in its present description, which the target of a migration uses.
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/json_fields.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/reach.h"
 #include "cluster/api/record_rules.h"
 #include "cluster/api/streams/record_device.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/usage.h"
+#include "host/disks/managed_disks.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_options.h"
 #include "host/pools/volumes.h"
-#include "vmm/config/machine_limits.h"
+#include "host/provision/new_machine.h"
+#include "vmm/config/device_edit.h"
 #include "vmm/machine_hotplug.h"
 
 enum { TRIES = 20 };
 
 struct device_change {
     char id[MACHINE_ID_SIZE];
-    bool running; // whether the machine was running when the record was last changed
+    bool running;  // whether the machine was running when the record was last changed
+    uint64_t size; // for a disk that grows, in bytes
 };
 
 // A machine's record, as vm.show has returned it.
@@ -29,8 +35,8 @@ struct device_record {
     struct cluster_description now, next;
 };
 
-typedef int device_edit(struct api_call *call, struct device_change *change,
-                        struct device_record *record);
+typedef int device_record_edit(struct api_call *call, struct device_change *change,
+                               struct device_record *record);
 
 // ---- the record ----
 
@@ -44,7 +50,8 @@ static json_t *device_list_changes(const struct cluster_description *edited, con
                                            CONFIG_DEVICES);
 }
 
-static int device_edit_once(struct api_call *call, struct device_change *change, device_edit *edit)
+static int device_edit_once(struct api_call *call, struct device_change *change,
+                            device_record_edit *edit)
 {
     json_auto_t *machine = NULL, *result = NULL;
     int r = api_step(call, "vm.show", json_pack("{s:s}", "name", api_text(call, "name")), &machine);
@@ -74,7 +81,7 @@ static int device_edit_once(struct api_call *call, struct device_change *change,
 
 // Tries again if the machine is starting, or was changed meanwhile.
 static int device_edit_record(struct api_call *call, struct device_change *change,
-                              device_edit *edit)
+                              device_record_edit *edit)
 {
     int r = device_edit_once(call, change, edit);
     for (int i = 1; r && i < TRIES && (r == -EAGAIN || error_is(&call->err, "changed")); i++)
@@ -105,9 +112,9 @@ static int device_add_to(struct api_call *call, struct device_change *change,
                   : NET_ID(config->nets[config->net_count - 1].number));
     if (record->has_host && machine_config_has_device(&record->now.config, change->id))
         return error_set(&call->err, EBUSY,
-                         "the new device would get the ID of %s, which goes at the next start: "
-                         "remove that one now (ferry device remove), or restart the machine",
-                         change->id);
+                         "the new device needs the ID of %s, which the guest hasn't released yet. "
+                         "Remove that device first (--remove %s), or restart the machine",
+                         change->id, change->id);
     return volumes_choose_names(config, record->name, &call->err);
 }
 
@@ -160,23 +167,34 @@ static int device_edit_unplugged(struct api_call *call, struct device_change *ch
     return 0;
 }
 
-// Applies the request to the limits of the record. The limits in the machine's answer are ignored:
-// a guest that has taken over its process could lift its own limits for good.
-static int device_edit_limits(struct api_call *call, struct device_change *change,
-                              struct device_record *record)
+// Applies the request to the record. The limits in the machine's response are ignored, because a
+// guest that has taken over its process could otherwise lift its own limits permanently.
+static int device_edit_settings(struct api_call *call, struct device_change *change,
+                                struct device_record *record)
 {
-    struct rate_limits *now = machine_limits_of(&record->now.config, change->id);
-    struct rate_limits *next = machine_limits_of(&record->next.config, change->id);
-    struct rate_limits limits = now ? *now : (struct rate_limits){0};
-    int r = machine_limits_from_json(&limits, json_object_get(call->params, "limits"), &call->err);
-    if (now)
-        *now = limits;
-    if (next && !machine_config_drops_device(&record->now.config, &record->next.config, change->id))
-        *next = limits;
-    return r;
+    struct machine_config *now = &record->now.config, *next = &record->next.config;
+    char next_id[DEVICE_ID_SIZE];
+    int r = device_id_find_saved(next, now, change->id, next_id, &call->err);
+    if (!r)
+        r = device_edit_apply_json(call->params, now, change->id, &call->err);
+    return r ? r : device_edit_apply_json(call->params, next, next_id, &call->err);
 }
 
-static int device_follow(struct api_call *call, struct device_change *change, device_edit *edit)
+static int device_edit_size(struct api_call *call, struct device_change *change,
+                            struct device_record *record)
+{
+    struct disk_config *now = machine_config_find_disk_id(&record->now.config, change->id);
+    struct disk_config *next = now ? machine_config_match_disk(&record->next.config, now)
+                                   : machine_config_find_disk_id(&record->next.config, change->id);
+    if (now)
+        now->size = change->size;
+    if (next)
+        next->size = change->size;
+    return 0;
+}
+
+static int device_follow(struct api_call *call, struct device_change *change,
+                         device_record_edit *edit)
 {
     if (device_edit_record(call, change, edit) == 0)
         return 0;
@@ -253,20 +271,111 @@ int api_vm_device_remove(struct api_call *call)
     if (r || !change.running || waited)
         return r;
     if (device_unplug(call, change.id))
-        return error_prefix(&call->err,
-                            "'%s' loses %s at its next start, or as soon as the guest releases it",
-                            name, change.id);
+        return error_prefix(&call->err, DEVICE_REMOVAL_PENDING, change.id, name);
     return device_follow(call, &change, device_edit_unplugged);
 }
 
 int api_vm_device_set(struct api_call *call)
 {
-    int r = api_vm_forward(call);
-    if (r || !json_object_get(call->params, "limits"))
-        return r;
     struct device_change change = {0};
     snprintf(change.id, sizeof(change.id), "%s", api_text(call, "id"));
-    if (device_edit_record(call, &change, device_edit_limits) == 0)
-        return 0;
-    return error_prefix(&call->err, "%s is limited, but only until the next start", change.id);
+    const int r = api_vm_forward(call);
+    if (r || device_edit_record(call, &change, device_edit_settings) == 0)
+        return r;
+    return error_prefix(&call->err, "%s was changed, but only until the next start", change.id);
+}
+
+// ---- vm.device.resize ----
+
+// Returns the size in bytes that a disk will have at its machine's next start, or 0 if the cluster
+// doesn't know it.
+static uint64_t device_recall_size(const struct machine_entry *entry,
+                                   const struct cluster_description *now,
+                                   const struct disk_config *disk)
+{
+    const uint64_t mib = usage_size_of(&now->config, entry->owner.usage.disks, disk->path);
+    uint64_t planned = disk->size;
+    if (!mib && disk == now->config.disks && now->image && !cluster_copy_of(now))
+        planned = MAX(planned, json_field_number(now->image, "disk_size") ?: NEW_MACHINE_DISK_SIZE);
+    // The measurement is rounded up, so the planned size is more precise if the two agree.
+    return howmany(planned, 1 << 20) >= mib ? planned : mib << 20;
+}
+
+static bool device_is_file(const struct record_view *view, const struct disk_config *disk)
+{
+    for (size_t i = 0; i < view->host_count; i++) {
+        json_auto_t *facts = json_loads(view->hosts[i].host.facts ?: "{}", 0, NULL);
+        const json_t *pool = facts_find_pool(facts, disk->path);
+        if (pool)
+            return !json_object_get(pool, "type");
+    }
+    return managed_disk_is_file(disk);
+}
+
+// Records the size first, because that checks the tenant's limit. If ferryd dies before the disk
+// has grown, the next start completes the change. `client` is NULL if no process has the disk.
+static int device_grow(struct api_call *call, struct control_client *client,
+                       const struct disk_config *disk, uint64_t size)
+{
+    struct device_change change = {.size = size};
+    snprintf(change.id, sizeof(change.id), "%s", api_text(call, "id"));
+    call->result =
+        json_pack("{s:I, s:b}", "size_bytes", (json_int_t)size, "running", client != NULL);
+    int r = device_edit_record(call, &change, device_edit_size);
+    if (r || !client)
+        return r;
+    r = device_call_resize(client, disk, size, &size, &call->err);
+    if (r == -EREMOTEIO) { // after any other error, the disk may have grown
+        const struct error refusal = call->err;
+        change.size = disk->size;
+        device_edit_record(call, &change, device_edit_size);
+        call->err = refusal;
+    }
+    return r;
+}
+
+static int device_resize(struct api_call *call, const struct machine_entry *entry,
+                         struct control_client **client)
+{
+    auto_description struct cluster_description now = {0}, next = {0};
+    const char *id = api_text(call, "id");
+    cluster_description_parse(&now, entry->machine.description, NULL);
+    cluster_description_parse(&next, entry->machine.next, NULL);
+    const struct disk_config *disk = machine_config_find_disk_id(&now.config, id);
+    const bool is_live = disk && entry->owner.stage == OWNER_STARTED;
+    disk = disk ?: machine_config_find_disk_id(&next.config, id);
+    if (!disk)
+        return error_refuse(&call->err, "not-found", ENOENT, "there is no disk '%.40s'", id);
+    const bool is_file = device_is_file(&call->view, disk);
+    uint64_t current = device_recall_size(entry, &now, disk);
+    int r = is_live ? reach_control(call, client)
+                    : api_check_format(call, FORMAT_EDITS, "way to grow a stopped machine's disk");
+    if (!r && is_live)
+        r = device_call_measure(*client, id, &current, &call->err);
+    if (r)
+        return r;
+    const uint64_t increase = api_number(call, "increase", 0);
+    if (increase && !current)
+        return error_set(&call->err, EINVAL,
+                         "its size is unknown until the machine has started with it. Specify the "
+                         "new size instead of an increase");
+    const uint64_t size = api_number(call, "size", current + increase);
+    r = machine_check_disk_growth(disk, is_file, current, size, &call->err);
+    return r ? r : device_grow(call, *client, disk, size);
+}
+
+int api_vm_device_resize(struct api_call *call)
+{
+    const json_t *size = json_object_get(call->params, "size");
+    const json_t *increase = json_object_get(call->params, "increase");
+    if (size && increase)
+        return error_set(&call->err, EINVAL, "specify either \"size\" or \"increase\"");
+    if (!size && !increase)
+        return api_vm_forward(call);
+    const struct machine_entry *entry =
+        api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
+    struct control_client *client = NULL;
+    const int r = entry ? device_resize(call, entry, &client) : -call->err.code;
+    control_client_close(client);
+    return r;
 }

@@ -21,7 +21,7 @@
 #include "vmm/config/machine_slots.h"
 
 // Whether a description has the device with this index of `from`, in which the cards follow the
-// disks. Limits don't count, because they can change at run time.
+// disks. Limits, sizes and links don't count, because they can change at run time.
 static bool api_set_has_device(const struct machine_config *config,
                                const struct machine_config *from, unsigned index)
 {
@@ -29,11 +29,13 @@ static bool api_set_has_device(const struct machine_config *config,
         struct disk_config disk = from->disks[index];
         const struct disk_config *found = machine_config_find_disk(config, disk.number);
         disk.limits = found ? found->limits : disk.limits;
+        disk.size = found ? found->size : disk.size;
         return disk_config_equal(found, &disk);
     }
     struct net_config net = from->nets[index - from->disk_count];
     const struct net_config *found = machine_config_find_net(config, net.number);
     net.limits = found ? found->limits : net.limits;
+    net.link_down = found && found->link_down;
     return net_config_equal(found, &net);
 }
 
@@ -91,7 +93,7 @@ static int check_now(struct api_call *call, const struct machine_entry *entry,
     if (!may_become(&before.config, &wanted, &next.config, &devices) || !has_same_image)
         return error_set(
             &call->err, EINVAL,
-            "\"now\" can change only CPU time, the limits of devices, and devices that "
+            "\"now\" can change only CPU time, device limits, sizes and links, and devices that "
             "an earlier \"next\" has added or removed");
     // Until the machine has run, the bits of owner.new_disks refer to the current description's
     // list of disks, so that list must not change.

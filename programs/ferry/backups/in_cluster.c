@@ -349,7 +349,7 @@ int backups_cluster_restore(const struct backup_options *o, struct error *err)
     if (o->disk)
         return error_set(err, ENOTSUP,
                          "a cluster restores whole machines: write the disk to a file in a pool "
-                         "with --output, and add that file with `ferry vm device add`");
+                         "with --output, and add that file with `ferry set NAME --disk FILE`");
     if (backups_cluster_add_nets(&o->restore, params, err) ||
         backups_cluster_find_source(o, &target, err))
         return -err->code;

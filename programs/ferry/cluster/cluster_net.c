@@ -91,32 +91,3 @@ int cluster_net_check(const struct common_options *common, struct error *err)
     output_answer(json_incref(result), common->format, cluster_net_print_check);
     return json_array_size(json_object_get(result, "failures")) ? STATUS_FAILED : STATUS_OK;
 }
-
-// ---- ports ----
-
-static int cluster_net_set_ports(const struct subcommand *command, void *values, struct error *err)
-{
-    const struct common_options *common = values;
-    char **rules = common->arguments + 2;
-    json_t *open = strcmp(rules[0], "all") == 0 && !rules[1] ? NULL : json_array();
-    for (; open && *rules; rules++)
-        json_array_append_new(open, json_string(*rules));
-    int r = daemon_call(common, "vm.ports",
-                        json_pack("{s:s, s:s, s:o*}", "name", common->arguments[0], "id",
-                                  common->arguments[1], "open", open),
-                        NULL, err);
-    if (!r)
-        output_name(common->arguments[0], "changed", common->format);
-    return r;
-}
-
-const struct subcommand cluster_net_ports = {
-    .name = "net ports",
-    .arguments = "MACHINE CARD RULE...",
-    .summary = "sets which ports of a machine others may reach in a cluster's network",
-    .details = "A rule is tcp:PORTS[@SOURCE] or udp:PORTS[@SOURCE]. `all` and `none` stand alone.\n"
-               "The rules replace those of the card, also while the machine runs:\n"
-               "  ferry net ports db net0 tcp:22 tcp:5432@10.80.0.0/25",
-    .options = options_common,
-    .act = cluster_net_set_ports,
-};

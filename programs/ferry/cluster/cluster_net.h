@@ -5,8 +5,6 @@
 
 #include "programs/ferry/options.h"
 
-extern const struct subcommand cluster_net_ports;
-
 // Creates a network from the parameters of network.create, which it takes ownership of. Then it
 // names the hosts that refuse the network. Returns 0, or -errno with a message.
 int cluster_net_create(const struct common_options *common, json_t *params, struct error *err);

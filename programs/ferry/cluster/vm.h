@@ -74,11 +74,6 @@ const char *vm_restart_policy(const char *policy);
 struct set_options;
 // Changes a machine of the cluster, and prints when that takes effect.
 int vm_set(struct set_options *o, const char *name, struct error *err);
-// Changes the settings of `ferry cpu`, in a running machine and in the store. `changes` are those
-// of CPU_OPTIONS (programs/ferry/options/cpu_options.h). *running is set to whether the machine
-// runs.
-int vm_set_cpu_time(const struct common_options *common, const char *name, json_t *changes,
-                    bool *running, struct error *err);
 
 extern const struct subcommand vm_create, vm_declare_dead, vm_delete;
 extern const struct subcommand vm_migrate_command;

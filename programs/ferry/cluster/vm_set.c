@@ -1,10 +1,14 @@
-// Changes a machine of the cluster, for `ferry set`. ferryd changes the CPU time at once, all else
-// with the machine's next start.
+// `ferry set` for a cluster machine. Each live change is a request of its own, which ferryd both
+// applies and saves. Everything else is saved for the next start in one final request.
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
+#include "base/json_fields.h"
+#include "cluster/api/methods.h"
+#include "cluster/api/streams/record_device.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/pools/volumes.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -12,10 +16,24 @@
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/options/set_options.h"
+#include "programs/ferry/report/set_report.h"
 #include "programs/ferry/text/output.h"
 #include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_slots.h"
 
 enum { TRIES = 10 }; // other clients may change the machine at the same time
+enum { DEVICE_CALL_MS = (API_DEVICE_SECONDS + 30) * 1000 };
+
+struct vm_change {
+    const struct set_options *set;
+    const char *name;
+    struct set_options rest; // what is left for the next start; borrows from `set`
+    json_t *report;
+    // The machine as last read.
+    json_t *machine;
+    struct cluster_description now, next;
+    const struct machine_config *running; // points into `now`, or NULL if no guest is running
+};
 
 static void vm_set_warn_of_failover(const char *name, const json_t *result)
 {
@@ -28,82 +46,203 @@ static void vm_set_warn_of_failover(const char *name, const json_t *result)
 
 // ---- the record ----
 
-// Returns the members of the next start's description that the options change, or NULL with a
-// message.
-static json_t *make_changes(const struct set_options *o, const char *name, const json_t *stored,
-                            struct error *err)
+static int vm_set_read(struct vm_change *change, struct error *err)
 {
-    auto_description struct cluster_description before = {0}, after = {0};
-    if (cluster_description_read(&before, stored, err) ||
-        cluster_description_read(&after, stored, err) || set_options_edit(o, &after.config, err) ||
-        volumes_choose_names(&after.config, name, err) || machine_config_check(&after.config, err))
-        return NULL;
-    json_t *changes = cluster_description_changes(
-        &after.config, machine_config_differences(&before.config, &after.config));
-    if (!changes)
-        error_set(err, ENOMEM, "out of memory");
-    return changes;
-}
-
-static int change_once(const struct set_options *o, const char *name, json_t **result,
-                       struct error *err)
-{
-    json_auto_t *machine = NULL;
-    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    json_decrefp(&change->machine);
+    int r = daemon_call(&change->set->common, "vm.show", json_pack("{s:s}", "name", change->name),
+                        &change->machine, err);
     if (r)
         return r;
-    json_t *present = json_object_get(machine, "description"),
-           *next = json_object_get(machine, "next");
-    json_t *changes = make_changes(o, output_text_of(machine, "name"), next ? next : present, err);
-    if (changes)
-        r = daemon_call(&o->common, "vm.set",
-                        json_pack("{s:s, s:O, s:o, s:o*}", "name", name, "revision",
-                                  json_object_get(machine, "revision"), "next", changes, "use_room",
-                                  o->use_room ? json_true() : NULL),
-                        result, err);
-    else
-        r = error_prefix(err, "'%s'", name);
+    const char *state = output_text_of(change->machine, "state");
+    const bool has_guest = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
+    change->running = has_guest ? &change->now.config : NULL;
+    cluster_description_read(&change->now, json_object_get(change->machine, "description"), NULL);
+    return cluster_description_read(&change->next, record_next_description(change->machine), err);
+}
+
+// Fills `after` with the next start's configuration, including the changes that are left.
+static int vm_set_edit(struct vm_change *change, struct machine_config *after, struct error *err)
+{
+    int r = vm_set_read(change, err);
+    if (!r)
+        r = machine_config_copy(after, &change->next.config, err);
+    if (!r)
+        r = set_options_edit(&change->rest, change->running, after, err);
+    if (!r)
+        r = volumes_choose_names(after, output_text_of(change->machine, "name"), err);
+    return r ? r : machine_config_check(after, err);
+}
+
+// Calls a method for the machine. Takes ownership of `params`. `result` may be NULL.
+static int vm_set_call(const struct vm_change *change, const char *method, json_t *params,
+                       json_t **result, struct error *err)
+{
+    json_object_set_new(params, "name", json_string(change->name));
+    return daemon_call_for(&change->set->common, DEVICE_CALL_MS, method, params, result, err);
+}
+
+static void vm_set_report_saved(const struct vm_change *change, const struct machine_config *after)
+{
+    const struct set_options *o = &change->rest;
+    const enum set_effect later = SET_AT_NEXT_START;
+    if (set_options_have(o, "memory"))
+        set_report_memory(change->report, later, o->added.memory);
+    set_options_report_deferred(o, change->report);
+    for (const struct device_edit *edit = o->edits; edit < o->edits + o->edit_count; edit++) {
+        set_report_edit(change->report, later, edit);
+        if (edit->sets_ports)
+            set_report_add(change->report, later, edit->id, "open ports");
+    }
+    for (unsigned i = 0; i < o->removal_count; i++)
+        set_report_add(change->report, later, o->removals[i], "removed");
+    for (unsigned i = after->disk_count - o->added.disk_count; i < after->disk_count; i++)
+        set_report_add(change->report, later, DISK_ID(after->disks[i].number), "added");
+    for (unsigned i = after->net_count - o->added.net_count; i < after->net_count; i++)
+        set_report_add(change->report, later, NET_ID(after->nets[i].number), "added");
+}
+
+static int vm_set_save_once(struct vm_change *change, struct error *err)
+{
+    auto_config struct machine_config after = {0};
+    json_auto_t *result = NULL;
+    int r = vm_set_edit(change, &after, err);
+    if (r)
+        return r;
+    const config_members changed = machine_config_differences(&change->next.config, &after);
+    r = daemon_call(&change->set->common, "vm.set",
+                    json_pack("{s:s, s:O, s:o, s:o*}", "name", change->name, "revision",
+                              json_object_get(change->machine, "revision"), "next",
+                              cluster_description_changes(&after, changed), "use_room",
+                              change->set->use_room ? json_true() : NULL),
+                    &result, err);
+    vm_set_warn_of_failover(change->name, result);
+    if (!r)
+        vm_set_report_saved(change, &after);
     return r;
 }
 
-static int vm_set_record(const struct set_options *o, const char *name, bool *running,
+static int vm_set_save(struct vm_change *change, struct error *err)
+{
+    int r = vm_set_save_once(change, err);
+    for (int i = 1; r && i < TRIES && error_is(err, "changed"); i++)
+        r = vm_set_save_once(change, err);
+    return r;
+}
+
+// ---- live changes ----
+
+static enum set_effect vm_set_effect_of(const json_t *result)
+{
+    return json_is_false(json_object_get(result, "running")) ? SET_AT_NEXT_START : SET_NOW;
+}
+
+static int vm_set_cpu_time(struct vm_change *change, struct error *err)
+{
+    json_auto_t *result = NULL;
+    const int r = vm_set_call(change, "vm.cpu",
+                              json_pack("{s:O}", "cpu_time", change->set->cpu_time), &result, err);
+    if (!r)
+        set_report_add(change->report, vm_set_effect_of(result), NULL, "CPU time");
+    return r;
+}
+
+// Applies the parts of `edit` that have a method of their own, and takes them out of it.
+static int vm_set_device(struct vm_change *change, struct device_edit *edit, struct error *err)
+{
+    const bool is_live = machine_config_has_device(change->running, edit->id);
+    if (edit->sets_ports &&
+        json_list_find(json_object_get(change->machine, "cards"), "id", edit->id)) {
+        json_t *params = json_pack("{s:s}", "id", edit->id);
+        card_rules_to_json(&edit->ports, params);
+        if (vm_set_call(change, "vm.ports", params, NULL, err) != 0)
+            return -err->code;
+        set_report_add(change->report, is_live ? SET_NOW : SET_AT_NEXT_START, edit->id,
+                       "open ports");
+        edit->sets_ports = false;
+    }
+    if (is_live && (edit->limits || edit->sets_link)) {
+        if (vm_set_call(change, "vm.device.set", device_edit_to_json(edit), NULL, err) != 0)
+            return -err->code;
+        const bool is_leaving =
+            machine_config_drops_device(change->running, &change->next.config, edit->id);
+        set_report_edit(change->report, is_leaving ? SET_NOW_UNSAVED : SET_NOW, edit);
+        edit->limits = NULL;
+        edit->sets_link = false;
+    }
+    return 0;
+}
+
+static int vm_set_unplug(struct vm_change *change, const char *id, struct error *err)
+{
+    const struct set_options *o = change->set;
+    const uint64_t timeout_ns = MIN(o->timeout_ns, API_DEVICE_SECONDS * NSEC_PER_SEC);
+    const bool is_live = machine_config_has_device(change->running, id);
+    const int r = vm_set_call(change, "vm.device.remove",
+                              json_pack("{s:s, s:b, s:I}", "id", id, "force", o->forces_removal,
+                                        "timeout_ns", (json_int_t)timeout_ns),
+                              NULL, err);
+    if (!r)
+        set_report_add(change->report, is_live ? SET_NOW : SET_AT_NEXT_START, id, "removed");
+    return r;
+}
+
+// `kind` is "disk" or "net". Takes ownership of `device`.
+static int vm_set_plug(struct vm_change *change, const char *kind, json_t *device,
+                       struct error *err)
+{
+    json_auto_t *result = NULL;
+    const int r =
+        vm_set_call(change, "vm.device.add", json_pack("{s:o}", kind, device), &result, err);
+    if (r)
+        return r;
+    const char *id = output_text_of(result, "id");
+    struct machine_config *next = &change->next.config;
+    const bool is_read = vm_set_read(change, &(struct error){0}) == 0;
+    const struct disk_config *disk = is_read ? machine_config_find_disk_id(next, id) : NULL;
+    machine_slots_assign(next);
+    if (disk && change->running)
+        set_report_plugged_disk(change->report, SET_NOW, disk, next,
+                                change->running->disk_count - 1);
+    else
+        set_report_add(change->report, vm_set_effect_of(result), id, "added");
+    return 0;
+}
+
+static int vm_set_hot_plug(struct vm_change *change, struct error *err)
+{
+    const struct set_options *o = change->set;
+    struct machine_config *left = &change->rest.added;
+    int r = 0;
+    change->rest.removal_count = left->disk_count = left->net_count = 0;
+    for (unsigned i = 0; i < o->removal_count && !r; i++)
+        r = vm_set_unplug(change, o->removals[i], err);
+    for (unsigned i = 0; i < o->added.disk_count && !r; i++) {
+        r = vm_set_plug(change, "disk", disk_config_to_json(&o->added.disks[i]), err);
+        if (r && error_is(err, "not-supported")) {
+            fprintf(stderr, "note: %s\n", err->message);
+            left->disks[left->disk_count++] = o->added.disks[i];
+            *err = (struct error){0};
+            r = 0;
+        }
+    }
+    for (unsigned i = 0; i < o->added.net_count && !r; i++)
+        r = vm_set_plug(change, "net", net_config_to_json(&o->added.nets[i]), err);
+    return r;
+}
+
+static int vm_set_resize(struct vm_change *change, const struct device_edit *edit,
                          struct error *err)
 {
     json_auto_t *result = NULL;
-    int r = -EAGAIN;
-    for (int i = 0; r && i < TRIES && (!i || error_is(err, "changed")); i++)
-        r = change_once(o, name, &result, err);
-    vm_set_warn_of_failover(name, result);
-    *running = json_is_true(json_object_get(result, "running"));
-    return r;
-}
-
-// ---- CPU time ----
-
-int vm_set_cpu_time(const struct common_options *common, const char *name, json_t *changes,
-                    bool *running, struct error *err)
-{
-    json_auto_t *result = NULL;
-    int r = daemon_call(common, "vm.cpu",
-                        json_pack("{s:s, s:O}", "name", name, "cpu_time", changes), &result, err);
-    *running = json_is_true(json_object_get(result, "running"));
-    return r;
-}
-
-// Changes the CPU time first, because a running machine can refuse it. *running is set to whether
-// it runs.
-static int set_machine(const struct set_options *o, const char *name, bool *running,
-                       struct error *err)
-{
-    struct set_options later = *o;
-    int r = o->cpu_time ? vm_set_cpu_time(&o->common, name, o->cpu_time, running, err) : 0;
-    later.cpu_time = NULL;
-    if (r || set_options_are_empty(&later))
-        return r;
-    r = vm_set_record(&later, name, running, err);
-    if (r && o->cpu_time)
-        fprintf(stderr, "note: the CPU time of '%s' was changed\n", name);
-    return r;
+    json_t *params = json_pack("{s:s}", "id", edit->id);
+    if (edit->resize != RESIZE_REREAD)
+        json_object_set_new(params, edit->resize == RESIZE_BY ? "increase" : "size",
+                            json_integer((json_int_t)edit->size));
+    if (vm_set_call(change, "vm.device.resize", params, &result, err) != 0)
+        return error_prefix(err, "%s", edit->id);
+    set_report_size(change->report, vm_set_effect_of(result), edit->id,
+                    output_number_of(result, "size_bytes"));
+    return 0;
 }
 
 // ---- the host ----
@@ -145,36 +284,13 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
 
 // ---- the command ----
 
-static void report_changes(const struct set_options *o, const char *name, bool running)
+// Rejects a missing file, as a single host does, if this is and remains the machine's host.
+static int vm_set_check_disks(const struct vm_change *change, struct error *err)
 {
-    json_auto_t *list = json_array();
-    if (o->restart || set_options_rule(o))
-        set_options_report(o, list, name, true, "placement rules");
-    if (set_options_have(o, "memory"))
-        set_options_report_memory(o, list, name, false);
-    set_options_report_hardware(o, list, name);
-    for (unsigned i = 0; i < o->removal_count; i++)
-        set_options_report(o, list, name, false, "%.10s removed", o->removals[i]);
-    for (unsigned i = 0; i < o->added.disk_count; i++)
-        set_options_report(o, list, name, false, "disk added");
-    for (unsigned i = 0; i < o->added.net_count; i++)
-        set_options_report(o, list, name, false, "network added");
-    if (o->cpu_time)
-        set_options_report(o, list, name, running, "CPU time");
-    if (o->common.format == OUTPUT_JSON)
-        output_json(list);
-}
-
-// Refuses a missing file, as a single host does, if this is the machine's host and stays so.
-static int vm_set_check_disks(const struct set_options *o, const char *name, struct error *err)
-{
-    json_auto_t *machine = NULL;
-    if (!o->added.disk_count || o->placement.host || cluster_access_is_elsewhere(&o->common))
+    const struct set_options *o = change->set;
+    if (o->placement.host || cluster_access_is_elsewhere(&o->common) ||
+        !json_is_true(json_object_get(change->machine, "here")))
         return 0;
-    const int r =
-        daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
-    if (r || !json_is_true(json_object_get(machine, "here")))
-        return r;
     for (unsigned i = 0; i < o->added.disk_count; i++) {
         const struct disk_config *disk = &o->added.disks[i];
         if (disk->path[0] == '/' && !disk->size && !disk->base && access(disk->path, F_OK) != 0 &&
@@ -186,32 +302,58 @@ static int vm_set_check_disks(const struct set_options *o, const char *name, str
     return 0;
 }
 
+// Tries the whole change on a copy first. Disks grow last, because that can't be undone.
+static int vm_set_apply(struct vm_change *change, struct error *err)
+{
+    const struct set_options *o = change->set;
+    auto_config struct machine_config trial = {0};
+    change->rest.cpu_time = NULL;
+    int r = set_options_are_empty(&change->rest) ? 0 : vm_set_edit(change, &trial, err);
+    if (!r)
+        r = vm_set_check_disks(change, err);
+    if (!r && (o->restart || set_options_rule(o)))
+        r = vm_set_rules(o, change->name, err);
+    if (!r && o->restart)
+        set_report_add(change->report, SET_NOW, NULL, "restart %s", o->restart);
+    if (!r && set_options_rule(o))
+        set_report_add(change->report, SET_NOW, NULL, "placement rules");
+    if (!r && o->cpu_time)
+        r = vm_set_cpu_time(change, err);
+    for (unsigned i = 0; i < o->edit_count && !r; i++)
+        r = vm_set_device(change, &change->rest.edits[i], err);
+    if (!r && change->running)
+        r = vm_set_hot_plug(change, err);
+    if (!r && !set_options_are_empty(&change->rest))
+        r = vm_set_save(change, err);
+    for (unsigned i = 0; i < o->edit_count && !r; i++)
+        if (o->edits[i].resize)
+            r = vm_set_resize(change, &o->edits[i], err);
+    return r;
+}
+
 int vm_set(struct set_options *o, const char *name, struct error *err)
 {
-    bool running = false;
     int r = machine_config_check_no_shares(&o->added, "a cluster can't run the machine", err);
     if (!r && o->added.vsock.socket && o->added.vsock.socket[0] != '/')
         r = error_set(err, EINVAL, "--vsock: the hosts of a cluster need an absolute path");
     if (!r)
         r = cluster_machine_check_files(&o->added, err);
-    if (!r)
-        r = vm_set_check_disks(o, name, err);
-    const bool has_rules = o->restart || set_options_rule(o);
-    if (!r && has_rules)
-        r = vm_set_rules(o, name, err);
     if (r)
         return r;
-    if (!set_options_are_empty(o))
-        r = set_machine(o, name, &running, err);
-    if (r && has_rules)
-        fprintf(stderr, "note: the placement rules of '%s' were changed\n", name);
+    json_auto_t *report = json_array();
+    struct vm_change change = {.set = o, .name = name, .rest = *o, .report = report};
+    r = vm_set_apply(&change, err);
+    set_report_print(report, name, o->common.format);
     if (r)
-        return r;
-    report_changes(o, name, running);
+        error_prefix(err, "cannot %s '%s'", json_array_size(report) ? "finish changing" : "change",
+                     name);
     // This is only a warning, because the files may still arrive before the next start.
     struct error why = {0};
-    const bool has_files = o->added.disk_count || o->added.kernel || o->added.initrd;
-    if (running && has_files && vm_check_restart(&o->common, name, &why) == -EBUSY)
+    const bool has_files = change.rest.added.disk_count || o->added.kernel || o->added.initrd;
+    if (!r && change.running && has_files && vm_check_restart(&o->common, name, &why) == -EBUSY)
         fprintf(stderr, "warning: %s\n", why.message);
-    return 0;
+    json_decref(change.machine);
+    cluster_description_free(&change.now);
+    cluster_description_free(&change.next);
+    return r;
 }

@@ -472,8 +472,7 @@ static const struct subcommand net_rm = {
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &net_create, &net_ls,       &net_inspect,       &net_up, &net_rm,
-    &net_check,  &net_firewall, &cluster_net_ports, NULL,
+    &net_create, &net_ls, &net_inspect, &net_up, &net_rm, &net_check, &net_firewall, NULL,
 };
 
 const struct subcommand command_net = {

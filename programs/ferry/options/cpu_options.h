@@ -1,4 +1,4 @@
-// The CPU time options of `ferry run` and `ferry cpu`.
+// The CPU time options of `ferry run` and `ferry set`.
 #pragma once
 
 #include <jansson.h>

@@ -6,10 +6,10 @@
 #include "programs/ferry/options/cpu_options.h"
 
 // `type` is the struct with the command's values. `config`, `options` and `cpu_time` are its
-// members of the types struct machine_config, struct new_machine_options and json_t *. add_net()
-// gets `config` and the value of --net.
-#define OPTIONS_DESCRIPTION(type, config, options, cpu_time, add_net)                              \
-    OPTIONS_MACHINE_WITH(type, config, add_net), OPTIONS_LASTING(type, config, options),           \
+// members of the types struct machine_config, struct new_machine_options and json_t *. add_disk()
+// and add_net() receive `config` and the value of --disk or --net.
+#define OPTIONS_DESCRIPTION(type, config, options, cpu_time, add_disk, add_net)                    \
+    OPTIONS_MACHINE_WITH(type, config, add_disk, add_net), OPTIONS_LASTING(type, config, options), \
         CPU_OPTIONS(type, cpu_time),                                                               \
         MEMBER_CALL_OPTION("io-affinity", "CPUS", host_tuning_set_io_affinity, type,               \
                            config.tuning,                                                          \
@@ -42,5 +42,4 @@
                       config.on_triple_fault, "what happens at a triple fault (crash)"),           \
         CHOICE_OPTION(                                                                             \
             "on-panic", "crash|reset|pause|ignore", machine_on_panic_names, type, config.on_panic, \
-            "what happens when the guest's kernel panics, if it has a pvpanic driver (crash)"),    \
-        OPTIONS_MACHINE_SPECIAL(type, config)
+            "what happens when the guest's kernel panics, if it has a pvpanic driver (crash)")

@@ -1,14 +1,12 @@
 #include "programs/ferry/options/set_options.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/bytes.h"
 #include "base/crc32c.h"
-#include "base/units.h"
-#include "programs/ferry/text/output.h"
+#include "programs/ferry/report/set_report.h"
 #include "vmm/config/card_changes.h"
 #include "vmm/config/machine_limits.h"
 
@@ -51,12 +49,61 @@ static const struct set_setting {
 
 bool set_options_have(const struct set_options *o, const char *name)
 {
+    if (strcmp(name, "force") == 0 && o->forces_removal)
+        return false;
     return options_is_given(o->command, o->common.given, name);
+}
+
+// Parses "ID,OPTION...". Returns 1 if the text doesn't start with an ID that parse_id() accepts.
+static int set_options_add_edit(struct set_options *o, int (*parse_id)(const char *id),
+                                const char *text, struct error *err)
+{
+    char id[DEVICE_ID_SIZE];
+    const size_t length = strcspn(text, ",");
+    snprintf(id, sizeof(id), "%.*s", (int)length, text);
+    if (parse_id(id) < 0)
+        return 1;
+    const bool is_disk = parse_id == disk_id_parse;
+    if (!text[length])
+        return error_set(
+            err, EINVAL, "specify what to change, as in %s,%s. To attach a %s%s instead", id,
+            is_disk ? "size=+5G" : "link=down",
+            is_disk ? "file with that name, write ./" : "network with that name, write network=",
+            id);
+    unsigned i = 0;
+    while (i < o->edit_count && strcmp(o->edits[i].id, id) != 0)
+        i++;
+    if (i == SET_REMOVALS_LIMIT)
+        return error_set(err, EINVAL, "more than %d devices", SET_REMOVALS_LIMIT);
+    if (i == o->edit_count)
+        strcpy(o->edits[o->edit_count++].id, id);
+    return device_edit_parse(&o->edits[i], text + length + 1, err);
+}
+
+static struct set_options *set_options_of(void *added)
+{
+    return (void *)((char *)added - offsetof(struct set_options, added));
+}
+
+int set_options_add_disk(void *added, const char *text, struct error *err)
+{
+    const int r = set_options_add_edit(set_options_of(added), disk_id_parse, text, err);
+    return r == 1 ? machine_option_add_disk(added, text, err) : r;
+}
+
+int set_options_grow_root(void *values, const char *text, struct error *err)
+{
+    char edit[80];
+    snprintf(edit, sizeof(edit), "disk0,size=%s", text);
+    return set_options_add_edit(values, disk_id_parse, edit, err);
 }
 
 int set_options_add_net(void *added, const char *text, struct error *err)
 {
-    struct set_options *o = (void *)((char *)added - offsetof(struct set_options, added));
+    struct set_options *o = set_options_of(added);
+    const int r = set_options_add_edit(o, net_id_parse, text, err);
+    if (r != 1)
+        return r;
     const size_t digits = strncmp(text, "net", 3) == 0 ? strspn(text + 3, "0123456789") : 0;
     return digits && text[3 + digits] == '=' ? machine_config_set_net(&o->cards, text, err)
                                              : machine_config_add_net(added, text, err);
@@ -70,9 +117,19 @@ static const struct set_setting *set_options_find_removable(const char *name)
     return NULL;
 }
 
+bool set_options_remove(const struct set_options *o, const char *id)
+{
+    for (unsigned i = 0; i < o->removal_count; i++)
+        if (strcmp(o->removals[i], id) == 0)
+            return true;
+    return false;
+}
+
 int set_options_add_removal(void *values, const char *text, struct error *err)
 {
     struct set_options *o = values;
+    if (set_options_remove(o, text))
+        return 0;
     if (o->removal_count + o->cleared_count == SET_REMOVALS_LIMIT)
         return error_set(err, EINVAL, "more than %d devices", SET_REMOVALS_LIMIT);
     if (disk_id_parse(text) >= 0 || net_id_parse(text) >= 0)
@@ -96,9 +153,10 @@ bool set_options_are_empty(const struct set_options *o)
     for (const struct set_setting *setting = settings; setting->option; setting++)
         if (set_options_have(o, setting->option))
             return false;
-    return !o->cpu_time && !o->removal_count && !o->cleared_count && !o->closed_count &&
-           !o->options.port_count && !o->cards.net_count && !o->added.disk_count &&
-           !o->added.net_count && !o->added.share_count && !set_options_have(o, "agent");
+    return !o->cpu_time && !o->edit_count && !o->removal_count && !o->cleared_count &&
+           !o->closed_count && !o->options.port_count && !o->cards.net_count &&
+           !o->added.disk_count && !o->added.net_count && !o->added.share_count &&
+           !set_options_have(o, "agent");
 }
 
 bool set_options_rule(const struct set_options *o)
@@ -194,14 +252,30 @@ static int set_options_add_share(struct machine_config *config, const struct sha
     return machine_config_append_share(config, &share, err);
 }
 
-// The card keeps its slot, and its addresses, ports, limits and rules unless the option has some.
-static int set_options_edit_card(struct machine_config *config, const struct net_config *given,
-                                 struct error *err)
+// Like device_id_find_saved(), for a change that is pointless without a next start.
+static int set_options_require_saved(const struct machine_config *config,
+                                     const struct machine_config *running, const char *id,
+                                     char saved_id[DEVICE_ID_SIZE], struct error *err)
 {
-    struct net_config *card = machine_config_find_net(config, given->number);
-    if (!card)
-        return error_set(err, ENOENT, "it has no card net%u: leave out 'net%u=' to add one",
-                         given->number, given->number);
+    const int r = device_id_find_saved(config, running, id, saved_id, err);
+    if (r || *saved_id)
+        return r;
+    return error_set(err, EINVAL,
+                     "this change needs a restart, but %s isn't in the saved configuration and "
+                     "will be gone by then",
+                     id);
+}
+
+// The NIC keeps its slot, and its addresses, ports, limits and rules unless the option has some.
+static int set_options_edit_card(struct machine_config *config,
+                                 const struct machine_config *running,
+                                 const struct net_config *given, struct error *err)
+{
+    char id[DEVICE_ID_SIZE];
+    const int r = set_options_require_saved(config, running, NET_ID(given->number), id, err);
+    if (r)
+        return r;
+    struct net_config *card = machine_config_find_net_id(config, id);
     if (given->kind == NET_NONE)
         return error_set(err, EINVAL, "use --remove net%u to remove the card", given->number);
     struct net_config wanted = *given;
@@ -221,6 +295,7 @@ static int set_options_edit_card(struct machine_config *config, const struct net
         card->rules = (struct card_rules){0};
     else if (strcmp(card->interface, given->interface) != 0)
         card->rules.address = 0;
+    card->link_down |= given->link_down;
     card_rules_override(&card->rules, &given->rules);
     if (!machine_limits_are_none(&given->limits))
         card->limits = given->limits;
@@ -244,19 +319,69 @@ static int set_options_edit_ports(const struct set_options *o, struct machine_co
     return r || !gets_card ? r : machine_config_add_macs(config, err);
 }
 
-int set_options_edit(const struct set_options *o, struct machine_config *config, struct error *err)
+static int set_options_edit_device(const struct set_options *o, const struct device_edit *edit,
+                                   const struct machine_config *running,
+                                   struct machine_config *config, struct error *err)
+{
+    char id[DEVICE_ID_SIZE];
+    if (set_options_remove(o, edit->id))
+        return error_set(err, EINVAL, "%s can't be both changed and removed", edit->id);
+    if (edit->resize == RESIZE_REREAD && !machine_config_has_device(running, edit->id))
+        return error_set(err, EINVAL,
+                         "size=auto only applies to a running machine's disk, because every start "
+                         "reads the size anyway");
+    const int r = *edit->deferred ? set_options_require_saved(config, running, edit->id, id, err)
+                                  : device_id_find_saved(config, running, edit->id, id, err);
+    return r || !*id ? r : device_edit_apply(edit, config, id, err);
+}
+
+int set_options_remove_device(const char *given_id, const struct machine_config *running,
+                              struct machine_config *config, struct error *err)
+{
+    char id[DEVICE_ID_SIZE];
+    const int r = device_id_find_saved(config, running, given_id, id, err);
+    return r || !*id ? r : machine_config_remove_device(config, id, err);
+}
+
+// Someone who names an attached file probably wants to change that disk.
+static int set_options_refuse_attached(const struct disk_config *added,
+                                       const struct machine_config *running,
+                                       const struct machine_config *config, struct error *err)
+{
+    const struct disk_config *disk = machine_config_find_path(config, added->path);
+    if (!disk || (disk->read_only && added->read_only))
+        return 0;
+    disk = machine_config_find_path(running, added->path) ?: disk;
+    return error_set(err, EEXIST,
+                     "'%s' is already attached as disk%u. To change it, use its ID, as in --disk "
+                     "disk%u,size=+5G",
+                     added->path, disk->number, disk->number);
+}
+
+int set_options_edit(const struct set_options *o, const struct machine_config *running,
+                     struct machine_config *config, struct error *err)
 {
     int r = 0;
+    for (unsigned i = 0; i < o->edit_count && !r; i++)
+        r = set_options_edit_device(o, &o->edits[i], running, config, err);
     for (unsigned i = 0; i < o->removal_count && !r; i++)
-        r = machine_config_remove_device(config, o->removals[i], err);
+        r = set_options_remove_device(o->removals[i], running, config, err);
     for (unsigned i = 0; i < o->cleared_count && !r; i++)
         r = set_options_clear(config, o->cleared[i], err);
     if (!r)
         r = set_options_edit_settings(o, config, err);
+    for (unsigned i = 0; i < o->added.boot_count && !r; i++) {
+        const struct disk_config *disk = machine_config_find_disk(running, config->boot[i]);
+        disk = disk ? machine_config_match_disk(config, disk) : NULL;
+        if (disk)
+            config->boot[i] = disk->number;
+    }
     for (unsigned i = 0; i < o->added.share_count && !r; i++)
         r = set_options_add_share(config, &o->added.shares[i], err);
     for (unsigned i = 0; i < o->cards.net_count && !r; i++)
-        r = set_options_edit_card(config, &o->cards.nets[i], err);
+        r = set_options_edit_card(config, running, &o->cards.nets[i], err);
+    for (unsigned i = 0; i < o->added.disk_count && !r; i++)
+        r = set_options_refuse_attached(&o->added.disks[i], running, config, err);
     if (!r && o->added.net_count && config->net_count && !machine_config_card_count(config))
         machine_config_remove_net(config, 0);
     if (!r)
@@ -266,59 +391,39 @@ int set_options_edit(const struct set_options *o, struct machine_config *config,
 
 // ---- reports ----
 
-void set_options_report(const struct set_options *o, json_t *list, const char *name, bool now,
-                        const char *format, ...)
-{
-    char what[PATH_MAX];
-    va_list values;
-    va_start(values, format);
-    vsnprintf(what, sizeof(what), format, values);
-    va_end(values);
-    if (o->common.format == OUTPUT_JSON)
-        json_array_append_new(
-            list, json_pack("{s:s, s:s}", "change", what, "when", now ? "now" : "next-start"));
-    else
-        printf("%s: %s: %s\n", name, what, now ? "now" : "at the next start");
-}
-
-void set_options_report_memory(const struct set_options *o, json_t *list, const char *name,
-                               bool now)
-{
-    char size[32];
-    set_options_report(o, list, name, now, "memory %s",
-                       units_format_size(o->added.memory, size, sizeof(size)));
-}
-
-static void set_options_report_setting(const struct set_options *o, json_t *list, const char *name,
+static void set_options_report_setting(const struct set_options *o, json_t *report,
                                        const struct set_setting *setting)
 {
     const unsigned cpus = o->added.cpus;
     if (setting->member == CONFIG_CPUS)
-        set_options_report(o, list, name, false, "%u CPU%s", cpus, cpus == 1 ? "" : "s");
+        set_report_add(report, SET_AT_NEXT_START, NULL, "%u CPU%s", cpus, cpus == 1 ? "" : "s");
     else if (setting->member == CONFIG_CPU_MODEL)
-        set_options_report(o, list, name, false, "the CPU model");
+        set_report_add(report, SET_AT_NEXT_START, NULL, "the CPU model");
     else if (setting->member == CONFIG_SCREEN)
-        set_options_report(o, list, name, false, o->added.screen ? "a screen" : "no screen");
+        set_report_add(report, SET_AT_NEXT_START, NULL, o->added.screen ? "a screen" : "no screen");
     else if (setting->member != CONFIG_MEMORY)
-        set_options_report(o, list, name, false, "%s", setting->option);
+        set_report_add(report, SET_AT_NEXT_START, NULL, "%s", setting->option);
 }
 
-void set_options_report_hardware(const struct set_options *o, json_t *list, const char *name)
+void set_options_report_deferred(const struct set_options *o, json_t *report)
 {
+    const enum set_effect later = SET_AT_NEXT_START;
     for (const struct set_setting *setting = settings; setting->option; setting++)
         if (set_options_have(o, setting->option))
-            set_options_report_setting(o, list, name, setting);
+            set_options_report_setting(o, report, setting);
     if (set_options_have(o, "agent"))
-        set_options_report(o, list, name, false, "agent %s",
-                           new_machine_agent_names[o->options.agent]);
+        set_report_add(report, later, NULL, "agent %s", new_machine_agent_names[o->options.agent]);
     for (unsigned i = 0; i < o->cleared_count; i++)
-        set_options_report(o, list, name, false, "%s removed", o->cleared[i]);
+        set_report_add(report, later, NULL, "%s removed", o->cleared[i]);
     for (unsigned i = 0; i < o->added.share_count; i++)
-        set_options_report(o, list, name, false, "%s shared", o->added.shares[i].path);
+        set_report_add(report, later, NULL, "%s shared", o->added.shares[i].path);
+    for (unsigned i = 0; i < o->edit_count; i++)
+        if (*o->edits[i].deferred)
+            set_report_add(report, later, o->edits[i].id, "%s", o->edits[i].deferred);
     for (unsigned i = 0; i < o->cards.net_count; i++)
-        set_options_report(o, list, name, false, "net%u changed", o->cards.nets[i].number);
+        set_report_add(report, later, NET_ID(o->cards.nets[i].number), "changed");
     for (unsigned i = 0; i < o->closed_count; i++)
-        set_options_report(o, list, name, false, "port %s unpublished", o->closed_ports[i]);
+        set_report_add(report, later, NULL, "port %s unpublished", o->closed_ports[i]);
     for (unsigned i = 0; i < o->options.port_count; i++)
-        set_options_report(o, list, name, false, "port %s published", o->options.ports[i]);
+        set_report_add(report, later, NULL, "port %s published", o->options.ports[i]);
 }

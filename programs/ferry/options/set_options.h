@@ -6,7 +6,7 @@
 #include "programs/ferry/cluster/placement_options.h"
 #include "programs/ferry/options.h"
 #include "programs/ferry/options/description_options.h"
-#include "vmm/config/machine_config.h"
+#include "vmm/config/device_edit.h"
 
 enum { SET_REMOVALS_LIMIT = MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT };
 
@@ -23,6 +23,10 @@ struct set_options {
     unsigned cleared_count;
     const char *removals[SET_REMOVALS_LIMIT];
     unsigned removal_count;
+    bool forces_removal;
+    uint64_t timeout_ns;                          // for the guest to release each of `removals`
+    struct device_edit edits[SET_REMOVALS_LIMIT]; // at most one for each ID
+    unsigned edit_count;
     const char *restart; // as the user has given it; NULL: unchanged
     // The machine's placement rules in a cluster.
     struct placement_options placement;
@@ -31,7 +35,9 @@ struct set_options {
 
 // Whether the command line has this option.
 bool set_options_have(const struct set_options *o, const char *name);
-// The callbacks of --net, whose value is `added`, and of --remove and --unpublish.
+// Option callbacks. Those of --disk and --net receive the member `added`.
+int set_options_add_disk(void *added, const char *text, struct error *err);
+int set_options_grow_root(void *values, const char *text, struct error *err);
 int set_options_add_net(void *added, const char *text, struct error *err);
 int set_options_add_removal(void *values, const char *text, struct error *err);
 int set_options_close_port(void *values, const char *text, struct error *err);
@@ -39,14 +45,15 @@ int set_options_close_port(void *values, const char *text, struct error *err);
 bool set_options_are_empty(const struct set_options *o);
 // Whether the options change placement rules.
 bool set_options_rule(const struct set_options *o);
-// Changes a description, except for its CPU time and its restart policy. New devices are appended.
-int set_options_edit(const struct set_options *o, struct machine_config *config, struct error *err);
-// Says what has changed and when that takes effect: prints it, or with --format json adds it to
-// `list`.
-__attribute__((format(printf, 5, 6))) void set_options_report(const struct set_options *o,
-                                                              json_t *list, const char *name,
-                                                              bool now, const char *format, ...);
-void set_options_report_memory(const struct set_options *o, json_t *list, const char *name,
-                               bool now);
-// Reports all that always waits for the next start.
-void set_options_report_hardware(const struct set_options *o, json_t *list, const char *name);
+// Whether the command removes the device with this ID.
+bool set_options_remove(const struct set_options *o, const char *id);
+// Applies the options to a saved configuration, except for CPU time, disk sizes and the restart
+// policy. New devices are appended. Device IDs refer to `running`, unless that is NULL. Returns 0
+// or -errno with a message.
+int set_options_edit(const struct set_options *o, const struct machine_config *running,
+                     struct machine_config *config, struct error *err);
+// The same for a single removal. Does nothing for a live-only device.
+int set_options_remove_device(const char *given_id, const struct machine_config *running,
+                              struct machine_config *config, struct error *err);
+// Adds the changes that always wait for the next start to a report (report/set_report.h).
+void set_options_report_deferred(const struct set_options *o, json_t *report);

@@ -256,7 +256,7 @@ static int change_detach(struct libvirt_call *call, struct domain *domain)
     if (is_live && domain->saved && domain_save_labels(call, domain, domain->saved))
         return -EIO;
     if (unplugs && device_call_remove(domain->client, plugged, false, DEVICE_REMOVE_NS, call->err))
-        return error_prefix(call->err, "ferry device remove");
+        return error_prefix(call->err, "ferry set --remove");
     if (!is_saved)
         return 0;
     if (is_live) {

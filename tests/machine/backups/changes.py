@@ -208,10 +208,10 @@ def other_commands(web):
     web.start()
     yield "after its moment, a backup no longer needs the machine"
     web.fail("added or removed", at="backup-after-round",
-             actions=[lambda: web.do("device", "add", "web", "--disk", f"{web.host.home}/more,size=1M")])
-    web.fail("try again", at="backup-after-round", actions=[lambda: web.do("device", "remove", "web", "disk2")])
-    web.fail("resized", at="backup-before-buffer", actions=[lambda: web.do("device", "resize", "web", "disk0", "5M")])
-    web.do("device", "remove", "web", "disk0")
+             actions=[lambda: web.do("set", "web", "--disk", f"{web.host.home}/more,size=1M")])
+    web.fail("try again", at="backup-after-round", actions=[lambda: web.do("set", "web", "--remove", "disk2")])
+    web.fail("resized", at="backup-before-buffer", actions=[lambda: web.do("set", "web", "--disk-size", "5M")])
+    web.do("set", "web", "--remove", "disk0")
     del web.disks["disk0"]
     web.write(3)
     web.backup(blobs=1)

@@ -17,7 +17,7 @@ offers() {
 offers "ferry st" start stats stop
 offers "ferry vm st" start stats stop
 offers "ferry vm ss" ssh
-offers "ferry vm device res" resize
+offers "ferry vm backup ver" verify
 offers "ferry frobnicate " ""
 # A group of commands whose table isn't known would offer nothing.
 for group in $(ferry help --all | sed -n 's/^  \([a-z-]*\) .*/\1/p'); do
@@ -49,7 +49,7 @@ touch "$FERRY_RUNTIME_DIR"/{web,db}/lock
 offers "ferry logs " web db
 offers "ferry logs --follow w" web
 offers "ferry wait db w" web
-offers "ferry device add w" web
+offers "ferry set w" web
 
 ferryd --data "$work/store" --name here --listen-peer 127.0.0.1:0 --listen-client "unix:$work/client" --bootstrap 2>"$work/log" &
 ferryd=$!

@@ -10,7 +10,7 @@ now="32M 1 test=idle 0 500" next="64M 2 test=power 0 500"
 cp "$GUEST" "$work/kernel" && echo new >>"$work/kernel"
 require "a machine runs" run web idle --disk "$work/disk,size=1M"
 require "it gets settings for its next start" ferry set web --memory 64M --cpus 2 --append test=power --balloon --kernel "$work/kernel"
-require "and a limit" ferry device set web disk0 iops=500
+require "and a limit" ferry set web --disk disk0,iops=500
 says "the limit is in both descriptions" 0 "$now / $next" both web
 
 require "it is backed up" ferry backup web --to "$repository"
@@ -47,7 +47,7 @@ says "and keeps the new one" 0 "*$work/b*" ferry inspect wired --next
 
 # ---- what stays behind ----
 says "a file says what it lacks" 0 "*the file lacks these changes for the next start: *memory*" ferry snapshot web --file "$work/web.snap"
-require "a disk is unplugged until the next start" ferry device remove web disk0 --force
+require "a disk is unplugged until the next start" live_change web --remove disk0 --force
 for command in "backup web --to $repository" "snapshot web two" "clone web"; do
     # shellcheck disable=SC2086 # several words
     says "ferry ${command%% *} says that its copy lacks the disk" 0 "*only gets at its next start: disk0*" ferry $command

@@ -98,7 +98,7 @@ mv "$work/backing" "$work/away"
 says "a restart needs the backing file" 1 "*'layered' runs on*backing file*No such file*" ferry restart layered --timeout 1ms
 mv "$work/away" "$work/backing"
 await grep -q 'disks ready' "$FERRY_RUNTIME_DIR/layered/console.log"
-ferry device remove layered disk1 >/dev/null 2>&1 && run borrower idle --disk "$work/lent" >/dev/null
+live_change layered --remove disk1 && run borrower idle --disk "$work/lent" >/dev/null
 says "and a disk that was unplugged" 1 "*'layered' runs on*lent' is in use*" ferry restart layered --timeout 1ms
 ferry rm --force layered borrower 2>/dev/null
 

@@ -24,7 +24,7 @@ if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
     says "settings that the machine refuses" 1 "*'web': *none of the CPUs 255*" ferry set web --cpus 3 --cpu-affinity 255
     check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
 fi
-says "a disk" 0 "web: disk1 added: now" ferry set web --disk "$work/second,size=2M"
+says "a disk" 0 "web: disk1 added: now*/dev/disk/by-id/virtio-disk1" ferry set web --disk "$work/second,size=2M"
 check "is there" has web '.disks[1].id == "disk1"'
 says "a disk that doesn't exist" 1 "*nowhere*No such file*" ferry set web --disk "$work/nowhere"
 check "changes nothing" has web '.disks | length == 2'
@@ -48,7 +48,7 @@ options_of() { ferry "$1" --help-all | grep -oE '^ +(-[a-z], )?--[a-z-]+' | grep
 options_of run >"$work/of-run"
 options_of set >"$work/of-set"
 says "only the options of a first start and of a command are missing" 0 \
-    "--config --detach --disk-cache --disk-size --env --env-file --in --interactive --name --no-cache --no-wait --out --ram-margin --report --rm --sandbox --setup --ssh-key --timeout --tty --user --user-data --workdir" \
+    "--config --detach --disk-cache --env --env-file --in --interactive --name --no-cache --no-wait --out --ram-margin --report --rm --sandbox --setup --ssh-key --tty --user --user-data --workdir" \
     sh -c "LC_ALL=C comm -23 '$work/of-run' '$work/of-set' | xargs"
 mkdir "$work/site" "$work/other"
 check "settings" ferry set web --vsock "cid=3,socket=$work/vsock" --on-panic pause --append test=idle --agent on --io-affinity 0
@@ -79,13 +79,30 @@ check "and keeps its address and the port of ferry ssh" has web \
 check "its ports stay if the option has none" ferry set web --net net0=user
 check "all of them" has web '.nets[0].forward == ["tcp=127.0.0.1/20001:22", "tcp=9090:90"]'
 says "a card that would lose them is refused" 1 "*tcp=9090:90*--unpublish*" ferry set web --net "net0=socket=$work/wire"
-says "a card that isn't there" 1 "*no card net3*" ferry set web --net net3=user
+says "a card that isn't there" 1 "*no device 'net3'*" ferry set web --net net3=user
 check "the card is removed" ferry set web --remove net0
 
 says "a device that isn't there" 1 "*'web': it has no device 'disk7', only disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
 check "changes nothing" [ ! -e "$work/third" ]
 says "too little memory" 1 "*'web': *16 MiB*" ferry set web --memory 1M
 check "changes nothing either" has web '.memory == 50331648'
+says "an ID isn't mistaken for a new file" 1 "*no device 'disk5'*" ferry set web --disk disk5,size=1M
+says "an attached file leads to its ID" 1 "*--disk disk0,size=*" ferry set web --disk "$work/first,size=2M"
+says "a disk doesn't shrink" 1 "*cannot change 'web'*" ferry set web --disk-size 512K --cpus 4
+check "and the rest of that command isn't applied" has web '.cpus == 2'
+run rival idle --disk "$work/busy,size=1M" >/dev/null
+says "a failure undoes a live limit" 1 "*in use*" ferry set holder --disk disk0,iops=5 --disk "$work/busy"
+check "in the running machine" has holder '.disks[0].limits == null'
+check "--force unplugs without the guest" ferry set holder --remove disk0 --force
+check "and isn't saved as a setting" sh -c 'ferry inspect holder --next | jq -e "(.force | not) and .disks == []"'
+
+unnamed=$(ferry run -d --kernel "$GUEST" --append test=disks --memory 32M 2>/dev/null)
+says "an unnamed machine is changed live" 0 "*CPU time: now (not saved)*disk0 added: now (not saved)*" \
+    ferry set "$unnamed" --cpu-weight 50 --disk "$work/loose,size=1M"
+says "and so are its disks" 0 "*disk0 size 2 MiB: now (not saved)*" ferry set "$unnamed" --disk-size +1M
+says "but it has no next start" 1 "*2 CPUs*needs a restart*" ferry set "$unnamed" --cpus 2 --remove disk0
+check "so that command changes nothing" has "$unnamed" '(.disks | length) == 1 and .cpu_time.weight == 50'
+
 says "no change" 2 "*nothing to change*" ferry set web
 says "no machine" 1 "*there is no machine named 'nobody'*" ferry set nobody --cpus 2
 finish

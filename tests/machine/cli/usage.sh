@@ -13,7 +13,7 @@ check "GnuTLS is loaded only when it is needed" sh -c '
     LD_TRACE_LOADED_OBJECTS=1 ferry >"$1" && grep -q libuv "$1" && ! grep gnutls "$1"' - "$work/libraries"
 says "help" 0 "Usage: ferry*inspect*" ferry help
 says "version" 0 "ferry 0.*" ferry --version
-for command in run ps inspect stats why balloon device console logs events wait stop kill pause resume reset rm doctor version; do
+for command in run ps inspect stats why balloon set console logs events wait stop kill pause resume reset rm doctor version; do
     says "$command --help" 0 "Usage: ferry $command*--help*" ferry $command --help
     says "help $command" 0 "Usage: ferry $command*--help*" ferry help $command
     says "$command: unknown option" 2 "ferry: $command: unknown option --frobnicate*" ferry $command --frobnicate
@@ -42,7 +42,7 @@ print(open(reader, "rb").read().lstrip(bytes(1)).decode())
 sys.exit(command.wait())' "$@"
 }
 says "output waits for a full pipe that doesn't block" 0 "Usage: ferry *" full_pipe ferry --help
-says "a disk's ID isn't taken for a part of a file's name" 2 "*can't change a disk*" ferry set web --disk disk0=a.img,size=1M
+says "a disk's ID isn't taken for a part of a file's name" 2 "*diskN,OPTION*" ferry set web --disk disk0=a.img,size=1M
 says "options may be shortened" 2 "ferry: run: --memory: '3x'*" ferry run --mem 3x
 says "ambiguous beginning" 2 "ferry: run: option --on is ambiguous*" ferry run --on exit
 

@@ -23,7 +23,7 @@ check "a guest that waits for a CPU" await finds web cpu-wait
 check "each reason names what to do" sh -c 'ferry why web --interval 1s --format json |
     jq -e ".name == \"web\" and .seconds == 1 and all(.findings[]; .action != \"\")"'
 ferry pause build >/dev/null
-ferry cpu web --cpu-cap 5% >/dev/null
+ferry set web --cpu-cap 5% >/dev/null
 check "one that reaches its cap" await finds web cpu-cap
 says "a paused one" 0 "It doesn't run: it is paused.*ferry resume build" ferry why build --interval 1ms
 ferry kill web build lazy >/dev/null

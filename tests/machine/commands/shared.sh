@@ -80,14 +80,14 @@ says "and isn't where the guest could make one" 1 "*socket*is in a shared folder
 says "nor is that of another machine" 1 "*the folder of '*': the socket*" $idle --net socket=socket
 require "a machine has no folder" $idle --name peer
 says "scp stays out of another machine's folder" 1 "*is in a shared folder*" timeout 20 ferry cp 'peer:*.log' .
-says "nor is a new card's socket there" 1 "*the folder of '*': the socket*" ferry device add peer --net socket=socket
+says "nor is a new card's socket there" 1 "*the folder of '*': the socket*" ferry set peer --net socket=socket
 ferry rm --force peer >/dev/null
 mkdir late
 says "nor write through one" 125 "*symbolic link in a shared folder*" \
     ferry exec --out late/key:/etc/passwd web sh -c "rmdir late; ln -s $work/private late"
 says "nor does cp" 1 "*symbolic link in a shared folder*" ferry cp web:/etc/passwd dist
 says "in either direction" 1 "*symbolic link in a shared folder*" ferry cp input web:/tmp/
-says "a new disk is checked, too" 1 "*symbolic link in a shared folder*" ferry device add web --disk input,ro
+says "a new disk is checked, too" 1 "*symbolic link in a shared folder*" ferry set web --disk input,ro
 for target in dist "$guest_home/.."; do
     says "scp, which follows links, is kept out of ${target#"$guest_home"/}" 1 "*is in a shared folder, or contains one*" ferry cp 'web:*' "$target"
 done

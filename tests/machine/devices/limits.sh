@@ -59,8 +59,7 @@ listener=$!
 await sh -c 'ferry stats --format json m | jq -e ".devices[] | select(.id == \"disk0\") | .throttled > 2"'
 check "the description has it" sh -c 'ferry inspect m | jq -e ".disks[0].limits == {bytes_per_second: 0,
     operations_per_second: 20, burst_ns: 0}"'
-says "another limit" 0 "disk0: bytes a second 1 MiB, operations a second 10, burst 50 ms" \
-    ferry device set m disk0 iops=10 bps=1M burst=50ms
+says "another limit" 0 "m: disk0 I/O limits: now" ferry set m --disk disk0,iops=10,bps=1M,burst=50ms
 from=$(now) before=$(requests)
 sleep 2
 after=$(requests) until=$(now)
@@ -76,19 +75,19 @@ check "and a snapshot taken" ferry snapshot m "$work/snapshot"
 check "and it goes on" ferry resume m
 check "with its requests" await more_than "$((stands + 5))"
 check "a reset while requests wait" ferry reset m
-check "no limit any more" ferry device set m disk0 iops=0 bps=0
+check "no limit any more" ferry set m --disk disk0,iops=0,bps=0
 now=$(requests)
 check "is fast" await more_than "$((now + 1000))"
-says "a disk that isn't there" 1 "*no disk or network 'disk9'*" ferry device set m disk9 iops=1
-says "a device that has no limits" 1 "*no disk or network 'rng0'*" ferry device set m rng0 iops=1
-says "something else than a limit" 1 "*'speed=9' is not a limit*" ferry device set m disk0 speed=9
+says "a disk that isn't there" 1 "*no device 'disk9'*" ferry set m --disk disk9,iops=1
+says "a device that has no limits" 0 "*no disk or network 'rng0'*" ask m '{"id": 1, "method": "device.set", "params": {"id": "rng0"}}'
+says "something else than a limit" 2 "*cannot change 'speed' of disk0*" ferry set m --disk disk0,speed=9
 says "a limit that is no number" 2 "*iops: 'many' is not a number*" ferry run --name x --disk "$work/disk,iops=many"
 says "a burst that is too short" 2 "*burst: must be a time from 1ms*" ferry run --name x --disk "$work/disk,burst=1us"
 kill $listener
 check "each change is an event" sh -c '[ "$(grep -c device-changed "$0")" = 2 ]' "$work/events"
 ferry kill m >/dev/null
 says "the last change has lasted" 0 0 sh -c 'ferry inspect m | jq ".disks[0].limits.operations_per_second"'
-require "another one is saved" eval 'ferry start m && ferry device set m disk0 iops=20 && ferry kill m'
+require "another one is saved" eval 'ferry start m && ferry set m --disk disk0,iops=20 && ferry kill m'
 check "a snapshot is restored" ferry restore "$work/snapshot" m --detach --force --disk "disk0=$work/disk"
 check "with the limits that this host has saved" sh -c 'ferry inspect m | jq -e ".disks[0].limits.operations_per_second == 20"'
 ferry kill m >/dev/null

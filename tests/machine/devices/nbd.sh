@@ -66,20 +66,20 @@ end_server
 
 check "a server again" serve memory 32M
 check "a machine without disks" run plugged "hotplug exit=none"
-check "is given one" ferry device add plugged --disk "$disk"
+check "is given one" ferry set plugged --disk "$disk"
 inserted() { ferry logs plugged | grep -q "hotplug inserted"; }
 check "which works" await inserted
-check "and is taken away" ferry device remove plugged disk0
+check "and is taken away" ferry set plugged --remove disk0
 end_server
 socat "UNIX-LISTEN:$work/silent,fork" SYSTEM:'cat >/dev/null' &
 helpers="$helpers $!"
 await [ -S "$work/silent" ]
 says "a silent server isn't waited for for ever" 1 "*sends nothing*" \
-    ferry device add plugged --disk "nbd+unix:///?socket=$work/silent"
+    ferry set plugged --disk "nbd+unix:///?socket=$work/silent"
 without() { ferry info plugged --format json | jq -e '[.devices[] | select(.disk)] == []'; }
 check "nothing of it is left" without
 # The machine's end doesn't wait for it either.
-ferry device add plugged --disk "nbd+unix:///?socket=$work/silent" >"$work/said" 2>&1 &
+ferry set plugged --disk "nbd+unix:///?socket=$work/silent" >"$work/said" 2>&1 &
 adds=$!
 check "a machine that waits for one can be ended" ferry kill plugged
 wait $adds

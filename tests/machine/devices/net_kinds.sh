@@ -38,10 +38,10 @@ dropped() { ferry stats far --format json | jq -e '.devices[] | select(.id == "n
 ferry events far >"$work/events" &
 listener=$!
 heard() { grep -c device-changed "$work/events"; }
-listens() { ferry device set far net0 iops=0 >/dev/null && [ "$(heard)" -gt 0 ]; }
+listens() { ferry set far --net net0,iops=0 >/dev/null && [ "$(heard)" -gt 0 ]; }
 check "a client follows the events" await listens
 before=$(heard)
-says "the cable is pulled" 0 "net0: link down" ferry device set far net0 link=down
+says "the cable is pulled" 0 "far: net0 link down: now" ferry set far --net net0,link=down
 check "which is known" [ "$(link)" = down ]
 says "and shown" 0 "*net0 *link down*" ferry info far
 net near "mode=rtt ip=10.9.0.1 peer=10.9.0.2 gateway=10.9.0.2 seconds=1" "socket=$work/wire" >/dev/null
@@ -50,7 +50,7 @@ ferry kill near >/dev/null
 check "a reset leaves it so" ferry reset far
 check "so it's still out" [ "$(link)" = down ]
 check "and a snapshot" ferry snapshot far "$work/snapshot"
-says "it is plugged in, with a limit at once" 0 "net0: bytes a second none*link up*" ferry device set far net0 link=up iops=100000
+says "it is plugged in, with a limit at once" 0 "far: net0 I/O limits: now*link up: now" ferry set far --net net0,link=up,iops=100000
 changes() { [ "$(heard)" -ge $((before + 3)) ]; }
 check "each change is an event" await changes
 kill $listener
@@ -58,12 +58,12 @@ ferry kill far >/dev/null
 says "a snapshot doesn't choose its network" 1 "*--net net0=socket=$work/wire,listen" ferry restore "$work/snapshot" far --detach
 check "a restored machine" ferry restore "$work/snapshot" far --detach --net "net0=socket=$work/wire,listen"
 check "has it out too" [ "$(link)" = down ]
-check "until it's plugged in" ferry device set far net0 link=up
+check "until it's plugged in" ferry set far --net net0,link=up
 net near "mode=rtt ip=10.9.0.1 peer=10.9.0.2 gateway=10.9.0.2 seconds=1" "socket=$work/wire" >/dev/null
 ferry wait near >/dev/null 2>&1
 check "and answers again" says_console near "test=net .*result=pass"
-says "disks have no cable" 1 "*no network 'rng0'*" ferry device set far rng0 link=up
-says "a cable is in or out" 1 "*must be up or down*" ferry device set far net0 link=loose
+says "disks have no cable" 2 "*cannot change 'link' of disk0*" ferry set far --disk disk0,link=up
+says "a cable is in or out" 2 "*must be up or down*" ferry set far --net net0,link=loose
 socat -u "UNIX:$work/wire" "CREATE:$work/frames" &
 announced() { od -An -v -tx1 "$work/frames" | tr -d ' \n' | grep -Eq 'f{12}.{12}8035'; }
 check "a new peer, such as a relay after a restore, learns a silent guest's MAC address" await announced
@@ -78,7 +78,7 @@ check "the guest is ready" await says_console user "net ready"
 says "a second machine can't have its port" 2 "*UDP port $port of this host is already in use*" net second "mode=echo" "user,udp=$port"
 check "nor a card that is plugged in" run plugged idle
 says "which is refused with the reason" 1 "*UDP port $port of this host is already in use*" \
-    ferry device add plugged --net "user,udp=$port"
+    ferry set plugged --net "user,udp=$port"
 ferry kill plugged >/dev/null
 engine_of_port() { # The relay has the port, and the engine has the same parent.
     relay=$(ss -lunpH "sport = :$port" | sed -n '1s/.*pid=\([0-9]*\).*/\1/p')
@@ -89,7 +89,7 @@ check "the host's datagrams are forwarded to it" await reached "[1-9]"
 engine=$(engine_of_port)
 ferry events user >"$work/events" &
 listener=$!
-check "a client follows the events" await sh -c 'ferry device set user net0 iops=0 >/dev/null && grep -q device-changed "$0"' "$work/events"
+check "a client follows the events" await sh -c 'ferry set user --net net0,iops=0 >/dev/null && grep -q device-changed "$0"' "$work/events"
 check "its engine dies" kill -KILL "$engine"
 check "which is an event, with the reason" await grep -q 'device-disconnected .*"net0".*ferry-slirp was ended by signal 9' "$work/events"
 check "its return too" await grep -q 'device-connected .*"net0"' "$work/events"

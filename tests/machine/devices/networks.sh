@@ -37,7 +37,7 @@ check "the network knows both names and addresses" [ "$(address_of web.1)" ]
 says "the list shows it" 0 "*lan *up *br-lan *10.87.0.0/24 *1*" ferry net ls
 says "a network in use stays" 1 "*'web.1' uses*stop it*" ferry net rm lan
 
-check "a second card" ferry device add web.1 --net lan
+check "a second card" ferry set web.1 --net lan
 check "has a name, too" [ "$(inspect lan '[.machines[].name] | join(" ")')" = "web.1 web.1" ]
 
 # ---- each address has one owner ----
@@ -46,7 +46,7 @@ says "its copy doesn't take over its traffic" 2 "*'web.1' has the address * in t
     ferry restore "$work/snapshot" copy --detach --net net0=lan --net net1=lan
 mac=$(inspect lan '.machines[0].mac')
 says "nor does a machine with the same address" 2 "*'web.1' has the address $mac*" guest thief mode=echo "lan,mac=$mac"
-says "nor a new card" 1 "*'web.1' has the address $mac*" ferry device add web.1 --net "lan,mac=$mac"
+says "nor a new card" 1 "*'web.1' has the address $mac*" ferry set web.1 --net "lan,mac=$mac"
 far() { FERRY_RUNTIME_DIR=$work/far FERRY_DATA_DIR=$work/far-data "$@"; }
 check "another host" far run web.1 idle --net user
 mac_of() { ferry inspect web.1 | jq -r '.nets[0].mac'; }

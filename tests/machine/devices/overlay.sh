@@ -60,10 +60,10 @@ check "two machines share a base" sh -c 'ferry ps --format json | jq -e "length 
 says "their locks keep writers away from the base" 1 "*in use*" at b ferry run "$GUEST" --name x --disk base.img
 check "both work" sh -c 'ferry ps --format json | jq -e "all(.[]; .state == \"running\")"'
 check "the first one's guest finds what it has written" await loops a one
-says "a disk with a base is added" 0 disk1 ferry device add one --disk added.img,base=base.img
+says "a disk with a base is added" 0 "one: disk1 added: now*" ferry set one --disk added.img,base=base.img
 check "with its base" sh -c 'ferry inspect one --format json | jq -e ".disks[1].base | endswith(\"/base.img\")"'
-says "and made larger" 0 "disk1: 16 MiB*" ferry device resize one disk1 16M
-ferry device remove --force one disk1 >/dev/null
+says "and made larger" 0 "one: disk1 size 16 MiB*" ferry set one --disk disk1,size=16M
+ferry set one --remove disk1 --force >/dev/null
 
 # ---- snapshots and migrations ----
 ferry pause one >/dev/null # so that the disk stays as it is in the snapshot

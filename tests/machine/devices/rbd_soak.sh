@@ -55,9 +55,9 @@ says "no such pool" 1 "*pool 'none': No such file*" at a run none hello --disk r
 says "no such user" 1 "*client.nobody can't connect*" at a run none hello --disk rbd:nobody@test/one
 
 check "a machine without disks" at a run plugged "hotplug exit=none"
-check "is given the image" at a ferry device add plugged --disk "$disk"
+check "is given the image" at a ferry set plugged --disk "$disk"
 check "which works" await grep -q "hotplug inserted" "$work/a/plugged/console.log"
-check "and is taken away" at a ferry device remove plugged disk0
+check "and is taken away" at a ferry set plugged --remove disk0
 check "with its lock" await no_helpers
 ferry kill --runtime-dir "$work/a" plugged >/dev/null
 

@@ -12,13 +12,13 @@ for kind in qcow2 vhd raw.gz changes; do
     disk="$work/new,base=$work/base.$kind"
     says "ferry run refuses base.$kind" 2 "*base.$kind*format=raw*" run other idle --disk "$disk"
     says "so does ferry set" 1 "*base.$kind*format=raw*" ferry set web --disk "$disk"
-    says "and ferry device add" 1 "*base.$kind*format=raw*" ferry device add web --disk "$disk"
+    says "and hot plug" 1 "*base.$kind*format=raw*" ferry set web --disk "$disk"
     ferry inspect web | jq --arg new "$work/new" --arg base "$work/base.$kind" \
         'del(.name, .uuid) | .disks = [{path: $new, base: $base}]' >"$work/config"
     says "and --config" 2 "*base.$kind*format=raw*" ferry run --detach --name other --config "$work/config"
 done
 check "no disk was made" test ! -e "$work/new"
-check "a guest may have written such a header" ferry device add web --disk "$work/new,base=$work/base.qcow2,format=raw"
+check "a guest may have written such a header" ferry set web --disk "$work/new,base=$work/base.qcow2,format=raw"
 jq '.disks[0] += {path: (.disks[0].path + "2"), format: "raw"}' "$work/config" >"$work/vouched"
 check "a description can say so, too" ferry run --detach --name vouched --config "$work/vouched"
 ferry kill vouched >/dev/null

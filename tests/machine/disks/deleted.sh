@@ -60,12 +60,12 @@ mishap "its backing file, replaced" one,format=qcow2,backing=base "cp base base2
 fresh && cp base one && cp base one.kept && ln one.kept one.link && cp base one.moved
 boot web disks --disk one.kept,format=raw --disk one.moved,format=raw
 ferry snapshot web before >/dev/null
-ferry device add web --disk one,format=raw >/dev/null
+ferry set web --disk one,format=raw >/dev/null
 rm one.kept && mv one.moved one.elsewhere
 says "files that have another name aren't deleted" 0 "*web *running  *" ferry ps
 rm one
 says "ferry why names a deleted disk" 0 "It has the only copy of disk2 ('$work/one')*ferry disk export web/disk2*" ferry why web --interval 10ms
-says "it isn't unplugged" 1 "*has the only copy*" ferry device remove web disk2
+says "it isn't unplugged" 1 "*has the only copy*" ferry set web --remove disk2
 mv one.link one.kept && mv one.elsewhere one.moved
 says "nor dropped by a restart" 1 "*'web' runs on*only copy*" ferry restart web --timeout 0
 says "nor dropped by a restore" 1 "*only copy*isn't part of the snapshot*" ferry restore web before --yes
@@ -80,7 +80,7 @@ says "and so does a kill" 0 "*place of '$work/one',*" ferry kill moved
 
 fresh && qemu-img create -q -f qcow2 -b base -F raw one
 boot plugged power --disk other,size=1M,serial=S0,iops=500
-ferry device add plugged --disk one,format=qcow2,backing=base >/dev/null
+ferry set plugged --disk one,format=qcow2,backing=base >/dev/null
 rm base other
 says "a disk that was plugged in shows its deleted backing file" 0 "*only copy of disk1*" ferry why plugged --interval 10ms
 says "a stop saves it, and its advice keeps a disk's options" 0 "*other.rescued,format=raw,serial=S0,iops=500*'$work/one.rescued'*" ferry stop plugged

@@ -24,9 +24,8 @@ says "a disk returns to its place, and a new one comes last" 0 "* disk0@3 disk1@
 says "with its UUID" 0 "$uuid" field web '.disks[0].uuid'
 stop web >/dev/null && ferry set web --remove disk1 --remove disk2 >/dev/null
 says "and with its ID, although a lower one is free" 0 "*disk2 added*" ferry set web --disk "$work/more"
-ferry start web >/dev/null && ferry device remove web disk0 --force >/dev/null
-says "also by hot plug" 0 disk1 ferry device add web --disk "$work/log"
-ferry set web --disk "$work/log" >/dev/null
+ferry start web >/dev/null && live_change web --remove disk0 --force
+says "also by hot plug" 0 "web: disk1 added: now*" ferry set web --disk "$work/log"
 
 # ---- ferry disk move ----
 says "a running machine's disk doesn't move" 1 "*stop it first*" ferry disk move web/disk0 "$work/moved"
@@ -57,22 +56,28 @@ check "but the file that has replaced it can" ferry disk move web/disk0 "$work/s
 ferry rm former >/dev/null
 check "and outlasts that machine" ferry disk move web/disk0 "$work/ssd"
 
-# ---- ferry set after ferry device ----
+# ---- ferry set after live-only changes ----
 require "a guest that ejects disks" run plug disks --disk "$work/first,size=1M"
 await grep -q "disks ready" "$FERRY_RUNTIME_DIR/plug/console.log"
-ferry device add plug --disk "$work/plugged,size=1M" >/dev/null
-ferry device add plug --net "socket=$work/net1,listen" >/dev/null
+live_change plug --disk "$work/plugged,size=1M" >/dev/null
+live_change plug --net "socket=$work/net1,listen" >/dev/null
 uuid=$(field plug '.disks[1].uuid')
 says "new devices get IDs that are free now" 0 "*disk2 added: now*net1 added: now" \
     ferry set plug --disk "$work/saved,size=1M" --net "socket=$work/net2,listen"
 touch -d yesterday "$work/plugged"
 says "a plugged disk becomes permanent" 0 "*disk1 added: at the next start" ferry set plug --disk "$work/plugged"
-ferry device remove plug disk2 >/dev/null && ferry device add plug --disk "$work/another,size=1M" >/dev/null
-says "an ID with two meanings isn't removed" 1 "*another*saved*" ferry set plug --remove disk2
-ferry device remove plug disk2 >/dev/null
-check "an unplugged disk is removed" ferry set plug --remove disk2
-ferry device add plug --disk "$work/another" >/dev/null
-check "and so is a disk that was only plugged in" ferry set plug --remove disk2
+live_change plug --remove disk2 && live_change plug --disk "$work/another,size=1M" >/dev/null
+says "an ID means the running machine's disk" 0 "plug: disk2 I/O limits: now (not saved)" ferry set plug --disk disk2,iops=9
+says "which has no next start" 1 "*disk2 isn't in the saved configuration*" ferry set plug --disk disk2,cache=none
+says "the saved disk2 returns under another ID" 0 disk3 live_change plug --disk "$work/saved"
+says "and is changed by that ID" 0 "plug: disk3 I/O limits: now" ferry set plug --disk disk3,iops=7
+saved_limits() { ferry inspect plug --next | jq -r '[.disks[] | "\(.id)=\(.limits.operations_per_second // 0)"] | join(" ")'; }
+says "a live-only disk is removed" 0 "plug: disk2 removed: now (not saved)" ferry set plug --remove disk2
+says "only the matching saved disk changed" 0 "disk0=0 disk1=0 disk2=7" saved_limits
+says "its saved ID doesn't address it" 1 "*no device 'disk2'*" ferry set plug --remove disk2
+live_change plug --remove disk3
+says "until it is unplugged" 0 "plug: disk2 removed: at the next start" ferry set plug --remove disk2
+says "a live-only NIC is changed" 0 "plug: net0 link down: now (not saved)" ferry set plug --net net0,link=down
 stop plug >/dev/null && ferry start plug >/dev/null
 says "the next start has the others in their slots" 0 "* disk0@3 disk1@4 net1@7" slots plug
 says "with their UUIDs" 0 "$uuid" field plug '.disks[1].uuid'
@@ -81,7 +86,7 @@ stop plug >/dev/null
 # ---- overlays ----
 require "two overlays" run thin "blk mode=write size=64K exit=none" --disk "$work/a,base=$work/base" --disk "$work/b,base=$work/base,cache=none"
 await grep -q result=pass "$FERRY_RUNTIME_DIR/thin/console.log"
-check "one grows" ferry device resize thin disk1 2049K
+check "one grows" ferry set thin --disk disk1,size=2049K
 stop thin >/dev/null
 if [ "$(field thin '.disks[0].base')" = null ] || [ "$(stat -c %s "$work/a")" = 1048576 ]; then
     finish # the file system has reflinks, so these disks are whole
@@ -111,5 +116,5 @@ pid=$(ferry ps --format json | jq '.[] | select(.name == "quiet").pid')
 if grep -qa FERRY_RUNTIME_DIR= "/proc/$pid/environ" 2>/dev/null; then # only root may read that
     check "a machine's process lacks the user's secrets" not grep -qa RESTIC_PASSWORD "/proc/$pid/environ"
 fi
-says "a path that isn't UTF-8" 1 "*UTF-8*" ferry device add quiet --disk "$work/$(printf 'caf\351'),size=1M"
+says "a path that isn't UTF-8" 1 "*UTF-8*" ferry set quiet --disk "$work/$(printf 'caf\351'),size=1M"
 finish

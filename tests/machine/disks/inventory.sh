@@ -145,10 +145,10 @@ check "and leaves the original" [ -e "$b/db/disk" ]
 
 # ---- a number that is used again ----
 at b ferry start db >/dev/null
-at b ferry device remove db disk1 --force >/dev/null
+at b live_change db --remove disk1 --force
 mkdir "$work/new"
 require "a machine leaves without one of its disks" move b db --new-disks "$work/new"
-at a ferry device add db --disk "$work/scratch.img,size=1M" >/dev/null
+at a live_change db --disk "$work/scratch.img,size=1M" >/dev/null
 says "a disk that is only plugged in isn't forgotten" 1 "*in use*" at a ferry disk rm "$work/scratch.img"
 at b run reader idle --disk "$b/db/disk,ro" >/dev/null
 ends b reader
@@ -330,7 +330,7 @@ chmod +x "$work/older/ferry-machine"
 PATH=$work/older:$PATH new outdated
 says "a machine of an even older version is listed" 0 "*outdated*running*" at a ferry ps
 says "but gets no snapshot" 1 "*older than ferry 0.4.0: restart the machine*" at a ferry snapshot outdated one
-says "and no disk" 1 "*older than ferry 0.4.0*" at a ferry device add outdated --disk "$work/brief.iso,ro"
+says "and no disk" 1 "*older than ferry 0.4.0*" at a ferry set outdated --disk "$work/brief.iso,ro"
 check "it can be stopped" at a ferry stop outdated --timeout 1s
 check "and starts with this version" at a ferry start outdated
 ends a outdated

@@ -28,7 +28,7 @@ COMMANDS = [
     (True, "restore web first --yes"),
     (False, "restore web first --yes --disks-only"),
     (True, "set web --disk share/vm/new{n}.img,size=1M"),
-    (True, "device add web --disk share/vm/spare.img,ro"),
+    (True, "set web --disk share/vm/spare.img,ro"),
     (True, "screenshot web share/out/shot.ppm"),
     (False, "disk export web/disk0 share/out/{n}.raw"),
     (False, "disk export web/disk1 share/out/{n}.qcow2"),

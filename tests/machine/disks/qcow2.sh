@@ -114,9 +114,9 @@ kill "$(cat qemu.pid)"
 
 # ---- hot plug ----
 require "a machine without disks" run plugged "hotplug exit=none"
-check "gets a qcow2 disk" ferry device add plugged --disk "second.qcow2,$backing"
+check "gets a qcow2 disk" ferry set plugged --disk "second.qcow2,$backing"
 check "which the guest sees" await logged plugged "hotplug inserted"
-check "and gives back" ferry device remove plugged disk0
+check "and gives back" ferry set plugged --remove disk0
 invariant "the file is free and sound" qemu-img check second.qcow2
 
 # ---- the firmware is chosen by what the guest sees ----
@@ -138,12 +138,12 @@ check "and so is the backing file" cmp base.img base.before
 check "a detached qcow2 disk can be exported" ferry disk export "$work/web.qcow2" export.img
 check "as its guest saw it" cmp export.img web-2.img
 rm second.qcow2
-says "and protects its backing file" 1 "*(ferry disk rm web/web.qcow2)*" ferry device add plugged --disk base.img
+says "and protects its backing file" 1 "*(ferry disk rm web/web.qcow2)*" ferry set plugged --disk base.img
 ferry disk rm web/web.qcow2 >/dev/null
-check "until the user gives the disk up" ferry device add plugged --disk base.img
+check "until the user gives the disk up" ferry set plugged --disk base.img
 says "a file that is being written can't become a backing file" 1 "*being written*" ferry set web --disk "web.qcow2,$backing"
 create old.qcow2 1M && create -b old.qcow2 -F qcow2 flat.qcow2
 require "a machine gets an overlay" ferry set web --disk flat.qcow2,backing=old.qcow2
 qemu-img rebase -b '' flat.qcow2
-check "which needs no protection after it is flattened" ferry device add plugged --disk old.qcow2
+check "which needs no protection after it is flattened" ferry set plugged --disk old.qcow2
 finish

@@ -36,9 +36,9 @@ check "and one with only the changes" at a ferry snapshot web two --disks-only
 check "is a layer" test -e a/.machines/web/snapshots/two/0.layer
 check "a clone" at a ferry clone web --name twin
 says "has the contents" 0 "$second" seen a twin
-check "the running disk grows" at a ferry device resize web disk0 3M
+check "the running disk grows" at a ferry set web --disk disk0,size=3M
 check "and the guest can use that" write a 6000 3
-says "it doesn't shrink" 1 "*only be made larger*" at a ferry device resize web disk0 1M
+says "it doesn't shrink" 1 "*only be made larger*" at a ferry set web --disk disk0,size=1M
 require "the running machine is restored" at a ferry restore web one --yes
 says "with the contents and the size of that time" 0 "$first" seen a
 stop a
@@ -63,7 +63,7 @@ require "the machine migrates with a copy" move a b copy --allow-images
 says "its old copy isn't converted" 1 "*was migrated*" at a ferry disk convert web
 says "the new copy is raw" 0 "raw $work/b/*" disk_on b
 says "and has the contents" 0 "$backed_up" seen b
-at b ferry device resize web disk0 4M >/dev/null && write b 7000 6 && write b 200 0 && away=$(seen b)
+at b ferry set web --disk disk0,size=4M >/dev/null && write b 7000 6 && write b 200 0 && away=$(seen b)
 require "it returns" move b a copy --allow-images
 says "to its file" 0 "qcow2 $work/web.qcow2" disk_on a
 says "with the new contents" 0 "$away" seen a

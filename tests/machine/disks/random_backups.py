@@ -65,7 +65,7 @@ class World(random_commands.World):
             for disk_id in machine.writable():
                 data = machine.disks[disk_id].disk.data
                 data[:] = data.ljust(max(2 * BLOB, len(data) // 1024 * 1024) + 1024 * dice.randrange(1, 600), b"\0")
-                self.ferry(machine.host, "device", "resize", machine.name, disk_id, f"{len(data) >> 10}K")
+                self.ferry(machine.host, "set", machine.name, "--disk", f"{disk_id},size={len(data) >> 10}K")
 
     def begin_backup(self, machine):
         self.note(machine.host, f"ferry backup {machine.name}")

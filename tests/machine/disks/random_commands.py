@@ -184,13 +184,19 @@ class MachineOperations(Qcow2Operations, Hosts):
         for disk_id in machine.writable():
             machine.guest.write(disk_id, machine.disks[disk_id].disk.data, dice)
 
+    def change(self, machine, lasts, *words, **obstacles):
+        """Uses `ferry set`, or changes only the running machine, as libvirt's clients can."""
+        if lasts:
+            return self.ferry(machine.host, "set", machine.name, *words, **obstacles)
+        program = pathlib.Path(__file__).resolve().parents[3] / "build/tests/machine/devices/live_change"
+        return self.ferry(machine.host, machine.name, *words, program=(str(program),), **obstacles)
+
     @operation(5)
     def add_disk(self, dice):
         machine = self.pick_machine(dice, lambda machine: len(machine.attached()) < DISK_LIMIT)
         lasts = (dice.chance(0.6) and machine.saved == machine.disks) or not machine.runs
         attachment, value = self.choose_disk(dice, machine)
-        if not self.ferry(machine.host, *(["set"] if lasts else ["device", "add"]), machine.name, "--disk", value,
-                          **self.obstacles(machine, [attachment], opens=machine.runs)):
+        if not self.change(machine, lasts, "--disk", value, **self.obstacles(machine, [attachment], opens=machine.runs)):
             return
         if len(new := set(self.described_disks(machine)) - set(machine.disks)) != 1:
             raise Wrong(f"{machine} has {len(new)} new disks")
@@ -204,7 +210,7 @@ class MachineOperations(Qcow2Operations, Hosts):
     def remove_disk(self, dice):
         machine = self.pick_machine(dice)
         disk_id, lasts = dice.pick(machine.disks), (dice.chance(0.6) and machine.saved == machine.disks) or not machine.runs
-        self.ferry(machine.host, *(["set", machine.name, "--remove"] if lasts else ["device", "remove", machine.name]), disk_id)
+        self.change(machine, lasts, "--remove", disk_id)
         with machine.changing_disks():
             for disks in (machine.disks, machine.saved)[:1 + lasts]:
                 disks.pop(disk_id, None)
@@ -215,7 +221,7 @@ class MachineOperations(Qcow2Operations, Hosts):
         disk_id = dice.pick(machine.writable())
         data = machine.disks[disk_id].disk.data
         data.extend(bytes(-len(data) % 4096 + 4096 * dice.randrange(1, 20)))
-        self.ferry(machine.host, "device", "resize", machine.name, disk_id, f"{len(data) >> 10}K")
+        self.ferry(machine.host, "set", machine.name, "--disk", f"{disk_id},size={len(data) >> 10}K")
 
     def removal_doubt(self, machine):
         if (not machine.has_left and any(file.away is machine for file in self.files[machine.host].values())

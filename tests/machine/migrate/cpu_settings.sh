@@ -11,12 +11,12 @@ check "with memory in use" await grep -q 'dirty ms=' "$work/a/m/console.log"
 receive b
 # More than a minute for the first round alone.
 at a ferry migrate m "$place" --bandwidth 32K --downtime 1ms --timeout 10m --detach >/dev/null
-says "can't be changed while it migrates" 1 "ferry: cpu: 'm': CPU time can't be changed while a migration*" \
-    at a ferry cpu m --cpu-weight 50
+says "can't be changed while it migrates" 0 "*CPU time can't be changed while a migration*" \
+    at a ask m '{"id": 1, "method": "cpu", "params": {"cpu_time": {"weight": 50}}}'
 check "but looked at" setting a '.weight == 300'
 check "cancel" at a ferry migrate m --cancel
 check "which has ended it" phase_is a m failed
-says "then it can" 0 "*weight*200*" at a ferry cpu m --cpu-weight 200
+says "then it can" 0 "m: CPU time: now" at a ferry set m --cpu-weight 200
 use_fake_ssh
 check "it migrates" at a ferry migrate m b --downtime 10s --timeout 2m
 check "what was changed goes along" setting b '.weight == 200 and .vcpus["0"].cap == "90%" and .backend == "own"'

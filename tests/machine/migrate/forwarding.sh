@@ -139,7 +139,7 @@ for host in 1 2; do
 done
 
 require "a machine gets a card while it runs" start late "" --net user
-require "with a published port" on 1 device add late --net user,tcp=8080:7
+require "with a published port" on 1 set late --net user,tcp=8080:7
 check "it migrates" on 1 migrate late 2
 says "that card is forwarded, too" 0 "*late*tcp=8080:7*" on 1 ps
 says "it returns with the port on its other card" 0 "*still forwards will break*" \

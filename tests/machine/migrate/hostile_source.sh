@@ -71,8 +71,8 @@ says "a snapshot doesn't get another machine's name" 1 "*already a machine named
 
 use_fake_ssh
 greedy honest 4445
-at a ferry device add honest --net user,tcp=4446 >/dev/null
-at a ferry device set honest net1 iops=9 >/dev/null
+at a ferry set honest --net user,tcp=4446 >/dev/null
+at a ferry set honest --net net1,iops=9 >/dev/null
 check "a user who can log in migrates a machine" at a ferry migrate honest b --downtime 3s
 says "with all that the source has given to it" 0 "always 900 tcp=4445 77 tcp=4446 9" described b honest "$host_part"
 at b ferry set honest --restart on-failure --cpu-weight 60 >/dev/null
@@ -125,7 +125,7 @@ check "nothing is made outside" [ -z "$(ls -A "$work/outside")" ]
 # A cluster has its target copy both disks, but the guest has ejected one.
 at a run ejected idle --disk "$work/first,size=64K" --disk "$work/second,size=64K" >/dev/null
 described a ejected '.disks[].path += ".copy"' >"$work/config"
-at a ferry device remove ejected disk1 --force >/dev/null
+at a ferry set ejected --remove disk1 --force >/dev/null
 admit b --config "$work/config" --lease "uuid=$(described a ejected .uuid),epoch=1,deadline=none,new-disks=3"
 says "no disk of a cluster's record stays behind" 1 "*disk1 can't be copied*" move a ejected --disks copy
 finish

@@ -38,5 +38,5 @@ check "and answers on the other host" await answers
 check "also its other machines" await neighbour_is_answered
 kill -KILL "$(at b ferry ps --format json | jq '.[0].pid')"
 check "after its sudden end, the address is free" at b run heir idle --net macvtap=eth0,mac=02:00:00:00:00:05
-check "a running machine gets another card" at b ferry device add heir --net macvtap=eth0
+check "a running machine gets another card" at b ferry set heir --net macvtap=eth0
 finish

@@ -45,7 +45,7 @@ require "a machine uses each option" run all "blk mode=loop size=64K seconds=0" 
 await grep -q 'blk loop requests' "$work/a/all/console.log"
 ferry pause all >/dev/null
 require "it gets settings for its next start" ferry set all --memory 96M --cpus 3 --cpu host --no-screen -p 8081:81
-require "and others for this run" sh -ec 'ferry device set all disk0 iops=800; ferry device set all net1 iops=60; ferry cpu all --cpu-weight 40'
+require "and some that apply immediately" ferry set all --disk disk0,iops=800 --net net1,iops=60,link=down --cpu-weight 40
 describe() { # HOST: both descriptions, without the files that each host chooses
     { on "$1" ferry inspect all && on "$1" ferry inspect --next all; } 2>/dev/null |
         jq 'del(.kernel, .disks[].path, .disks[].no_links, .disks[].history, .disks[].needs_consent)'
@@ -110,8 +110,6 @@ says "the target's processor is compared" 1 "*b reports:*the machine can run her
     --ferry-path "head -n 1 | jq -c '(.preview.cpuid[] | select(.[0] == 0))[4] = 1094795585' | ferry"
 ferry migrate small b --bandwidth 1K --detach >/dev/null 2>&1
 says "settings can't change during a migration" 1 "*is migrating*" ferry set small --cpus 2
-says "nor can its CPU time" 1 "*under way*" ferry cpu small --cpu-weight 50
-says "or a device's limit" 1 "*under way*" ferry device set small net0 iops=50
 ferry migrate small --cancel
 await phase_is a small failed
 check "a cancelled migration leaves nothing on the target" await [ ! -e "$work/b.data/machines/small" ]
@@ -130,8 +128,8 @@ done
 
 # ---- devices that were changed for one run ----
 run plugged idle --disk "$work/first,size=64K" --disk "$work/second,size=64K" --net user >/dev/null
-require "a machine's devices change" sh -ec "ferry device add plugged --disk $work/third,size=64K
-    ferry device remove plugged disk1 --force; ferry device remove plugged net0 --force; ferry set plugged --screen --firmware bios"
+require "a machine's devices change" eval "live_change plugged --disk $work/third,size=64K &&
+    live_change plugged --remove disk1 --force && live_change plugged --remove net0 --force && ferry set plugged --screen --firmware bios"
 says "the user learns what becomes of the disks and the firmware" 0 \
     "*second' is unplugged*disk2 *becomes permanent*repeat the change of its firmware*" move plugged b
 check "it starts again on the target" on b sh -ec 'ferry kill plugged; ferry start plugged'
@@ -145,8 +143,8 @@ says "the process can't choose its network" 1 "*--net net0=KIND*" move old b
 check "the user can" move old b --net net0=lan
 
 # ---- logins ----
-for change in "cpu small --cpu-weight 50" "device set small net0 iops=50" "set small --cpus 2"; do
-    says "ferry ${change%% *} during the login is noticed" 1 "*has just been changed*" \
+for change in "set small --cpu-weight 50" "set small --net net0,iops=50" "set small --cpus 2"; do
+    says "ferry $change during the login is noticed" 1 "*has just been changed*" \
         env LOGIN="on a ferry $change </dev/null" ferry migrate small b
 done
 says "the wait for a login ends" 1 "*hasn't answered in time*" env LOGIN='cat >/dev/null' ferry migrate small b --timeout 300ms

@@ -59,7 +59,7 @@ goes_on
 [ ! -r /proc/self/io ] || check "the next snapshot doesn't read the disk" [ "$(reads ferry snapshot web restarted --disks-only)" -lt 8 ]
 check "another one" take after-migration --disks-only
 check "has all changes" have_contents after-migration
-check "a disk that has grown" ferry device resize web disk0 26M
+check "a disk that has grown" ferry set web --disk disk0,size=26M
 check "gets a snapshot" take grown --disks-only
 check "with all of it" have_contents grown
 

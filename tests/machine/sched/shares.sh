@@ -95,7 +95,7 @@ else
     not_ok "the guest knows, and KVM's steal time has it" "$(ferry logs w100 | tail -n 3)"
 fi
 
-check "a group of a running machine, where the host has any" sh -c 'ferry cpu w100 --cpu-group own 2>&1 | grep -q "no core scheduling\|own"'
+check "a group of a running machine, where the host has any" sh -c 'ferry set w100 --cpu-group own 2>&1 | grep -q "no core scheduling\|: now"'
 check "which doesn't end it" sh -c 'ferry ps --format json | jq -e ".[] | select(.name == \"w100\") | .state == \"running\""'
 says "top prints once where there's no terminal" 0 "NAME*w100 *own*vcpu0*" ferry top --wide --interval 200ms
 check "and as JSON" sh -c 'ferry top --format json --interval 200ms --sort name | jq -e "map(select(.vcpu == 0 and .share_percent > 0)) | length > 0"'
@@ -103,12 +103,12 @@ says "doctor knows the backends" 0 "*cpu time*own scheduler (own)*" ferry doctor
 says "and what KVM does with halts and spinning" 0 "*halts *before a halted vCPU sleeps*spinning *in PAUSE*" ferry doctor
 
 # ---- changes ----
-says "shares of a running machine" 0 "*weight*400*" ferry cpu w100 --cpu-weight 400
+says "shares of a running machine" 0 "*: CPU time: now" ferry set w100 --cpu-weight 400
 begin w100 w200 w400
 await_use w200 300
 share w100 w400 90 110 "count from then on"
 share w200 w400 45 55 "also for machines that had theirs before"
-says "and back" 0 "*weight*100*" ferry cpu w100 --cpu-weight 100
+says "and back" 0 "*: CPU time: now" ferry set w100 --cpu-weight 100
 own late --cpu-weight 300
 begin w100 w200 w400 late
 await_use w100 300
@@ -170,7 +170,7 @@ ferry kill c25 >/dev/null
 spin c150 --cpus 2 --cpu-cap 150% --cpu-backend own
 begin c150
 capped c150 150
-says "a cap of one vCPU" 0 "*" ferry cpu c150 --cpu-cap none --cpu-cap 1=10%
+says "a cap of one vCPU" 0 "*" ferry set c150 --cpu-cap none --cpu-cap 1=10%
 sleep 0.1 # the grants of before have ended
 before=$(ferry stats c150 --format json | jq '.vcpus[1].cpu_ns')
 begin c150
@@ -189,13 +189,13 @@ ns_for_each_run() {
 }
 own alone
 check "a machine that only computes is seldom interrupted" [ "$(ns_for_each_run alone)" -gt 4000000 ]
-ferry cpu alone --cpu-slice 1ms >/dev/null
+ferry set alone --cpu-slice 1ms >/dev/null
 check "but a slice that was asked for is kept" [ "$(ns_for_each_run alone)" -lt 3000000 ]
 ferry kill alone >/dev/null
 
 # ---- a machine without settings ----
 spin plain
-says "can get a cap later" 0 "*cap*20%*" ferry cpu plain --cpu-cap 20%
+says "can get a cap later" 0 "*: CPU time: now" ferry set plain --cpu-cap 20%
 begin plain
 capped plain 20
 ferry kill plain >/dev/null

@@ -31,7 +31,7 @@ function addDisk(machine) {
             { key: 'file', label: 'File', hint: 'POOL:FILE, or a path that the hosts offer', check: isFilled, when: ({ pool }) => !pool },
             { key: 'ro', label: 'The guest can only read it', initial: false, when: ({ pool }) => !pool },
         ],
-        command: (values) => ferry('vm', 'device', 'add', fullName(machine), '--disk', (pathOf(values) || 'FILE').replaceAll(',', ',,') + (!values.pool && values.ro ? ',ro' : '')),
+        command: (values) => ferry('vm', 'set', fullName(machine), '--disk', (pathOf(values) || 'FILE').replaceAll(',', ',,') + (!values.pool && values.ro ? ',ro' : '')),
         run: (values) => change(machine, 'devices', { disk: { path: pathOf(values), read_only: !values.pool && values.ro } }),
     };
 }
@@ -42,7 +42,7 @@ const addNet = (machine) => ({
     verb: 'Add',
     done: 'The network card is added.',
     fields: [{ key: 'network', label: 'Network', options: [...networksOf(hostsOf(machine)), ['', 'shares the address of its host']] }],
-    command: ({ network }) => ferry('vm', 'device', 'add', fullName(machine), '--net', network || 'user'),
+    command: ({ network }) => ferry('vm', 'set', fullName(machine), '--net', network || 'user'),
     run: ({ network }) => change(machine, 'devices', { net: network ? { kind: 'named', network } : { kind: 'user' } }),
 });
 
@@ -53,7 +53,7 @@ const removeDevice = (machine, { id, path: file }) => ({
     danger: true,
     done: `${id} is removed.`,
     fields: [hasProcess(machine) && { key: 'force', label: 'Don’t ask the guest. What it hasn’t written yet is lost', initial: false }],
-    command: ({ force }) => ferry('vm', 'device', 'remove', fullName(machine), id, force && '--force'),
+    command: ({ force }) => ferry('vm', 'set', fullName(machine), '--remove', id, force && '--force'),
     run: (values) => change(machine, 'remove-device', { id, ...values }),
 });
 
@@ -63,7 +63,7 @@ const enlarge = (machine, { id, live }) => ({
     verb: 'Enlarge',
     done: `${id} is enlarged.`,
     fields: [{ key: 'size', label: 'Size', initial: sizeText(live.size_bytes), ...SIZE }],
-    command: ({ size }) => ferry('vm', 'device', 'resize', fullName(machine), id, sizeText(parseSize(size))),
+    command: ({ size }) => ferry('vm', 'set', fullName(machine), '--disk', `${id},size=${sizeText(parseSize(size))}`),
     run: ({ size }) => change(machine, 'resize-disk', { id, size: parseSize(size) }),
 });
 
@@ -75,7 +75,7 @@ const limit = (machine, { id, limits = {} }) => ({
         { key: 'bps', label: 'Bytes a second', placeholder: 'no limit', initial: limits.bytes_per_second ? sizeText(limits.bytes_per_second) : '', check: orEmpty((text) => !parseSize(text) && 'A size such as 50M.') },
         { key: 'iops', label: 'Operations a second', placeholder: 'no limit', initial: String(limits.operations_per_second || ''), check: orEmpty(isNumber) },
     ],
-    command: ({ bps, iops }) => ferry('vm', 'device', 'set', fullName(machine), id, `bps=${bps ? sizeText(parseSize(bps)) : 0}`, `iops=${iops || 0}`),
+    command: ({ bps, iops }) => ferry('vm', 'set', fullName(machine), id.startsWith('net') ? '--net' : '--disk', `${id},bps=${bps ? sizeText(parseSize(bps)) : 0},iops=${iops || 0}`),
     run: ({ bps, iops }) => change(machine, 'set-device', { id, limits: { bytes_per_second: parseSize(bps) || 0, operations_per_second: Number(iops) } }),
 });
 
@@ -83,9 +83,9 @@ function cable(machine, { id, live }) {
     const [verb, link] = live.link === 'down' ? ['Connect', 'up'] : ['Disconnect', 'down'];
     return {
         title: `${verb} ${id} of ${machine.name}?`,
-        text: 'For the guest it is as with a cable. After its next start the card is connected.',
+        text: 'To the guest, this looks like plugging or unplugging the cable. The setting persists across restarts.',
         verb,
-        command: () => ferry('vm', 'device', 'set', fullName(machine), id, `link=${link}`),
+        command: () => ferry('vm', 'set', fullName(machine), '--net', `${id},link=${link}`),
         run: () => change(machine, 'set-device', { id, link }),
     };
 }
@@ -146,7 +146,7 @@ const ports = (machine, card) => ({
     verb: 'Save',
     done: 'The ports are changed.',
     fields: [{ key: 'rules', label: 'Rules', hint: 'Such as tcp:22 tcp:5432@10.80.0.0/24, or all, or none', initial: portsOf(card), check: isFilled }],
-    command: ({ rules }) => ferry('net', 'ports', fullName(machine), card.id, wordsOf(rules)),
+    command: ({ rules }) => ferry('vm', 'set', fullName(machine), '--net', [card.id, ...wordsOf(rules)].join(',open=')),
     run: ({ rules }) => change(machine, 'ports', { id: card.id, ...(rules.trim() !== 'all' && { open: wordsOf(rules) }) }),
 });
 

@@ -1,0 +1,101 @@
+#include "programs/ferry/report/set_report.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/units.h"
+#include "programs/ferry/text/output.h"
+
+json_t *set_report_add(json_t *report, enum set_effect effect, const char *id, const char *format,
+                       ...)
+{
+    char what[PATH_MAX];
+    va_list values;
+    va_start(values, format);
+    vsnprintf(what, sizeof(what), format, values);
+    va_end(values);
+    json_t *entry = json_pack("{s:s++, s:s, s:b, s:s*}", "change", id ?: "", id ? " " : "", what,
+                              "when", effect == SET_AT_NEXT_START ? "next-start" : "now", "saved",
+                              effect != SET_NOW_UNSAVED, "id", id);
+    return json_array_append_new(report, entry) == 0 ? entry : NULL;
+}
+
+void set_report_memory(json_t *report, enum set_effect effect, uint64_t bytes)
+{
+    char size[32];
+    set_report_add(report, effect, NULL, "memory %s", units_format_size(bytes, size, sizeof(size)));
+}
+
+void set_report_size(json_t *report, enum set_effect effect, const char *id, uint64_t bytes)
+{
+    char size[32];
+    json_t *entry =
+        set_report_add(report, effect, id, "size %s", units_format_size(bytes, size, sizeof(size)));
+    json_object_set_new(entry, "size_bytes", json_integer((json_int_t)bytes));
+}
+
+void set_report_edit(json_t *report, enum set_effect effect, const struct device_edit *edit)
+{
+    if (edit->limits)
+        set_report_add(report, effect, edit->id, "I/O limits");
+    if (edit->sets_link)
+        set_report_add(report, effect, edit->id, "link %s", edit->link_down ? "down" : "up");
+}
+
+void set_report_plugged_disk(json_t *report, enum set_effect effect, const struct disk_config *disk,
+                             const struct machine_config *next, unsigned position)
+{
+    const char *id = DISK_ID(disk->number);
+    json_t *entry = set_report_add(report, effect, id, "added");
+    char path[64];
+    snprintf(path, sizeof(path), "/dev/disk/by-id/virtio-%.*s", DISK_SEEN_SERIAL_LENGTH,
+             *disk->serial ? disk->serial : id);
+    for (char *space; (space = strchr(path, ' '));) // as udev does
+        *space = '_';
+    json_object_set_new(entry, "guest_path", json_string(path));
+    // Linux gives a hot-plugged disk the first free name, but names disks by their slots at boot.
+    // A reused ID suggests that an earlier name was free, too.
+    unsigned rank = 0;
+    bool fills_gap = false;
+    for (const struct disk_config *other = next->disks; other < next->disks + next->disk_count;
+         other++) {
+        rank += other->slot < disk->slot;
+        fills_gap |= other->slot < disk->slot && other->number > disk->number;
+    }
+    if (effect == SET_NOW && (rank != position || fills_gap))
+        json_object_set_new(entry, "next_guest_name", json_sprintf("/dev/vd%c", 'a' + rank));
+}
+
+static void set_report_print_entry(const json_t *entry, const char *name)
+{
+    const char *id = output_text_of(entry, "id");
+    const bool is_now = strcmp(output_text_of(entry, "when"), "now") == 0;
+    printf("%s: %s: %s%s\n", name, output_text_of(entry, "change"),
+           is_now ? "now" : "at the next start",
+           json_is_true(json_object_get(entry, "saved")) ? "" : " (not saved)");
+    if (json_object_get(entry, "guest_path"))
+        printf("%s: the guest sees %s as %s\n", name, id, output_text_of(entry, "guest_path"));
+    fflush(stdout);
+    if (json_object_get(entry, "next_guest_name"))
+        fprintf(stderr,
+                "warning: the /dev/vdX name of %s will change to %s at the next start, so use the "
+                "path above in /etc/fstab\n",
+                id, output_text_of(entry, "next_guest_name"));
+    if (json_object_get(entry, "size_bytes"))
+        fprintf(stderr,
+                "note: to use the new space, grow the partition and file system in the guest%s\n",
+                disk_id_parse(id) == 0
+                    ? ". Image-based machines do that automatically at their next boot"
+                    : "");
+}
+
+void set_report_print(const json_t *report, const char *name, enum output_format format)
+{
+    if (format == OUTPUT_JSON) {
+        output_json(report);
+        return;
+    }
+    for (size_t i = 0; i < json_array_size(report); i++)
+        set_report_print_entry(json_array_get(report, i), name);
+}
