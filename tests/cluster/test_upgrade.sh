@@ -49,7 +49,7 @@ check "a machine with two disks starts on an old host" create slots --host h1 --
 slot_of_disk() { with_new info slots --format json | jq -e '.devices[] | select(.id == "disk1").slot'; }
 slot=$(slot_of_disk)
 check "the new version removes the first one" quiet with_new vm set slots --remove disk0 --force
-check "the old host starts the machine again" quiet with_new restart slots
+check "the old host starts the machine again" quiet with_new restart slots --no-trial
 check "with the other disk in its slot" test "$(slot_of_disk)" = "${slot:-none}"
 says "it is killed" 0 "slots: killed" with_new kill slots
 quiet with_new vm delete slots --wait

@@ -17,6 +17,7 @@ require "the old version makes a network" "$old/ferry" net create lan --nat --vx
 require "and a machine with published ports" "$old/ferry" run "$GUEST" --name web --detach --memory 32M \
     --append "test=net mode=echo ip=dhcp" --net lan -p 8007:7 -p 8007:7/udp
 require "which answers" await echoes $steady
+says "ps shows its leased address and its ports" 0 "*web * [0-9]*.*.*.*  8007->7/tcp*" ferry ps
 mkfifo "$work/requests"
 socat - tcp:127.0.0.1:8007 <"$work/requests" >"$work/answers" &
 at_exit "kill $!"

@@ -25,6 +25,8 @@ await test ! -e "$work/2/web/lock"
 
 says "the machine migrates" 0 "*web migrated to 2*" on 1 migrate web 2
 says "the old host shows what it forwards" 0 "*web*migrated to 2*1 connection, tcp=8080:7, udp=8080:7*" on 1 ps
+says "and ferry port lists it" 0 "*7/tcp -> 0.0.0.0:8080*" on 1 port web
+says "the migration left no pending changes" 0 0 eval 'on 2 info web --format json | jq ".pending | length"'
 invariant "the connection goes on" streams_work first
 check "the port answers on the old host" port_answers 10.9.0.1
 check "and on the new one" stream_open second hub 10.9.0.2 8080
