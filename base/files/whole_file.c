@@ -147,24 +147,18 @@ static int whole_file_begin(struct whole_file *file, struct error *err)
     return r;
 }
 
-int whole_file_open_in(struct whole_file *file, int directory, const char *path, struct error *err)
-{
-    file->path = path;
-    file->directory = directory;
-    if (directory < 0)
-        return error_set_errno(err, -directory, "'%s' can't be made", path);
-    const int r = whole_file_begin(file, err);
-    if (r)
-        close(directory);
-    return r;
-}
-
 int whole_file_open(struct whole_file *file, const char *path, struct error *err)
 {
     char above[PATH_MAX];
     snprintf(above, sizeof(above), "%.*s.", (int)(basename(path) - path), path);
-    const int directory = open(above, O_PATH | O_DIRECTORY | O_CLOEXEC);
-    return whole_file_open_in(file, directory < 0 ? -errno : directory, path, err);
+    file->path = path;
+    file->directory = open(above, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    if (file->directory < 0)
+        return error_set_errno(err, errno, "'%s' can't be made", path);
+    const int r = whole_file_begin(file, err);
+    if (r)
+        close(file->directory);
+    return r;
 }
 
 int whole_file_end(struct whole_file *file, int error, struct error *err)

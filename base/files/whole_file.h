@@ -18,8 +18,6 @@ struct whole_file {
 // other than SIGKILL ends the process before whole_file_end(), the partial file is removed. The
 // next attempt overwrites what a killed one left.
 int whole_file_open(struct whole_file *file, const char *path, struct error *err);
-// The same with the open directory of `path`, or -errno instead. Takes ownership of the descriptor.
-int whole_file_open_in(struct whole_file *file, int directory, const char *path, struct error *err);
 // Refuses a path that rename() must not replace, such as a device, /dev/stdout or a disk in use.
 // whole_file_open() does that itself. Returns 0 or -errno with a message.
 int whole_file_check_path(const char *path, struct error *err);

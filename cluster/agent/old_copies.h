@@ -1,6 +1,6 @@
 // The old copies of disks that migrations have left on this host speed up a machine's return. They
 // count as free space (host_pools.h), so a worker deletes them when their space is needed. It obeys
-// the rules of `ferry disk prune`.
+// the rules of `ferry prune disks`.
 #pragma once
 
 #include "cluster/agent/preparation.h"

@@ -473,6 +473,8 @@ static int fetch_finish(struct fetch *fetch, struct image *image, struct error *
                          fetch->refusal.code ? ": " : "", fetch->refusal.message);
     snprintf(record.image.digest, sizeof(record.image.digest), "%s", fetch->request->digest);
     memcpy(record.image.distribution, about->distribution, sizeof(record.image.distribution));
+    if (fetch->request->has_other_source)
+        record.image.origin = IMAGE_ORIGIN_DOWNLOAD;
     memcpy(record.image.user, about->user, sizeof(record.image.user));
     return arriving_image_finish(&fetch->arriving, fetch->context->store, &record, image, err);
 }

@@ -682,13 +682,25 @@ static bool survey_prune_file(const struct survey *survey, const json_t *entry)
 
 static int survey_prune(const struct survey *survey, json_t **result, struct error *err)
 {
-    json_auto_t *deleted = json_array();
+    json_auto_t *deleted = json_array(), *unused = json_array();
+    const json_t *only = json_object_get(survey->request, "path");
     const char *key;
     json_t *entry;
-    json_object_foreach (survey->files, key, entry)
-        if (survey_prune_file(survey, entry))
-            json_array_append(deleted, json_object_get(entry, "path"));
-    *result = json_pack("{s:O, s:O}", "deleted", deleted, "problems", survey->problems);
+    json_object_foreach (survey->files, key, entry) {
+        json_t *path = json_object_get(entry, "path");
+        if (only && !json_equal(only, path))
+            continue;
+        if (survey_flag(survey->request, "dry_run")) {
+            struct finding f;
+            finding_make(&f, survey, entry, NULL, NULL);
+            if (finding_may_be_pruned(&f, survey))
+                json_array_append_new(unused, finding_describe(&f, survey));
+        } else if (survey_prune_file(survey, entry)) {
+            json_array_append(deleted, path);
+        }
+    }
+    *result = json_pack("{s:O, s:O, s:O}", "deleted", deleted, "unused", unused, "problems",
+                        survey->problems);
     return 0;
 }
 

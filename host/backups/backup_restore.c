@@ -106,10 +106,12 @@ struct restoring_file {
 static int restoring_write(struct backup *backup, const char *name, const char *path,
                            struct error *err)
 {
-    auto_close int fd = path_open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    int r = fd < 0 ? -errno : sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "creating '%s'", path)
-             : backup_extract(backup, name, fd, err);
+    auto_close int fd = disk_files_create_unnamed(path);
+    int r = fd < 0 ? 0 : backup_extract(backup, name, fd, err);
+    if (r)
+        return r;
+    r = fd < 0 ? fd : disk_files_link(fd, path);
+    return r ? error_set_errno(err, -r, "creating '%s'", path) : 0;
 }
 
 static int restoring_export(void *opaque, int raw, struct error *err)
@@ -127,7 +129,7 @@ int backup_restore_to_file(struct backup *backup, const char *file, const char *
 enum restoring_step { RESTORING_BEGUN, RESTORING_COMPLETE, RESTORING_FAILED };
 
 // The inventory knows the file before it exists. So no machine starts from what a killed restore
-// has left, and `ferry disk prune` deletes it.
+// has left, and `ferry prune disks` deletes it.
 static int restoring_record_step(const char *runtime_dir, const char *name,
                                  const struct disk_config *config, enum restoring_step step,
                                  struct error *err)

@@ -14,6 +14,7 @@
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
+#include "base/process/janitor.h"
 #include "base/text/hex.h"
 #include "host/clones/clone_identity.h"
 #include "host/clones/template_files.h"
@@ -88,6 +89,17 @@ static int template_lock_key(const struct clone_template *t, const json_t *key, 
     return r;
 }
 
+// Runs in a janitor, which collects the template once the killed command's lock is released.
+static int template_clean(const void *opaque)
+{
+    const struct clone_template *t = opaque;
+    auto_close int fd = open(t->directory, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    if (fd >= 0 && (flock(fd, LOCK_EX | LOCK_NB) != 0 || flock(fd, LOCK_UN) != 0))
+        return -EBUSY;
+    inventory_templates_collect(t->root, NULL, &(struct error){0});
+    return 0;
+}
+
 static int template_create_directory(struct clone_template *t,
                                      const struct template_request *request, struct error *err)
 {
@@ -98,13 +110,14 @@ static int template_create_directory(struct clone_template *t,
     if (request->note)
         request->note("copying the machine to a template");
     // This frees the space that interrupted commands have taken.
-    inventory_templates_collect(t->root, false, NULL, &(struct error){0});
+    inventory_templates_collect(t->root, NULL, &(struct error){0});
     for (int i = 0; i < ATTEMPTS && r == -ENOENT && !(r = random_bytes(bytes, sizeof(bytes)));
          i++) {
         hex_format(bytes, sizeof(bytes), t->id);
         r = template_entry_path(t, t->id, t->directory, NULL) ?: data_dir_create(t->directory) ?: template_hold(t);
     }
     t->is_new = r == 0;
+    t->janitor = r ? 0 : janitor_start(template_clean, t);
     if (!r)
         r = template_files_path(t->root, TEMPLATES_DIRECTORY, above, NULL) ?: sync_directory_of(above) ?: sync_directory_of(t->directory);
     return r ? error_set_errno(err, -r, "making a template in '%s'", t->root) : 0;
@@ -500,5 +513,6 @@ void template_close(struct clone_template *t, bool discard)
     if (was_open && discard)
         inventory_templates_remove(t->root, t->id, &ignored);
     else if (was_open && t->is_new)
-        inventory_templates_collect(t->root, false, NULL, &ignored);
+        inventory_templates_collect(t->root, NULL, &ignored);
+    janitor_dismiss(&t->janitor);
 }

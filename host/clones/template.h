@@ -11,7 +11,7 @@
 struct clone_template {
     const char *runtime_dir; // the command's option; may be NULL
     char root[PATH_MAX], directory[PATH_MAX], id[TEMPLATE_ID_SIZE];
-    int lock;
+    int lock, janitor;
     json_t *description; // the original's, with the template's files
     // Besides those of the inventory: the "key" by which the template is found, and for a machine
     // with a login, {"number", "size", "user"} of its "seed". If changes were pending for the next

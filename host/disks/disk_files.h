@@ -75,3 +75,9 @@ int disk_files_check_restore(const char *staged, const char *path, struct error 
 int disk_files_hold_contents(int fd, const char *staged, const char *path, bool keep_links);
 // Deletes the staged file of an aborted restore.
 void disk_files_delete_staged(const char *staged);
+
+// Creates the new file `path`, but without its name where the file system allows, so that a kill or
+// a crash frees the space. Returns a descriptor that the caller closes, or -errno.
+int disk_files_create_unnamed(const char *path);
+// Makes that file durable and names it. Returns 0, -EEXIST or another -errno.
+int disk_files_link(int fd, const char *path);

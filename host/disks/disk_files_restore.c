@@ -10,6 +10,22 @@
 #include "host/disks/disk_files.h"
 #include "host/images/sparse.h"
 
+int disk_files_create_unnamed(const char *path)
+{
+    const char *name;
+    auto_close int dir = path_open_parent(path, &name);
+    const int fd = dir < 0 ? dir : openat(dir, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+    return fd >= 0 ? fd : path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+}
+
+int disk_files_link(int fd, const char *path)
+{
+    if (fsync(fd) != 0)
+        return -errno;
+    const int r = (fcntl(fd, F_GETFL) & O_TMPFILE) == O_TMPFILE ? path_link_unnamed(fd, path) : 0;
+    return r ? r : sync_directory_of(path);
+}
+
 void disk_files_delete_staged(const char *staged)
 {
     path_remove(staged);

@@ -70,7 +70,8 @@ struct inventory_machine {
 // Initialise with {0}. The struct owns everything that it points to.
 struct inventory {
     char *root;
-    int lock; // the descriptor that holds the lock; 0: not locked
+    int lock;        // the descriptor that holds the lock; 0: not locked
+    bool is_dry_run; // inventory_delete() stops after its checks
     struct inventory_machine *machines;
     size_t machine_count, machine_capacity;
 };

@@ -350,6 +350,8 @@ int inventory_delete(const struct inventory *inventory, struct inventory_machine
                          disk->path);
     bool is_used = disk->number >= 0 && migration_record_is_here(machine->migration);
     int r = forgets && !is_used ? 0 : inventory_check_unneeded(inventory, disk->path, NULL, err);
+    if (!r && inventory->is_dry_run)
+        return forgets ? 0 : disk_files_check_deletion(disk->path, &facts, err);
     if (!r)
         r = forgets ? inventory_keep_base(disk, err) : disk_files_delete(disk->path, &facts, err);
     if (r)

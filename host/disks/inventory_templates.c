@@ -79,9 +79,7 @@ static bool templates_open_one(struct stored_template *t, const char *root, cons
     t->files = directory_names(t->fd, ".");
     if (fstat(t->fd, &st) == 0)
         t->used_ns = file_stamp_of(&st).mtime_ns;
-    for (char **file = t->files; file && *file; file++)
-        if (fstatat(t->fd, *file, &st, AT_SYMLINK_NOFOLLOW) == 0)
-            t->bytes += (uint64_t)st.st_blocks * 512;
+    t->bytes = prune_measure(t->fd, ".");
     return true;
 }
 
@@ -184,50 +182,26 @@ static int templates_check_unneeded(const struct stored_template *t,
     if (!users)
         return error_set(err, ENOMEM, "out of memory");
     if (json_array_size(users))
-        return error_set(err, EBUSY,
-                         "'%s' needs the template %s: remove the template's clones first (see "
-                         "`ferry template ls`)",
+        return error_set(err, EBUSY, "'%s' needs the template %s",
                          json_string_value(json_array_get(users, 0)), t->id);
     return inventory_check_readable(inventory, NULL, err);
 }
 
 // ---- lists ----
 
-json_t *inventory_templates_list(const struct inventory *inventory)
-{
-    auto_templates struct stored_templates templates = {0};
-    templates_open(&templates, inventory->root, false, NULL);
-    json_auto_t *needs = templates.count ? inventory_list_needs(inventory, NULL) : NULL;
-    json_t *list = json_array();
-    for (size_t i = 0; i < templates.count; i++) {
-        const struct stored_template *t = &templates.all[i];
-        uint64_t created = t->facts ? json_field_number(t->facts, "created_ns") : t->used_ns;
-        json_t *entry = json_from_fields((const struct json_field[]){
-            {"id", json_string(t->id)},
-            {"kind", json_string(t->facts ? json_field_text(t->facts, "kind") : "incomplete")},
-            {"source", json_string(json_field_text(t->facts, "source"))},
-            {"created", json_integer((json_int_t)(created / NSEC_PER_SEC))},
-            {"memory", json_boolean(json_is_true(json_object_get(t->facts, "memory")))},
-            {"stored_bytes", json_integer((json_int_t)t->bytes)},
-            {"path", json_string(t->directory)},
-            {"used_by", templates_find_users(t, inventory, needs)},
-            {0},
-        });
-        json_array_append_new(list, entry);
-    }
-    return list;
-}
-
-static json_t *templates_describe_disk(const json_t *entry, const char *file)
+static json_t *templates_describe_disk(const struct stored_template *t, const char *file,
+                                       json_t *users)
 {
     struct stat st;
-    json_auto_t *path = json_sprintf("%s/%s", json_field_text(entry, "path"), file);
+    json_auto_t *path = json_sprintf("%s/%s", t->directory, file);
     if (!path || stat(json_string_value(path), &st) != 0)
         return NULL;
     return json_from_fields((const struct json_field[]){
-        {"name", json_sprintf("%s/%s", json_field_text(entry, "id"), file)},
+        {"name", json_sprintf("%s/%s", t->id, file)},
         {"machine", json_null()},
-        {"template", json_string(json_field_text(entry, "id"))},
+        {"template", json_string(t->id)},
+        {"kind", json_string(t->facts ? json_field_text(t->facts, "kind") : "incomplete")},
+        {"source", json_string(json_field_text(t->facts, "source"))},
         {"uuid", json_null()},
         {"history", json_array()},
         {"state", json_string("template")},
@@ -238,21 +212,23 @@ static json_t *templates_describe_disk(const json_t *entry, const char *file)
         {"missing", json_false()},
         {"size_bytes", json_integer(st.st_size)},
         {"stored_bytes", json_integer(st.st_blocks * 512)},
-        {"used_by", json_incref(json_object_get(entry, "used_by"))},
+        {"used_by", json_incref(users)},
         {0},
     });
 }
 
 json_t *inventory_templates_list_disks(const struct inventory *inventory)
 {
-    json_auto_t *templates = inventory_templates_list(inventory);
-    json_t *list = json_array(), *entry;
-    size_t i;
-    json_array_foreach (templates, i, entry) {
-        auto_free char **files = directory_names(AT_FDCWD, json_field_text(entry, "path"));
-        for (char **file = files; file && *file; file++)
-            if (inventory_is_disk_name(*file))
-                json_array_append_new(list, templates_describe_disk(entry, *file));
+    auto_templates struct stored_templates templates = {0};
+    templates_open(&templates, inventory->root, false, NULL);
+    json_auto_t *needs = templates.count ? inventory_list_needs(inventory, NULL) : NULL;
+    json_t *list = json_array();
+    for (size_t i = 0; i < templates.count; i++) {
+        const struct stored_template *t = &templates.all[i];
+        json_auto_t *users = templates_find_users(t, inventory, needs);
+        for (char **file = t->files; file && *file; file++)
+            if (inventory_is_disk_name(*file) || strcmp(*file, "state") == 0)
+                json_array_append_new(list, templates_describe_disk(t, *file, users));
     }
     return list;
 }
@@ -332,7 +308,7 @@ static bool templates_is_kept(const struct stored_templates *templates,
 // ---- deleting ----
 
 static int templates_delete(const struct stored_template *t, const struct inventory *inventory,
-                            const json_t *needs, struct error *err)
+                            const json_t *needs, struct prune_list *list, struct error *err)
 {
     const struct disk_facts facts = {.made_by_ferry = true, .is_requested = true};
     char path[PATH_MAX];
@@ -342,7 +318,13 @@ static int templates_delete(const struct stored_template *t, const struct invent
         if (inventory_is_disk_name(*file) &&
             snprintf(path, sizeof(path), "%s/%s", t->directory, *file) < PATH_MAX)
             r = disk_files_check_deletion(path, &facts, err);
-    return r ? r : disk_files_delete_directory(t->directory, TEMPLATE_RECORD, NULL, err);
+    const char *name = t->facts ? json_field_text(t->facts, "source") : t->id;
+    if (r || (list && !prune_offer(list, "template", name, t->directory, t->bytes)))
+        return r;
+    r = disk_files_delete_directory(t->directory, TEMPLATE_RECORD, NULL, err);
+    if (list)
+        prune_record(list, t->directory, r, err);
+    return r;
 }
 
 int inventory_templates_remove(const char *root, const char *id, struct error *err)
@@ -358,12 +340,11 @@ int inventory_templates_remove(const char *root, const char *id, struct error *e
     json_auto_t *needs = inventory_list_needs(&inventory, NULL);
     for (size_t i = 0; i < templates.count; i++)
         if (strcmp(templates.all[i].id, id) == 0)
-            return templates_delete(&templates.all[i], &inventory, needs, err);
-    return error_set(err, ENOENT, "there is no template '%s' (see `ferry template ls`)", id);
+            return templates_delete(&templates.all[i], &inventory, needs, NULL, err);
+    return error_set(err, ENOENT, "there is no template '%s'", id);
 }
 
-int inventory_templates_collect(const char *root, bool everything, json_t *removed,
-                                struct error *err)
+int inventory_templates_collect(const char *root, struct prune_list *list, struct error *err)
 {
     auto_templates struct stored_templates templates = {0};
     auto_inventory struct inventory inventory = {0};
@@ -382,11 +363,9 @@ int inventory_templates_collect(const char *root, bool everything, json_t *remov
     for (size_t i = 0; i < templates.count; i++) {
         const struct stored_template *t = &templates.all[i];
         struct error why = {0};
-        if (!everything && templates_is_kept(&templates, t, &inventory, &capacity))
+        if (!list && templates_is_kept(&templates, t, &inventory, &capacity))
             continue;
-        if (templates_delete(t, &inventory, needs, &why) == 0)
-            json_array_append_new(removed, json_string(t->id));
-        else if (why.code != EBUSY)
+        if (templates_delete(t, &inventory, needs, list, &why) != 0 && why.code != EBUSY)
             r = error_set(err, why.code, "%s", why.message);
     }
     return r;

@@ -16,6 +16,7 @@
 #pragma once
 
 #include "host/disks/inventory.h"
+#include "host/images/prune_list.h"
 
 #define TEMPLATES_DIRECTORY     ".templates"
 #define TEMPLATE_RECORD         "template.json"
@@ -31,16 +32,14 @@ int inventory_templates_cache_limit(uint64_t *bytes, struct error *err);
 // Whether these are the facts of a cached template that is too old to be used.
 bool inventory_templates_is_expired(const json_t *facts);
 
-// These two need INVENTORY_EVERYTHING, and return a new array: of {id, kind, source, created,
-// memory, stored_bytes, path, used_by}, and of the templates' disks as in inventory_list().
-json_t *inventory_templates_list(const struct inventory *inventory);
+// Returns a new array of the templates' disks and memory files as in inventory_list(), each with
+// its "template", "kind" and "source". Needs INVENTORY_EVERYTHING.
 json_t *inventory_templates_list_disks(const struct inventory *inventory);
 
 // The following functions lock the inventory themselves, and return 0 or -errno with a message.
 //
 // Deletes one template. -EBUSY: a machine, a snapshot or a command needs it, or may do so.
 int inventory_templates_remove(const char *root, const char *id, struct error *err);
-// Deletes the templates that nothing needs: all of them with `everything`, and otherwise those that
-// their kind doesn't keep. Appends their IDs to `removed`, which may be NULL.
-int inventory_templates_collect(const char *root, bool everything, json_t *removed,
-                                struct error *err);
+// Deletes the unused templates that their kind doesn't keep. If `list` isn't NULL, offers every
+// unused template to it instead.
+int inventory_templates_collect(const char *root, struct prune_list *list, struct error *err);

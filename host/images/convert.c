@@ -73,9 +73,10 @@ static int convert_explain(const struct confined_program *program, const char *p
     // These programs exit with the same status for all errors, so only their message shows the
     // cause.
     if (r == -ENOSPC || strstr(program->complaint, "No space left"))
-        return error_set(err, ENOSPC,
-                         "the disk is full: free some space (ferry image prune), or choose another "
-                         "directory (--image-dir)");
+        return error_set(
+            err, ENOSPC,
+            "the disk is full: free some space (ferry prune images), or choose another "
+            "directory (--image-dir)");
     if (r > 0)
         return error_set(err, EINVAL, "%s reports: %s", name, program->complaint);
     if (r && !err->code)

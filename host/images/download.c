@@ -149,7 +149,7 @@ static int download_explain(const struct download_transfer *t, CURLcode code, lo
     if (t->write_error == ENOSPC || t->write_error == EDQUOT)
         return error_set(err, ENOSPC,
                          "downloading '%s': the disk is full after %llu MiB: free some space "
-                         "(ferry image prune), or choose another directory (--image-dir)",
+                         "(ferry prune images), or choose another directory (--image-dir)",
                          url, (unsigned long long)t->offset >> 20);
     if (t->write_error)
         return error_set_errno(err, t->write_error, "storing '%s'", url);

@@ -148,6 +148,8 @@ unsigned image_store_count_users(const struct image_store *store, const char *di
 
 // ---- reading images ----
 
+const char *const image_origin_names[] = {"unknown", "import", "download", "implicit", NULL};
+
 static void image_store_copy_text(const json_t *object, const char *key, char *out, size_t size)
 {
     snprintf(out, size, "%s", json_field_text(object, key));
@@ -160,6 +162,9 @@ static void image_store_read_record(const json_t *record, struct image *image)
     image->size = (uint64_t)json_integer_value(json_object_get(record, "size"));
     image->added = (uint64_t)json_integer_value(json_object_get(record, "added"));
     image->firmware = firmware_find(json_string_value(json_object_get(record, "firmware")));
+    for (unsigned i = 0; image_origin_names[i]; i++)
+        if (strcmp(json_field_text(record, "origin"), image_origin_names[i]) == 0)
+            image->origin = i;
 }
 
 // Opens the image with this digest. `record` receives image.json, unless it is NULL. The caller

@@ -64,6 +64,15 @@ void image_store_close(struct image_store *store);
 // Writes the path of the default store (PATH_MAX bytes), which need not exist.
 int image_store_default_path(char *out, struct error *err);
 
+// Where an image came from, which decides whether `ferry prune` may delete it.
+enum image_origin {
+    IMAGE_ORIGIN_UNKNOWN,  // kept, because ferry 0.4.0 and earlier recorded no origin
+    IMAGE_ORIGIN_IMPORT,   // kept, because an imported or committed image may be the only copy
+    IMAGE_ORIGIN_DOWNLOAD, // can be downloaded again
+    IMAGE_ORIGIN_IMPLICIT, // only added for `ferry run FILE`, or as part of an imported machine
+};
+extern const char *const image_origin_names[];
+
 struct image {
     char digest[IMAGE_DIGEST_SIZE];     // 64 hexadecimal digits
     char name[IMAGE_NAME_SIZE];         // "debian:12"; empty if it has none any more
@@ -74,9 +83,10 @@ struct image {
     uint64_t stored;                    // bytes that it takes in the store
     uint64_t added;                     // seconds since 1970
     enum firmware firmware;             // the firmware that boots this disk
-    unsigned users;                     // number of machines that use it
-    char machine[IMAGE_MACHINE_SIZE];   // for image_read_machine()
-    int lock; // its directory, locked so that it isn't removed; -1 for none
+    enum image_origin origin;
+    unsigned users;                   // number of machines that use it
+    char machine[IMAGE_MACHINE_SIZE]; // for image_read_machine()
+    int lock;                         // its directory, locked so that it isn't removed; -1 for none
 };
 
 // Finds an image that is in the store. `reference` is a name ("debian", "debian:12",
@@ -119,6 +129,7 @@ struct image_pull_options {
     // message is logged.
     void (*note)(const char *text, void *opaque);
     void *opaque;
+    bool is_implicit;    // for an import: see IMAGE_ORIGIN_IMPLICIT
     bool allow_http;     // allow http:// URLs
     uint64_t size_limit; // largest disk and largest download, in bytes; 0 for 256 GiB
     // An import needs the user's consent to read the files that a description names. Either a file
@@ -197,9 +208,7 @@ int image_store_remove(const struct image_store *store, const char *reference, s
 // Removes the images of `added`, unless another command has named them or uses them by now. The
 // caller has released them.
 void image_store_remove_added(const struct image_store *store);
-// Removes the images that no machine uses, and the files of interrupted downloads and imports. An
-// image that has a name and isn't from the catalogue stays, because it may be the only copy.
-// Calls removed() for each image; the callback may be NULL.
-int image_store_prune(const struct image_store *store,
-                      void (*removed)(const struct image *image, void *opaque), void *opaque,
-                      struct error *err);
+// Lists or deletes (prune_list.h) the unused images whose origin allows it, and the files of
+// interrupted downloads and imports. Returns 0, or -errno with a message.
+struct prune_list;
+int image_store_prune(const struct image_store *store, struct prune_list *list, struct error *err);

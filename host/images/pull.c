@@ -184,6 +184,7 @@ static void describe_published(const struct pull *pull, struct image_record *rec
     memcpy(image->distribution, published->distribution, sizeof(image->distribution));
     snprintf(image->user, sizeof(image->user), "%s", published->user);
     image->firmware = published->firmware;
+    image->origin = *published->url ? IMAGE_ORIGIN_DOWNLOAD : IMAGE_ORIGIN_UNKNOWN;
     image->added = (uint64_t)time(NULL);
 }
 
@@ -221,14 +222,6 @@ static int pull_fetch(struct pull *pull, struct image_record *record, struct ima
     return r ? r : store_disk(pull, record, image, err);
 }
 
-// Recovers the downloaded file from the box, where a process that was killed during the conversion
-// has left it. The next work_box_open() would delete it.
-static void rescue_source(const struct image_work *work)
-{
-    if (faccessat(work->fd, "source", F_OK, AT_SYMLINK_NOFOLLOW) != 0)
-        renameat(work->fd, "box/source", work->fd, "source");
-}
-
 // Gets the current image. `keep` is set to whether the work directory is still needed.
 static int pull_present(struct pull *pull, struct image *image, bool *keep, struct error *err)
 {
@@ -261,7 +254,7 @@ static int pull_published(struct pull *pull, struct image *image, struct error *
     int r = image_work_open(pull->store, key, &pull->work, report_waiting, pull, err);
     if (r)
         return r;
-    rescue_source(&pull->work);
+    image_work_keep_only_source(&pull->work);
     r = pull_present(pull, image, &keep, err);
     // The checksum didn't match because the distribution has published a new image meanwhile. Try
     // once more.

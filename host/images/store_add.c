@@ -10,7 +10,6 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/files/replace_file.h"
 #include "base/json_fields.h"
 #include "devices/block/block_base.h"
 #include "host/images/store_internal.h"
@@ -29,14 +28,14 @@ static int store_add_write_record(int dir, const struct image_record *record)
                                   "distribution", image->distribution, "user", image->user,
                                   "firmware", firmware_names[image->firmware], "size",
                                   (json_int_t)image->size, "added", (json_int_t)image->added);
+    json_object_set_new(json, "origin", json_string(image_origin_names[image->origin]));
     if (record->checksum)
         json_object_set_new(json, "checksum", json_string(record->checksum));
     if (record->torrent)
         json_object_set_new(json, "torrent", json_string(record->torrent));
     if (record->source)
         json_object_set_new(json, "source", json_string(record->source));
-    auto_free char *text = json_dumps(json, JSON_INDENT(2));
-    return text ? replace_file(dir, "image.json", text, 0600) : -ENOMEM;
+    return image_store_write_json(dir, "image.json", json);
 }
 
 // Overlays whose map has no digest identify their base by its size and modification time. Derive
@@ -108,11 +107,25 @@ static int store_add_place(const struct image_store *store, const struct image_w
     return !r && renameat(work->fd, "image", store->fd, path) != 0 ? -errno : r;
 }
 
-// Assigns the name (unless it is empty) and the record's hardware to the open image.
+// Once the user has imported an image's contents, it counts as an import however else it arrives.
+static int store_add_note_import(const struct image_record *record, struct image *image)
+{
+    if (record->image.origin != IMAGE_ORIGIN_IMPORT || image->origin == IMAGE_ORIGIN_IMPORT)
+        return 0;
+    image->origin = IMAGE_ORIGIN_IMPORT;
+    json_auto_t *json = image_store_read_json(image->lock, "image.json");
+    if (json_object_set_new(json, "origin", json_string(image_origin_names[image->origin])) != 0)
+        return -EIO;
+    return image_store_write_json(image->lock, "image.json", json);
+}
+
+// Assigns the name (unless it is empty) and the record's origin and hardware to the open image.
 static int store_add_name(const struct image_store *store, const struct image_record *record,
                           const char *name, struct image *image, struct error *err)
 {
-    int r = *name ? image_store_set_name(store, name, image->digest, record->machine) : 0;
+    int r = store_add_note_import(record, image);
+    if (!r && *name)
+        r = image_store_set_name(store, name, image->digest, record->machine);
     if (r)
         return error_set_errno(err, -r, "naming the image '%s'", name);
     if (*name)
@@ -203,6 +216,7 @@ static int store_add_describe(const struct image_record *record, struct image *i
     if (*image->distribution || !*record->image.distribution)
         return 0;
     memcpy(complete.image.digest, image->digest, sizeof(image->digest));
+    complete.image.origin = image->origin;
     complete.image.size = image->size;
     complete.image.added = image->added;
     if (!complete.image.firmware)

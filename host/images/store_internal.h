@@ -17,6 +17,9 @@ int image_store_each(int dir, const char *path, int (*visit)(const char *entry, 
                      void *opaque);
 // Makes the entries of a directory of the store durable. Returns 0 or -errno.
 int image_store_sync(const struct image_store *store, const char *path);
+// Read a JSON file (a new reference, or NULL) and replace one atomically (0 or -errno).
+json_t *image_store_read_json(int dir, const char *file);
+int image_store_write_json(int dir, const char *file, const json_t *json);
 
 // ---- names ----
 
@@ -64,7 +67,7 @@ enum { IMAGE_WORK_KEY_SIZE = IMAGE_NAME_SIZE + 8 };
 // A directory in work/, which only this process uses. It may still contain files from an
 // interrupted process.
 struct image_work {
-    int fd, lock;
+    int fd, lock, janitor;
     char key[IMAGE_WORK_KEY_SIZE];
 };
 // Opens the directory for `key`, and creates it if it does not exist. If another process is using
@@ -74,6 +77,8 @@ int image_work_open(const struct image_store *store, const char *key, struct ima
 // The same for a new directory with a random key.
 int image_work_open_new(const struct image_store *store, struct image_work *work,
                         struct error *err);
+// Deletes the output of an interrupted conversion, but keeps the download so that it can resume.
+void image_work_keep_only_source(const struct image_work *work);
 // Whether a process is using the directory for `key`. `store` is the store's directory.
 bool image_work_is_open(int store, const char *key);
 // Closes the directory. Removes it with all files if `remove` is set.

@@ -88,7 +88,7 @@ bool image_store_read_name(const struct image_store *store, const char *name, ch
     return true;
 }
 
-static int store_names_write_json(int dir, const char *file, const json_t *json)
+int image_store_write_json(int dir, const char *file, const json_t *json)
 {
     auto_free char *text = json_dumps(json, JSON_INDENT(2));
     return text ? replace_file(dir, file, text, 0600) : -ENOMEM;
@@ -105,7 +105,7 @@ static int store_names_write_machine(const struct image_store *store, const char
     if (dir < 0)
         return -errno;
     snprintf(path, sizeof(path), "%s.json", name);
-    return store_names_write_json(dir, path, machine);
+    return image_store_write_json(dir, path, machine);
 }
 
 // The name of an imported machine links to its hardware, and any other name to the image.
@@ -178,7 +178,7 @@ bool image_store_remove_alias(const struct image_store *store, const char *name)
 
 // ---- the hardware of imported machines ----
 
-static json_t *store_names_read_json(int dir, const char *file)
+json_t *image_store_read_json(int dir, const char *file)
 {
     auto_close int fd = regular_file_open(dir, file);
     return fd < 0 ? NULL : json_file_read(fd, 0, NULL);
@@ -212,7 +212,7 @@ int image_store_apply_name(const struct image_store *store, const char *name, st
     if (!name_link_read(store, name, &link) || !link.has_machine)
         return 0;
     snprintf(path, sizeof(path), "machines/%s.json", name);
-    json_auto_t *machine = store_names_read_json(image->lock, path);
+    json_auto_t *machine = image_store_read_json(image->lock, path);
     if (!machine)
         return error_set(err, EIO,
                          "the hardware of the imported machine '%s' can't be read: import it again",
@@ -227,7 +227,7 @@ static json_t *store_names_list_parts(const struct image_store *store, const str
     static const char *const files[] = {"kernel", "initrd", "uefi-variables"};
     char path[LINK_SIZE + 16];
     snprintf(path, sizeof(path), "images/%s/machines/%s.json", link->digest, basename(link->path));
-    json_auto_t *machine = link->has_machine ? store_names_read_json(store->fd, path) : NULL;
+    json_auto_t *machine = link->has_machine ? image_store_read_json(store->fd, path) : NULL;
     json_t *parts = json_array();
     json_array_extend(parts, json_object_get(machine, "disks"));
     for (size_t i = 0; i < sizeof(files) / sizeof(files[0]); i++)
@@ -288,7 +288,7 @@ static const char *store_names_find_importer(const struct image_store *store,
 int image_store_upgrade_machine(const struct image_store *store, struct image *image,
                                 struct error *err)
 {
-    json_auto_t *record = store_names_read_json(image->lock, "image.json");
+    json_auto_t *record = image_store_read_json(image->lock, "image.json");
     json_t *machine = json_object_get(record, "machine");
     if (!machine)
         return 0;
@@ -308,6 +308,6 @@ int image_store_upgrade_machine(const struct image_store *store, struct image *i
     json_object_set_new(record, "firmware", json_string(firmware_names[image->firmware]));
     json_object_del(record, "machine");
     if (!r)
-        r = store_names_write_json(image->lock, "image.json", record);
+        r = image_store_write_json(image->lock, "image.json", record);
     return r ? error_set_errno(err, -r, "upgrading the record of image '%.12s'", image->digest) : 0;
 }

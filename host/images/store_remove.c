@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "host/images/prune_list.h"
 #include "host/images/store_internal.h"
 
 // Removes an image that image_store_open_image() has opened, and releases it. Its directory leaves
@@ -86,31 +87,16 @@ int image_store_remove(const struct image_store *store, const char *reference, s
     return r;
 }
 
-struct pruning {
-    const struct image_store *store;
-    void (*removed)(const struct image *image, void *opaque);
-    void *opaque;
-    bool has_removed;
-};
-
-static int prune_image(const char *entry, void *opaque)
+// Opens an image and locks it exclusively, unless a machine or another command uses it.
+static bool open_unused(const struct image_store *store, const char *digest, struct image *image)
 {
-    struct pruning *pruning = opaque;
-    struct image image;
-    if (!image_digest_is_valid(entry) ||
-        image_store_open_image(pruning->store, entry, &image, NULL, NULL) != 0)
-        return 0;
-    const bool may_be_only_copy = *image.name && !*image.distribution;
-    if (may_be_only_copy || refuse_used(pruning->store, &image, NULL) != 0) {
-        image_release(&image);
-        return 0;
-    }
-    if (remove_image(pruning->store, &image, NULL) != 0)
-        return 0;
-    pruning->has_removed = true;
-    if (pruning->removed)
-        pruning->removed(&image, pruning->opaque);
-    return 0;
+    if (!image_digest_is_valid(digest) ||
+        image_store_open_image(store, digest, image, NULL, NULL) != 0)
+        return false;
+    if (flock(image->lock, LOCK_EX | LOCK_NB) == 0 && refuse_used(store, image, NULL) == 0)
+        return true;
+    image_release(image);
+    return false;
 }
 
 void image_store_remove_added(const struct image_store *store)
@@ -118,41 +104,52 @@ void image_store_remove_added(const struct image_store *store)
     auto_close int lock = json_array_size(store->added) ? image_store_lock(store, NULL) : -1;
     for (size_t i = 0; lock >= 0 && i < json_array_size(store->added); i++) {
         const char *digest = json_string_value(json_array_get(store->added, i));
-        char name[IMAGE_NAME_SIZE];
-        image_store_find_name(store, digest, name);
-        if (!*name)
-            prune_image(digest, &(struct pruning){.store = store});
+        struct image image;
+        image_store_find_name(store, digest, image.name);
+        if (!*image.name && open_unused(store, digest, &image))
+            remove_image(store, &image, NULL);
     }
 }
 
-// Removes a work directory, unless a process works in it.
-static int prune_work(const char *entry, void *opaque)
+struct pruning {
+    const struct image_store *store;
+    struct prune_list *list;
+};
+
+static int prune_image(const char *entry, void *opaque)
 {
     const struct pruning *pruning = opaque;
-    char path[NAME_MAX + 16];
-    snprintf(path, sizeof(path), "work/%s/lock", entry);
-    auto_close int fd = openat(pruning->store->fd, path, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
-    if (fd < 0 || flock(fd, LOCK_EX | LOCK_NB) == 0) {
-        snprintf(path, sizeof(path), "work/%s", entry);
-        image_remove_tree(pruning->store->fd, path);
-    }
+    struct image image;
+    struct error why = {0};
+    if (!open_unused(pruning->store, entry, &image))
+        return 0;
+    if (!*image.name)
+        snprintf(image.name, sizeof(image.name), "%.12s", entry);
+    if ((image.origin == IMAGE_ORIGIN_DOWNLOAD || image.origin == IMAGE_ORIGIN_IMPLICIT) &&
+        prune_offer(pruning->list, "image", image.name, image.path, image.stored))
+        prune_record(pruning->list, image.path, remove_image(pruning->store, &image, &why), &why);
+    image_release(&image);
     return 0;
 }
 
-int image_store_prune(const struct image_store *store,
-                      void (*removed)(const struct image *image, void *opaque), void *opaque,
-                      struct error *err)
+static int prune_work(const char *entry, void *opaque)
 {
-    struct pruning pruning = {store, removed, opaque, false};
+    const struct pruning *pruning = opaque;
+    char path[NAME_MAX + 16], lock[NAME_MAX + 16];
+    snprintf(path, sizeof(path), "work/%s", entry);
+    snprintf(lock, sizeof(lock), "work/%s/lock", entry);
+    prune_temporary(pruning->list, pruning->store->path, path, lock);
+    return 0;
+}
+
+int image_store_prune(const struct image_store *store, struct prune_list *list, struct error *err)
+{
+    struct pruning pruning = {store, list};
     auto_close int lock = image_store_lock(store, err);
     if (lock < 0)
         return lock;
-    int r;
-    do { // removing an imported machine frees its parts
-        pruning.has_removed = false;
-        r = image_store_each(store->fd, "images", prune_image, &pruning);
-    } while (!r && pruning.has_removed);
+    int r = image_store_each(store->fd, "work", prune_work, &pruning);
     if (!r)
-        r = image_store_each(store->fd, "work", prune_work, &pruning);
+        r = image_store_each(store->fd, "images", prune_image, &pruning);
     return r ? error_set_errno(err, -r, "reading '%s'", store->path) : 0;
 }

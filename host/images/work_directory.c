@@ -12,6 +12,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
 #include "base/ids.h"
+#include "base/process/janitor.h"
 #include "base/retry.h"
 #include "host/images/store_internal.h"
 
@@ -96,6 +97,36 @@ static int claim_work(const struct image_store *store, struct image_work *work, 
     return r;
 }
 
+void image_work_keep_only_source(const struct image_work *work)
+{
+    if (faccessat(work->fd, "source", F_OK, AT_SYMLINK_NOFOLLOW) != 0)
+        renameat(work->fd, "box/source", work->fd, "source");
+    image_remove_tree(work->fd, "box");
+    image_remove_tree(work->fd, "disk");
+}
+
+struct work_location {
+    const char *store, *key;
+};
+
+// Runs in a janitor. A partial download is kept, because the next pull resumes it.
+static int image_work_clean(const void *opaque)
+{
+    const struct work_location *location = opaque;
+    auto_close int fd = open(location->store, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    const struct image_store store = {.fd = fd};
+    struct image_work work = {0};
+    snprintf(work.key, sizeof(work.key), "%s", location->key);
+    const int r = claim_work(&store, &work, LOCK_NB);
+    if (r)
+        return r == -EAGAIN ? -EBUSY : r;
+    image_work_keep_only_source(&work);
+    const bool can_resume =
+        strncmp(work.key, "pull-", 5) == 0 && faccessat(work.fd, "source", F_OK, 0) == 0;
+    image_work_close(&store, &work, !can_resume);
+    return 0;
+}
+
 int image_work_open(const struct image_store *store, const char *key, struct image_work *work,
                     void (*waiting)(void *opaque), void *opaque, struct error *err)
 {
@@ -111,6 +142,9 @@ int image_work_open(const struct image_store *store, const char *key, struct ima
     }
     if (r)
         return error_set_errno(err, -r, "creating '%s/work/%s'", store->path, key);
+    const bool converts = strncmp(key, "import-", 7) == 0 || strncmp(key, "pull-", 5) == 0;
+    work->janitor =
+        converts ? janitor_start(image_work_clean, &(struct work_location){store->path, key}) : 0;
     return 0;
 }
 
@@ -141,6 +175,7 @@ void image_work_close(const struct image_store *store, struct image_work *work, 
     // Remove the directory while it is locked: afterwards it may belong to another process.
     if (remove)
         image_remove_tree(store->fd, path);
+    janitor_dismiss(&work->janitor);
     close(work->lock);
     close(work->fd);
 }

@@ -517,7 +517,7 @@ void saved_machine_collect_templates(const char *runtime_dir)
     char root[PATH_MAX];
     struct error ignored = {0};
     if (saved_machine_root(runtime_dir, root, &ignored) == 0)
-        inventory_templates_collect(root, false, NULL, &ignored);
+        inventory_templates_collect(root, NULL, &ignored);
 }
 
 int saved_machine_protect_images(const char *runtime_dir, struct inventory *inventory,

@@ -184,6 +184,7 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
         return -err->code;
     struct image_pull_options import = machine->transfer;
     import.resolved = resolved;
+    import.is_implicit = true;
     return is_file
                ? image_store_import(&machine->store, what, NULL, &import, &machine->image, err)
                : image_store_pull(&machine->store, what, &machine->transfer, &machine->image, err);

@@ -12,6 +12,7 @@
 #include "base/files/whole_file.h"
 #include "base/ids.h"
 #include "base/log.h"
+#include "base/process/janitor.h"
 #include "base/process/run_program.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
@@ -42,7 +43,7 @@ static const struct export_format *disk_export_format_of(const char *file)
 
 // A new file that has no name until it is complete, so that an interrupted command leaves nothing.
 struct unnamed_file {
-    int fd, directory;
+    int fd, directory, janitor;
     char partial[NAME_MAX + 1]; // its name meanwhile, if the file system needs one; or ""
 };
 
@@ -57,9 +58,16 @@ static int unnamed_file_choose_name(struct unnamed_file *file, const char *name)
     return 0;
 }
 
-// Returns 0 or -errno. NFS and most FUSE file systems lack O_TMPFILE.
-static int unnamed_file_open(struct unnamed_file *file, int directory, const char *name)
+static int unnamed_file_clean(const void *path)
 {
+    return path_remove(path);
+}
+
+// Returns 0 or -errno. NFS and most FUSE file systems lack O_TMPFILE.
+static int unnamed_file_open(struct unnamed_file *file, int directory, const char *path)
+{
+    char partial[PATH_MAX + NAME_MAX];
+    const char *name = basename(path);
     *file = (struct unnamed_file){
         .fd = openat(directory, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600), .directory = directory};
     if (file->fd >= 0 || errno != EOPNOTSUPP)
@@ -67,6 +75,8 @@ static int unnamed_file_open(struct unnamed_file *file, int directory, const cha
     const int r = unnamed_file_choose_name(file, name);
     if (r)
         return r;
+    snprintf(partial, sizeof(partial), "%.*s%s", (int)(name - path), path, file->partial);
+    file->janitor = janitor_start(unnamed_file_clean, partial);
     file->fd = openat(directory, file->partial, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     return file->fd < 0 ? -errno : 0;
 }
@@ -77,6 +87,7 @@ static void unnamed_file_drop_name(struct unnamed_file *file)
         return;
     unlinkat(file->directory, file->partial, 0);
     whole_file_remove_at_signal(file->directory, "");
+    janitor_dismiss(&file->janitor);
     file->partial[0] = 0;
 }
 
@@ -149,10 +160,10 @@ static int disk_export_produce(const char *extension, disk_export_writer *write_
 {
     const struct export_format *format = disk_export_format_of(extension);
     struct unnamed_file spare = {.fd = -1}, *raw = format ? &spare : result;
-    int r = directory < 0 ? directory : unnamed_file_open(raw, directory, basename(file));
+    int r = directory < 0 ? directory : unnamed_file_open(raw, directory, file);
     if (!r && format) {
         unnamed_file_drop_name(raw);
-        r = unnamed_file_open(result, directory, basename(file));
+        r = unnamed_file_open(result, directory, file);
     }
     r = r ? error_set_errno(err, -r, "exporting to '%s'", file) : write_raw(opaque, raw->fd, err);
     if (r == -ENOSPC && raw->fd >= 0)

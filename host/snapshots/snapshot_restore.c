@@ -15,6 +15,7 @@
 #include "base/files/directory_names.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
+#include "base/process/janitor.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
@@ -26,9 +27,7 @@
 #include "host/snapshots/snapshots_internal.h"
 #include "vmm/disks/disk_epoch.h"
 
-#define RESTORING "restoring"
-#define STAGING   RESTORING ".partial"
-#define NEW       ".restored"
+#define NEW ".restored"
 
 // Returns the disk of a description that has this image or map, or NULL.
 static const struct disk_config *snapshots_find_disk(const struct machine_config *config,
@@ -276,8 +275,7 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
     return r ? error_set_errno(err, -r, "removing '%s'", marker) : 0;
 }
 
-// Deletes the copies of a restore that has ended before its commit. The caller has locked the
-// snapshots, so no restore is under way.
+// Deletes the copies of an uncommitted restore. The caller must hold the snapshot lock.
 static void restore_clear_staging(const struct snapshot_home *home)
 {
     char path[PATH_MAX];
@@ -679,6 +677,7 @@ int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapsh
     if (r)
         return r;
     restore_clear_staging(home);
+    restore->janitor = snapshots_start_janitor(home);
     auto_source struct snapshot_source source;
     r = snapshot_source_open(&source, home, name, err);
     if (!r)
@@ -894,5 +893,6 @@ void snapshot_restore_end(struct snapshot_restore *restore)
     machine_config_free(&restore->before);
     machine_config_free(&restore->continued);
     json_decref(restore->notes);
+    janitor_dismiss(&restore->janitor);
     snapshot_tree_unlock(restore->snapshots);
 }

@@ -19,10 +19,13 @@
 #include "base/files/file_stamp.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
+#include "base/process/janitor.h"
+#include "base/retry.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_map.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/disks/relocation.h"
 #include "host/images/sparse.h"
@@ -123,9 +126,16 @@ int snapshots_open(const struct snapshot_home *home, bool create, struct error *
 
 int snapshots_lock(const struct snapshot_home *home, struct error *err)
 {
-    int fd = snapshots_open(home, true, err);
-    if (fd < 0 || flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
-        return fd;
+    enum { LIMIT_MS = 60000, PAUSE_MS = 10, ATTEMPTS = 3 };
+    struct retry retry = retry_begin(LIMIT_MS, PAUSE_MS);
+    int fd = snapshots_open(home, true, err), attempts = 0;
+    do {
+        struct flock cleanup = {.l_type = F_WRLCK};
+        if (fd < 0 || flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
+            return fd;
+        // Attempts don't count while snapshot_prune() has the lock.
+        attempts += fcntl(fd, F_OFD_GETLK, &cleanup) != 0 || cleanup.l_type == F_UNLCK;
+    } while (attempts < ATTEMPTS && retry_pause(&retry));
     close(fd);
     return error_set(err, EBUSY,
                      "another command is working on snapshots of '%s': wait for it to finish",
@@ -212,6 +222,7 @@ const char *snapshot_path_of(const json_t *file)
 // Makes the directory for the incomplete snapshot. An interrupted command may have left one.
 static int open_partial(struct snapshot_copy *copy, struct error *err)
 {
+    copy->janitor = snapshots_start_janitor(&copy->home);
     int r = image_remove_tree(copy->snapshots, SNAPSHOT_PARTIAL);
     if (!r && mkdirat(copy->snapshots, SNAPSHOT_PARTIAL, 0700) != 0)
         r = -errno;
@@ -494,6 +505,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
         image_remove_tree(copy->snapshots, SNAPSHOT_PARTIAL);
     if (copy->fd >= 0)
         close(copy->fd);
+    janitor_dismiss(&copy->janitor);
     snapshot_tree_unlock(copy->layers);
     snapshot_tree_unlock(copy->snapshots);
     json_decref(copy->parent_record);
@@ -516,16 +528,16 @@ int snapshots_write_file(struct snapshot_layers *from, const char *to_path, uint
 {
     const struct timespec time = {(time_t)(changed_ns / NSEC_PER_SEC),
                                   (long)(changed_ns % NSEC_PER_SEC)};
-    auto_close int to = path_open(to_path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    auto_close int to = disk_files_create_unnamed(to_path);
     if (to < 0)
         return error_set_errno(err, -to, "copying to '%s'", to_path);
     int r = snapshot_layers_extract(from, to, err);
     if (r)
         return r == -EBADMSG ? r : error_prefix(err, "writing '%s'", to_path);
-    if ((changed_ns && futimens(to, (const struct timespec[]){time, time}) != 0) || fsync(to) != 0)
+    if (changed_ns && futimens(to, (const struct timespec[]){time, time}) != 0)
         r = -errno;
     if (!r)
-        r = sync_directory_of(to_path);
+        r = disk_files_link(to, to_path);
     return r ? error_set_errno(err, -r, "copying to '%s'", to_path) : 0;
 }
 

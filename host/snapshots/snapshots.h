@@ -66,6 +66,7 @@ struct snapshot_copy {
     int snapshots;                               // the directory of all snapshots, locked
     int layers;                                  // the lock that blocks merges
     int fd;                                      // the incomplete snapshot's directory
+    int janitor;
     char parent[NAME_LIMIT + 1];
     json_t *parent_record; // NULL: the snapshot has no parent
     json_t *files;         // "path", and later "size" and "changed_ns"
@@ -119,6 +120,7 @@ struct snapshot_restore {
     bool no_command;              // and without its saved command
     bool has_memory;              // the machine continues from saved memory
     bool is_committed;
+    int janitor;
     // For each disk of the next description: 1 + the index of its qcow2 file in "files", or 0.
     unsigned qcow2_files[MACHINE_DISKS_LIMIT];
 };
@@ -175,6 +177,10 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
 // and hasn't read its description yet. This also deletes the copies of a restore that was
 // interrupted before its commit.
 int snapshot_restore_recover(const struct snapshot_home *home, struct error *err);
+// Lists or deletes (host/images/prune_list.h) what an interrupted snapshot or restore of a local
+// machine left behind. Returns 0, or -EBUSY if another command is working on its snapshots.
+struct prune_list;
+int snapshot_prune(const struct snapshot_home *home, struct prune_list *list);
 // Snapshots of ferry 0.2 identify their disks only by path. This gives a UUID to those disks that
 // the machine no longer has. Call it before a disk is added, which may have the same path. Returns
 // 0 or -errno with a message.

@@ -18,6 +18,11 @@ int snapshots_refuse_unknown(const char *machine, const char *name, struct error
 int snapshots_open(const struct snapshot_home *home, bool create, struct error *err);
 // Only one command works on the snapshots of a machine at a time.
 int snapshots_lock(const struct snapshot_home *home, struct error *err);
+// Starts a janitor (base/process/janitor.h) that runs snapshot_prune(), and returns its handle.
+int snapshots_start_janitor(const struct snapshot_home *home);
+
+#define RESTORING "restoring"
+#define STAGING   RESTORING ".partial"
 // Reads the machine's current description into an initialised `config`.
 int snapshots_read_description(const struct snapshot_home *home, struct machine_config *config,
                                struct error *err);

@@ -12,7 +12,7 @@ extern const struct subcommand command_run, command_start, command_ps, command_i
     command_why, command_ssh, command_cp, command_ssh_config, command_exec, command_net,
     command_usage, command_api, command_serve_disks, command_screen, command_screenshot,
     command_type;
-extern const struct subcommand command_clone, command_commit, command_template, command_bench;
+extern const struct subcommand command_clone, command_commit, command_prune, command_bench;
 extern const struct subcommand command_libvirt;
 extern const struct subcommand command_create, command_rename;
 extern const struct subcommand command_info, command_port;

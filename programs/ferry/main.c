@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/files/standard_files.h"
+#include "base/process/janitor.h"
 #include "base/sandbox/helper_process.h"
 #include "base/text/text_list.h"
 #include "base/text/wrapped_text.h"
@@ -48,6 +49,7 @@ static const struct subcommand *const commands[] = {
 
     &command_image,
     &command_net,
+    &command_prune,
     &command_doctor,
     &command_cluster,
 
@@ -68,7 +70,6 @@ static const struct subcommand *const commands[] = {
     &command_screenshot,
     &command_ssh_config,
     &command_stats,
-    &command_template,
     &command_top,
     &command_type,
     &command_version,
@@ -193,6 +194,7 @@ int main(int argc, char **argv)
     // A write beyond `ulimit -f` then fails with an error. Other programs would inherit SIG_IGN.
     signal(SIGXFSZ, main_ignore_signal);
     standard_files_occupy();
+    janitor_enable();
     options_set_cluster_probe(main_has_cluster);
     return standard_output_end("ferry", main_run_command(argc, argv));
 }

@@ -15,7 +15,7 @@ from backup_model import Repository, reasons
 from model import Wrong, operation
 
 # The lines of the log after which the maps of changes must still count.
-HARMLESS = re.compile(r"\(the guest of|\(the target's|ferry (backup|kill|snapshot|vm (start|stop|migrate)|cluster \w*drain|disk (prune|export))")
+HARMLESS = re.compile(r"\(the guest of|\(the target's|ferry (backup|kill|snapshot|vm (start|stop|migrate)|cluster \w*drain|prune disks|disk export)")
 
 
 class World(random_disks.World):

@@ -301,7 +301,7 @@ class World:
 
     @operation(2)
     def prune(self, dice):
-        self.ferry("disk", "prune", "--cluster", *["--old"] * (old := dice.chance(0.5)))
+        self.ferry("prune", "disks", "--yes", "--cluster", *["--old"] * (old := dice.chance(0.5)))
         for machine in self.machines:
             other = 3 - machine.host
             states = {disk["name"]: disk["state"] for disk in self.hosts.call(1, "disk.list", host=f"h{other}")["disks"]}

@@ -110,7 +110,7 @@ invariant "and keeps its newer disk" cmp "$work/newer" "$newer"
 says "for an operator" 0 "*$(basename "$(dirname "$newer")")*" on 1 cluster api disk.list host=h2
 check "which is no obstacle to a migration" quiet on 1 vm migrate db --wait
 invariant "and outlasts it" cmp "$work/newer" "$newer"
-quiet on 1 disk prune --cluster --old
+quiet on 1 prune disks --yes --cluster --old
 check "the former snapshots aren't pruned" lists_snapshots
 
 # ---- it is replaced outside the cluster ----

@@ -92,12 +92,13 @@ says "disk ls has all copies" 0 "h1:detached h1:old h2:current h2:current" state
 check "disk rm refuses a machine's disk" refuses "'db' needs" on 1 disk rm own:archive.img --host h2
 check "and doesn't choose between files" refuses "matches 2 files" on 1 disk rm own:archive.img --cluster
 stop db
-says "disk prune keeps the old copy of a stopped machine" 0 "" on 2 disk prune --cluster
+says "prune keeps the old copy of a stopped machine" 0 "Nothing to prune" on 2 prune disks --yes --cluster
 current=$(echo "$work"/own2/db-????????)
 mv "$current" "$work/away"
-check "also with --old, while the current disk is missing" refuses "may be all that is left" on 2 disk prune --cluster --old
+check "also with --old, while the current disk is missing" refuses "may be all that is left" on 2 prune disks --yes --cluster --old
 mv "$work/away" "$current"
-says "and deletes only that with --old" 0 "own:db-???????? on h1" on 2 disk prune --cluster --old
+says "--old lists only that copy" 0 "own:db-???????? on h1" eval 'on 2 prune disks --cluster --old --dry-run --format json | jq -r ".[].name"'
+says "and deletes it" 0 "*own:db-???????? on h1*Freed*" on 2 prune disks --yes --cluster --old
 check "disk rm deletes the detached disk" quiet on 2 disk rm own:archive.img --host h1
 says "and nothing is left of both" 0 "" ls -A -I .ferry-storage "$work/own1"
 quiet on 1 vm create reader --stopped --kernel "$guest" --memory 32M --disk "own:$(basename "$work"/own2/db-????????),ro"

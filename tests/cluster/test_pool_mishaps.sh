@@ -73,21 +73,24 @@ quiet on 1 kill files
 head -c 64M /dev/urandom | tee "$work/saved" >"$disk"
 require "and a snapshot" eval 'quiet on 1 start files && quiet on 1 snapshot files first'
 has_copy() { set -- "$disk".restored* && [ -e "$1" ]; }
+is_copying() { [ -n "$(find "/proc/$worker/fd" -lname "$work/own2/#*" 2>/dev/null)" ]; }
 # Begins a restore, and stops its worker before the commit. A restore that was faster is repeated.
 hold_restore() {
     await machine_is files running
     printf changed | dd of="$disk" conv=notrunc 2>/dev/null
     on 1 restore files first --yes >"$work/restore" 2>&1 &
     client=$!
-    until worker=$(pgrep -P "$(ferryd_pid 2)" -f " make$") && has_copy; do
+    until worker=$(pgrep -P "$(ferryd_pid 2)" -f " make$") && is_copying; do
         kill -0 "$client" 2>/dev/null || return 1
     done
-    kill -STOP "$worker" && has_copy && return
+    kill -STOP "$worker" && is_copying && return
     kill -CONT "$worker"
     wait "$client"
     return 1
 }
 require "a restore is under way" await hold_restore
+# An unfinished copy has no name, so this file stands for a disk that is already copied.
+touch "$disk.restored1"
 restart_ferryd 2
 check "it succeeds although ferryd is killed" wait "$client"
 invariant "the disk is that of the snapshot" cmp "$disk" "$work/saved"
@@ -96,9 +99,10 @@ require "another restore is under way" await hold_restore
 check "a kill cancels it" quiet on 1 kill files
 kill -CONT "$worker" 2>/dev/null
 check "the restore fails" not wait "$client"
-check "and removes its copy" await not has_copy
+check "and removes its copy" await eval '! is_copying && ! has_copy'
 check "the machine starts again" quiet on 1 start files
 require "a third restore is under way" await hold_restore
+touch "$disk.restored1"
 power_off 2
 quiet on 1 stop files --no-wait
 wait "$client"

@@ -60,7 +60,7 @@ on 1 vm delete doomed --wait >/dev/null 2>&1
 check "a deleted machine leaves it behind" await grep -q "$advice" "$work/log2"
 says "which is still listed" 1 "*doomed*$advice*" on 1 disk check --cluster
 check "and isn't removed on request" refuses "$advice" on 1 disk rm --host h2 "disks:${doomed#"$work/pool/"}"
-quiet on 1 disk prune --cluster --old
+quiet on 1 prune disks --yes --cluster --old
 check "all files are as they were" test "$(files_of "$written" && files_of "$doomed")" = "$before"
 check "no machine ran twice" check_traces
 passing || on 1 vm ls --all | sed 's/^/# /'

@@ -88,8 +88,8 @@ class CloneOperations:
         elif directory.exists():
             self.ferry(host, "start", clone.name, must_refuse="the clone is incomplete")
             self.ferry(host, "rm", clone.name)
-        self.ferry(host, "template", "prune")
-        if unused := [entry for entry in self.query(host, "template", "ls") if not entry["used_by"]]:
+        self.ferry(host, "prune", "templates", "--yes")
+        if unused := [entry for entry in self.query(host, "disk", "ls") if "template" in entry and not entry["used_by"]]:
             raise Wrong(f"a template is left\n{unused}")
         self.touched.add(machine)
         return status
@@ -108,7 +108,7 @@ class CloneOperations:
             self.verify()
             if clone in self.machines:
                 self.remove(clone)
-                self.ferry(clone.host, "template", "prune")
+                self.ferry(clone.host, "prune", "templates", "--yes")
             if status != -signal.SIGKILL:
                 break
         if status or step < 10:
@@ -128,9 +128,7 @@ class CloneOperations:
         self.kill_cloning_at_each_step(*self.pick_snapshot(dice)[:2])
 
     @operation(2)
-    def template_rm(self, dice):
+    def prune_everything(self, dice):
         """verify() notices if a clone has lost its base."""
         host = self.pick_host(dice)
-        listed = sorted(self.query(host, "template", "ls"), key=lambda entry: (entry["source"], entry["used_by"]))
-        entry = listed[dice.pick(range(len(listed)))]
-        self.ferry(host, "template", "rm", entry["id"], must_refuse=entry["used_by"] and "a clone needs the template")
+        self.ferry(host, "prune", "--yes")

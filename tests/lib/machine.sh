@@ -51,3 +51,11 @@ live_change() { "$root/build/tests/machine/devices/live_change" "$@"; }
 ask() { printf '%s\n' "$2" | socat -t 20 - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/control.sock" | tail -n +2; }
 state() { ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .state'; }
 is_state() { [ "$(state "$1")" = "$2" ]; }
+
+# templates FILTER: applies a jq filter to the templates in `ferry disk ls`, with one entry for each template.
+templates() {
+    ferry disk ls --format json |
+        jq -r "map(select(.template)) | group_by(.template) | map(.[0] + {stored_bytes: map(.stored_bytes) | add}) | $1"
+}
+# has_unnamed_file PID DIRECTORY: whether the process has an O_TMPFILE file open in the directory.
+has_unnamed_file() { [ -n "$(find "/proc/$1/fd" -lname "$2/#*" 2>/dev/null)" ]; }

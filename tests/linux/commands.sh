@@ -22,7 +22,7 @@ timed() {
 }
 timed first
 passing || finish
-says "the boot is cached" 0 1 sh -c 'ferry template ls --format json | jq length'
+says "the boot is cached" 0 1 sh -c 'ferry disk ls --format json | jq "map(.template // empty) | unique | length"'
 timed second
 check "both commands have their own random numbers" [ "$(sort -u "$work/first" "$work/second" | wc -l)" = 3 ]
 

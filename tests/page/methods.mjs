@@ -367,7 +367,7 @@ await check('a diverged disk is removed, and old copies are pruned', async () =>
     await button('Done').click();
     same(await use('Outdate fast:build.img', 'Outdate'), 'ferry disk outdate fast:build.img --host alpha');
     same(await use('Remove fast:build.img', 'Remove'), 'ferry disk rm fast:build.img --cluster --host alpha');
-    same(await use('Delete old copies', 'Delete', { 'Also those': true }), 'ferry disk prune --cluster --host alpha --old');
+    same(await use('Delete old copies', 'Delete', { 'Also those': true }), 'ferry prune disks --cluster --host alpha --old');
     await button('Remove fast:cache.img').waitFor({ state: 'detached' });
 });
 

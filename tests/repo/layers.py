@@ -139,6 +139,7 @@ FINDS_OWN_PROGRAM = {
 # A copy of a process has its parent's secrets. So helpers start by base/sandbox/helper_process.h. These are all other
 # places that copy a process: how many a file has, and why the copy is no helper.
 FORKS = {
+    "base/process/janitor.c": (1, "the command itself, which deletes its temporary files after a kill"),
     "base/process/process_spawn.c": (4, "executes a program"),
     "base/process/run_program.c": (1, "for program_fork_detached()"),
     "base/sandbox/confined_program.c": (1, "enters a sandbox, and executes a program"),

@@ -12,6 +12,7 @@
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
 #include "host/images/image_store.h"
+#include "host/images/prune_list.h"
 #include "host/images/sparse.h"
 #include "host/images/verify/armour.h"
 #include "host/images/verify/checksum_file.h"
@@ -306,6 +307,7 @@ static void tear_down(void)
 // Imports a disk of 1 MiB that begins with `text`.
 static struct image import(const char *text, const char *name)
 {
+    const struct image_pull_options options = {.is_implicit = !name};
     struct image image;
     char file[PATH_MAX];
     snprintf(file, sizeof(file), "%s", in_root("disk"));
@@ -314,7 +316,7 @@ static struct image import(const char *text, const char *name)
     ck_assert_int_eq(pwrite(fd, "\x55\xaa", 2, 510), 2); // a boot sector
     ck_assert_int_eq(ftruncate(fd, 1 << 20), 0);
     close(fd);
-    ck_assert_msg(image_store_import(&store, file, name, NULL, &image, &err) == 0, "%s",
+    ck_assert_msg(image_store_import(&store, file, name, &options, &image, &err) == 0, "%s",
                   err.message);
     return image;
 }
@@ -357,6 +359,15 @@ START_TEST(it_finds_images)
 }
 END_TEST
 
+static void prune(void)
+{
+    json_auto_t *items = json_array();
+    struct prune_list list = {.items = items};
+    ck_assert_int_eq(image_store_prune(&store, &list, &err), 0);
+    list.is_confirmed = true;
+    ck_assert_int_eq(image_store_prune(&store, &list, &err), 0);
+}
+
 START_TEST(it_keeps_images_that_machines_use)
 {
     char machine[PATH_MAX];
@@ -367,19 +378,19 @@ START_TEST(it_keeps_images_that_machines_use)
     ck_assert_int_eq(image_store_use(&store, &one, machine, &err), 0); // again is no error
     // An image that is open stays, too.
     ck_assert_int_eq(image_store_remove(&store, two.digest, &err), -EBUSY);
-    ck_assert_int_eq(image_store_prune(&store, NULL, NULL, &err), 0);
+    prune();
     ck_assert_int_eq(count_images(), 2);
     image_release(&one);
     image_release(&two);
     ck_assert_int_eq(image_store_remove(&store, one.digest, &err), -EBUSY);
     ck_assert_ptr_nonnull(strstr(err.message, "remove 'web' first"));
-    ck_assert_int_eq(image_store_prune(&store, NULL, NULL, &err), 0);
+    prune();
     ck_assert_int_eq(count_images(), 1);
     // A new machine in the same directory doesn't use it.
     char command[2 * PATH_MAX + 40];
     snprintf(command, sizeof(command), "rm -r '%s' && mkdir '%s'", machine, machine);
     ck_assert_int_eq(system(command), 0);
-    ck_assert_int_eq(image_store_prune(&store, NULL, NULL, &err), 0);
+    prune();
     ck_assert_int_eq(count_images(), 0);
 }
 END_TEST

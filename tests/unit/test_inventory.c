@@ -68,7 +68,7 @@ static void describe(struct machine_config *config, const char *name, const char
     strcpy(config->name, name);
 }
 
-// ---- ferry disk prune, and ferry disk rm ----
+// ---- ferry prune disks, and ferry disk rm ----
 
 enum fate { PRUNED, ON_REQUEST, KEPT };
 
@@ -382,7 +382,7 @@ START_TEST(a_template_stays_while_it_may_be_needed)
     scene_begin(TEMPLATE "/disk0");
     scene_put("machines/" TEMPLATES_DIRECTORY "/my-own-files/notes", "the user's");
     scene_play(templates[_i].steps);
-    inventory_templates_collect(scene_path("machines"), false, NULL, &err);
+    inventory_templates_collect(scene_path("machines"), NULL, &err);
     ck_assert_int_eq(scene_has("@"), templates[_i].fate != PRUNED);
     inventory_templates_remove(scene_path("machines"), "0123456789ab", &err);
     ck_assert_int_eq(scene_has("@"), templates[_i].fate == KEPT);
@@ -399,7 +399,7 @@ START_TEST(a_template_stays_for_a_clone_without_records)
         ck_assert_int_eq(flock(directory, LOCK_SH), 0);
     else
         ck_assert_int_eq(block_create(scene_path(WEB_DISK), scene_path("@"), 0, true, &err), 1);
-    inventory_templates_collect(scene_path("machines"), true, NULL, &err);
+    inventory_templates_remove(scene_path("machines"), "0123456789ab", &err);
     ck_assert(scene_has("@") || !inventory_needs_base(scene_path(WEB_DISK), scene_path("@")));
 }
 END_TEST

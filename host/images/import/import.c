@@ -283,6 +283,8 @@ int image_store_import(const struct image_store *store, const char *file, const 
         return error_set(err, EINVAL, "'%s' is not a name for an image (examples: mine, debian:12)",
                          name);
     snprintf(whole_name, sizeof(whole_name), "%s", name ? name : "");
+    target.record.image.origin =
+        options && options->is_implicit ? IMAGE_ORIGIN_IMPLICIT : IMAGE_ORIGIN_IMPORT;
     const char *resolved = options ? options->resolved : NULL;
     if (resolved)
         snprintf(path, sizeof(path), "%s", resolved);

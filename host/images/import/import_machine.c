@@ -198,6 +198,7 @@ static int import_parts(struct machine_import *m, const struct import_target *ta
     struct import_target part = {.name = "",
                                  .record = {.source = target->record.source,
                                             .image.added = target->record.image.added,
+                                            .image.origin = IMAGE_ORIGIN_IMPLICIT,
                                             .has_any_content = true}};
     int r = 0;
     for (unsigned i = 0; i < PATHS && !r; i++) {

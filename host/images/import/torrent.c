@@ -115,9 +115,10 @@ static int torrent_explain(int status, struct error *err)
     if (status == -EFBIG)
         return error_set(err, EFBIG, "aria2c has written more than the torrent describes");
     if (status == ARIA_DISK_FULL)
-        return error_set(err, ENOSPC,
-                         "the disk is full: free some space (ferry image prune), or choose another "
-                         "directory (--image-dir)");
+        return error_set(
+            err, ENOSPC,
+            "the disk is full: free some space (ferry prune images), or choose another "
+            "directory (--image-dir)");
     if (status == ARIA_TIMEOUT || status == ARIA_UNFINISHED)
         return error_set(err, EAGAIN,
                          "no peer has sent data for " SILENCE_SECONDS " seconds: check this host's "

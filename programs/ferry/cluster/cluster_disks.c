@@ -234,22 +234,42 @@ static int cluster_disks_check_current(const struct common_options *common, stru
     return 0;
 }
 
+static void cluster_disks_prune_one(const struct common_options *common, const char *host, bool old,
+                                    const json_t *disk, struct prune_list *list)
+{
+    json_auto_t *answer = NULL;
+    struct error why = {0};
+    const char *path = json_field_text(disk, "path");
+    json_auto_t *label = json_sprintf("%s on %s", path, host);
+    const char *name = output_text(label);
+    if (!prune_offer(list, "disk", name, name, json_field_number(disk, "stored_bytes")))
+        return;
+    json_t *params = json_pack("{s:s, s:s, s:b}", "host", host, "path", path, "old", old);
+    int r = daemon_call_for(common, CALL_MS, "disk.prune", params, &answer, &why);
+    const json_t *problems = json_object_get(answer, "problems");
+    const bool is_deleted = json_array_size(json_object_get(answer, "deleted")) > 0;
+    if (!is_deleted && json_array_size(problems))
+        r = error_set(&why, EIO, "%s",
+                      output_text(json_array_get(problems, json_array_size(problems) - 1)));
+    if (r || is_deleted)
+        prune_record(list, name, r, &why);
+}
+
 int cluster_disks_prune(const struct subcommand *command, const struct common_options *common,
-                        const char *only, bool old, struct error *err)
+                        const char *only, bool old, struct prune_list *list, struct error *err)
 {
     if (old && cluster_disks_check_current(common, err) != 0)
         return -err->code;
     auto_cluster_disks struct cluster_disks all;
-    json_auto_t *answers = cluster_disks_ask_hosts(common, only, "disk.prune",
-                                                   json_pack("{s:b}", "old", old), &all, err);
-    json_t *answer, *path;
+    json_auto_t *answers =
+        cluster_disks_ask_hosts(common, only, "disk.prune",
+                                json_pack("{s:b, s:b}", "old", old, "dry_run", true), &all, err);
+    json_t *answer, *disk;
     const char *host;
     size_t i;
     json_object_foreach (answers, host, answer) {
-        json_array_foreach (json_object_get(answer, "deleted"), i, path) {
-            json_auto_t *name = json_sprintf("%s on %s", output_text(path), host);
-            output_name(output_text(name), "removed", common->format);
-        }
+        json_array_foreach (json_object_get(answer, "unused"), i, disk)
+            cluster_disks_prune_one(common, host, old, disk, list);
     }
     return answers ? cluster_disks_report(command, &all) : -err->code;
 }

@@ -4,6 +4,7 @@
 
 #include <jansson.h>
 
+#include "host/images/prune_list.h"
 #include "programs/ferry/options.h"
 
 struct cluster_disks {
@@ -28,7 +29,7 @@ int cluster_disks_remove(const struct subcommand *command, const struct common_o
 int cluster_disks_outdate(const struct subcommand *command, const struct common_options *common,
                           const char *host, struct error *err);
 int cluster_disks_prune(const struct subcommand *command, const struct common_options *common,
-                        const char *only, bool old, struct error *err);
+                        const char *only, bool old, struct prune_list *list, struct error *err);
 // Returns a new array of all problems, each with "name" and "problem", or NULL with a message.
 json_t *cluster_disks_check(const struct common_options *common, const char *host,
                             struct error *err);

@@ -1,4 +1,4 @@
-// ferry disk: ls, inspect, convert, move, rm, prune, outdate and check
+// ferry disk: ls, inspect, convert, move, rm, outdate and check
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,7 +20,7 @@
 
 struct disk_options {
     struct common_options common;
-    bool old, in_cluster;
+    bool in_cluster;
     const char *host;
 };
 
@@ -60,8 +60,10 @@ static int disk_refuse_template(const struct inventory *inventory, const char *r
                                 struct error *err)
 {
     json_auto_t *disk = disk_find_in_templates(inventory, reference);
-    return disk ? error_set(err, EPERM, "'%s' belongs to a template: use `ferry template rm %s`",
-                            reference, json_field_text(disk, "template"))
+    return disk ? error_set(err, EPERM,
+                            "cannot remove '%s': it belongs to a template. To delete unused "
+                            "templates: ferry prune templates",
+                            reference)
                 : 0;
 }
 
@@ -163,7 +165,7 @@ static const struct subcommand disk_ls = {
                "  old         a migration has copied it, and it hasn't changed since\n"
                "  diverged    a migration has copied it, and it has changed since\n"
                "  incomplete  a migration hasn't finished making it\n"
-               "  template    clones share it (see `ferry template ls`)\n"
+               "  template    a disk or memory file that clones share\n"
                "  unknown     ferry can't tell",
     .options = ls_options,
     OPTION_VALUES(struct disk_options),
@@ -272,11 +274,11 @@ static const struct subcommand disk_move_command = {
     .act = disk_move_run,
 };
 
-// ---- rm, prune ----
+// ---- rm ----
 
 static int disk_delete(const struct common_options *common, const struct inventory *inventory,
                        struct inventory_machine *machine, struct inventory_disk *disk,
-                       bool is_requested, struct error *err)
+                       struct error *err)
 {
     char name[INVENTORY_NAME_SIZE];
     bool stays = !disk->made_by_ferry;
@@ -285,10 +287,9 @@ static int disk_delete(const struct common_options *common, const struct invento
                          "the storage '%s' isn't mounted: mount it. If it is gone for good: `mount "
                          "--bind %s %s`",
                          disk->mount, disk->mount, disk->mount);
-    int r = is_requested && !stays ? cluster_disks_check_unneeded(common, disk->path, err) : 0;
+    int r = stays ? 0 : cluster_disks_check_unneeded(common, disk->path, err);
     if (!r)
-        r = saved_machine_delete_disk(common->runtime_dir, inventory, machine, disk, is_requested,
-                                      err);
+        r = saved_machine_delete_disk(common->runtime_dir, inventory, machine, disk, true, err);
     if (r)
         return r;
     output_name(inventory_name_disk(machine, disk, name), stays ? "forgotten" : "removed",
@@ -311,7 +312,7 @@ static int disk_rm_run(const struct subcommand *command, void *values, struct er
     for (char **reference = common->arguments; *reference && status >= 0; reference++)
         if (disk_refuse_template(&inventory, *reference, err) != 0 ||
             inventory_find(&inventory, *reference, &machine, &disk, err) != 0 ||
-            disk_delete(common, &inventory, machine, disk, true, err) != 0)
+            disk_delete(common, &inventory, machine, disk, err) != 0)
             status = command_fail(command, err);
     inventory_unlock(&inventory);
     saved_machine_collect_templates(o->common.runtime_dir);
@@ -328,52 +329,6 @@ static const struct subcommand disk_rm = {
     .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_rm_run,
-};
-
-static int disk_prune_run(const struct subcommand *command, void *values, struct error *err)
-{
-    struct disk_options *o = values;
-    if (disk_chooses_cluster(o))
-        return cluster_disks_prune(command, values, o->host, o->old, err);
-    auto_inventory struct inventory inventory = {0};
-    int status = disk_open_inventory(&o->common, INVENTORY_LOCK, &inventory, err);
-    if (!status)
-        status = inventory_check_readable(&inventory, NULL, err);
-    for (size_t m = 0; m < inventory.machine_count && status >= 0; m++) {
-        struct inventory_machine *machine = &inventory.machines[m];
-        for (size_t i = 0; i < machine->disk_count; i++) {
-            struct inventory_disk *disk = &machine->disks[i];
-            bool is_old = disk->state == DISK_STATE_OLD;
-            if (!disk->made_by_ferry || disk->is_missing ||
-                (!is_old && disk->state != DISK_STATE_INCOMPLETE))
-                continue;
-            int r = disk_delete(&o->common, &inventory, machine, disk, is_old && o->old, err);
-            if (r == -EPERM || r == -EBUSY)
-                fprintf(stderr, "note: %s\n", err->message);
-            else if (r)
-                status = command_fail(command, err);
-        }
-    }
-    inventory_unlock(&inventory);
-    saved_machine_collect_templates(o->common.runtime_dir);
-    return status;
-}
-
-static const struct option_spec prune_options[] = {
-    FLAG_OPTION("old", struct disk_options, old,
-                "also delete the old copies of machines that are on other hosts now"),
-    DISK_OPTIONS,
-    {0},
-};
-
-static const struct subcommand disk_prune = {
-    .name = "disk prune",
-    .arguments = "",
-    .summary = "deletes incomplete copies, and old copies whose newer copy is on this host",
-    .details = "Detached and diverged disks stay, and so do the files that you have named.",
-    .options = prune_options,
-    OPTION_VALUES(struct disk_options),
-    .act = disk_prune_run,
 };
 
 // ---- outdate ----
@@ -450,8 +405,15 @@ static const struct subcommand disk_check = {
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &disk_ls, &disk_inspect, &disk_export_command, &disk_convert_command, &disk_move_command,
-    &disk_rm, &disk_prune,   &disk_outdate,        &disk_check,           NULL,
+    &disk_ls,
+    &disk_inspect,
+    &disk_export_command,
+    &disk_convert_command,
+    &disk_move_command,
+    &disk_rm,
+    &disk_outdate,
+    &disk_check,
+    NULL,
 };
 
 const struct subcommand command_disk = {

@@ -1,4 +1,4 @@
-// ferry image: ls, search, rm and prune
+// ferry image: ls, inspect, search and rm
 #include "programs/ferry/host/image.h"
 
 #include <stdio.h>
@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/cleanup.h"
-#include "base/units.h"
 #include "host/images/catalogue.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -35,11 +34,12 @@ int image_run(const struct subcommand *command, void *values, struct error *err)
 
 static json_t *image_to_json(const struct image *image)
 {
-    return json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:i}", "name", image->name,
+    return json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:i, s:s}", "name", image->name,
                      "digest", image->digest, "distribution", image->distribution, "user",
                      image->user, "firmware", firmware_names[image->firmware], "path", image->path,
                      "size", (json_int_t)image->size, "stored", (json_int_t)image->stored, "added",
-                     (json_int_t)image->added, "machines", (int)image->users);
+                     (json_int_t)image->added, "machines", (int)image->users, "origin",
+                     image_origin_names[image->origin]);
 }
 
 void image_print(const struct image *image, const char *state, int format)
@@ -240,7 +240,7 @@ static const struct subcommand image_search = {
     .act = cli_image_search,
 };
 
-// ---- rm, prune ----
+// ---- rm ----
 
 static int image_remove_one(const struct image_options *o, struct image_store *store,
                             const char *name, struct error *err)
@@ -273,48 +273,11 @@ static const struct subcommand image_rm = {
     .act = image_run_anywhere,
 };
 
-struct pruned {
-    int format;
-    uint64_t bytes;
-};
-
-static void on_removed(const struct image *image, void *opaque)
-{
-    struct pruned *pruned = opaque;
-    pruned->bytes += image->stored;
-    image_print(image, "removed", pruned->format);
-}
-
-static int image_prune_all(const struct image_options *o, struct image_store *store,
-                           const char *name, struct error *err)
-{
-    struct pruned pruned = {.format = o->common.format};
-    char size[32];
-    auto_inventory struct inventory inventory = {0};
-    int r = saved_machine_protect_images(o->common.runtime_dir, &inventory, store, err);
-    if (!r)
-        r = inventory_check_readable(&inventory, NULL, err);
-    if (!r)
-        r = image_store_prune(store, on_removed, &pruned, err);
-    if (!r && o->common.format == OUTPUT_TEXT)
-        fprintf(stderr, "freed %s\n", units_format_size(pruned.bytes, size, sizeof(size)));
-    return r;
-}
-
-static const struct subcommand image_prune = {
-    .name = "image prune",
-    .arguments = "",
-    .summary = "removes unused images, except your named ones, and interrupted downloads",
-    .options = plain_options,
-    OPTION_VALUES(struct image_options, .each = image_prune_all),
-    .act = image_run,
-};
-
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &image_ls,    &image_inspect, &image_search, &image_pull,  &image_import, &image_rm,
-    &image_prune, &image_trial,   &image_spread, &image_peers, NULL,
+    &image_ls, &image_inspect, &image_search, &image_pull,  &image_import,
+    &image_rm, &image_trial,   &image_spread, &image_peers, NULL,
 };
 
 const struct subcommand command_image = {

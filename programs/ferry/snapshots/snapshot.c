@@ -9,6 +9,7 @@
 #include "host/machines/host_path.h"
 #include "host/machines/machine_descriptions.h"
 #include "host/machines/next_start.h"
+#include "host/snapshots/disk_export.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/freeze_access.h"
 #include "programs/ferry/command.h"
@@ -23,27 +24,30 @@ struct snapshot_options {
     const char *file;
 };
 
+struct snapshot_writer {
+    struct machine_link *link;
+    json_t **result;
+};
+
 // The machine writes the file itself, or the control proxy on another host sends it.
-static int cli_write_snapshot(struct machine_link *link, int fd, json_t **result, struct error *err)
+static int cli_write_snapshot(void *opaque, int fd, struct error *err)
 {
+    const struct snapshot_writer *writer = opaque;
+    struct machine_link *link = writer->link;
     if (!link->is_proxied || link->is_here)
         return control_client_call(link->client, "snapshot",
-                                   json_pack("{s:{s:i}}", "file", "fd", 0), &fd, 1, -1, result,
-                                   err);
-    int r = control_client_call(link->client, "snapshot", NULL, NULL, 0, -1, result, err);
+                                   json_pack("{s:{s:i}}", "file", "fd", 0), &fd, 1, -1,
+                                   writer->result, err);
+    int r = control_client_call(link->client, "snapshot", NULL, NULL, 0, -1, writer->result, err);
     return r ? r : snapshot_stream_receive(link->client, fd, err);
 }
 
 static int snapshot_to(struct machine_link *link, const char *path, json_t **result,
                        struct error *err)
 {
-    struct whole_file file;
-    const char *name;
-    int r = whole_file_open_in(&file, path_open_parent(path, &name), path, err);
-    if (r)
-        return r;
-    r = cli_write_snapshot(link, fileno(file.stream), result, err);
-    return whole_file_end(&file, r, err);
+    struct snapshot_writer writer = {link, result};
+    const int r = whole_file_check_path(path, err);
+    return r ? r : disk_export_replacing(cli_write_snapshot, &writer, path, err);
 }
 
 // The machine's process writes the file, and knows only the description with which it runs.

@@ -156,10 +156,9 @@ says "a certificate that nobody knows" 1 "*downloading '$url/moved/SHA256SUMS': 
 check "a mirror" env SSL_CERT_FILE="$work/cert.pem" ferry image pull -q two
 
 # ---- the store ----
-ferry image import -q "$web/one.qcow2" --name one >/dev/null
 disk "$work/own.qcow2" 9
 ferry image import -q "$work/own.qcow2" --name own >/dev/null
-check "prune" ferry image prune
+check "prune" ferry prune images --yes
 check "keeps what may be the only copy" ferry image rm own
 check "removes what no machine uses" [ "$(images)" = 0 ]
 check "all of it" [ -z "$(ls "$FERRY_IMAGE_DIR/images" "$FERRY_IMAGE_DIR/names" "$FERRY_IMAGE_DIR/work" | grep -v :)" ]
@@ -171,7 +170,7 @@ entry two "\"url\": \"$url/two.qcow2\", \"checksums\": \"SHA256SUMS\","
 # full_disk NAME SIZE: says so, and stores nothing. The namespace begins as root, so that the files belong to it.
 full_disk() {
     # shellcheck disable=SC2016 # the inner shell's
-    says "$1" 1 "*the disk is full*ferry image prune*" unshare --map-root-user --mount sh -c '
+    says "$1" 1 "*the disk is full*ferry prune images*" unshare --map-root-user --mount sh -c '
         mount -t tmpfs -o mode=700,size=$2 small "$1" && ferry image pull -q two --image-dir "$1"
         status=$?
         [ -z "$(ls "$1/images" "$1/names" "$1/work" | grep -v :)" ] && exit $status

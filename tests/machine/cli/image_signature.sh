@@ -25,7 +25,7 @@ describe() {
     entry signed "\"url\": \"$url/one.qcow2\", \"checksums\": \"$1\", \"signature\": \"$2\", \"keys\": [\"$3\"],
         \"key_help\": \"install the package maker-keys\","
 }
-pulls() { describe "$@" && ferry image pull -q signed && ferry image prune >/dev/null 2>&1; }
+pulls() { describe "$@" && ferry image pull -q signed && ferry prune images --yes >/dev/null 2>&1; }
 check "a detached signature" pulls SUMS SUMS.sig "$work/maker.gpg"
 check "a key with ASCII armour" pulls SUMS SUMS.sig "$work/maker.asc"
 check "checksums that are signed in themselves" pulls SUMS.asc inline "$work/maker.asc"
@@ -49,7 +49,7 @@ for who in maker stranger; do
 done
 with_signature() { # SIGNATURE COMMAND
     entry whole "\"url\": \"$url/one.qcow2\", \"checksums\": \"SUMS\", \"image_signature\": \"$1\", \"keys\": [\"$work/maker.asc\"],"
-    ferry image "$2" whole && ferry image prune >/dev/null 2>&1
+    ferry image "$2" whole && ferry prune images --yes >/dev/null 2>&1
 }
 check "a signed image" with_signature one.maker pull
 says "an image that isn't the signed one" 1 "*the signature of the contents of 'whole' is wrong*" with_signature SUMS.sig pull

@@ -102,8 +102,11 @@ check "with a second disk of any content" gives a.box
 says "which is kept" 0 1 sh -c 'ferry image inspect it | jq ".machine.disks | length"'
 says "and can't be removed alone" 1 "*imported machine 'it'*" ferry image rm "$(ferry image inspect it | jq -r '.machine.disks[0]')"
 says "a cluster would lose the second disk" 1 "*further disks*" ferry vm create it --image it --pool /srv --dry-run
-ferry image rm it >/dev/null && ferry image prune >/dev/null
-check "pruning removes the disks of a removed machine" [ -z "$(ls "$FERRY_IMAGE_DIR/images")" ]
+part=$(ferry image inspect it | jq -r '.machine.disks[0]')
+ferry image rm it >/dev/null && ferry prune images --yes >/dev/null
+check "pruning removes the disks of a removed machine" [ ! -e "$FERRY_IMAGE_DIR/images/$part" ]
+# Earlier imports lost the name, but prune keeps them.
+ferry image ls --format json | jq -r '.[].digest' | xargs -r ferry image rm >/dev/null
 box '"architecture": "arm64"'
 says "for another processor" 1 "*arm64*" imports a.box
 

@@ -39,7 +39,7 @@ READING = {
 CHANGING = {
     "snapshot": ["snapshot web one", "snapshot web two --disks-only", "disk export web/disk0 export.raw --snapshot two",
                  "restore web one --yes", "restore web two --name copy"],
-    "clone": ["clone web --name copy", "template ls", "?commit web image"],
+    "clone": ["clone web --name copy", "disk ls", "?commit web image"],
     "backup": ["backup web --to ../repository", "backup web --to ../repository", "backup restore web --name copy"],
     "file": ["snapshot web ./state", "kill web", "restore ./state --detach --disk disk0=disk --allow-net user"],
     "set": ["set web --memory 24M --cpu-weight 50 --disk second,size=64K"],

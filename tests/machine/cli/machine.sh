@@ -172,10 +172,6 @@ says "a snapshot in the place of what is no file" 1 "ferry: snapshot: '*/fifo' e
     ferry snapshot place "$work/fifo"
 check "which stays" [ -p "$work/fifo" ]
 says "in that of a directory" 1 "ferry: snapshot: '$work' is a directory*" ferry snapshot place "$work"
-echo mine >"$work/other" && ln "$work/other" "$work/linked.partial"
-says "into what has another name, too" 1 "ferry: snapshot: '*/linked.partial' is there already*" \
-    ferry snapshot place "$work/linked"
-check "which nothing is written to" [ "$(cat "$work/other")" = mine ]
 says "to a port that is none" 1 "ferry: migrate: *:65536': *a port from 0 to 65535*" ferry migrate place tcp://127.0.0.1:65536
 # shellcheck disable=SC2016
 says "a description to a full disk" 1 "*can't be written: *" sh -c 'ferry inspect place >/dev/full'
@@ -186,20 +182,21 @@ says "a watch whose reader has gone" 1 "*can't be written: *" \
 ferry kill place >/dev/null
 
 # ---- the machine is killed while a snapshot of it is written ----
+has_begun() { has_unnamed_file "$pid" "$work" || [ -s "$work/shot" ]; }
 run shot pattern --memory 128M >/dev/null
 await sh -c 'ferry logs shot | grep -q "pattern ready"'
 pid=$(ferry ps --format json | jq .[0].pid)
 ferry snapshot shot "$work/shot" >/dev/null 2>&1 &
 snapshot=$!
-await sh -c "[ -s '$work/shot.partial' ] || [ -s '$work/shot' ]"
+await has_begun
 # Its command gets the signal to end: it leaves nothing but a whole file.
 kill -TERM $snapshot
 wait $snapshot
-check "a snapshot's command that was ended leaves nothing half-written" [ ! -e "$work/shot.partial" ]
+check "a snapshot's command that was ended leaves nothing half-written" not ls "$work"/shot.partial*
 await ferry snapshot shot "$work/settled" # the machine may still be at the first one
 ferry snapshot shot "$work/shot" >/dev/null 2>&1 &
 snapshot=$!
-await sh -c "[ -s '$work/shot.partial' ] || [ -s '$work/shot' ]"
+await has_begun
 kill -HUP "$pid" # ignored, as it has no terminal
 kill -QUIT "$pid"
 wait $snapshot

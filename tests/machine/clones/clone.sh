@@ -6,7 +6,6 @@ use_fake_ssh
 FERRY_RUNTIME_DIR=$work/a
 machines=$work/a/.machines
 
-templates() { ferry template ls --format json | jq -r "$1"; }
 distinct() { for name in web web-1 web-2 web-3; do ferry inspect $name; done | jq -s "map($1) | unique | length"; }
 maps_template() { grep -q '/state' "/proc/$(ferry ps --format json | jq ".[] | select(.name == \"$1\") | .pid")/maps"; }
 remove() { ferry kill "$@" && ferry rm "$@"; }
@@ -39,12 +38,12 @@ remove web-2 web-3 >/dev/null 2>&1
 
 if ferry inspect web-1 | jq -e '.disks[0].base' >/dev/null; then # with reflinks, no disk needs a template
     says "a template goes with its last clone" 0 web-1 templates '.[].used_by | join(" ")'
-    id=$(templates '.[0].id')
+    id=$(templates '.[0].template')
     says "the inventory lists its disk" 0 "*$id/disk0 *template*web-1*" ferry disk ls
     ferry kill web-1 >/dev/null
-    says "it stays for a stopped clone" 1 "*'web-1' needs*" ferry template rm "$id"
+    says "it stays for a stopped clone" 0 "Nothing to prune" ferry prune templates --yes
     mv "$machines/web-1/description.json" "$work"
-    says "also if the clone's description is lost" 1 "*'web-1' needs*" ferry template rm "$id"
+    says "also if the clone's description is lost" 0 "Nothing to prune" ferry prune templates --yes
     mv "$work/description.json" "$machines/web-1"
     check "the clone starts again" ferry start web-1
 fi
@@ -64,7 +63,7 @@ check "a clone has snapshots" ferry snapshot t1 first
 check "and migrates" ferry migrate t1 b --downtime 10s --vsock "cid=3,socket=$work/vsock.b"
 ferry rm t1 2>/dev/null
 says "the snapshot keeps its template" 0 web/ready templates '.[].source'
-state=$(templates '.[0].path')/state
+state=$(ferry disk ls --format json | jq -r '.[].path | select(endswith("/state"))')
 chmod u+w "$state" && truncate -s 1M "$state"
 check "a changed template isn't used" ferry clone web/ready --name t3
 check "but replaced" not test -e "$state"

@@ -6,7 +6,6 @@
 export HOME="$work"
 start_guest_programs "$FERRY_RUNTIME_DIR"
 machines=$FERRY_RUNTIME_DIR/.machines
-templates() { ferry template ls --format json | jq -r "$1"; }
 
 # ---- clones ----
 # shellcheck disable=SC2086 # several words

@@ -54,7 +54,7 @@ require "the machine migrates" move a db
 says "the disk keeps its UUID" 0 "$uuid" field b db/disk0 uuid
 says "the source has an old copy, and knows where the disk went" 0 "old $place" field a db/disk0 'state + " " + .moved_to'
 says "which doesn't start by mistake, under any name" 1 "*is an old copy*'db'*" at a run second idle --disk "$work/link"
-check "pruning" at a ferry disk prune --old
+check "pruning" at a ferry prune disks --yes --old
 check "leaves the user's files" [ -e "$work/db.img" ]
 write "$b/db/disk" "first on b"
 write "$b/db/disk1" "second on b"
@@ -63,8 +63,8 @@ check "the target of the symbolic link has the new contents" cmp "$work/real.img
 says "and its mode" 0 640 stat -c %a "$work/real.img"
 check "so has a hard link" cmp "$work/link" "$b/db/disk1"
 says "the user's file is the current disk again" 0 "current $work/db.img" field a db/disk0 'state + " " + .path'
-says "an old copy isn't pruned without proof" 0 "*nothing proves that a newer copy*" at b ferry disk prune
-says "unless the user says so" 0 "db/disk0?db/disk1" at b ferry disk prune --old
+says "an old copy isn't pruned without proof" 0 "*nothing proves that a newer copy*" at b ferry prune disks --yes
+says "unless the user says so" 0 "*db/disk0*db/disk1*Freed*" at b ferry prune disks --yes --old
 says "then nothing is listed" 0 "[[]]" at b ferry disk ls --format json
 
 require "it leaves again" move a db
@@ -83,7 +83,7 @@ check "the file is as it was" grep -q edited "$work/real.img"
 FERRY_FAILURE_POINT=target-before-loaded:stop PATH=$DEFECTS:$PATH take a
 send b db >"$work/sent" 2>&1 &
 await grep -q '^State:.T' "/proc/$receiver/status"
-says "a copy that is arriving isn't pruned" 0 "*'db' is migrating*" at a ferry disk prune
+says "a copy that is arriving isn't pruned" 0 "*'db' is migrating*" at a ferry prune disks --yes
 write "$work/real.img" meanwhile
 kill -CONT "$receiver"
 wait $!
@@ -110,7 +110,7 @@ ends b db
 uuid=$(field b db/disk1 uuid)
 at b ferry set db --remove disk1 >/dev/null
 says "a removed disk is detached" 0 detached field b "$uuid" state
-says "isn't pruned" 0 "" at b ferry disk prune --old
+says "isn't pruned" 0 "Nothing to prune" at b ferry prune disks --yes --old
 says "and doesn't go with its machine unasked" 1 "*disk1*only copy*--yes*" at b ferry rm db
 mv "$b/db/disks.json" "$work/disks.json"
 echo '{"version": 1, "disks": [' >"$b/db/disks.json"
@@ -159,9 +159,9 @@ check "and so does an old copy that another machine needs" grep -q "first on b" 
 at b ferry rm reader
 cp "$b/db/description.json" "$work/description.json"
 : >"$b/db/description.json"
-says "nothing is pruned while a description is damaged" 1 "*isn't known*" at b ferry disk prune --old
+says "nothing is pruned while a description is damaged" 1 "*isn't known*" at b ferry prune disks --yes --old
 cp "$work/description.json" "$b/db/description.json"
-says "the old copy is pruned when nobody needs it" 0 "db/disk" at b ferry disk prune
+says "the old copy is pruned when nobody needs it" 0 "*db/disk?Deleting*Freed*" at b ferry prune disks --yes
 says "ferry's disks are removed wherever they are" 0 "*deleting*new/db-disk.img*keeping your file*scratch.img*" at a ferry rm db --yes
 check "so nothing is left" rmdir "$work/new"
 
@@ -194,10 +194,11 @@ has_copy() { ls "$work"/killed.img.restored*; }
 new killed
 at a ferry snapshot killed early >/dev/null
 write "$work/killed.img" "after the snapshot"
-require "a restore dies with its copy" eval 'dies_at restore-copied && has_copy'
+require "a restore dies before its commit" dies_at restore-copied
+check "its copy is deleted" await not has_copy
 at a ferry start killed >/dev/null
-check "which the next start deletes" not has_copy
 require "a restore dies after its commit" eval 'dies_at restore-committed && has_copy'
+at a ferry prune --yes >/dev/null
 at a ferry rm killed 2>/dev/null
 check "the machine's removal completes it" not grep -q "after the snapshot" "$work/killed.img"
 
@@ -281,11 +282,11 @@ require "the next attempt replaces it" move a half
 says "at the same path" 0 "current $b/half/disk" field b half/disk0 'state + " " + .path'
 lose_power b half
 says "after a return that was cut off, the old copy is as it was" 0 old field a half/disk0 state
-says "and the rest is pruned" 0 "half/half.img.incoming-*" at a ferry disk prune
+says "and the rest is pruned" 0 "*half/half.img.incoming-*Freed*" at a ferry prune disks --yes
 lose_power b half
 write "$(echo "$work"/half.img.incoming-*)" "has arrived"
 mv "$a/half/description.next" "$a/half/description.json"
-says "a copy that only lacks its name isn't pruned" 0 "" at a ferry disk prune --old
+says "a copy that only lacks its name isn't pruned" 0 "Nothing to prune" at a ferry prune disks --yes --old
 check "the next start" at a ferry start --force half
 check "gives it that name" grep -q "has arrived" "$work/half.img"
 
@@ -298,7 +299,7 @@ at a run layer idle --disk "$work/layer.img,base=$base" >/dev/null
 ends a layer
 if [ "$(field a layer/disk0 base)" != null ]; then # a reflink copy needs none
     says "the base of a user's overlay can't be removed" 1 "*'layer' needs*" at a ferry image rm debian:12
-    says "nor pruned" 0 "freed 0*" at a ferry image prune
+    says "nor pruned" 0 "Nothing to prune" at a ferry prune images --yes
     at a ferry rm layer
     says "also when only the file is left" 1 "*base of the disk '$work/layer.img'*" at a ferry image rm debian:12
 fi

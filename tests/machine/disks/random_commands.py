@@ -280,14 +280,16 @@ class MachineOperations(Qcow2Operations, Hosts):
         image = dice.pick(self.images[host])
         used = {image for machine in self.machines_of(host) for image in machine.images}
         if dice.chance(0.5):
-            self.ferry(host, "image", "prune")
+            self.ferry(host, "prune", "images", "--yes")
+            if self.images[host] - {entry.get("name") for entry in self.query(host, "image", "ls")}:
+                raise Wrong("prune deleted an imported image")
         else:
             self.ferry(host, "image", "rm", image, may_refuse=image in used and "a disk was made from the image")
         self.images[host] &= {entry.get("name") for entry in self.query(host, "image", "ls")}
 
     @operation(2)
     def disk_prune(self, dice):
-        self.ferry(self.pick_host(dice), "disk", "prune", *["--old"] * dice.chance(0.5))
+        self.ferry(self.pick_host(dice), "prune", "disks", "--yes", *["--old"] * dice.chance(0.5))
 
     @operation(2)
     def disk_rm(self, dice):
@@ -699,7 +701,7 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
         for host in self.hosts:
             for image in sorted(self.images[host]):
                 self.ferry(host, "image", "rm", image)
-            self.ferry(host, "image", "prune")
+            self.ferry(host, "prune", "images", "--yes")
         self.verify()
         own = {(host.name, os.path.basename(path) + suffix) for host, files in self.files.items() for file in files.values()
                for path in (file.path, *file.links) for suffix in ("", ".map", ".qcow2")}

@@ -11,7 +11,7 @@ cd "$work" || exit
 has() { jq -e "$2" "$1" >/dev/null || { head -c 3000 "$1" && false; }; }
 bench() { ferry bench $command_image "$@"; }
 is_clean() {
-    [ "$(ferry ps -aq; at b ferry ps -aq; ferry template ls --format json | jq '.[]'; ferry image ls --format json | jq -r '.[].name')" = tiny ]
+    [ "$(ferry ps -aq; at b ferry ps -aq; ferry disk ls --format json | jq '.[].template // empty'; ferry image ls --format json | jq -r '.[].name')" = tiny ]
 }
 
 says "a parameter without effect is refused" 2 "*'cpu_s' has no effect*" bench -L cpu_s 1,2 -- true

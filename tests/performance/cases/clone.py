@@ -36,7 +36,7 @@ def clones(memory, size):
 
 
 def second_run():
-    image.ferry("template", "prune")
+    image.ferry("prune", "templates", "--yes")
     seconds = []
     for _ in range(2):
         start = time.monotonic()

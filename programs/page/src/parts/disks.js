@@ -47,7 +47,7 @@ const prune = (host, read) => ({
     verb: 'Delete',
     danger: true,
     fields: [{ key: 'old', label: 'Also those of snapshots and stopped machines', initial: false }],
-    command: ({ old }) => ferry('disk', 'prune', '--cluster', '--host', host, old && '--old'),
+    command: ({ old }) => ferry('prune', 'disks', '--cluster', '--host', host, old && '--old'),
     run: async (values) => {
         const { problems } = await request('POST', path('hosts', host, 'prune-disks'), values).finally(read);
         if (problems.length) throw new Error(problems[0]);
