@@ -186,6 +186,22 @@ on 1 cluster drain "$first" --wait >"$work/output" 2>&1 || sed 's/^/# /' "$work/
 on 1 cluster undrain "$first"
 on 1 vm start shop --wait >/dev/null
 invariant "a drain takes them along while it is stopped" has_files "$first"
+shop_disk() { echo "$work/near$(machine_field shop host | tr -d h)"/shop-????????/disk; }
+shop_has() { [ "$(stat -c %s "$(shop_disk)")" = $(($1 << 20)) ]; } # MIB
+quiet on 1 snapshot shop small
+quiet on 1 kill shop
+check "a stopped machine's root disk is resized" quiet on 1 set shop --disk-size 40M
+quiet on 1 vm start shop --wait
+check "and grows at the next boot" shop_has 40
+check "memory from before the resize is restored" quiet on 1 restore shop small --yes
+check "the restored machine migrates" quiet on 1 vm migrate shop --wait
+check "with the size that its guest knows" shop_has 32
+disk=$(shop_disk)
+quiet on 1 kill shop
+require "another program grows the disk" truncate -s 48M "$disk"
+check "a disk that is larger than its recorded size starts" quiet on 1 vm start shop --wait
+check "and migrates" quiet on 1 vm migrate shop --wait
+check "without shrinking" shop_has 48
 on 1 vm delete shop --wait >/dev/null
 check "its deletion removes all copies" await has_no_copies
 

@@ -46,7 +46,9 @@ check "a large hole is skipped" ferry disk check
 cp original top && truncate -s 200K top
 check "a grown overlay starts" ferry start web
 check "at its new size" sees_expected web
+says "a running overlay can't outgrow its map" 1 "*smaller than 4 TiB*" ferry set web --disk-size 5T
 ferry kill web >/dev/null
+says "nor can a stopped one" 1 "*smaller than 4 TiB*" ferry set web --disk-size 5T
 
 cp original top && echo data >>top && truncate -s 200K top
 says "data after the mark is rejected" 1 "*truncated or replaced*" ferry start web

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # test: check kvm namespaces -- --steps 50 --shrink 0 --without interrupt_backup,power_failure,migrate_by_virsh
+# test[growth]: check kvm namespaces -- --shrink 0 --replay run:1,write:1,snapshot:1,backup:1,stop:1,resize:1,backup:2,start:1,write:2,snapshot:2,migrate:1,resize:2,write:3,migrate:2,restore:1,resize:3,clone:1,restore_backup:1
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 9000 --runs 40 --file-system ext4
 """The model of disks (random_commands.py), with backups. More rules:
 

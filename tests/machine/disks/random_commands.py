@@ -217,11 +217,15 @@ class MachineOperations(Qcow2Operations, Hosts):
 
     @operation(2)
     def resize(self, dice):
-        machine = self.pick_machine(dice, lambda machine: machine.runs)
+        machine = self.pick_machine(dice)
         disk_id = dice.pick(machine.writable())
-        data = machine.disks[disk_id].disk.data
-        data.extend(bytes(-len(data) % 4096 + 4096 * dice.randrange(1, 20)))
-        self.ferry(machine.host, "set", machine.name, "--disk", f"{disk_id},size={len(data) >> 10}K")
+        attachment = machine.disks[disk_id]
+        data = attachment.disk.data
+        added = -len(data) % 4096 + 4096 * dice.randrange(1, 20)
+        size = dice.choice([f"+{added}", len(data) + added])
+        obstacles = {} if machine.runs else self.obstacles(machine, [attachment])
+        if self.ferry(machine.host, "set", machine.name, "--disk", f"{disk_id},size={size}", **obstacles):
+            data.extend(bytes(added))
 
     def removal_doubt(self, machine):
         if (not machine.has_left and any(file.away is machine for file in self.files[machine.host].values())

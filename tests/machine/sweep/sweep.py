@@ -311,6 +311,56 @@ class Set(Command):
         self.world.check_data()
 
 
+class Grow(Command):
+    """Grows a running machine's raw disk. The size is absolute, so that repeating the command is harmless."""
+    size = 128 * SECTOR
+    line = f"set db --disk disk0,size={size}"
+
+    def create_disk(self):
+        return f"db.img,size={len(self.world.data)}"
+
+    def prepare(self):
+        world = self.world
+        # The disk ends within a block that the guest has written, where an overlay's old mark would be visible.
+        del world.data[12 * SECTOR:]
+        self.boot(f"--disk {self.create_disk()}")
+        world.data = world.data.ljust(self.size, b"\0")
+        if self.stops:
+            world.must("kill db")
+
+    def is_done(self):
+        world = self.world
+        if self.stops:
+            (world.path / "export").unlink(missing_ok=True)
+            return not world.ferry("disk export db/disk0 export").status and (world.path / "export").read_bytes() == world.data
+        world.await_boot()
+        return world.guest().disks().get("disk0") == summary(world.data, False)
+
+    def check_end(self):
+        self.world.ferry("kill db")
+        self.world.check_data()
+
+
+class GrowStopped(Grow):
+    stops = True
+
+
+class GrowOverlay(Grow):
+    def create_disk(self):
+        (self.world.path / "base.img").write_bytes(self.world.data)
+        return "db.img,base=base.img"
+
+
+class GrowStoppedOverlay(GrowOverlay):
+    stops = True
+
+
+class GrowStoppedQcow2(GrowStopped):
+    def create_disk(self):
+        subprocess.run(["qemu-img", "create", "-qf", "qcow2", self.world.path / "db.qcow2", str(len(self.world.data))], check=True)
+        return "db.qcow2"
+
+
 class Clone(Command):
     line = "clone db --name copy"
     advice = ("rm copy",)
@@ -476,6 +526,8 @@ class Migrate(Command):
 COMMANDS = {"create": Create, "rename": Rename,
             "run": Run, "run-image": RunImage, "stop": Stop, "start": Start, "restart": Restart, "restore": Restore,
             "snapshot": Snapshot, "set": Set, "clone": Clone, "backup": Backup, "rm": Remove, "disk-move": DiskMove, "migrate": Migrate}
+COMMANDS |= {"grow": Grow, "grow-stopped": GrowStopped, "grow-overlay": GrowOverlay, "grow-stopped-overlay": GrowStoppedOverlay,
+             "grow-stopped-qcow2": GrowStoppedQcow2}
 
 
 # ---- one run ----
@@ -501,7 +553,8 @@ def judge(command, plan, result):
     world.until("a process stays behind", world.has_no_traced_process)
     crashes = (world.path / "crashes").read_text() if (world.path / "crashes").exists() else ""
     # libuv aborts if it can't make the pipe for its first event loop. That is before a process has a machine.
-    if crashes and not ("SIGABRT" in crashes and re.match(r"fail .* pipe2 ", plan)):
+    # QEMU's tools also abort when a call fails, for example if they can't create a thread.
+    if crashes and not ("SIGABRT" in crashes and re.match(r"fail (.* pipe2 |\w+ qemu-)", plan)):
         raise Wrong("a process crashes: " + crashes.split("\n")[0])
 
 
