@@ -746,7 +746,7 @@ const struct subcommand command_migrate = {
 const struct subcommand vm_migrate_command = {
     .name = "vm migrate",
     .arguments = "NAME [HOST|CLUSTER:]",
-    .summary = "migrates a machine to another host, or to another cluster",
+    .summary = "Move a machine to another host or cluster",
     .details = "Without HOST the cluster chooses the best host. A name with a colon at its end, "
                "such as paris:, is another cluster that accepts machines from this one. If "
                "anything fails before the switch, the machine continues where it is.",

@@ -495,7 +495,7 @@ const struct subcommand command_rm = {
 const struct subcommand vm_delete = {
     .name = "vm delete",
     .arguments = "NAME...",
-    .summary = "stops and deletes machines, and their own disks, like `ferry rm --force`",
+    .summary = "Stop and remove machines, like `ferry rm --force`",
     .details = "A machine's own disks are those from --image and --disk POOL:SIZE. Its snapshots "
                "are deleted, too. The command lists both.\n"
                "Disks that you have named, detached disks and diverged copies stay (ferry disk ls "

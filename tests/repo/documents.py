@@ -110,8 +110,8 @@ def check_options():
             options = [word.split("=")[0] for word in words if word.startswith("-")]
             command = words[:1]
             if words[0] == "ferry" and len(words) > 1 and re.match("[a-z]", words[1]):
-                command = words[:3] if words[1] in ("cluster", "vm", "device", "image", "net", "disk") and len(words) > 2 else words[:2]
-                if command[2:] and command[2] in ("device", "store", "tenant", "token") and re.match("[a-z]", " ".join(words[3:4])):
+                command = words[:3] if words[1] in ("cluster", "vm", "image", "net", "disk") and len(words) > 2 else words[:2]
+                if command[2:] and command[2] in ("store", "tenant", "token") and re.match("[a-z]", " ".join(words[3:4])):
                     command = words[:4]
                 if words[1:3] in (["snapshot", "rm"], ["bench", "compare"]) or words[1] == "backup":
                     command = words[:3]

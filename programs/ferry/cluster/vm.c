@@ -125,7 +125,7 @@ static const struct subcommand vm_ls = {
 static const struct subcommand vm_show = {
     .name = "vm show",
     .arguments = "NAME",
-    .summary = "shows everything about a machine",
+    .summary = "Show a machine's full cluster record",
     .calls = &(const struct method_command){.method = "vm.show"},
 };
 

@@ -36,8 +36,7 @@ static void offer_names(const char *word, const char *command)
         complete_cluster_machines(word);
     else if (strncmp(command, "net ", 4) == 0)
         complete_networks(word);
-    else if (!strchr(command, ' ') || strncmp(command, "device ", 7) == 0 ||
-             strncmp(command, "backup ", 7) == 0)
+    else if (!strchr(command, ' ') || strncmp(command, "backup ", 7) == 0)
         complete_machines(word);
 }
 
