@@ -163,7 +163,7 @@ int inventory_check_not_base(const struct inventory *inventory, const char *path
 // machine.
 int inventory_check_independent(const struct inventory *inventory,
                                 const struct inventory_machine *machine, struct error *err);
-// Whether a disk that no description names is in use, because of `ferry device add`.
+// Whether a disk that no description names is in use, because of a live-only hot plug.
 bool inventory_is_plugged(const struct inventory_machine *machine,
                           const struct inventory_disk *disk);
 // The check_unneeded() callback for struct image_store, with the inventory as `opaque`.
