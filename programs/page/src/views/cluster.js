@@ -100,7 +100,7 @@ function changeVoters(members) {
         command: (values) => {
             const { add, remove } = differences(values);
             if (!add.length || !remove.length) return ferry('cluster', 'voter', remove.length ? ['remove', remove] : ['add', add.length ? add : 'HOST']);
-            return ferry('api', 'cluster.voter', add.map((name) => `add=${name}`), remove.map((name) => `remove=${name}`));
+            return ferry('cluster', 'api', 'cluster.voter', add.map((name) => `add=${name}`), remove.map((name) => `remove=${name}`));
         },
         run: (values) => request('POST', path('cluster', 'voters'), differences(values)).then(() => refreshSoon()),
     };

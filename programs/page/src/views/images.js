@@ -39,7 +39,7 @@ const importImage = (read) => ({
         { key: 'url', label: 'Address', placeholder: 'https://example.org/disk.qcow2', check: isFilled },
         { key: 'checksum', label: 'Checksum', hint: 'The SHA-256 or SHA-512 of the file.', check: isFilled },
     ],
-    command: ({ name, url, checksum }) => ferry('api', 'image.import', `name=${name}`, `url=${url}`, `checksum=${checksumOf(checksum)}`),
+    command: ({ name, url, checksum }) => ferry('cluster', 'api', 'image.import', `name=${name}`, `url=${url}`, `checksum=${checksumOf(checksum)}`),
     run: ({ name, url, checksum }) => request('POST', path('images', name, 'import'), { url, checksum: checksumOf(checksum) }).then(read),
 });
 

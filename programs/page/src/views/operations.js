@@ -31,7 +31,7 @@ const cancel = (operation, read) => ({
     text: CANCELS[operation.method],
     verb: 'Cancel it',
     danger: true,
-    command: () => ferry('api', 'operation.cancel', `id=${operation.id}`),
+    command: () => ferry('cluster', 'api', 'operation.cancel', `id=${operation.id}`),
     run: () => request('DELETE', path('operations', operation.id)).then(read),
 });
 
