@@ -49,8 +49,8 @@ rows() {
 0|*|running|set M --disk D/more.img,size=1M
 0|*|running|set M --disk disk0,size=2M
 0|*2 MiB*|off|kill M; set M --disk-size +1M
-1|*shrink*|off|kill M; set M --disk-size 512K
-1|*shrink*|running|set M --disk-size 512K
+1|*only be made larger*|off|kill M; set M --disk-size 512K
+1|*only be made larger*|running|set M --disk-size 512K
 0|s|running|snapshot M s
 0|*SNAPSHOT*|running|snapshot M s; snapshot ls M
 0|*|running|snapshot M s; snapshot rm M s

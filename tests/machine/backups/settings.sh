@@ -26,7 +26,7 @@ require "one has nearly all options" ferry set full --initrd "$work/initrd" --cp
 require "another has the rest" ferry set firmware --firmware uefi --firmware-vars "$work/variables" --no-screen --balloon \
     --disk "$work/three,format=raw" --disk "$work/scratch,format=raw" --boot disk1,disk0
 untried=$(ferry set --help-all | sed -n '/^For clusters/q; s/^ \+\(-., \)\?\(--[a-z-]*\) .*/\2/p' | while read -r option; do
-    case $option in --kernel | --append | --unpublish | --remove | --format | --runtime-dir | --help) continue ;; esac
+    case $option in --kernel | --append | --unpublish | --remove | --timeout | --disk-size | --format | --runtime-dir | --help) continue ;; esac
     grep -q -e " $option\\b" "$0" || echo "$option"
 done)
 check "this test has each option of a description" test -z "$untried"

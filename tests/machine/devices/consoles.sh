@@ -53,7 +53,6 @@ says "two disks can't have one serial number" 2 "*'postgres-production-' for bot
     run twins idle --disk "$work/a.img,size=1M,$long-data" --disk "$work/b.img,size=1M,$long-wal"
 require "a machine has a disk" run one idle --disk "$work/a.img,size=1M"
 says "nor can a new disk have another's ID as its number" 1 "*'disk0' for both*" ferry set one --disk "$work/b.img,size=1M,serial=disk0"
-says "also not for the next start" 1 "*'disk0' for both*" ferry set one --disk "$work/b.img,size=1M,serial=disk0"
 check "which leaves no file" not test -e "$work/b.img"
 
 # ---- a deleted tap ----

@@ -12,7 +12,6 @@ for kind in qcow2 vhd raw.gz changes; do
     disk="$work/new,base=$work/base.$kind"
     says "ferry run refuses base.$kind" 2 "*base.$kind*format=raw*" run other idle --disk "$disk"
     says "so does ferry set" 1 "*base.$kind*format=raw*" ferry set web --disk "$disk"
-    says "and hot plug" 1 "*base.$kind*format=raw*" ferry set web --disk "$disk"
     ferry inspect web | jq --arg new "$work/new" --arg base "$work/base.$kind" \
         'del(.name, .uuid) | .disks = [{path: $new, base: $base}]' >"$work/config"
     says "and --config" 2 "*base.$kind*format=raw*" ferry run --detach --name other --config "$work/config"
