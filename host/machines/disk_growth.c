@@ -1,6 +1,5 @@
 #include "host/machines/disk_growth.h"
 
-#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -28,19 +27,14 @@ int disk_growth_measure(const struct disk_config *disk, uint64_t *size, struct e
         *size = chain.size;
         return r;
     }
-    const struct block_file_config reading = {.read_only = true};
-    const bool is_new = access(disk->path, F_OK) != 0 && errno == ENOENT;
-    *size = disk->size;
-    if (is_new && disk->size)
-        return 0;
     auto_close int fd =
-        block_image_open(is_new && disk->base ? disk->base : disk->path, &reading, err);
+        block_image_open(disk->path, &(struct block_file_config){.read_only = true}, err);
     if (fd < 0)
         return fd;
     const off_t end = lseek(fd, 0, SEEK_END);
     if (end < 0)
         return error_set_errno(err, errno, "disk '%s'", disk->path);
-    *size = MAX(disk->size, overlay_disk_size((uint64_t)end));
+    *size = overlay_disk_size((uint64_t)end);
     return 0;
 }
 

@@ -6,8 +6,7 @@
 
 #include "vmm/config/machine_config.h"
 
-// Finds the size that the disk will have at the next start, which may create or grow it. Takes no
-// lock. Fails with -ENOTSUP for an NBD or Ceph disk.
+// Finds the disk's size without locking it. Fails with -ENOTSUP for an NBD or Ceph disk.
 int disk_growth_measure(const struct disk_config *disk, uint64_t *size, struct error *err);
 // Runs the checks of disk_growth_apply() without growing the disk. `runtime_dir` is as for
 // saved_machine_path().

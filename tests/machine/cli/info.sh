@@ -33,6 +33,10 @@ stops web
 says "a stopped machine shows its saved configuration" 0 "*stopped*8080->80*CPUs: *2*disk0 *2 MiB *second*net0*" ferry info web
 says "port points out that it's stopped" 0 "*'web' is stopped*" ferry port web
 
+require "it gets an overlay" ferry set web --disk "$work/overlay,base=$work/first"
+rm "$work/overlay"
+says "a missing overlay is reported" 0 "*overlay*No such file*" ferry info web
+
 require "an unnamed machine starts" ferry run "$GUEST" --detach --memory 32M --append test=idle -p 8081:80
 check "info works without a saved configuration" has "$(ferry ps -q)" '.ports[0].host_port == 8081 and .pending == []'
 
