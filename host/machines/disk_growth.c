@@ -69,6 +69,16 @@ static int disk_growth_check_users(const char *runtime_dir, const struct disk_co
     return r ? r : inventory_check_bases(root, &writer, err);
 }
 
+// Fails if the file isn't writable, or if another process is using it.
+static int disk_growth_try_lock(const struct disk_config *disk, struct error *err)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    if (disk->is_qcow2)
+        return qcow2_chain_open(&chain, disk, true, err);
+    auto_close int fd = block_image_open(disk->path, &(struct block_file_config){0}, err);
+    return fd < 0 ? fd : block_image_claim(fd, disk->path, false, err);
+}
+
 int disk_growth_check(const char *runtime_dir, const struct disk_config *disk, uint64_t size,
                       struct error *err)
 {
@@ -84,7 +94,9 @@ int disk_growth_check(const char *runtime_dir, const struct disk_config *disk, u
     r = machine_check_disk_growth(disk, S_ISREG(st.st_mode), current, size, err);
     if (!r && disk->base)
         r = block_overlay_check(disk->path, size, err);
-    return r ? r : disk_growth_check_users(runtime_dir, disk, err);
+    if (!r)
+        r = disk_growth_check_users(runtime_dir, disk, err);
+    return r ? r : disk_growth_try_lock(disk, err);
 }
 
 int disk_growth_apply(const char *runtime_dir, const struct disk_config *disk, uint64_t size,

@@ -90,7 +90,10 @@ says "an ID isn't mistaken for a new file" 1 "*no device 'disk5'*" ferry set web
 says "an attached file leads to its ID" 1 "*--disk disk0,size=*" ferry set web --disk "$work/first,size=2M"
 says "a disk doesn't shrink" 1 "*cannot change 'web'*" ferry set web --disk-size 512K --cpus 4
 check "and the rest of that command isn't applied" has web '.cpus == 2'
-run rival idle --disk "$work/busy,size=1M" >/dev/null
+ferry create "$GUEST" --name sleeper --disk "$work/busy,size=1M" >/dev/null
+run rival idle --disk "$work/busy" >/dev/null
+says "a disk that another machine is using doesn't grow" 1 "*cannot change 'sleeper'*in use*" ferry set sleeper --disk-size 2M --cpus 2
+check "and nothing else is saved" has sleeper '.cpus == 1'
 says "a failure undoes a live limit" 1 "*in use*" ferry set holder --disk disk0,iops=5 --disk "$work/busy"
 check "in the running machine" has holder '.disks[0].limits == null'
 check "--force unplugs without the guest" ferry set holder --remove disk0 --force
