@@ -328,6 +328,7 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
         return error_set(err, ENODEV, "net%u has a different kind or number of queues now",
                          seen->number);
     guest_card_apply(seen, net);
+    net->link_down |= former && former->link_down; // a 0.4.0 process doesn't report this
     // An address that was derived from a former name of the machine is only in the record.
     if (former && memcmp(net->mac, (uint8_t[6]){0}, sizeof(net->mac)) == 0)
         memcpy(net->mac, former->mac, sizeof(net->mac));

@@ -35,6 +35,9 @@ check "route_localnet is reset" await localnet_is 0
 check "the UDP client goes on" await echoes $steady
 nft flush ruleset
 check "the old machine's rules return after a flush" await nft get element bridge ferry-lan taps '{ lan-0 }'
+require "its link is disconnected" ferry set web --net net0,link=down
+require "it is restored from a snapshot" eval 'ferry snapshot web down && ferry restore web down --yes'
+says "the link state is still saved" 0 '*"link": "down"*' ferry inspect web --next
 ferry kill web >/dev/null
 check "the network is removed" await ferry net rm lan
 check "with its tunnel" not ip link show vx-lan
