@@ -45,6 +45,10 @@ static const char *info_format_disk(const struct disk_config *disk, char out[TEX
     snprintf(out, TEXT_SIZE, "%s%s", disk->path, disk->read_only ? ",ro" : "");
     if (disk->cache)
         text_list_add(out, TEXT_SIZE, ",", "cache=%s", config_disk_cache_names[disk->cache]);
+    if (*disk->serial)
+        text_list_add(out, TEXT_SIZE, ",", "serial=%s", disk->serial);
+    if (disk->sector_size)
+        text_list_add(out, TEXT_SIZE, ",", "sector=%u", disk->sector_size);
     return info_add_limits(&disk->limits, out);
 }
 
