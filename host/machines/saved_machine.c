@@ -394,9 +394,8 @@ static int lock_record(int fd, const char *runtime_dir, const char *name, struct
     return error_set(
         err, EBUSY,
         "'%s' is just being created, renamed, backed up or restored, or running with another "
-        "runtime "
-        "directory (see --runtime-dir; "
-        "each needs a FERRY_DATA_DIR of its own): wait, or stop the machine there first",
+        "runtime directory (see --runtime-dir; each needs a FERRY_DATA_DIR of its own): wait, or "
+        "stop the machine there first",
         name);
 }
 

@@ -349,7 +349,6 @@ static int clone_run(const struct subcommand *command, void *values, struct erro
     return clone_here(o, machine, snapshot, err);
 }
 
-// Hints for options that users know from virt-clone and Proxmox.
 static const struct option_hint hints[] = {
     {"--snapshot", "use `ferry clone MACHINE/SNAPSHOT`"},
     {0},

@@ -267,10 +267,7 @@ json_t *ps_describe_local(const struct runtime_dir *dir, const struct common_opt
     ps_add_forwarding(dir, name, list);
     json_t *machine = json_list_find(list, "name", name);
     if (!machine)
-        error_set(
-            err, ENOENT,
-            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
-            name);
+        machine_client_refuse_absent(dir, name, err);
     return json_incref(machine);
 }
 

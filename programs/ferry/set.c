@@ -807,14 +807,14 @@ const struct subcommand command_set = {
     .details =
         "Only the settings that you specify change; the defaults above are those of `ferry run`.\n"
         "Changes are always saved. A running machine immediately applies added and removed disks\n"
-        "and NICs, disk sizes, I/O limits, link states, open ports, CPU time, and less memory if "
-        "it\n"
-        "has a balloon. Everything else waits for the next start, and `ferry info` lists it.\n"
+        "and NICs, disk sizes, I/O limits, link states, open ports, CPU time and, if it has a\n"
+        "balloon, a lower memory size. Everything else waits for the next start; `ferry info`\n"
+        "lists these pending changes.\n"
         "\n"
         "To change a device, specify its ID from `ferry info`, followed by options. Disks accept\n"
         "size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD export), limits,\n"
         "cache, serial, sector, backup and reconnect-delay. NICs accept link=up|down,\n"
-        "open=RULE|all|none, limits, allow, ip, router, queues and mac. A limit of 0 removes it.\n"
+        "open=RULE|all|none, limits, allow, ip, router, queues and mac. Use 0 to remove a limit.\n"
         "--net net0=NETWORK connects a NIC to a different network and keeps its MAC address.\n"
         "\n"
         "A placement rule replaces those of the same option, but doesn't migrate the machine.",

@@ -2,7 +2,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/files/confined_path.h"
 #include "base/files/whole_file.h"
 #include "base/units.h"
 #include "cluster/api/streams/snapshot_stream.h"
