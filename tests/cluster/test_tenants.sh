@@ -107,6 +107,11 @@ check "so it can't start" refuses "limit of tenant 'acme' for vCPUs" on 1 vm sta
 check "until it is smaller" quiet on 1 vm set acme/big --cpus 3
 check "disks need a size" refuses "the size of each disk must be known" stopped d --tenant acme --disk /nowhere
 check "and have to fit" refuses "limit of tenant 'acme' for disk is 3 GiB" stopped d --tenant acme --disk /nowhere,size=4G
+require "a machine's disk fits" quiet stopped d --tenant acme --disk /nowhere,size=1G
+check "it can't grow beyond the limit" refuses "limit of tenant 'acme' for disk is 3 GiB" on 1 set acme/d --disk-size +3G
+check "but within it" answers "disk0 size 2 GiB" on 1 set acme/d --disk-size +1G
+check "which counts" refuses "its other machines have 2 GiB" stopped e --tenant acme --disk /elsewhere,size=2G
+quiet on 1 vm delete acme/d --wait
 
 # Many at once want the last vCPUs, from both hosts.
 race() { # NUMBER

@@ -79,6 +79,8 @@ static int ask(const char *action, bool takes_old, const char *change)
     json_auto_t *request = make_request(change), *result = NULL;
     json_object_set_new(request, "action", json_string(action));
     json_object_set_new(request, "old", json_boolean(takes_old));
+    if (strcmp(action, "prune") == 0)
+        json_object_del(request, "path"); // it would limit the pruning to that file
     return cluster_inventory_ask(request, &result, &err);
 }
 

@@ -42,7 +42,8 @@ survives_kills() {
     large_files >"$work/files"
     for step in $(seq 0 100); do
         # The pipe remains open until the cleanup is complete.
-        LD_PRELOAD="${LD_PRELOAD:-} $PWD/build/tests/machine/disks/kill_at_step.so" FERRY_DEBUG_KILL_AT_STEP=$step ferry "$@" 2>&1 | cat
+        LD_PRELOAD="${LD_PRELOAD:-} $PWD/build/tests/machine/disks/kill_at_step.so" FERRY_DEBUG_KILL_AT_STEP=$step \
+            FERRY_DEBUG_SPARE_CHILDREN=1 ferry "$@" 2>&1 | cat
         large_files | comm -13 "$work/files" - >"$work/new"
         grep -v "$result" "$work/new" && return 1
         [ -s "$work/new" ] && return 0

@@ -46,7 +46,7 @@ says "its copy doesn't take over its traffic" 2 "*'web.1' has the address * in t
     ferry restore "$work/snapshot" copy --detach --net net0=lan --net net1=lan
 mac=$(inspect lan '.machines[0].mac')
 says "nor does a machine with the same address" 2 "*'web.1' has the address $mac*" guest thief mode=echo "lan,mac=$mac"
-says "nor a new card" 1 "*'web.1' has the address $mac*" ferry set web.1 --net "lan,mac=$mac"
+says "nor a new card" 1 "*'web.1' has the address $mac*" live_change web.1 --net "lan,mac=$mac"
 far() { FERRY_RUNTIME_DIR=$work/far FERRY_DATA_DIR=$work/far-data "$@"; }
 check "another host" far run web.1 idle --net user
 mac_of() { ferry inspect web.1 | jq -r '.nets[0].mac'; }

@@ -1,6 +1,7 @@
 // Preloaded into ferry: kills the command before its step number $FERRY_DEBUG_KILL_AT_STEP (from 0
 // on). A step is a call that changes a directory, makes data durable, or starts a process. The
-// steps of the command's forked processes count, too. Other programs are left alone.
+// steps of the command's forked processes count, too, unless $FERRY_DEBUG_SPARE_CHILDREN is set.
+// Other programs are left alone.
 #include <dlfcn.h>
 #include <signal.h>
 #include <spawn.h>
@@ -28,6 +29,8 @@ __attribute__((constructor)) static void kill_prepare(void)
 
 static void kill_count_step(void)
 {
+    if (getpid() != command && getenv("FERRY_DEBUG_SPARE_CHILDREN"))
+        return;
     if (!steps_left || atomic_fetch_sub(steps_left, 1) != 0)
         return;
     kill(command, SIGKILL);

@@ -71,7 +71,7 @@ says "a snapshot doesn't get another machine's name" 1 "*already a machine named
 
 use_fake_ssh
 greedy honest 4445
-at a ferry set honest --net user,tcp=4446 >/dev/null
+at a live_change honest --net user,tcp=4446 >/dev/null
 at a ferry set honest --net net1,iops=9 >/dev/null
 check "a user who can log in migrates a machine" at a ferry migrate honest b --downtime 3s
 says "with all that the source has given to it" 0 "always 900 tcp=4445 77 tcp=4446 9" described b honest "$host_part"
