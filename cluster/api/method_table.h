@@ -740,7 +740,8 @@ const struct api_method_entry api_methods[] = {
      .summary = "Grows a disk, immediately or at a stopped machine's next start. Without `size` or "
                 "`increase`, a running machine rereads the disk's size.",
      PARAMS(MACHINE, DEVICE, {"size", API_INTEGER, "the new size in bytes", OPTIONAL, .min = 1},
-            {"increase", API_INTEGER, "bytes to add, instead of `size`", OPTIONAL, .min = 1}),
+            {"increase", API_INTEGER, "bytes to add, instead of `size`", OPTIONAL, .min = 1},
+            {"dry_run", API_BOOLEAN, "only check that the disk can have this size", OPTIONAL}),
      RESULT({"size_bytes", API_INTEGER, ""},
             {"running", API_BOOLEAN, "false if the disk only grows at the next start", OPTIONAL})},
     {"vm.ports", METHOD(api_vm_ports), API_OPERATOR, .for_tenants = true, .verb = "POST",

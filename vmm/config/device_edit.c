@@ -25,7 +25,10 @@ static int device_edit_parse_size(struct device_edit *edit, const char *text, st
     if (units_parse_size(text + (*text == '+'), &edit->size) != 0 || !edit->size ||
         edit->size > INT64_MAX / 2)
         return error_set(err, EINVAL,
-                         "invalid size '%s': use a new size (40G) or an increase (+5G)", text);
+                         "invalid size '%s': use a whole number and a unit, such as 40G or +500M",
+                         text);
+    if (edit->size < 1 << 20 && !text[strspn(text, "+0123456789")])
+        return error_set(err, EINVAL, "the size '%s' needs a unit, as in %sG", text, text);
     return 0;
 }
 

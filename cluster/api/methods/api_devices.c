@@ -321,6 +321,8 @@ static int device_grow(struct api_call *call, struct control_client *client,
     snprintf(change.id, sizeof(change.id), "%s", api_text(call, "id"));
     call->result =
         json_pack("{s:I, s:b}", "size_bytes", (json_int_t)size, "running", client != NULL);
+    if (json_is_true(json_object_get(call->params, "dry_run")))
+        return 0;
     int r = device_edit_record(call, &change, device_edit_size);
     if (r || !client)
         return r;

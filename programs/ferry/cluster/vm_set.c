@@ -230,18 +230,19 @@ static int vm_set_hot_plug(struct vm_change *change, struct error *err)
     return r;
 }
 
-static int vm_set_resize(struct vm_change *change, const struct device_edit *edit,
+static int vm_set_resize(struct vm_change *change, const struct device_edit *edit, bool dry_run,
                          struct error *err)
 {
     json_auto_t *result = NULL;
-    json_t *params = json_pack("{s:s}", "id", edit->id);
+    json_t *params = json_pack("{s:s, s:b}", "id", edit->id, "dry_run", dry_run);
     if (edit->resize != RESIZE_REREAD)
         json_object_set_new(params, edit->resize == RESIZE_BY ? "increase" : "size",
                             json_integer((json_int_t)edit->size));
     if (vm_set_call(change, "vm.device.resize", params, &result, err) != 0)
         return error_prefix(err, "%s", edit->id);
-    set_report_size(change->report, vm_set_effect_of(result), edit->id,
-                    output_number_of(result, "size_bytes"));
+    if (!dry_run)
+        set_report_size(change->report, vm_set_effect_of(result), edit->id,
+                        output_number_of(result, "size_bytes"));
     return 0;
 }
 
@@ -311,6 +312,9 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
     int r = set_options_are_empty(&change->rest) ? 0 : vm_set_edit(change, &trial, err);
     if (!r)
         r = vm_set_check_disks(change, err);
+    for (unsigned i = 0; i < o->edit_count && !r; i++)
+        if (o->edits[i].size)
+            r = vm_set_resize(change, &o->edits[i], true, err);
     if (!r && (o->restart || set_options_rule(o)))
         r = vm_set_rules(o, change->name, err);
     if (!r && o->restart)
@@ -327,7 +331,7 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
         r = vm_set_save(change, err);
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         if (o->edits[i].resize)
-            r = vm_set_resize(change, &o->edits[i], err);
+            r = vm_set_resize(change, &o->edits[i], false, err);
     return r;
 }
 
