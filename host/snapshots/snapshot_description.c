@@ -1,4 +1,6 @@
 #include "host/snapshots/snapshot_description.h"
+#include "base/units.h"
+#include "host/machines/disk_growth.h"
 
 #include <fcntl.h>
 #include <stdio.h>
@@ -449,6 +451,25 @@ int snapshot_describe_next(struct machine_config *next, const struct machine_con
 
 // ---- the whole plan ----
 
+static void describe_note_shrinking(const struct restore_plan *plan,
+                                    const struct snapshot_source *source, json_t *notes)
+{
+    for (unsigned i = 0; notes && i < plan->config.disk_count; i++) {
+        struct block_reader then = {0};
+        struct error ignored = {0};
+        uint64_t now;
+        char size[32];
+        if (plan->from[i] && disk_growth_measure(&plan->config.disks[i], &now, &ignored) == 0 &&
+            snapshot_source_open_disk(source, plan->from[i], false, &then, &ignored) == 0 &&
+            then.size < now)
+            json_array_append_new(notes,
+                                  json_sprintf("disk%u is back to its earlier size of %s",
+                                               plan->config.disks[i].number,
+                                               units_format_size(then.size, size, sizeof(size))));
+        block_reader_close(&then);
+    }
+}
+
 int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_source *source,
                                bool memory, json_t *notes, struct error *err)
 {
@@ -468,6 +489,8 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
         describe_former_hardware(&plan->config, source, err))
         return -ENOMEM;
     int r = memory ? 0 : describe_disks_only(plan, source, notes, err);
+    if (!r)
+        describe_note_shrinking(plan, source, notes);
     machine_config_trim_boot(&plan->config);
     for (unsigned i = 0; i < source->present.disk_count && !r; i++)
         if (!machine_config_find_path(&plan->config, source->present.disks[i].path))

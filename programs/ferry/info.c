@@ -58,6 +58,15 @@ static const char *info_format_net(const struct net_config *net, char out[TEXT_S
     return info_add_limits(&net->limits, out);
 }
 
+static const char *info_format_shares(const struct machine_config *config, char out[TEXT_SIZE])
+{
+    *out = 0;
+    for (unsigned i = 0; i < config->share_count; i++)
+        text_list_add(out, TEXT_SIZE, ", ", "%s:%s%s", config->shares[i].path,
+                      config->shares[i].mount, config->shares[i].read_only ? ",ro" : "");
+    return out;
+}
+
 // Lists a stopped machine's disks and NICs in the format of the control method "device.list".
 static json_t *info_list_saved_devices(const struct machine_config *config, bool is_local)
 {
@@ -187,6 +196,8 @@ static json_t *info_list_pending(const json_t *devices, const struct machine_con
             continue;
         if (member == CONFIG_MEMORY)
             units_format_size(next->memory, text, sizeof(text));
+        else if (member == CONFIG_SHARES)
+            info_format_shares(next, text);
         else
             info_format_value(json_object_get(values, key), text);
         info_add_change(pending, "change", key, *text ? text : "none");
@@ -195,10 +206,12 @@ static json_t *info_list_pending(const json_t *devices, const struct machine_con
         info_compare_device(pending, json_array_get(devices, i), now, next);
     for (unsigned i = 0; i < next->disk_count; i++)
         if (!machine_config_match_disk(now, &next->disks[i]))
-            info_add_change(pending, "add", "disk", info_format_disk(&next->disks[i], text));
+            info_add_change(pending, "add", DISK_ID(next->disks[i].number),
+                            info_format_disk(&next->disks[i], text));
     for (unsigned i = 0; i < machine_config_card_count(next); i++)
         if (!machine_config_match_net(now, next, &next->nets[i]))
-            info_add_change(pending, "add", "net", info_format_net(&next->nets[i], text));
+            info_add_change(pending, "add", NET_ID(next->nets[i].number),
+                            info_format_net(&next->nets[i], text));
     return pending;
 }
 
@@ -235,12 +248,7 @@ static void info_print(const json_t *machine, const struct machine_config *now)
     if (!cpu_settings_are_default(&now->cpu_time))
         info_print_line("CPU time:", info_format_value(json_object_get(machine, "cpu_time"), text));
     info_print_line("Memory:", units_format_size(now->memory, text, sizeof(text)));
-    for (const struct share_config *share = now->shares; share < now->shares + now->share_count;
-         share++) {
-        snprintf(text, sizeof(text), "%s:%s%s", share->path, share->mount,
-                 share->read_only ? ",ro" : "");
-        info_print_line("Share:", text);
-    }
+    info_print_line("Shares:", info_format_shares(now, text));
     putchar('\n');
     struct table *table = table_create(columns, true);
     json_array_foreach (json_object_get(machine, "devices"), i, item)

@@ -87,7 +87,10 @@ static void ps_add_config(json_t *machine, const struct machine_config *config, 
     for (unsigned i = 0; i < config->net_count; i++)
         port_list_add(ports, config->nets[i].forwards);
     json_object_set_new(machine, "ports", ports);
-    json_object_set_new(machine, "image", json_string(*image || !file ? image : basename(file)));
+    // The names of ferry's own copies would tell the user nothing.
+    if (!*image && file && !text_list_has("disk kernel", ' ', basename(file)))
+        image = basename(file);
+    json_object_set_new(machine, "image", json_string(image));
 }
 
 // Uses the run record if there is one, because the saved configuration may have pending changes.
@@ -98,8 +101,10 @@ static void ps_add_local_config(json_t *machine, const char *runtime_dir, const 
     char image[IMAGE_NAME_SIZE];
     if (record)
         run_record_describe(record, &config, &(struct error){0});
-    else if (machine_config_init(&config) == 0)
-        saved_machine_read(runtime_dir, name, &config, &(struct error){0});
+    else if (machine_config_init(&config) == 0 &&
+             saved_machine_read(runtime_dir, name, &config, &(struct error){0}) == 0)
+        json_object_update_missing_new(machine, json_pack("{s:i, s:I}", "cpus", config.cpus,
+                                                          "memory", (json_int_t)config.memory));
     ps_add_config(machine, &config, image_name_find(runtime_dir, &config, image));
     json_auto_t *addresses = record ? ps_list_leased_addresses(&config) : NULL;
     if (json_array_size(addresses))
@@ -444,15 +449,15 @@ static void ps_add_command(struct table *table, const json_t *words)
 static void ps_add_row(struct table *table, const json_t *machine)
 {
     char memory[32] = "-", uptime[32] = "-", text[PS_STATE_SIZE], carried[FORWARDING_TEXT_SIZE];
-    bool runs = json_object_get(machine, "memory") != NULL;
-    if (runs) {
+    const bool has_sizes = json_object_get(machine, "memory");
+    if (has_sizes)
         units_format_size(output_number_of(machine, "memory"), memory, sizeof(memory));
+    if (json_object_get(machine, "uptime_ms"))
         format_uptime((json_int_t)output_number_of(machine, "uptime_ms"), uptime, sizeof(uptime));
-    }
     table_add(table, "%s", ps_name_of(machine));
     table_add(table, "%s", ps_format_state(machine, text));
     ps_add_text(table, output_text_of(machine, "image"));
-    table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "cpus"));
+    table_add(table, has_sizes ? "%" PRIu64 : "-", output_number_of(machine, "cpus"));
     table_add(table, "%s", memory);
     ps_add_text(table, address_of(machine));
     ps_add_text(table,

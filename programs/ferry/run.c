@@ -15,6 +15,7 @@
 #include "host/machines/machine_options.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/machine_trial.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/ssh_server.h"
 #include "host/networks/network.h"
@@ -652,6 +653,10 @@ static int run_create_only(struct run_options *o)
     new_machine_end(&o->new_machine, &o->config, r == 0);
     if (r)
         return command_fail(&command_create, &err);
+    struct machine_trial trial = {.runtime_dir = o->common.runtime_dir, .config = &o->config};
+    if (machine_trial_run(&trial, &err) != 0)
+        fprintf(stderr, "warning: '%s' was created, but couldn't start now: %s\n", o->config.name,
+                err.message);
     start_note_boot(o->config.restart);
     output_name(o->config.name, "created", o->common.format);
     return STATUS_OK;

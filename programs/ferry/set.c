@@ -695,7 +695,11 @@ static void set_try_next_start(const struct change *change)
         trial.predecessor = run_record_describe_running(change->dir, change->name, &running)
                                 ? &running
                                 : &change->config;
-    if (machine_trial_run(&trial, &why) != 0)
+    if (!change->client && saved_migration_read(trial.runtime_dir, change->name) == SAVED_MIGRATED)
+        fprintf(stderr,
+                "warning: '%s' migrated to another host, so only its old copy here was changed\n",
+                change->name);
+    else if (machine_trial_run(&trial, &why) != 0)
         fprintf(stderr, "warning: the change is saved, but '%s' couldn't start now: %s\n",
                 change->name, why.message);
 }

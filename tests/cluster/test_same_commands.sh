@@ -56,7 +56,7 @@ rows() {
 0|*SNAPSHOT*|running|snapshot M s; snapshot ls M
 0|*|running|snapshot M s; snapshot rm M s
 0|M|running|snapshot M s; restore M s --yes
-0|M|running|snapshot M s; set M --disk disk0,size=2M; restore M s --yes
+0|*M*|running|snapshot M s; set M --disk disk0,size=2M; restore M s --yes
 0|M|off|kill M; snapshot M s; restore M s --yes
 0|M|off|snapshot M s; restore M s --yes --disks-only
 0|M|running|snapshot M s; restore M s --yes --disks-only; start M

@@ -337,7 +337,7 @@ int port_forwards_check_distinct(const char *forwards, struct error *err)
             if (port)
                 return error_set(err, EINVAL,
                                  "port %u of the host would be published twice (%.*s and %.*s): "
-                                 "choose another port",
+                                 "choose another port, or unpublish this one first",
                                  port, (int)strcspn(entry, ","), entry, (int)strcspn(other, ","),
                                  other);
         }

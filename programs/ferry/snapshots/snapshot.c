@@ -163,5 +163,6 @@ const struct subcommand command_snapshot = {
                 "ferry snapshot ls web\n"
                 "ferry snapshot web --file web.snap\n",
     .options = options,
+    .hints = (const struct option_hint[]){{"--name", "use `ferry snapshot MACHINE SNAPSHOT`"}, {0}},
     .run = cli_snapshot,
 };

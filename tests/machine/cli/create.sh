@@ -33,4 +33,6 @@ for _ in 1 2 3; do
 done >"$work/winners" 2>/dev/null
 wait
 says "only one of several concurrent commands takes a name" 0 race cat "$work/winners"
+says "create warns if the machine couldn't start" 0 "warning: *no NUMA node 63*" ferry create "$GUEST" --name far --memory 32M --numa-node 63
+says "ps shows a stopped machine's size" 0 "*far *stopped* 1  32 MiB*" ferry ps -a
 finish
