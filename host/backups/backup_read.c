@@ -86,7 +86,9 @@ json_t *backup_choose(const json_t *list, const char *at, const char *uuid)
 static int backup_refuse_choice(const struct backup_choice *choice, struct error *err)
 {
     const char *joint = backup_is_id(choice->at) ? " with the ID " : " up to ";
-    return error_set(err, ENOENT, "there is no backup of '%s'%s%s (see `ferry backup ls`)",
+    return error_set(err, ENOENT,
+                     "there is no backup of '%s'%s%s (see `ferry backup ls`). Backups from before "
+                     "a rename are under the old name",
                      choice->machine, choice->at ? joint : "", choice->at ? choice->at : "");
 }
 

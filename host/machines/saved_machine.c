@@ -17,6 +17,7 @@
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
 #include "base/log.h"
+#include "base/retry.h"
 #include "host/disks/inventory_templates.h"
 #include "host/disks/relocation.h"
 #include "host/machines/host_path.h"
@@ -277,6 +278,19 @@ bool saved_machine_read_same(const char *runtime_dir, const struct machine_confi
     return false;
 }
 
+// Waits for other writers, which may themselves be waiting for a guest to release a device.
+static int saved_machine_begin_edit(struct whole_file *file, const char *path, struct error *err)
+{
+    enum { LIMIT_MS = 40000, PAUSE_MS = 10 };
+    struct retry retry = retry_begin(LIMIT_MS, PAUSE_MS);
+    struct error why = {0};
+    int r;
+    while ((r = whole_file_open(file, path, &why)) == -EBUSY)
+        if (!retry_pause(&retry))
+            return error_set(err, EBUSY, "another command is still changing it. Try again later");
+    return r ? error_set(err, -r, "%s", why.message) : 0;
+}
+
 int saved_machine_edit(const char *runtime_dir, const char *name, struct machine_config *config,
                        int (*edit)(struct machine_config *config, void *opaque, struct error *err),
                        void *opaque, struct error *err)
@@ -287,7 +301,7 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
         return saved_machine_read(runtime_dir, name, config, err); // reports what is missing
     int r = saved_machine_path(runtime_dir, name, "description.json", path, err);
     if (!r)
-        r = whole_file_open(&file, path, err); // also locks out other writers
+        r = saved_machine_begin_edit(&file, path, err);
     if (r)
         return r;
     r = saved_machine_read(runtime_dir, name, config, err);

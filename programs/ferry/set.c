@@ -727,7 +727,7 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         change.new_disks = (unsigned)created;
         change.report = json_array();
         r = set_change_machine(&change, err);
-        set_report_print(change.report, name, o->common.format);
+        set_report_print(change.report, name, change.client, o->common.format);
         json_decref(change.report);
         if (!r)
             set_note_mounts(&change);

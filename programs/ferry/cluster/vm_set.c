@@ -347,7 +347,7 @@ int vm_set(struct set_options *o, const char *name, struct error *err)
     json_auto_t *report = json_array();
     struct vm_change change = {.set = o, .name = name, .rest = *o, .report = report};
     r = vm_set_apply(&change, err);
-    set_report_print(report, name, o->common.format);
+    set_report_print(report, name, change.running, o->common.format);
     if (r)
         error_prefix(err, "cannot %s '%s'", json_array_size(report) ? "finish changing" : "change",
                      name);

@@ -3,7 +3,9 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
+#include "base/json_fields.h"
 #include "base/units.h"
 #include "programs/ferry/text/output.h"
 
@@ -90,7 +92,8 @@ static void set_report_print_entry(const json_t *entry, const char *name)
                     : "");
 }
 
-void set_report_print(const json_t *report, const char *name, enum output_format format)
+void set_report_print(const json_t *report, const char *name, bool is_running,
+                      enum output_format format)
 {
     if (format == OUTPUT_JSON) {
         output_json(report);
@@ -98,4 +101,6 @@ void set_report_print(const json_t *report, const char *name, enum output_format
     }
     for (size_t i = 0; i < json_array_size(report); i++)
         set_report_print_entry(json_array_get(report, i), name);
+    if (is_running && isatty(STDERR_FILENO) && json_list_find(report, "when", "next-start"))
+        fprintf(stderr, "note: to apply the pending changes, run: ferry restart %s\n", name);
 }

@@ -20,4 +20,5 @@ void set_report_edit(json_t *report, enum set_effect effect, const struct device
 void set_report_plugged_disk(json_t *report, enum set_effect effect, const struct disk_config *disk,
                              const struct machine_config *next, unsigned position);
 // Prints the changes, with notes on standard error.
-void set_report_print(const json_t *report, const char *name, enum output_format format);
+void set_report_print(const json_t *report, const char *name, bool is_running,
+                      enum output_format format);

@@ -102,6 +102,9 @@ check "in the running machine" has holder '.disks[0].limits == null'
 check "--force unplugs without the guest" ferry set holder --remove disk0 --force
 check "and isn't saved as a setting" sh -c 'ferry inspect holder --next | jq -e "(.force | not) and .disks == []"'
 
+check "concurrent commands wait for each other" sh -c "seq 4 | xargs -P 4 -I % ferry set holder --disk $work/parallel%,size=1M"
+check "and all take effect" has holder '.disks | length == 4'
+
 unnamed=$(ferry run -d --kernel "$GUEST" --append test=disks --memory 32M 2>/dev/null)
 says "an unnamed machine is changed live" 0 "*CPU time: now (not saved)*disk0 added: now (not saved)*" \
     ferry set "$unnamed" --cpu-weight 50 --disk "$work/loose,size=1M"
