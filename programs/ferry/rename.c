@@ -43,9 +43,11 @@ static int rename_here(const struct runtime_dir *dir, const char *name, void *op
     int r = rename_check_disks(common, name, err);
     if (!r)
         r = machine_rename(dir, common->runtime_dir, name, to, err);
-    if (!r)
-        output_name(to, "renamed", common->format);
-    return r;
+    if (r)
+        return r;
+    machine_access_warn_of_namesake(common, to);
+    output_name(to, "renamed", common->format);
+    return 0;
 }
 
 const struct subcommand command_rename = {

@@ -22,6 +22,7 @@
 #include "host/provision/boot_reader.h"
 #include "host/provision/boot_source.h"
 #include "host/provision/new_machine.h"
+#include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/console.h"
 #include "programs/ferry/guest/background.h"
@@ -716,6 +717,8 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
             status = o.command.arguments && !o.only_creates ? STATUS_FERRY_FAILED : status;
         }
     }
+    if (status == OPTIONS_GO && o.name)
+        machine_access_warn_of_namesake(&o.common, o.name);
     if (status == OPTIONS_GO && o.only_creates)
         status = run_create_only(&o);
     else if (status == OPTIONS_GO)

@@ -119,4 +119,5 @@ says "and disk move" 1 "*cluster*ferry migrate*" on 1 disk move web/disk0 "$work
 quiet on 1 clone web --name later --no-start 2>/dev/null
 says "a clone that hasn't started keeps its original" 1 "*'later' gets its disks from 'web'*" on 1 rm --force --yes web
 says "ferry vm is another spelling" 0 "web: killed" on 1 vm stop web --timeout 100ms
+says "a local machine with the same name gets a warning" 0 "warning: the cluster also has*" on 1 create "$guest" --name web
 finish

@@ -12,6 +12,7 @@ intel_linux() {
     local host="$1" name="$2" script
     script=$(echo "$3" | base64 | tr -d '\n')
     shift 3
+    at "$host" free_name "$name"
     at "$host" ferry run build/linux/vmlinux --name "$name" --detach --memory 128M --initrd build/linux/initramfs.cpio.gz \
         --append "console=ttyS0 quiet cryptomgr.notests ferry.mode=cmd64=$script \
 initcall_blacklist=ftrace_check_for_weak_functions,tracer_init_tracefs,trace_eval_init" "$@"

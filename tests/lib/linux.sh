@@ -16,6 +16,7 @@ linux() {
     machines="$machines $1"
     local name="$1" append="$2"
     shift 2
+    free_name "$name"
     ferry run --name "$name" --detach --kernel build/linux/vmlinuz --initrd build/linux/initramfs.cpio.gz \
         --memory 256M --append "quiet panic=-1 nokaslr mitigations=off cryptomgr.notests $append" "$@"
 }

@@ -138,3 +138,13 @@ int machine_access_each(const struct subcommand *command, struct common_options 
     runtime_dir_close(&dir);
     return status;
 }
+
+void machine_access_warn_of_namesake(const struct common_options *common, const char *name)
+{
+    if (!cluster_access_is_none(common) &&
+        daemon_has_machine(common, name, true, &(struct error){0}) == 1)
+        fprintf(stderr,
+                "warning: the cluster also has a machine named '%s', so commands will need `ferry "
+                "vm` or `--cluster none` to tell them apart\n",
+                name);
+}

@@ -27,3 +27,5 @@ typedef int machine_act_in_cluster(const char *name, void *opaque, struct error 
 int machine_access_each(const struct subcommand *command, struct common_options *common,
                         char **names, machine_act_here *here, machine_act_in_cluster *in_cluster,
                         void *opaque);
+// Prints a warning if a local machine's new name is ambiguous, because the cluster uses it too.
+void machine_access_warn_of_namesake(const struct common_options *common, const char *name);

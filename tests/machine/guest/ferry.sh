@@ -20,6 +20,7 @@ guest() {
         esac
     done
     machines=$((machines + 1))
+    free_name "${NAME:-g$machines}"
     # The words of these variables are arguments, so they stand without quotes.
     # shellcheck disable=SC2086
     timeout -s KILL 180 $ferry run --name "${NAME:-g$machines}" --kernel "$IMAGE" --memory "${MEMORY:-128M}" \
