@@ -8,6 +8,7 @@
 #include "cluster/api/balance/survey.h"
 #include "cluster/api/methods.h"
 #include "cluster/records/constraints.h"
+#include "cluster/records/facts.h"
 #include "cluster/records/tombstones.h"
 #include "host/pools/pools.h"
 #include "vmm/config/cluster_description.h"
@@ -90,15 +91,34 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
 
 // ---- bases ----
 
-static bool record_rules_has_base(const char *text, const char *path)
+// Whether `pooled` has the form POOL:FILE, and means the absolute path `path` on some host.
+static bool record_rules_resolves_to(const struct record_view *view, const char *pooled,
+                                     const char *path)
+{
+    const size_t length = *path == '/' ? pool_name_length(pooled) : 0;
+    for (size_t i = 0; length && i < view->host_count; i++) {
+        json_auto_t *facts = json_loads(view->hosts[i].host.facts ?: "{}", 0, NULL);
+        const char *directory = json_field_text(facts_find_pool(facts, pooled), "path");
+        json_auto_t *file = json_sprintf("%s/%s", directory, pooled + length + 1);
+        if (*directory && record_rules_same_text(json_string_value(file), path))
+            return true;
+    }
+    return false;
+}
+
+static bool record_rules_has_base(const struct record_view *view, const char *text,
+                                  const char *path)
 {
     if (!text || !strstr(text, "\"base\""))
         return false;
     auto_description struct cluster_description description = {0};
     cluster_description_parse(&description, text, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++)
-        if (record_rules_same_text(description.config.disks[i].base, path))
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const char *base = description.config.disks[i].base;
+        if (base && (strcmp(base, path) == 0 || record_rules_resolves_to(view, base, path) ||
+                     record_rules_resolves_to(view, path, base)))
             return true;
+    }
     return false;
 }
 
@@ -109,7 +129,7 @@ static int record_rules_check_not_base(struct api_call *call, const char *path)
     for (size_t i = 0; i < call->view.machine_count && !r; i++) {
         const struct machine_entry *other = &call->view.machines[i];
         if (other->owner.ran && !other->tombstone.mod &&
-            record_rules_has_base(other->machine.description, path))
+            record_rules_has_base(&call->view, other->machine.description, path))
             r = error_set(&call->err, EBUSY,
                           "writing to '%s' would destroy a disk of '%s', which is based on that "
                           "file. Use a copy or ',ro', or remove the disk from that machine",

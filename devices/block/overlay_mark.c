@@ -130,17 +130,21 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     if (found == -ENODATA)
         return error_set(
             err, ENODATA,
-            "another program truncated or replaced the overlay '%s'. If the file is now a "
-            "complete disk, delete its .map file and attach it without a base. Otherwise, "
-            "restore a snapshot or backup, or recover the remaining data: "
-            "ferry disk export --salvage %s recovered.img",
+            "another program truncated or replaced the overlay '%s'. Restore a snapshot or backup, "
+            "or recover its data (ferry disk export --salvage %s recovered.img). Delete its .map "
+            "file only if you overwrote the overlay with a standalone image",
             path, path);
     if (found < 0)
         return error_set_errno(err, (int)-found, "cannot read '%s'", path);
     const uint64_t size = overlay_disk_size((uint64_t)end);
     auto_close int fd = block_image_open(path, &(struct block_file_config){0}, err);
-    if (fd < 0 || block_image_claim(fd, path, false, err) ||
-        block_map_check_size(map, path, size, err))
+    const int locked = fd < 0 ? fd : block_image_claim(fd, path, false, err);
+    if (locked == -EAGAIN)
+        return error_set(err, EAGAIN,
+                         "another program grew '%s' while it was in use. To make its machine adopt "
+                         "the new size, run: ferry set NAME --disk ID,size=auto",
+                         path);
+    if (locked || block_map_check_size(map, path, size, err))
         return error_prefix(err, "cannot adopt the overlay's new size");
     // Another process may have grown the image again before this one acquired the lock.
     const bool is_unchanged = overlay_disk_size((uint64_t)lseek(fd, 0, SEEK_END)) == size;

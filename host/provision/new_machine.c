@@ -494,6 +494,8 @@ int new_machine_save(struct new_machine *machine, struct machine_config *config,
     int r = machine->created ? 0 : new_machine_take_name(machine, config, err);
     if (!r)
         r = new_machine_admit(machine->runtime_dir, config, err);
+    if (!r && !config->force)
+        r = machine_files_check_unmanaged(config, err);
     if (!r)
         r = migration_record_write(machine->record, SAVED_CREATED, NULL, err);
     if (r)

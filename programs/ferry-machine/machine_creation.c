@@ -481,7 +481,7 @@ static void machine_creation_load_secret(const struct process *p)
 }
 
 // Applies the sizes that were recorded while a cluster machine was stopped. A failure doesn't
-// prevent the start, because the user can't lower a recorded size. The next start tries again.
+// prevent the start, because the machine also works with the old size. The next start tries again.
 static void machine_creation_grow_disks(const struct machine_config *config, unsigned new_disks)
 {
     for (unsigned i = 0; i < config->disk_count; i++) {

@@ -49,6 +49,8 @@ static const char *info_format_disk(const struct disk_config *disk, char out[TEX
         text_list_add(out, TEXT_SIZE, ",", "serial=%s", disk->serial);
     if (disk->sector_size)
         text_list_add(out, TEXT_SIZE, ",", "sector=%u", disk->sector_size);
+    if (disk->no_backup)
+        text_list_add(out, TEXT_SIZE, ",", "backup=off");
     return info_add_limits(&disk->limits, out);
 }
 

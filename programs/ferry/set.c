@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/inventory.h"
 #include "host/machines/device_calls.h"
@@ -419,6 +420,9 @@ static int set_choose_size(const struct change *change, const struct device_edit
     if (r)
         return r;
     *size = edit->resize == RESIZE_BY ? current + edit->size : edit->size;
+    // A 0.4.0 process would grow an overlay beyond its map's limit, which makes it unreadable.
+    if (live && live->base && block_overlay_check(live->path, *size, err) != 0)
+        return -err->code;
     // Only a running machine's process can tell whether its descriptor is a regular file.
     return live ? machine_check_disk_growth(live, true, current, *size, err)
                 : disk_growth_check(change->set->common.runtime_dir, saved, *size, err);
@@ -680,7 +684,8 @@ static int set_change_machine(struct change *change, struct error *err)
     if (change->unreleased && machine_config_init(&saved) == 0 &&
         saved_machine_edit(change->set->common.runtime_dir, change->name, &saved,
                            set_edit_unreleased, change, &(struct error){0}) == 0)
-        return error_prefix(err, DEVICE_REMOVAL_PENDING, change->unreleased, change->name);
+        return error_prefix(err, DEVICE_REMOVAL_PENDING ", and nothing else was changed",
+                            change->unreleased, change->name);
     return error_prefix(err, "cannot change '%s'", change->name);
 }
 
@@ -817,7 +822,7 @@ const struct subcommand command_set = {
         "\n"
         "To change a device, specify its ID from `ferry info`, followed by options. Disks accept\n"
         "size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD export), limits,\n"
-        "cache, serial, sector, backup and reconnect-delay. NICs accept link=up|down,\n"
+        "cache, serial, backup and reconnect-delay. NICs accept link=up|down,\n"
         "open=RULE|all|none, limits, allow, ip, router, queues and mac. Use 0 to remove a limit.\n"
         "--net net0=NETWORK connects a NIC to a different network and keeps its MAC address.\n"
         "\n"

@@ -111,6 +111,7 @@ require "a machine has an overlay" create thin --disk all:thin.img,base=all:base
 stop thin
 check "the base's former writer doesn't start" refuses "would destroy a disk of 'thin'" on 1 vm start golden
 check "and no other machine gets the base" refuses "would destroy" on 1 vm set reader --disk all:base.img
+check "even by its absolute path" refuses "would destroy" on 1 vm set reader --disk "$work/all/base.img"
 quiet on 1 vm delete thin --wait
 check "until the overlay's machine is deleted" start golden
 quiet on 1 vm delete golden --wait

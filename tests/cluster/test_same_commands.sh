@@ -119,5 +119,12 @@ says "and disk move" 1 "*cluster*ferry migrate*" on 1 disk move web/disk0 "$work
 quiet on 1 clone web --name later --no-start 2>/dev/null
 says "a clone that hasn't started keeps its original" 1 "*'later' gets its disks from 'web'*" on 1 rm --force --yes web
 says "ferry vm is another spelling" 0 "web: killed" on 1 vm stop web --timeout 100ms
+require "a stopped machine's disk gets a mistyped size" quiet on 1 set web --disk-size 2T
+says "which can be corrected" 0 "web: disk0 size 2 MiB*" on 1 set web --disk-size 2M
+name=rival
+require "another machine runs" create disks vm create rival --wait
+says "it can't take that disk" 1 "*another machine*" on 1 set rival --disk "$work/web/disk.img,size=8M"
+says "nor can a new local machine" 1 "*a cluster manages*" on 1 create "$guest" --disk "$work/web/disk.img,size=8M"
+says "and neither grew it" 0 1048576 stat -c %s "$work/web/disk.img"
 says "a local machine with the same name gets a warning" 0 "warning: the cluster also has*" on 1 create "$guest" --name web
 finish

@@ -203,7 +203,7 @@ on() {
     shift
     case $1 in
     # These may start a machine without ferryd.
-    run | start | restart | restore | clone) LD_PRELOAD=$stand_in "$ferry" "$@" --runtime-dir "$work/run$one" ;;
+    run | create | start | restart | restore | clone) LD_PRELOAD=$stand_in "$ferry" "$@" --runtime-dir "$work/run$one" ;;
     *) "$ferry" "$@" --runtime-dir "$work/run$one" ;;
     esac
 }

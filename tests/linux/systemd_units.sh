@@ -36,7 +36,7 @@ says "a restart that the service would undo is refused" 1 "*systemctl restart fo
 says "and so is a restore" 1 "*stop the service first*" on ferry restore own early --yes
 check "the machine runs on" runs own
 check "it gets a restart policy" on "ferry set own --restart always && systemctl restart forking"
-pid_of_own() { runs own | awk '{ print $NF }'; }
+pid_of_own() { on ferry ps --format json | jq '.[] | select(.name == "own" and .state == "running").pid'; }
 killed=$(pid_of_own)
 has_restarted() { pid_of_own | grep -vx "$killed"; }
 check "its process is killed" on kill -KILL "$killed"

@@ -171,11 +171,11 @@ await check('it gets a disk while it runs, which then grows', async () => {
     await button('Add disk').click();
     await page.getByLabel('Size').fill('8M');
     await confirm('Add');
-    await page.getByRole('row', { name: /^disk2 disks:web-.* 8 MiB/ }).waitFor();
-    await button('Enlarge disk2').click();
+    await page.getByRole('row', { name: /^disk1 disks:web-.* 8 MiB/ }).waitFor();
+    await button('Enlarge disk1').click();
     await page.getByLabel('Size').fill('12M');
     await confirm('Enlarge');
-    await page.getByRole('row', { name: /^disk2 .* 12 MiB/ }).waitFor();
+    await page.getByRole('row', { name: /^disk1 .* 12 MiB/ }).waitFor();
 });
 await picture('devices');
 await page.getByRole('link', { name: 'Summary' }).click();

@@ -10,7 +10,7 @@
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
 
-#define DISK_KEYS "size bps iops burst cache serial sector backup reconnect-delay"
+#define DISK_KEYS "size bps iops burst cache serial backup reconnect-delay"
 #define NET_KEYS  "link open bps iops burst allow ip router queues mac"
 
 // ---- parsing ----
@@ -27,7 +27,7 @@ static int device_edit_parse_size(struct device_edit *edit, const char *text, st
         return error_set(err, EINVAL,
                          "invalid size '%s': use a whole number and a unit, such as 40G or +500M",
                          text);
-    if (edit->size < 1 << 20 && !text[strspn(text, "+0123456789")])
+    if (edit->size < 4096 && !text[strspn(text, "+0123456789")])
         return error_set(err, EINVAL, "the size '%s' needs a unit, as in %sG", text, text);
     return 0;
 }

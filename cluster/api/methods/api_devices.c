@@ -362,6 +362,10 @@ static int device_resize(struct api_call *call, const struct machine_entry *entr
                          "its size is unknown until the machine has started with it. Specify the "
                          "new size instead of an increase");
     const uint64_t size = api_number(call, "size", current + increase);
+    // A size that is still pending can be lowered again.
+    const uint64_t mib = usage_size_of(&now.config, entry->owner.usage.disks, disk->path);
+    if (!is_live && mib)
+        current = MIN(current, mib << 20);
     r = machine_check_disk_growth(disk, is_file, current, size, &call->err);
     return r ? r : device_grow(call, *client, disk, size);
 }

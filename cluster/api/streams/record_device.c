@@ -117,6 +117,11 @@ static int plug_disk(struct control_client *machine, struct machine_config *conf
                      struct error *err)
 {
     json_auto_t *result = NULL;
+    struct disk_evidence found;
+    // The machine will reject another machine's disk, which must not grow first.
+    disk_epoch_examine(config->disks[0].path, &found);
+    if (found.epoch && !uuid_equal(&found.machine, &config->uuid))
+        config->disks[0].size = 0;
     int created = machine_files_create_disks(config, UINT32_MAX, false, err);
     if (created < 0)
         return created;

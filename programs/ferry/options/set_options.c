@@ -87,6 +87,11 @@ static struct set_options *set_options_of(void *added)
 
 int set_options_add_disk(void *added, const char *text, struct error *err)
 {
+    if (strncmp(text, "vd", 2) == 0 && strcspn(text, ",") == strlen("vda"))
+        return error_set(err, EINVAL,
+                         "'%.3s' is the guest's name for a disk. Use the ID that `ferry info` "
+                         "shows, such as disk0, or write ./%.3s for a file",
+                         text, text);
     const int r = set_options_add_edit(set_options_of(added), disk_id_parse, text, err);
     return r == 1 ? machine_option_add_disk(added, text, err) : r;
 }

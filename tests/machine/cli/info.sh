@@ -26,8 +26,8 @@ says "an unknown machine is an error" 1 "*no machine named 'none'*" ferry info n
 # ---- pending changes ----
 ferry set web --cpus 2 --memory 48M >/dev/null
 says "changes for the next start are listed" 0 "*CPUs: *1*Pending*change cpus: 2*change memory: 48 MiB" ferry info web
-says "with a disk's new options" 0 "*change disk0: *serial=db,sector=4096*" \
-    eval 'ferry set web --disk disk0,serial=db,sector=4096 && ferry info web'
+says "with a disk's new options" 0 "*change disk0: *serial=db,backup=off*" \
+    eval 'ferry set web --disk disk0,serial=db,backup=off && ferry info web'
 edit_saved web '.disks = [.disks[1] | .id = "disk0"]'
 check "a live-only disk is recognized by its identity, not its ID" \
     has web '.pending[2:] | map(.action + " " + .what) == ["remove disk0"]'

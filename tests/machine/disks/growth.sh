@@ -47,8 +47,11 @@ cp original top && truncate -s 200K top
 check "a grown overlay starts" ferry start web
 check "at its new size" sees_expected web
 says "a running overlay can't outgrow its map" 1 "*smaller than 4 TiB*" ferry set web --disk-size 5T
+truncate -s 300K top
+says "growing it behind a running machine's back leads to size=auto" 1 "*size=auto*" ferry restart web --timeout 1ms
+says "which adopts the size" 0 "web: disk0 size 300 KiB: now*" ferry set web --disk disk0,size=auto
 ferry kill web >/dev/null
-says "nor can a stopped one" 1 "*smaller than 4 TiB*" ferry set web --disk-size 5T
+says "a stopped overlay can't outgrow its map either" 1 "*smaller than 4 TiB*" ferry set web --disk-size 5T
 
 cp original top && echo data >>top && truncate -s 200K top
 says "data after the mark is rejected" 1 "*truncated or replaced*" ferry start web

@@ -324,6 +324,11 @@ jq '.disks[0] |= {path}' "$a/ancient/description.json" >"$work/edited" && cp "$w
 rm -f "$a/ancient/disks.json"
 at a ferry start ancient >/dev/null
 says "a start gives a disk without a UUID one" 0 "*-*-*-*-*" field a ancient/disk0 uuid
+truncate -s 1M "$work/small.base"
+PATH=$old:$PATH at a run layered idle --disk "$work/layered.img,base=$work/small.base" >/dev/null
+if [ "$(stat -c %s "$work/layered.img")" != 1048576 ]; then # with reflinks, the disk is no overlay
+    says "its overlay can't outgrow the map" 1 "*smaller than 4 TiB*" at a ferry set layered --disk-size 5T
+fi
 # A process that says that it is older still.
 mkdir "$work/older" && cp "$old/ferry" "$work/older"
 LC_ALL=C sed 's/ferry 0\.4\.0/ferry 0.3.0/g' "$old/ferry-machine" >"$work/older/ferry-machine"

@@ -222,7 +222,7 @@ class MachineOperations(Qcow2Operations, Hosts):
         attachment = machine.disks[disk_id]
         data = attachment.disk.data
         added = -len(data) % 4096 + 4096 * dice.randrange(1, 20)
-        size = dice.choice([f"+{added}", len(data) + added])
+        size = dice.choice([f"+{added}B", len(data) + added])
         obstacles = {} if machine.runs else self.obstacles(machine, [attachment])
         if self.ferry(machine.host, "set", machine.name, "--disk", f"{disk_id},size={size}", **obstacles):
             data.extend(bytes(added))
