@@ -52,7 +52,7 @@ says "even in a nested group" 0 "Usage: ferry cluster token ls*" ferry cluster t
 says "a typo" 2 "ferry: 'strat' is not a command: did you mean \`ferry start\`?" ferry strat
 says "a prefix" 2 "*did you mean \`ferry stats\`?" ferry stat
 says "a typo in a group" 2 "*did you mean \`ferry cluster token\`?" ferry cluster tokne
-for word in export import get up mv login recover reload; do
+for word in report support get up mv login recover reload; do
     says "'$word' is not a typo" 2 "ferry: '$word' is not a command (see*" ferry $word
 done
 for option in -s -no-reboot -nographic -enable-kvm -hda -smp -drive -device -accel -machine -netdev; do
