@@ -58,8 +58,8 @@ static void port_select(const struct common_options *common, json_t *range, json
         char name[16];
         snprintf(name, sizeof(name), "%u/%s", guest, output_text_of(range, "protocol"));
         const char *rest = wanted && strchr(wanted, '/') ? "" : "/tcp";
-        if (wanted &&
-            (strncmp(name, wanted, strlen(wanted)) || strcmp(name + strlen(wanted), rest)))
+        if (wanted && (strncmp(name, wanted, strlen(wanted)) != 0 ||
+                       strcmp(name + strlen(wanted), rest) != 0))
             continue;
         json_t *port =
             json_pack("{s:i, s:i, s:i}", "host_port", host, "guest_port", guest, "count", 1);
