@@ -136,6 +136,7 @@ check "a machine" run mover "blk mode=loop size=4M seconds=0 exit=none" --disk "
 loops() { [ "$(grep -c 'blk loop requests=' "$1/mover/console.log")" -gt "$2" ]; }
 check "uses its disk" await loops "$FERRY_RUNTIME_DIR" 0
 receive_elsewhere() {
+    : >"$work/heard" # or the wait below could match the previous receiver's line
     ferry receive --runtime-dir "$work/other" --listen tcp://127.0.0.1:0 --insecure --disk "disk0=$disk" >"$work/heard" 2>&1 </dev/null &
     receiver=$!
     helpers="$helpers $receiver"
