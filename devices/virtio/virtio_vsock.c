@@ -8,6 +8,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+#include "base/ids.h"
 #include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_vsock_parts.h"
 
@@ -457,10 +458,14 @@ static void vsock_reset(struct virtio_device *d)
 
 struct vsock_device_state {
     uint64_t guest_cid;
+    // Linux keeps a reset socket until its owner closes it, and rejects a new connection that has
+    // the same ports. So the host's port numbers must not start over.
+    uint32_t next_port;
 };
 
 static const struct state_field vsock_fields[] = {
     STATE_FIELD(STATE_U64, struct vsock_device_state, guest_cid),
+    STATE_OPTIONAL(STATE_U32, struct vsock_device_state, next_port),
     {.name = NULL},
 };
 
@@ -469,7 +474,8 @@ static const struct state_section vsock_section = {
 
 static void vsock_save(struct virtio_device *d, struct byte_writer *writer)
 {
-    const struct vsock_device_state state = {.guest_cid = virtio_vsock_from_virtio(d)->cid};
+    const struct vsock *v = virtio_vsock_from_virtio(d);
+    const struct vsock_device_state state = {.guest_cid = v->cid, .next_port = v->next_port};
     state_section_save(&vsock_section, &state, writer);
 }
 
@@ -477,11 +483,16 @@ static int vsock_load(struct virtio_device *d, struct byte_reader *reader, struc
 {
     struct vsock *v = virtio_vsock_from_virtio(d);
     struct vsock_device_state state = {0};
-    int r = state_section_load(&vsock_section, &state, reader, err);
+    // 0.4.0 didn't save the port, and a random one out of 2^30 is very unlikely to be in use.
+    int r = random_bytes(&state.next_port, sizeof(state.next_port));
+    if (r < 0)
+        return error_set_errno(err, -r, "cannot choose a vsock port");
+    r = state_section_load(&vsock_section, &state, reader, err);
     if (r < 0)
         return r;
     if (state.guest_cid != v->cid)
         return error_set(err, EBADMSG, "the saved state has a different guest CID");
+    v->next_port = state.next_port; // any value is safe, because it is masked before use
     // The connections ended in another process.
     v->reset_event_due = true;
     return 0;

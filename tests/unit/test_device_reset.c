@@ -34,6 +34,8 @@ static const struct {
     {"virtio-console.input_start", ANY_RESET},
     {"virtio-console.input_length", ANY_RESET},
     {"virtio-gpu.preferred_*", ANY_RESET},
+    // The guest's sockets can outlive a reset, so their ports must not be reused.
+    {"virtio-vsock.next_port", ANY_RESET},
     // A battery keeps the clock's time and memory, and ACPI's timer never stops.
     {"rtc.cmos", MACHINE_RESET},
     {"rtc.saved_offset", MACHINE_RESET},

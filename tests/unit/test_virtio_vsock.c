@@ -574,9 +574,12 @@ START_TEST(connections_are_bounded)
 }
 END_TEST
 
+// In the second iteration, the saved port has a name that the reader doesn't know. That covers both
+// loading the state of 0.4.0, which has no such field, and 0.4.0 skipping the field.
 START_TEST(after_a_move_connections_are_gone)
 {
-    uint32_t port, length;
+    const bool has_saved_port = _i == 0;
+    uint32_t port, new_port, length;
     struct byte_writer w;
     struct byte_reader r;
     struct error err = {0};
@@ -585,6 +588,11 @@ START_TEST(after_a_move_connections_are_gone)
     byte_writer_init(&w);
     vsock->ops->quiesce(vsock);
     vsock->ops->save(vsock, &w);
+    if (!has_saved_port) {
+        char *name = memmem(w.data, w.length, "next_port", strlen("next_port"));
+        ck_assert_ptr_nonnull(name);
+        name[0] = '_';
+    }
     destroy_device();
     host_expect_end(fd);
     make_device();
@@ -602,7 +610,10 @@ START_TEST(after_a_move_connections_are_gone)
     send_data(port, "old", 3);
     ck_assert_uint_eq(receive().h.operation, VIRTIO_VSOCK_OP_RST);
     close(fd);
-    fd = open_from_host(&port); // new ones work
+    fd = open_from_host(&new_port); // new ones work
+    ck_assert_uint_ne(new_port, port);
+    if (has_saved_port)
+        ck_assert_uint_eq(new_port, port + 1);
     close(fd);
     byte_writer_free(&w);
 }
@@ -637,7 +648,7 @@ int main(void)
     tcase_add_test(t, hostile_packets);
     tcase_add_test(t, answers_are_bounded);
     tcase_add_test(t, connections_are_bounded);
-    tcase_add_test(t, after_a_move_connections_are_gone);
+    tcase_add_loop_test(t, after_a_move_connections_are_gone, 0, 2);
     tcase_add_test(t, reset_closes_everything);
     suite_add_tcase(s, t);
     return run_suite(s);
