@@ -699,11 +699,9 @@ int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, con
 int cluster_snapshots_send(json_t *description, struct error *err)
 {
     enum { SOCKET = 3 };
-    struct machine_config config;
+    struct machine_config config = {0};
     struct snapshot_dir location;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&config, description, ORIGIN_HOST, err);
+    int r = machine_config_read(&config, description, ORIGIN_HOST, err);
     if (!r) {
         managed_disks_read_identities(&config);
         snapshot_send_serve(SOCKET, snapshot_dir_find(&location, &config, config.name, NULL)

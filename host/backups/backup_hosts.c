@@ -47,8 +47,7 @@ static int backup_host_add_machine(const char *name, void *opaque)
 {
     const struct host_listing *listing = opaque;
     auto_config struct machine_config config = {0};
-    if (machine_config_init(&config) == 0 &&
-        saved_machine_read(listing->runtime_dir, name, &config, &(struct error){0}) == 0 &&
+    if (saved_machine_read(listing->runtime_dir, name, &config, &(struct error){0}) == 0 &&
         saved_migration_read(listing->runtime_dir, name) != SAVED_MIGRATED)
         backup_host_note_machine(listing->machines, name, &config);
     return 0;

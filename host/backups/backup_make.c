@@ -73,7 +73,6 @@ static int making_refuse_twin(const struct making *m, const json_t *newest, stru
     const char *name = m->request->name, *owner = json_field_text(newest, "machine");
     auto_config struct machine_config twin = {0};
     if (home->config || !name_is_valid(owner) || strcmp(owner, name) == 0 ||
-        machine_config_init(&twin) != 0 ||
         saved_machine_read(home->runtime_dir, owner, &twin, &(struct error){0}) != 0)
         return 0;
     if (!uuid_equal(&twin.uuid, &m->config->uuid) ||

@@ -611,9 +611,7 @@ static void restoring_drop_file(const struct disk_restoring *s, const struct dis
 static int restoring_attach(const struct disk_restoring *s, struct disk_config *disk,
                             struct error *err)
 {
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    auto_config struct machine_config config = {0};
     return saved_machine_edit(s->runtime_dir, s->name, &config, restoring_exchange_disk, disk, err)
                ? error_prefix(err, "the disk is restored to '%s', but can't be attached",
                               disk->path)
@@ -688,9 +686,7 @@ static int restoring_put_in_place(const struct disk_restoring *s, struct disk_co
                                   const struct disk_stamp *kept, struct error *err)
 {
     const char *path = s->now->path, *staged = restored.path;
-    auto_config struct machine_config next;
-    if (machine_config_init(&next) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    auto_config struct machine_config next = {0};
     auto_close int fd = path_open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC, 0);
     int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
     if (r)
@@ -764,7 +760,7 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
 {
     auto_config struct machine_config added = {0}, config = {0};
     struct error why = {0};
-    if (machine_config_init(&added) || machine_config_init(&config))
+    if (machine_config_init(&added))
         return error_set(err, ENOMEM, "out of memory");
     auto_close int record = restoring_hold_machine(runtime_dir, name, err);
     int r = record < 0 ? record : saved_migration_check(runtime_dir, name, err);

@@ -123,8 +123,7 @@ static void disk_rescue_print_advice(const char *runtime_dir, const char *name, 
                                      const char *file)
 {
     auto_config struct machine_config saved = {0};
-    if (machine_config_init(&saved) != 0 ||
-        saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) != 0)
+    if (saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) != 0)
         return;
     const struct disk_config *disk = machine_config_find_disk_id(&saved, id);
     if (!disk)

@@ -86,8 +86,6 @@ int host_path_resolve_for(const char *path, const char *runtime_dir, const char 
     int r = host_path_trace(path, NULL, resolved, links, err);
     if (r || !json_array_size(links) || !name_is_valid(machine))
         return r;
-    if (machine_config_init(&saved) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     if (saved_machine_exists(runtime_dir, machine))
         r = saved_machine_read(runtime_dir, machine, &saved, err);
     // A running guest may still have a folder that its description no longer lists.
@@ -323,9 +321,7 @@ struct neighbour_check {
 static int host_path_check_neighbour(const char *machine, void *opaque)
 {
     const struct neighbour_check *check = opaque;
-    auto_config struct machine_config other;
-    if (machine_config_init(&other) != 0)
-        return error_set(check->err, ENOMEM, "out of memory");
+    auto_config struct machine_config other = {0};
     if (strcmp(machine, check->config->name) == 0 ||
         saved_machine_read(check->runtime_dir, machine, &other, NULL) != 0)
         return 0;
@@ -372,9 +368,7 @@ struct private_check {
 static int host_path_check_private_from(const char *machine, void *opaque)
 {
     const struct private_check *check = opaque;
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return error_set(check->err, ENOMEM, "out of memory");
+    auto_config struct machine_config config = {0};
     if (saved_machine_read(check->runtime_dir, machine, &config, NULL) != 0 ||
         !host_path_is_shared(check->path, &config))
         return 0;
@@ -550,9 +544,7 @@ struct tree_check {
 static int host_path_check_unshared_by(const char *machine, void *opaque)
 {
     const struct tree_check *check = opaque;
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return error_set(check->err, ENOMEM, "out of memory");
+    auto_config struct machine_config config = {0};
     if (saved_machine_read(check->runtime_dir, machine, &config, NULL) != 0)
         return 0;
     return host_path_check_unshared(check->path, check->pattern, &config, check->err);

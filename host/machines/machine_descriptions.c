@@ -55,8 +55,6 @@ int machine_descriptions_read(struct machine_descriptions *descriptions,
 {
     auto_config struct machine_config config = {0}, saved = {0};
     const struct error *unknown_disk = &descriptions->unknown.disk;
-    if (machine_config_init(&saved) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     int r = client ? running_machine_describe(client, runtime_dir, name, &config,
                                               &descriptions->unknown, err)
                    : 0;

@@ -177,9 +177,7 @@ static void saved_machine_record_detached(const char *root, const char *name)
 static int saved_machine_record_links_of(const char *name, void *opaque)
 {
     struct link_recording *recording = opaque;
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return -ENOMEM;
+    auto_config struct machine_config config = {0};
     if (saved_machine_load(recording->runtime_dir, name, &config, NULL) != 0)
         return 0;
     const int r = host_path_record_machine(&config, NULL, NULL);
@@ -342,7 +340,7 @@ static int saved_machine_load(const char *runtime_dir, const char *name,
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
     if (r)
         return r;
-    r = machine_config_from_json(config, description, ORIGIN_HOST, err);
+    r = machine_config_read(config, description, ORIGIN_HOST, err);
     if (r)
         error_prefix(err, "%s", path);
     machine_slots_assign(config); // a saved description may have none
@@ -467,9 +465,8 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
             : runtime_machine_claim(dir, name, &machine, err);
     if (r)
         return r;
-    auto_config struct machine_config config;
-    const bool is_known = machine_config_init(&config) == 0 &&
-                          saved_machine_read(runtime_dir, name, &config, &(struct error){0}) == 0;
+    auto_config struct machine_config config = {0};
+    const bool is_known = saved_machine_read(runtime_dir, name, &config, &(struct error){0}) == 0;
     const bool was_here =
         is_known && migration_record_is_here(saved_migration_read(runtime_dir, name));
     r = saved_machine_remove(runtime_dir, name, err);
@@ -565,10 +562,8 @@ int saved_machine_check_current(const char *runtime_dir, const char *name, struc
 int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,
                              struct error *err)
 {
-    struct machine_config config;
+    struct machine_config config = {0};
     auto_inventory struct inventory inventory = {0};
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     int r = saved_machine_read(runtime_dir, name, &config, err);
     if (!r && disk_epoch_is_of_another(path, &config.uuid))
         r = error_set(err, EBUSY,
@@ -638,9 +633,7 @@ int saved_migration_read(const char *runtime_dir, const char *name)
 
 bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
 {
-    struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return false;
+    struct machine_config config = {0};
     bool restarts = saved_machine_exists(runtime_dir, name) &&
                     saved_machine_read(runtime_dir, name, &config, NULL) == 0 &&
                     config.restart != RESTART_NO;

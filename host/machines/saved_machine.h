@@ -76,8 +76,8 @@ bool saved_machine_read_same(const char *runtime_dir, const struct machine_confi
 int saved_machine_edit(const char *runtime_dir, const char *name, struct machine_config *config,
                        int (*edit)(struct machine_config *config, void *opaque, struct error *err),
                        void *opaque, struct error *err);
-// Reads the description. Returns 0, -ENOENT if there is none, or another -errno. Errors have a
-// message. Needs no claim.
+// Replaces `config`, which may be {0}, with the saved configuration. The caller frees it even after
+// a failure. Returns 0, or -errno with a message: -ENOENT if there is none. Needs no claim.
 int saved_machine_read(const char *runtime_dir, const char *name, struct machine_config *config,
                        struct error *err);
 // Removes the machine's data, and the disks that ferry has made for it. Returns 0, even if there is

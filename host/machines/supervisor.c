@@ -145,8 +145,7 @@ static int restart_open_lock(const struct runtime_dir *dir, const char *name, in
 static bool supervisor_has_no_policy(const char *runtime_dir, const char *name)
 {
     auto_config struct machine_config saved = {0};
-    return machine_config_init(&saved) == 0 &&
-           saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) == 0 &&
+    return saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) == 0 &&
            saved.restart == RESTART_NO;
 }
 

@@ -66,8 +66,6 @@ static int rename_finish(const struct renaming *n, const char *from, const char 
     auto_config struct machine_config config = {0};
     int r = runtime_dir_rename(n->dir, n->logs, to, err);
     if (!r)
-        r = machine_config_reset(&config, CONFIG_ALL, err);
-    if (!r)
         r = saved_machine_edit(n->runtime_dir, to, &config, rename_update_login, directory, err);
     if (!r && !saved_machine_has_directory(n->runtime_dir, from))
         r = backup_schedules_drop(n->runtime_dir, from, err);
@@ -195,9 +193,7 @@ static int rename_perform(struct renaming *n, struct error *err)
     __attribute__((unused)) auto_close int restart = restart_lock_take(n->runtime_dir, name);
     if (runtime_dir_may_run(n->dir, name) || supervisor_is_restarting(n->dir, n->runtime_dir, name))
         return error_set(err, EBUSY, "it is running. Stop it first: ferry stop %s", name);
-    int r = machine_config_reset(&config, CONFIG_ALL, err);
-    if (!r)
-        r = saved_machine_read(n->runtime_dir, name, &config, err);
+    int r = saved_machine_read(n->runtime_dir, name, &config, err);
     if (!r)
         r = snapshot_restore_recover(SNAPSHOTS_OF(n->runtime_dir, name), err);
     if (r)

@@ -66,9 +66,7 @@ static void disk_convert_undo(const char *runtime_dir, const char *name, const j
 
 int disk_convert(const char *runtime_dir, const char *name, json_t *converted, struct error *err)
 {
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    auto_config struct machine_config config = {0};
     int r = saved_machine_read(runtime_dir, name, &config, err);
     if (r)
         return r;

@@ -283,9 +283,7 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
 {
     if (snapshot)
         return disk_export_snapshot(home, snapshot, id, sink, opaque, err);
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    auto_config struct machine_config config = {0};
     int r = snapshot_restore_recover(home, err);
     if (r)
         return r;

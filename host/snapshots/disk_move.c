@@ -246,10 +246,8 @@ static int disk_move_edit(struct machine_config *config, void *opaque, struct er
 
 static int disk_move_record(const struct move *move, struct error *err)
 {
-    auto_config struct machine_config config;
+    auto_config struct machine_config config = {0};
     char root[PATH_MAX];
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     int r = saved_machine_root(move->runtime_dir, root, err);
     if (!r && move->disk->number >= 0)
         r = saved_machine_edit(move->runtime_dir, move->machine->name, &config, disk_move_edit,

@@ -118,11 +118,9 @@ static int receive_describe(const struct receive_files *f, struct machine_config
 // must assume that the snapshot needs every disk.
 static int receive_check_description(const struct receive_files *f, const json_t *record)
 {
-    auto_config struct machine_config again;
-    if (machine_config_init(&again) != 0)
-        return error_set(&f->link->err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&again, json_object_get(record, "description"), ORIGIN_HOST,
-                                     &f->link->err);
+    auto_config struct machine_config again = {0};
+    int r = machine_config_read(&again, json_object_get(record, "description"), ORIGIN_HOST,
+                                &f->link->err);
     for (unsigned i = 0; i < again.disk_count && !r; i++)
         for (unsigned k = 0; k < i; k++)
             if (again.disks[i].number == again.disks[k].number ||

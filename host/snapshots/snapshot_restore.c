@@ -169,9 +169,7 @@ static int restore_save_description(const struct snapshot_home *home, const json
     auto_config struct machine_config next = {0}, config = {0};
     if (!description || home->config) // a cluster's machine keeps its description
         return 0;
-    if (machine_config_init(&next) != 0 || machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&next, description, ORIGIN_HOST, err);
+    int r = machine_config_read(&next, description, ORIGIN_HOST, err);
     if (r)
         return r;
     return json_is_true(json_object_get(marker, "planned"))
@@ -655,9 +653,7 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
 // replaced.
 static int restore_check_unchanged(const struct snapshot_restore *restore, struct error *err)
 {
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    auto_config struct machine_config config = {0};
     int r = snapshots_read_description(&restore->home, &config, err);
     return r || !machine_config_differences(&config, &restore->before)
                ? r

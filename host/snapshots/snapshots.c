@@ -660,8 +660,6 @@ static int snapshots_identify_all(const struct snapshot_home *home, struct ident
     auto_close int snapshots = snapshots_open(home, false, NULL);
     if (snapshots < 0)
         return 0;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     json_auto_t *names = snapshot_list_names(home, err);
     int r = names ? snapshots_read_description(home, &config, err) : -err->code;
     which.present = &config;

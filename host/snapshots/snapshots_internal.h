@@ -23,7 +23,7 @@ int snapshots_start_janitor(const struct snapshot_home *home);
 
 #define RESTORING "restoring"
 #define STAGING   RESTORING ".partial"
-// Reads the machine's current description into an initialised `config`.
+// Replaces `config`, which may be {0}, with the machine's current configuration.
 int snapshots_read_description(const struct snapshot_home *home, struct machine_config *config,
                                struct error *err);
 // Writes the contents to a new file durably, and sets its modification time to `changed_ns` unless

@@ -214,12 +214,8 @@ int machine_launch_with_command(struct machine_config *config, struct start_requ
 
 int machine_launch_saved(const char *name, struct start_request *request, struct error *err)
 {
-    struct machine_config config;
+    struct machine_config config = {0};
     request->save = request->again = true;
-    if (machine_config_init(&config) != 0) {
-        error_set(err, ENOMEM, "out of memory");
-        return STATUS_FAILED;
-    }
     // An interrupted restore may still change the description.
     int r = request->record
                 ? 0

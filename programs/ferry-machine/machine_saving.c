@@ -34,8 +34,6 @@ static int renew_port(struct machine_saving *saving, struct error *err)
     if (r || login_find_port(saving->config) == port)
         return r;
     auto_config struct machine_config saved = {0};
-    if (machine_config_init(&saved) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     return saved_machine_edit(runtime_dir, name, &saved, machine_saving_move_port, saving->config,
                               err);
 }

@@ -20,12 +20,11 @@ static int snapshot_receiver_run(void *arguments, struct error *err)
 {
     const struct receiver_arguments *a = arguments;
     json_auto_t *document = json_loads(a->document, 0, NULL);
-    struct machine_config config;
+    struct machine_config config = {0};
     // The socket carries the transfer's own messages, so a failure here only closes it.
     struct error unsent;
-    if (machine_config_init(&config) != 0 ||
-        machine_config_from_json(&config, json_object_get(document, "description"), ORIGIN_HOST,
-                                 &unsent) != 0)
+    if (machine_config_read(&config, json_object_get(document, "description"), ORIGIN_HOST,
+                            &unsent) != 0)
         return -EINVAL;
     if (a->is_managed)
         cluster_snapshots_receive(HELPER_SOCKET, &config, a->limit, a->removed_in_cluster);

@@ -288,8 +288,6 @@ static int info_here(const struct runtime_dir *dir, const char *name, void *opaq
     json_auto_t *machine = ps_describe_local(dir, common, name, err), *live = NULL, *cpu = NULL;
     if (!machine)
         return -err->code;
-    if (machine_config_init(&saved) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     const bool is_saved = saved_machine_exists(common->runtime_dir, name);
     int r = is_saved ? saved_machine_read(common->runtime_dir, name, &saved, err) : 0;
     if (r)

@@ -24,9 +24,7 @@ static const struct option_spec options[] = {
 
 static int inspect_saved(const char *runtime_dir, const char *name, struct error *err)
 {
-    struct machine_config config;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    struct machine_config config = {0};
     int r = saved_machine_read(runtime_dir, name, &config, err);
     json_auto_t *description = r ? NULL : machine_config_to_json(&config);
     if (description)
@@ -41,10 +39,9 @@ static void note_changes(const struct common_options *common, const char *name,
 {
     // The process chooses the firmware, and migrations bring their own kernels.
     const config_members chosen = CONFIG_FIRMWARE | CONFIG_KERNEL | CONFIG_INITRD | CONFIG_UUID;
-    auto_config struct machine_config next;
+    auto_config struct machine_config next = {0};
     char text[200];
-    if (machine_config_init(&next) != 0 ||
-        saved_machine_read(common->runtime_dir, name, &next, NULL) != 0)
+    if (saved_machine_read(common->runtime_dir, name, &next, NULL) != 0)
         return;
     next_start_forget_details(present);
     next_start_forget_details(&next);

@@ -101,8 +101,7 @@ static void ps_add_local_config(json_t *machine, const char *runtime_dir, const 
     char image[IMAGE_NAME_SIZE];
     if (record)
         run_record_describe(record, &config, &(struct error){0});
-    else if (machine_config_init(&config) == 0 &&
-             saved_machine_read(runtime_dir, name, &config, &(struct error){0}) == 0)
+    else if (saved_machine_read(runtime_dir, name, &config, &(struct error){0}) == 0)
         json_object_update_missing_new(machine, json_pack("{s:i, s:I}", "cpus", config.cpus,
                                                           "memory", (json_int_t)config.memory));
     ps_add_config(machine, &config, image_name_find(runtime_dir, &config, image));
@@ -314,8 +313,7 @@ static void ps_add_cluster_details(const char *runtime_dir, json_t *list)
 static json_t *ps_read_backups(const char *runtime_dir, const char *name)
 {
     auto_config struct machine_config config = {0};
-    if (machine_config_init(&config) ||
-        saved_machine_read(runtime_dir, name, &config, &(struct error){0}))
+    if (saved_machine_read(runtime_dir, name, &config, &(struct error){0}))
         return NULL;
     return backup_histories_read(runtime_dir, &config.uuid);
 }

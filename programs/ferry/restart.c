@@ -51,7 +51,7 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
                          bool is_alive, bool no_command, struct held_devices *held,
                          struct error *err)
 {
-    struct machine_config config;
+    struct machine_config config = {0};
     if (!saved_machine_exists(runtime_dir, name) && runtime_dir_is_alive(dir, name) == -ENOENT)
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
     if (!saved_machine_exists(runtime_dir, name))
@@ -59,8 +59,6 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
                          "ferry keeps no description of '%s', so it can't start it again: only "
                          "machines with a --name have one (see `ferry ps -a`)",
                          name);
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     int r = saved_machine_read(runtime_dir, name, &config, err);
     if (!r && config.temporary)
         r = error_set(err, EINVAL, "'%s' is temporary (--rm): stopping it removes it", name);

@@ -232,7 +232,7 @@ static int run_forget_identity_of(const char *name, void *opaque)
 {
     struct run_options *o = opaque;
     auto_config struct machine_config other = {0};
-    if (strcmp(name, o->config.name) == 0 || machine_config_init(&other) ||
+    if (strcmp(name, o->config.name) == 0 ||
         saved_machine_read(o->common.runtime_dir, name, &other, &(struct error){0}))
         return 0;
     if (!o->lease.epoch && uuid_equal(&other.uuid, &o->config.uuid))

@@ -681,7 +681,7 @@ static int set_change_machine(struct change *change, struct error *err)
             change->name);
     // An eject request can't be withdrawn, so that removal is saved, as it is in a cluster.
     auto_config struct machine_config saved = {0};
-    if (change->unreleased && machine_config_init(&saved) == 0 &&
+    if (change->unreleased &&
         saved_machine_edit(change->set->common.runtime_dir, change->name, &saved,
                            set_edit_unreleased, change, &(struct error){0}) == 0)
         return error_prefix(err, DEVICE_REMOVAL_PENDING ", and nothing else was changed",
@@ -716,11 +716,8 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
     struct cpu_model model;
     if (cpu_model_parse(o->added.cpu_model, &model, err) || cpu_model_check_resolved(&model, err))
         return -err->code;
-    int r = machine_config_init(&change.config) != 0 || machine_config_init(&change.before) != 0
-                ? error_set(err, ENOMEM, "out of memory")
-                : 0;
-    if (!r && o->restart)
-        r = set_read_restart(o->restart, &change.restart, &change.restart_limit, err);
+    int r =
+        o->restart ? set_read_restart(o->restart, &change.restart, &change.restart_limit, err) : 0;
     if (!r)
         r = machine_config_add_macs(&o->added, err);
     if (!r)

@@ -90,7 +90,7 @@ static int find_local_way(const struct common_options *common, const char *name,
                           struct ssh_way *way, struct error *err)
 {
     struct runtime_dir dir;
-    struct machine_config config;
+    struct machine_config config = {0};
     char path[PATH_MAX];
     int r = find_config(common, name, path, err);
     if (!r)
@@ -99,8 +99,6 @@ static int find_local_way(const struct common_options *common, const char *name,
         r = ssh_way_add(way, err, "-oUser=%s", user);
     if (r)
         return r;
-    if (machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     r = saved_machine_read(common->runtime_dir, name, &config, err);
     if (!r)
         r = runtime_dir_open(&dir, common->runtime_dir, err);
@@ -366,11 +364,9 @@ const struct subcommand command_cp = {
 // Adds the address that a machine without a forwarded port has in a network.
 static void print_address(const struct common_options *common, const char *name)
 {
-    struct machine_config config;
+    struct machine_config config = {0};
     struct sockaddr_in server;
     char address[INET_ADDRSTRLEN];
-    if (machine_config_init(&config) != 0)
-        return;
     if (saved_machine_read(common->runtime_dir, name, &config, NULL) == 0 &&
         !login_find_port(&config) && ssh_server_find(&config, &server))
         printf("    HostName %s\n", inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address)));

@@ -148,8 +148,7 @@ static int boot_visit(const char *name, void *opaque)
     const char *runtime_dir = boot->request->runtime_dir;
     auto_config struct machine_config config = {0};
     struct error err = {0};
-    if (runtime_dir_may_run(&boot->dir, name) || !saved_machine_exists(runtime_dir, name) ||
-        machine_config_init(&config) != 0)
+    if (runtime_dir_may_run(&boot->dir, name) || !saved_machine_exists(runtime_dir, name))
         return 0;
     int r = saved_machine_read(runtime_dir, name, &config, &err);
     if (!r)

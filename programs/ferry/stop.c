@@ -197,8 +197,7 @@ static bool stop_finds_ended(const struct runtime_dir *dir, const char *runtime_
         return false;
     if (!saved_machine_exists(runtime_dir, name))
         return runtime_dir_is_alive(dir, name) == 0;
-    if (machine_config_init(&config) != 0 ||
-        saved_machine_read(runtime_dir, name, &config, NULL) != 0)
+    if (saved_machine_read(runtime_dir, name, &config, NULL) != 0)
         return false;
     if (config.restart != RESTART_NO)
         return saved_machine_stop_restarts(runtime_dir, name);

@@ -59,7 +59,7 @@ static enum start_phase wait_first_phase(const struct wait_options *o, const cha
 {
     auto_config struct machine_config config = {0};
     const bool has_kernel =
-        !o->common.in_cluster && machine_config_init(&config) == 0 &&
+        !o->common.in_cluster &&
         saved_machine_read(o->common.runtime_dir, name, &config, &(struct error){0}) == 0 &&
         config.kernel;
     return has_kernel ? START_KERNEL : START_FIRMWARE;

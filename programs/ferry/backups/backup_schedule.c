@@ -71,8 +71,7 @@ static int schedule_walk_machine(const char *name, void *opaque)
     if (!backup_schedule_covers(walk->schedules, walk->schedule, name) ||
         (!is_named && !saved_machine_exists(walk->runtime_dir, name)))
         return 0;
-    if (machine_config_init(&config) ||
-        saved_machine_read(walk->runtime_dir, name, &config, &why)) {
+    if (saved_machine_read(walk->runtime_dir, name, &config, &why)) {
         walk->visit(walk, &(struct schedule_duty){name, why.message, .is_due = true});
         return 0;
     }

@@ -60,9 +60,7 @@ static int trial_await_boot(struct boot_trial *trial, struct error *err)
 {
     // Schedules leave temporary machines out. If the copy had started as one, its console's output
     // would disappear with its end.
-    auto_config struct machine_config config;
-    if (machine_config_init(&config))
-        return error_set(err, ENOMEM, "out of memory");
+    auto_config struct machine_config config = {0};
     if (saved_machine_edit(trial->options->common.runtime_dir, trial->name, &config,
                            trial_make_temporary, NULL, err))
         return -err->code;

@@ -145,9 +145,8 @@ int backups_prepare_target(const struct backup_options *o, struct backup_target 
 
 const char *backups_find_uuid(const char *runtime_dir, const char *name, char text[UUID_TEXT_SIZE])
 {
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) ||
-        saved_machine_read(runtime_dir, name, &config, &(struct error){0}))
+    auto_config struct machine_config config = {0};
+    if (saved_machine_read(runtime_dir, name, &config, &(struct error){0}))
         return NULL;
     return uuid_format(&config.uuid, text);
 }

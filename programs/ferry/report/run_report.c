@@ -220,8 +220,7 @@ int run_report_open_named(struct run_report *report, const char *path, const cha
         r = running_machine_describe(client, runtime_dir, name, &config,
                                      &(struct unknown_devices){0}, &ignored);
     else
-        r = machine_config_init(&config)
-                ?: saved_machine_read(runtime_dir, name, &config, &ignored);
+        r = saved_machine_read(runtime_dir, name, &config, &ignored);
     control_client_close(client);
     runtime_dir_close(&dir);
     return run_report_open(report, path, r ? NULL : &config, err);

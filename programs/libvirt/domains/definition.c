@@ -429,8 +429,7 @@ static int definition_save_existing(struct libvirt_call *call, const struct doma
     if (domain->client && machine_client_is_migrating(domain->client))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
                             "the domain is migrating: change it afterwards");
-    int r = machine_config_reset(&config, CONFIG_ALL, call->err)
-                ?: definition_begin_devices(domain, &edit.added, call->err);
+    int r = definition_begin_devices(domain, &edit.added, call->err);
     for (unsigned i = 0; i < described->config.disk_count && !r; i++) {
         const struct disk_config *disk = &described->config.disks[i];
         if (!machine_config_find_path(&domain->saved->config, disk->path))
