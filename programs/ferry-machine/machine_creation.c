@@ -480,8 +480,8 @@ static void machine_creation_load_secret(const struct process *p)
         login_load_secret(p->config, directory);
 }
 
-// Applies the sizes that were recorded while a cluster machine was stopped. A failure doesn't
-// prevent the start, because the machine also works with the old size. The next start tries again.
+// Applies the sizes that were recorded while a cluster machine was stopped. A failure must not
+// block a failover, so the growth remains pending, which `ferry start` and `ferry info` report.
 static void machine_creation_grow_disks(const struct machine_config *config, unsigned new_disks)
 {
     for (unsigned i = 0; i < config->disk_count; i++) {

@@ -138,6 +138,8 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
     if (r)
         return r;
     restart_warn_of_kill(name, how);
+    if (!o->no_wait)
+        vm_warn_of_small_disks(&o->common, name);
     output_name(name, o->no_wait ? "restarting" : "running", o->common.format);
     return 0;
 }

@@ -102,6 +102,8 @@ static int start_in_cluster(const struct start_options *o, const char *name, str
                                            o->force ? json_pack("{s:b}", "force", true) : NULL,
                                        .wait_ns = o->vm.timeout};
     const int r = vm_operate(&o->vm, name, &request, NULL, err);
+    if (!r && !o->vm.no_wait)
+        vm_warn_of_small_disks(&o->vm.common, name);
     if (!r)
         output_name(name, o->vm.no_wait ? "starting" : "running", o->vm.common.format);
     return r;

@@ -126,5 +126,11 @@ require "another machine runs" create disks vm create rival --wait
 says "it can't take that disk" 1 "*another machine*" on 1 set rival --disk "$work/web/disk.img,size=8M"
 says "nor can a new local machine" 1 "*a cluster manages*" on 1 create "$guest" --disk "$work/web/disk.img,size=8M"
 says "and neither grew it" 0 1048576 stat -c %s "$work/web/disk.img"
+require "the host limits file sizes" prlimit --pid "$(ferryd_pid 1)" --fsize=$((1 << 30))
+require "a disk is set to grow beyond that limit" quiet on 1 set web --disk-size 2G
+says "the machine starts with a warning" 0 "*warning: *disk0 didn't grow*" on 1 start web
+says "a restart warns too" 0 "*warning: *ferry set web --disk disk0,size=2147483648*" on 1 restart web --timeout 100ms
+says "the suggested command shows the reason" 1 "*too large*" on 1 set web --disk disk0,size=2147483648
+says "and the growth remains pending" 0 "*grow disk0: 2 GiB*" on 1 info web
 says "a local machine with the same name gets a warning" 0 "warning: the cluster also has*" on 1 create "$guest" --name web
 finish

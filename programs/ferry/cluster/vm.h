@@ -57,6 +57,9 @@ int vm_operate(const struct vm_options *o, const char *name, const struct vm_req
 // Returns -EBUSY if the machine runs, and couldn't start again after a stop. Prints a note about
 // what couldn't be tried.
 int vm_check_restart(const struct common_options *common, const char *name, struct error *err);
+// Call this after a start. Warns about each disk that is still smaller than its configured size,
+// because a machine boots even if a disk can't grow.
+void vm_warn_of_small_disks(const struct common_options *common, const char *name);
 // Returns a new array with a sentence about each deleted disk (host/machines/running_disks.h) of
 // the machine. Returns NULL if there is none, or if the machine's host can't be asked.
 json_t *vm_list_deleted_disks(const struct common_options *common, const char *name);

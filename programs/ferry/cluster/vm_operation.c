@@ -3,12 +3,14 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "cluster/api/streams/daemon_client.h"
 #include "host/diagnose/measure.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/status_line.h"
+#include "vmm/config/cluster_description.h"
 
 // ---- waiting ----
 
@@ -219,6 +221,29 @@ int vm_check_restart(const struct common_options *common, const char *name, stru
     if (!obstacle[0])
         return 0;
     return error_set(err, EBUSY, "'%s' runs, and couldn't start again: %s", name, obstacle);
+}
+
+void vm_warn_of_small_disks(const struct common_options *common, const char *name)
+{
+    auto_description struct cluster_description wanted = {0};
+    json_auto_t *params = json_pack("{s:s}", "name", name), *machine = NULL, *live = NULL;
+    struct error ignored = {0};
+    daemon_call(common, "vm.show", json_incref(params), &machine, &ignored);
+    cluster_description_read(&wanted, json_object_get(machine, "description"), NULL);
+    for (unsigned i = 0; i < wanted.config.disk_count; i++) {
+        const char *id = DISK_ID(wanted.config.disks[i].number);
+        const unsigned long long size = wanted.config.disks[i].size;
+        if (size && !live &&
+            daemon_call(common, "vm.device.list", json_incref(params), &live, &ignored) != 0)
+            return;
+        const json_t *disk = json_list_find(json_object_get(live, "devices"), "id", id);
+        // The guest only sees whole sectors, which are at most 4 KiB.
+        if (disk && json_field_number(disk, "size_bytes") + 4096 <= size)
+            fprintf(stderr,
+                    "warning: '%s' started, but %s didn't grow to its new size. To retry and see "
+                    "the reason, run: ferry set %s --disk %s,size=%llu\n",
+                    name, id, name, id, size);
+    }
 }
 
 json_t *vm_list_deleted_disks(const struct common_options *common, const char *name)
