@@ -163,12 +163,50 @@ static int inventory_admit_disk(const struct inventory_machine *machine, struct 
     return 0;
 }
 
+// Fails if `path` is a copy that its machine left behind, and then returned without.
+static int inventory_check_not_left_behind(const char *root, const char *owner, const char *path,
+                                           struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    char name[INVENTORY_NAME_SIZE];
+    const int r = inventory_open(&inventory, root, owner, 0, err);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, owner);
+    const struct inventory_disk *disk = inventory_find_file(machine, path);
+    if (r || !disk || disk->is_forgotten || !migration_record_is_here(machine->migration) ||
+        (disk->state != DISK_STATE_OLD && !disk->is_touched))
+        return r;
+    return error_set(err, EBUSY,
+                     "'%s' is an old copy, because '%s' migrated and returned without this disk. "
+                     "To use it anyway, add ',ro', or first run: ferry disk %s %s%s",
+                     path, owner, disk->made_by_ferry ? "export" : "rm",
+                     inventory_name_disk(machine, disk, name),
+                     disk->made_by_ferry ? " NEW-FILE" : " (which keeps the file)");
+}
+
+static int inventory_check_not_old(const char *root, const char *name,
+                                   const struct disk_config *disk, struct error *err)
+{
+    auto_inventory struct inventory paths = {0};
+    if (disk->read_only || disk_identity_is_set(&disk->identity) || access(disk->path, F_OK) != 0)
+        return 0;
+    // Only examine the files of possible owners, because other machines' storage may hang.
+    int r = inventory_open(&paths, root, NULL, INVENTORY_EVERYTHING | INVENTORY_ONLY_PATHS, err);
+    for (size_t i = 0; i < paths.machine_count && !r; i++) {
+        const struct inventory_machine *machine = &paths.machines[i];
+        if (strcmp(machine->name, name) == 0 || inventory_find_file(machine, disk->path))
+            r = inventory_check_not_left_behind(root, machine->name, disk->path, err);
+    }
+    return r;
+}
+
 int inventory_admit(const char *root, struct machine_config *config, unsigned flags,
                     struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
     int r = config->disk_count ? inventory_open(&inventory, root, config->name, 0, err) : 0;
     const struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    for (unsigned i = 0; i < config->disk_count && !(flags & ADMIT_FORCE) && !r; i++)
+        r = inventory_check_not_old(root, config->name, &config->disks[i], err);
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         r = inventory_admit_disk(machine, &config->disks[i], err);
     if (r || flags & ADMIT_LATER)

@@ -101,6 +101,18 @@ ends a db
 says "its removal" 0 "" at a ferry rm db
 check "leaves the user's files" cmp "$work/link" "$b/db/disk1"
 
+# ---- a machine returns without one of its disks ----
+new light --disk "$work/left.img,size=1M"
+require "a machine leaves with two disks" move a light
+require "loses one" at b ferry set light --remove disk1 --force
+require "and returns" move b light
+says "its old copy isn't attached by mistake" 1 "*old copy*ferry disk rm light/left.img*" at a ferry set light --disk "$work/left.img"
+says "not even to another machine" 1 "*old copy*" at a run second idle --disk "$work/left.img"
+require "the user follows the advice" at a ferry disk rm light/left.img
+check "and can attach the file" at a ferry set light --disk "$work/left.img"
+at a ferry rm --force --yes light >/dev/null
+at b ferry rm --yes light >/dev/null
+
 # ---- both copies have run ----
 check "an old copy starts with force" at b ferry start --force db
 says "and begins a state of its own" 0 4 field b db/disk0 'history | length'

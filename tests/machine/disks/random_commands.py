@@ -202,7 +202,7 @@ class MachineOperations(Qcow2Operations, Hosts):
             raise Wrong(f"{machine} has {len(new)} new disks")
         for disks in (machine.disks, machine.saved)[:1 + lasts]:
             disks[min(new)] = attachment
-        if attachment.disk.away is machine:  # the machine has come back without that disk, and now takes the old copy
+        if attachment.disk.away is machine:  # ferry accepts the copy that the machine left behind if it's read-only or has diverged
             attachment.disk.away, attachment.disk.diverged = None, False
         self.record_files(machine)
 
