@@ -1,6 +1,4 @@
 #include "host/snapshots/snapshot_description.h"
-#include "base/units.h"
-#include "host/machines/disk_growth.h"
 
 #include <fcntl.h>
 #include <stdio.h>
@@ -9,7 +7,9 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/units.h"
 #include "devices/block/block_image.h"
+#include "host/machines/disk_growth.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
@@ -407,6 +407,18 @@ static int describe_next_cards(struct machine_config *next, const struct machine
     return r;
 }
 
+// The guest continues with the serial numbers that it saw, but boots with the saved ones.
+static void describe_next_serials(struct machine_config *next, const struct snapshot_source *source)
+{
+    for (unsigned i = 0; i < source->next.disk_count; i++) {
+        const struct disk_config *then = &source->next.disks[i];
+        const struct disk_config *saved = snapshot_source_find_disk(source, then) ?: then;
+        struct disk_config *disk = machine_config_find_disk(next, then->number);
+        if (disk)
+            memcpy(disk->serial, saved->serial, sizeof(disk->serial));
+    }
+}
+
 static int describe_pending(struct machine_config *next, const struct machine_config *continued,
                             const struct snapshot_source *source, struct error *err)
 {
@@ -424,6 +436,7 @@ static int describe_pending(struct machine_config *next, const struct machine_co
         r = machine_config_reset(next, CONFIG_VSOCK, err);
     if (!r && pending & CONFIG_NETS)
         r = describe_next_cards(next, continued, source, err);
+    describe_next_serials(next, source);
     machine_config_trim_boot(next);
     return r ? r : machine_config_check(next, err);
 }

@@ -39,6 +39,14 @@ says "and gives both descriptions back" 0 "$now / $next" both web
 require "the snapshot is exported and imported" eval 'ferry snapshot export web one "$work/web.ova" && ferry snapshot import "$work/web.ova" --name imported'
 says "with the next settings" 0 "64M 2 test=power *" settings imported
 
+# ---- disk options ----
+serials() { { ferry inspect "$1" && ferry inspect "$1" --next; } 2>/dev/null | jq -rs 'map(.disks[0].serial) | join(" / ")'; }
+require "a serial number is pending at a snapshot" eval 'run labeled idle --disk "$work/labeled,size=1M,serial=old" &&
+    ferry set labeled --disk disk0,serial=new && ferry snapshot labeled one && ferry restore labeled one --yes'
+says "and still is after the restore" 0 "old / new" serials labeled
+require "it is changed after the snapshot" eval 'ferry set labeled --disk disk0,serial=newer && ferry restore labeled one --yes'
+says "a restore keeps that change too" 0 "old / newer" serials labeled
+
 # ---- cards ----
 require "a card is connected elsewhere from the next start on" eval 'run wired idle --net "socket=$work/a,listen" &&
     ferry set wired --net "net0=socket=$work/b,listen" && ferry snapshot wired one && ferry restore wired one --yes'
