@@ -87,8 +87,8 @@ static int backup_refuse_choice(const struct backup_choice *choice, struct error
 {
     const char *joint = backup_is_id(choice->at) ? " with the ID " : " up to ";
     return error_set(err, ENOENT,
-                     "there is no backup of '%s'%s%s (see `ferry backup ls`). Backups from before "
-                     "a rename are under the old name",
+                     "there is no backup of '%s'%s%s (see `ferry backup ls`). If the machine was "
+                     "renamed, try its previous name",
                      choice->machine, choice->at ? joint : "", choice->at ? choice->at : "");
 }
 

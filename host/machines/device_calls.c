@@ -268,10 +268,11 @@ static int await_removal(struct control_client *client, const char *id, uint64_t
                     ? -ETIMEDOUT
                     : control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
         if (r == -ETIMEDOUT)
-            return error_set(err, ETIMEDOUT,
-                             "the guest hasn't released '%s' yet. It may be paused or busy, or not "
-                             "support ACPI PCI hot plug. Wait longer, or use --force",
-                             id);
+            return error_set(
+                err, ETIMEDOUT,
+                "the guest hasn't released '%s' yet. It may be paused or busy, or may not "
+                "support ACPI PCI hot plug. Wait longer, or use --force",
+                id);
         const char *name = json_string_value(json_object_get(event, "event"));
         const json_t *data = json_object_get(event, "data");
         const char *which = json_string_value(json_object_get(data, "id"));

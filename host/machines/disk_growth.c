@@ -62,8 +62,9 @@ static int disk_growth_check_users(const char *runtime_dir, const struct disk_co
         if (saved_memory_find(runtime_dir, machine->name) != SAVED_MEMORY_NONE)
             return error_set(err, EBUSY,
                              "the saved memory of '%s' is only valid while its disks are "
-                             "unchanged. Resume the machine first",
-                             machine->name);
+                             "unchanged. Start the machine first (ferry start %s, or virsh restore "
+                             "FILE after virsh save)",
+                             machine->name, machine->name);
         r = inventory_check_storage(known, err);
     }
     return r ? r : inventory_check_bases(root, &writer, err);

@@ -87,7 +87,7 @@ static void ps_add_config(json_t *machine, const struct machine_config *config, 
     for (unsigned i = 0; i < config->net_count; i++)
         port_list_add(ports, config->nets[i].forwards);
     json_object_set_new(machine, "ports", ports);
-    // The names of ferry's own copies would tell the user nothing.
+    // ferry calls its own copies "disk" and "kernel", which doesn't identify the image.
     if (!*image && file && !text_list_has("disk kernel", ' ', basename(file)))
         image = basename(file);
     json_object_set_new(machine, "image", json_string(image));

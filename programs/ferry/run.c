@@ -134,7 +134,7 @@ static int run_set_restart(void *values, const char *text, struct error *err)
 
 static const struct option_spec create_options[] = {
     OPTIONS_RUN_AND_CREATE,
-    OPTIONS_COMMAND(struct run_options, command.options),
+    OPTIONS_COMMAND_ENVIRONMENT(struct run_options, command.options),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -656,7 +656,7 @@ static int run_create_only(struct run_options *o)
         return command_fail(&command_create, &err);
     struct machine_trial trial = {.runtime_dir = o->common.runtime_dir, .config = &o->config};
     if (machine_trial_run(&trial, &err) != 0)
-        fprintf(stderr, "warning: '%s' was created, but couldn't start now: %s\n", o->config.name,
+        fprintf(stderr, "warning: '%s' was created, but can't start yet: %s\n", o->config.name,
                 err.message);
     start_note_boot(o->config.restart);
     output_name(o->config.name, "created", o->common.format);

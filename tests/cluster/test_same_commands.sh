@@ -133,4 +133,5 @@ says "a restart warns too" 0 "*warning: *ferry set web --disk disk0,size=2147483
 says "the suggested command shows the reason" 1 "*too large*" on 1 set web --disk disk0,size=2147483648
 says "and the growth remains pending" 0 "*grow disk0: 2 GiB*" on 1 info web
 says "a local machine with the same name gets a warning" 0 "warning: the cluster also has*" on 1 create "$guest" --name web
+says "every command that the ambiguity error suggests exists" 1 "*can't be renamed*" on 1 vm rename web other
 finish

@@ -118,7 +118,7 @@ static int plug_disk(struct control_client *machine, struct machine_config *conf
 {
     json_auto_t *result = NULL;
     struct disk_evidence found;
-    // The machine will reject another machine's disk, which must not grow first.
+    // Don't grow a disk that belongs to another machine, because the hot plug will be rejected.
     disk_epoch_examine(config->disks[0].path, &found);
     if (found.epoch && !uuid_equal(&found.machine, &config->uuid))
         config->disks[0].size = 0;

@@ -356,7 +356,8 @@ static const struct subcommand *const subcommands[] = {
     &command_port,    &command_resume,  &command_reset,
     &command_set,     &command_info,    &command_balloon,
     &command_stats,   &command_why,     &command_snapshot,
-    &command_clone,   &command_backup,  NULL,
+    &command_clone,   &command_backup,  &command_inspect,
+    &command_commit,  &command_rename,  NULL,
 };
 
 const struct subcommand command_vm = {

@@ -29,7 +29,7 @@ const struct other_name command_hints[] = {
     {"suspend", "use `ferry pause NAME`"},
     {"system", "use `ferry prune` to free disk space, or `ferry disk ls` to see disk usage"},
     {"update", "use `ferry set NAME --cpus N --memory SIZE`"},
-    {"volume", "use `ferry disk ls`, or change disks as in `ferry set NAME --disk FILE,size=SIZE`"},
+    {"volume", "use `ferry disk ls`, or add a disk with `ferry set NAME --disk FILE,size=SIZE`"},
     {0},
 };
 

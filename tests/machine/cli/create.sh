@@ -11,6 +11,7 @@ says "so is a disk that can't be created" 1 "*nowhere*" create tiny --disk "$wor
 says "these failures leave no machine" 0 "" ferry ps -aq
 check "and no disk" [ ! -e "$work/new" ]
 says "options that need a running machine are rejected" 2 "*--detach*" create --detach
+says "including -i and -t" 2 "*-i*" create -it
 
 says "an image-based machine is created" 0 "*web" create tiny --name web --disk-size 1M --restart always
 says "its name is taken for create" 1 "*already a machine named 'web'*" create --name web
