@@ -156,6 +156,8 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
         complete = false;
     if (d->command && json_object_set_new(object, "command", json_string(d->command)) != 0)
         complete = false;
+    if (d->moves_command && json_object_set_new(object, "moves_command", json_true()) != 0)
+        complete = false;
     char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     json_decref(object);
     if (text)
@@ -234,6 +236,7 @@ static int description_decode(struct migrate_description *d, const json_t *objec
     const char *command = json_string_value(json_object_get(object, "command"));
     if (rc == 0)
         rc = machine_config_set_text(&d->command, command, err);
+    d->moves_command = json_is_true(json_object_get(object, "moves_command"));
     d->has_holes = json_is_true(json_object_get(object, "ballooned"));
     const char *version = json_string_value(json_object_get(object, "version"));
     snprintf(d->version, sizeof(d->version), "%s", version ? version : "unknown");

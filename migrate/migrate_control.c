@@ -170,6 +170,7 @@ static int read_command_forwarder(struct control_request *request, const json_t 
                                   struct migration_params *params, struct error *err)
 {
     const json_t *forwarder = json_object_get(object, "commands");
+    params->moves_command = json_is_true(json_object_get(object, "moves_command"));
     params->commands = forwarder ? control_request_take_fd(request, forwarder, err) : 0;
     return params->commands < 0 ? error_prefix(err, "\"commands\"") : 0;
 }

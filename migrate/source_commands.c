@@ -1,5 +1,5 @@
 // Links the hubs of both machines, so that the clients of ferry-guest follow the machine
-// (docs/internals/guest-program.md). No failure here fails the migration.
+// (docs/internals/guest-program.md). Only a background command makes the link mandatory.
 #include <fcntl.h>
 #include <unistd.h>
 
@@ -22,16 +22,18 @@ static void source_commands_link_on_main(void *opaque)
             fcntl(s->network.fd, F_DUPFD_CLOEXEC, 0), s->params.tls ? call->key : NULL);
 }
 
-void source_commands_link(struct migration_source *s)
+int source_commands_link(struct migration_source *s, struct error *err)
 {
     struct commands_call call = {.source = s};
     if (!machine_config(s->machine)->guest_program || !s->params.commands)
-        return;
-    if (source_open_link(s, MIGRATE_ROLE_COMMANDS, 0, call.key) == 0)
+        return 0;
+    const int r = source_open_link(s, MIGRATE_ROLE_COMMANDS, 0, call.key);
+    if (r == 0)
         loop_call(s->main, source_commands_link_on_main, &call);
     else
         log_warning("migration: commands in the guest will lose their clients");
     source_close_link(s);
+    return r && s->params.moves_command ? error_set_errno(err, -r, "cannot move the command") : 0;
 }
 
 void source_commands_settle(struct migration_source *s)

@@ -191,6 +191,7 @@ static int send_description(struct migration_source *s, struct error *err)
     if (rc < 0 && !err->code)
         error_set_errno(err, -rc, "describing the machine");
     d->command = s->params.command;
+    d->moves_command = s->params.moves_command;
     if (rc == 0)
         rc = migrate_description_encode(d, &w, err);
     if (rc == 0)
@@ -335,7 +336,7 @@ int source_prepare(struct migration_source *s, struct error *err)
         rc = connect_data(s, &frame, err);
     if (rc == 0) {
         source_networks_link(s);
-        source_commands_link(s);
+        rc = source_commands_link(s, err);
     }
     byte_writer_free(&frame);
     return rc;

@@ -176,7 +176,7 @@ int source_open_link(struct migration_source *s, enum migrate_role role, unsigne
 void source_close_link(struct migration_source *s);
 
 // source_commands.c: links the hub of ferry-guest with that of the target.
-void source_commands_link(struct migration_source *s);
+int source_commands_link(struct migration_source *s, struct error *err);
 // Drops the link unless the migration has succeeded. Main thread.
 void source_commands_settle(struct migration_source *s);
 

@@ -6,7 +6,7 @@
 //   DIR/NAME/lock        locked by the machine's process while it lives
 //   DIR/NAME/control.sock, console.sock, log, console.log
 //   DIR/NAME/command.json, command.log
-//                        of the machine's command (programs/ferry/guest/command_record.h)
+//                        of the machine's command (host/guest/command_record.h)
 //   DIR/NAME/lease.sock  only for a cluster's machine (vmm/control/lease_listener.h)
 //   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
 //   DIR/NAME/restart     locked by a process that will start the machine again

@@ -32,6 +32,11 @@ enum guest_frame_type {
     // Another process takes over the machine's end. The client answers with the same frame, and
     // sends nothing more until GUEST_FRAME_MIGRATED.
     GUEST_FRAME_SWITCH = 40,
+    // Between two clients, when a background command moves to its machine's new host:
+    GUEST_FRAME_SUCCESSOR = 41, // the new host is ready to take over
+    GUEST_FRAME_HANDOVER = 42,  // the bytes are the next part of the old client's state
+    GUEST_FRAME_RELEASE = 43,   // the old client gives up the session and the machine
+    GUEST_FRAME_TAKEN = 44,
 };
 
 enum {

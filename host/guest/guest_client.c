@@ -20,6 +20,8 @@ enum {
     STOP_CHECK_MS = 100,
     CAUSE_MS = 5000, // from the end of a session to the machine's report of the cause
     QUEUE_LIMIT = 1 << 20,
+    HANDOVER_LIMIT = 12 << 20,
+    HANDOVER_MS = 600000,
 };
 
 struct guest_client {
@@ -44,6 +46,9 @@ struct guest_client {
     // a program that has forgotten the session can't run a command twice.
     bool is_accepted;
     bool is_over;
+    bool may_move, has_successor, is_handed_over;
+    unsigned migrations;
+    struct byte_writer *handover; // collects the state during guest_client_take_over(), or NULL
     uint64_t stats_number;
     json_t *stats, *last_stats;
 };
@@ -112,6 +117,19 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
     case GUEST_FRAME_MIGRATED:
         c->is_switching = false;
         c->state.has_migrated = true;
+        c->migrations++;
+        break;
+    case GUEST_FRAME_SUCCESSOR:
+        // A longer path may lead through ferry 0.4.0, which ignores RELEASE and kills the machine.
+        c->has_successor = c->migrations == 1;
+        break;
+    case GUEST_FRAME_HANDOVER:
+        if (c->handover && c->handover->length < HANDOVER_LIMIT)
+            byte_writer_bytes(c->handover, frame->bytes, frame->length);
+        break;
+    case GUEST_FRAME_RELEASE:
+    case GUEST_FRAME_TAKEN:
+        c->is_handed_over = true;
         break;
     case GUEST_FRAME_ENDED:
         client_take_end(c, frame);
@@ -162,6 +180,10 @@ static void client_serve(struct guest_client *c)
     if (!c->stream)
         return;
     guest_stream_transfer(c->stream);
+    // The successor can't repeat this client's bytes, so the guest must have all of them.
+    if (c->may_move && c->has_successor && !c->is_over &&
+        c->stream->acknowledged == c->stream->taken)
+        c->state.is_moving = c->is_over = true;
     // A guest that asks for repetitions without end must not make the queue overflow.
     while (c->is_accepted && !c->is_over && !c->is_switching &&
            user_stream_queued(&c->socket) < QUEUE_LIMIT && guest_stream_next(c->stream, &frame))
@@ -310,11 +332,12 @@ int guest_client_open_dialing(struct guest_client **client, guest_client_dial *d
 }
 
 // The caller has the lock.
-static void client_end_session(struct guest_client *c)
+static void client_end_session(struct guest_client *c, uint8_t last_frame)
 {
     if (!c->stream)
         return;
-    client_send(c, GUEST_FRAME_CLOSE, 0);
+    client_send(c, last_frame, 0);
+    c->may_move = c->state.is_moving = false;
     close(c->stream->fd);
     free(c->stream);
     c->stream = NULL;
@@ -326,7 +349,7 @@ void guest_client_close(struct guest_client *c)
     if (!c)
         return;
     pthread_mutex_lock(&c->lock);
-    client_end_session(c);
+    client_end_session(c, GUEST_FRAME_CLOSE);
     c->is_closing = true;
     eventfd_write(c->wake_fd, 1);
     pthread_mutex_unlock(&c->lock);
@@ -378,11 +401,7 @@ int guest_client_await_program(struct guest_client *c, int timeout_ms, struct er
 
 static int client_begin_session(struct guest_client *c, struct error *err)
 {
-    int ends[2], r = client_check_machine(&c->state, err);
-    if (r)
-        return r;
-    if (!c->state.program_runs)
-        return error_set(err, ENOTCONN, "ferry-guest doesn't run in the machine");
+    int ends[2];
     struct guest_stream *stream = calloc(1, sizeof(*stream));
     if (!stream || random_bytes(&stream->session, sizeof(stream->session)) != 0 ||
         socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) {
@@ -393,7 +412,6 @@ static int client_begin_session(struct guest_client *c, struct error *err)
     guest_channel_open(&c->channel, ends[1]);
     c->stream = stream;
     c->is_accepted = c->is_over = c->state.was_reset = false;
-    client_send(c, GUEST_FRAME_OPEN, c->patience_ms);
     return 0;
 }
 
@@ -401,9 +419,15 @@ struct guest_channel *guest_client_begin(struct guest_client *c, int silence_ms,
                                          struct error *err)
 {
     pthread_mutex_lock(&c->lock);
-    client_end_session(c);
+    client_end_session(c, GUEST_FRAME_CLOSE);
     c->patience_ms = c->dial && is_patient ? GUEST_RECONNECT_MS : 0;
-    int r = client_begin_session(c, err);
+    int r = client_check_machine(&c->state, err);
+    if (!r && !c->state.program_runs)
+        r = error_set(err, ENOTCONN, "ferry-guest doesn't run in the machine");
+    if (!r)
+        r = client_begin_session(c, err);
+    if (!r)
+        client_send(c, GUEST_FRAME_OPEN, c->patience_ms);
     pthread_mutex_unlock(&c->lock);
     guest_client_limit(c, c->stop_fd, c->deadline_ns);
     c->channel.silence_ms = silence_ms;
@@ -412,7 +436,7 @@ struct guest_channel *guest_client_begin(struct guest_client *c, int silence_ms,
 
 static bool client_knows_cause(const struct guest_client *c)
 {
-    return c->state.has_crashed || c->state.was_reset;
+    return c->state.has_crashed || c->state.was_reset || c->state.is_moving;
 }
 
 int guest_client_explain(struct guest_client *c, int result, struct error *err)
@@ -425,6 +449,88 @@ int guest_client_explain(struct guest_client *c, int result, struct error *err)
                ?: error_set(err, ECONNRESET, "%s",
                             state.was_reset ? "the guest was reset, or has rebooted"
                                             : "ferry-guest was stopped, or the guest shuts down");
+}
+
+// ---- moving a session to the machine's new host ----
+
+void guest_client_allow_move(struct guest_client *c)
+{
+    pthread_mutex_lock(&c->lock);
+    c->may_move = true;
+    eventfd_write(c->wake_fd, 1);
+    pthread_mutex_unlock(&c->lock);
+}
+
+static bool client_has_successor(const struct guest_client *c)
+{
+    return c->has_successor;
+}
+
+static bool client_is_handed_over(const struct guest_client *c)
+{
+    return c->is_handed_over;
+}
+
+bool guest_client_hand_over(struct guest_client *c, struct byte_writer *state)
+{
+    if (!c->stream || client_await(c, client_has_successor, CAUSE_MS, -1) != 0)
+        return false;
+    pthread_mutex_lock(&c->lock);
+    byte_writer_u64(state, c->stream->session);
+    byte_writer_u64(state, c->stream->acknowledged);
+    byte_writer_u64(state, c->stream->delivered);
+    byte_writer_blob(state, c->channel.buffer.data, c->channel.filled);
+    struct guest_frame part = {.type = GUEST_FRAME_HANDOVER};
+    for (size_t sent = 0; !state->failed && sent < state->length; sent += part.length) {
+        part.bytes = state->data + sent;
+        part.length = MIN(state->length - sent, GUEST_FRAME_DATA_LIMIT);
+        guest_hub_put(&c->socket, &part);
+    }
+    c->owns_machine = c->is_handed_over = false;
+    client_end_session(c, GUEST_FRAME_RELEASE);
+    pthread_mutex_unlock(&c->lock);
+    return client_await(c, client_is_handed_over, HANDOVER_MS, -1) == 0 && c->is_handed_over;
+}
+
+void guest_client_take_over(struct guest_client *c, struct byte_writer *state)
+{
+    size_t before;
+    pthread_mutex_lock(&c->lock);
+    c->handover = state;
+    client_send(c, GUEST_FRAME_SUCCESSOR, 0);
+    do {
+        before = state->length;
+        pthread_mutex_unlock(&c->lock);
+        client_await(c, client_is_handed_over, GUEST_RECONNECT_MS, -1);
+        pthread_mutex_lock(&c->lock);
+    } while (state->length > before);
+    c->handover = NULL;
+    pthread_mutex_unlock(&c->lock);
+}
+
+struct guest_channel *guest_client_resume(struct guest_client *c, struct byte_reader *state,
+                                          struct error *err)
+{
+    size_t length;
+    const uint64_t session = byte_reader_u64(state);
+    const uint64_t sent = byte_reader_u64(state);
+    const uint64_t received = byte_reader_u64(state);
+    const uint8_t *partial_message = byte_reader_blob(state, GUEST_MESSAGE_LIMIT, &length);
+    pthread_mutex_lock(&c->lock);
+    const int r = state->failed || MAX(sent, received) > INT64_MAX ? guest_message_refuse(err)
+                                                                   : client_begin_session(c, err);
+    if (!r) {
+        c->stream->session = session;
+        c->stream->taken = c->stream->sent = c->stream->acknowledged = sent;
+        c->stream->received = c->stream->delivered = received;
+        byte_writer_bytes(&c->channel.buffer, partial_message, length);
+        c->channel.filled = c->channel.buffer.length;
+        c->is_accepted = c->owns_machine = true;
+        client_take_state(c, c->state.program_runs && !c->state.is_lost);
+        client_send(c, GUEST_FRAME_TAKEN, 0);
+    }
+    pthread_mutex_unlock(&c->lock);
+    return r ? NULL : &c->channel;
 }
 
 // ---- the machine ----

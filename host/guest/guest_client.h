@@ -42,6 +42,7 @@ struct guest_state {
     bool has_ended;  // the machine has reported its end
     bool is_lost;    // the connection has ended for good
     bool has_migrated;
+    bool is_moving;  // the session was interrupted for guest_client_hand_over()
     char reason[32]; // of the machine's end, such as "killed"
 };
 struct guest_state guest_client_state(struct guest_client *client);
@@ -57,6 +58,17 @@ struct guest_channel *guest_client_begin(struct guest_client *client, int silenc
 // Returns `result`, which comes from a call on the channel. If the session has broken off, replaces
 // the message with the reason.
 int guest_client_explain(struct guest_client *client, int result, struct error *err);
+
+// Lets the current session fail with `is_moving` once the machine's new host is ready for it.
+void guest_client_allow_move(struct guest_client *client);
+// Appends the session to the caller's `state` and sends both to the new host. Returns whether that
+// host confirmed that it now owns the session and the machine.
+bool guest_client_hand_over(struct guest_client *client, struct byte_writer *state);
+// On the new host, receives that state, which is untrusted, and incomplete if the sender is lost.
+void guest_client_take_over(struct guest_client *client, struct byte_writer *state);
+// Continues the session in the rest of `state` and confirms it. Returns like guest_client_begin().
+struct guest_channel *guest_client_resume(struct guest_client *client, struct byte_reader *state,
+                                          struct error *err);
 
 // ---- the machine, wherever it runs now ----
 

@@ -20,6 +20,8 @@
 // `ferry COMMAND_PROGRAM RUNTIME_DIR NAME` runs the saved command in a machine that has just
 // started. The program ends when a process in the background has connected to the machine.
 #define COMMAND_PROGRAM "__command"
+// The same for a command that is already running in a machine that has just migrated here.
+#define TAKE_OVER_PROGRAM "__take-over"
 
 struct saved_command {
     const char **arguments, **environment; // each ends with NULL
@@ -52,6 +54,9 @@ json_t *saved_command_export(const char *runtime_dir, const char *name);
 int saved_command_import(const char *runtime_dir, const char *name, const json_t *exported,
                          struct error *err);
 
+// Runs COMMAND_PROGRAM or TAKE_OVER_PROGRAM.
+int saved_command_spawn(const char *which, const char *runtime_dir, const char *name,
+                        struct error *err);
 // Starts COMMAND_PROGRAM for a machine that has started with `awaits_client`. Kills the machine if
 // that fails.
 int saved_command_start(const char *runtime_dir, const char *name, struct error *err);

@@ -31,6 +31,7 @@
 #include "host/machines/incoming_files.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_program.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/networks/macvtap.h"
 #include "host/pools/incoming_volumes.h"
@@ -421,6 +422,10 @@ static void supervisor_run(int socket, const void *opaque)
         may_have_run && task.is_next && task.incoming_files && accept_incoming_disks(&task, socket);
     if (may_have_run)
         report = supervisor_receive(socket);
+    struct error err = {0};
+    if (report == SUPERVISOR_STARTED && task.takes_command &&
+        saved_command_spawn(TAKE_OVER_PROGRAM, task.runtime_dir, task.config->name, &err) != 0)
+        syslog(LOG_DAEMON | LOG_ERR, "cannot take over a command: %s", err.message);
     if (has_replaced && report == SUPERVISOR_NOT_STARTED)
         supervisor_end_incoming(&task, true);
     if (report == SUPERVISOR_STARTED && task.incoming_files && !task.incoming_files->lease &&
@@ -461,8 +466,8 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
     *supervisor = -1;
     const bool may_undo = task->new_disks || task->new_description;
     const bool holds_macvtaps = task->incoming_files && supervisor_has_macvtaps(config);
-    if (!may_undo && !holds_macvtaps && !task->is_next && !config->temporary &&
-        (!task->restarts || !restart_policy_follows_end(config->restart)))
+    if (!may_undo && !holds_macvtaps && !task->is_next && !task->takes_command &&
+        !config->temporary && (!task->restarts || !restart_policy_follows_end(config->restart)))
         return 0;
     auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);
     if (self < 0)

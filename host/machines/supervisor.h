@@ -29,6 +29,7 @@ struct supervisor_task {
     bool is_next;            // the description was saved by saved_machine_write_next()
     const struct incoming_files *incoming_files; // NULL unless the machine comes from another host
     bool restarts;                               // the machine's restart policy applies
+    bool takes_command; // the incoming machine is running a background command
     bool sandbox_off;
 };
 

@@ -1,4 +1,5 @@
 #include "host/outgoing/migration_start.h"
+#include "host/guest/command_record.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -99,6 +100,14 @@ int migration_start_call(struct control_client *client, const struct migration_s
     if (r == 0)
         r = migration_sockets_add(params, start->through, start->fallback,
                                   migration_connector_start_process, fds, &fd_count, err);
+    const enum command_mobility command =
+        command_record_await_change(start->command, COMMAND_STARTING);
+    if (r == 0 && command == COMMAND_STARTING)
+        r = error_set(err, EBUSY,
+                      "cannot migrate '%s' until its command has started: try again later",
+                      start->name);
+    if (command == COMMAND_MOVES)
+        json_object_set_new(params, "moves_command", json_true());
     int helper = -1;
     if (r == 0 && !start->no_snapshots && saved_machine_exists(start->runtime_dir, start->name))
         r = snapshot_send_start(start->runtime_dir, start->name, &helper, err);

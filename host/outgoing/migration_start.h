@@ -23,6 +23,7 @@ struct migration_start {
     const struct tls_files *tls; // NULL: without TLS
     const char *tls_name;        // the host name in the target's certificate; NULL: any
     bool no_snapshots;
+    int command; // from command_record_open()
 };
 
 // Starts the helpers that the machine needs, adds them to `params`, and calls migrate.start. Takes

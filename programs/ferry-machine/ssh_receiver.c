@@ -186,8 +186,9 @@ static int ssh_receiver_answer(struct receiver *receiver, const json_t *request,
                          o->descriptions.dropped));
     char address[sizeof(receiver->params.listen.text)];
     channel_address_format(&receiver->params.listen, address, sizeof(address));
-    json_auto_t *answer = json_pack("{s:s, s:b, s:i, s:o*}", "to", address, "direct", o->direct,
-                                    "version", ANSWER_VERSION, "plan", plan);
+    json_auto_t *answer =
+        json_pack("{s:s, s:b, s:i, s:o*, s:b}", "to", address, "direct", o->direct, "version",
+                  ANSWER_VERSION, "plan", plan, "takes_commands", true);
     auto_free char *text = json_dumps(answer, 0);
     json_auto_t *line = text ? json_sprintf("\n%s\n", text) : NULL;
     return line

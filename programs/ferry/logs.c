@@ -7,11 +7,11 @@
 
 #include "base/cleanup.h"
 #include "base/files/regular_file.h"
+#include "host/guest/command_record.h"
 #include "host/machines/machine_log.h"
 #include "programs/ferry/cluster/vm_follow.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
-#include "programs/ferry/guest/command_record.h"
 #include "programs/ferry/text/guest_text.h"
 
 struct logs_options {
@@ -88,8 +88,7 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
     guest_text_end(&o->text, stdout);
     if (!r && has_command && o->tail == UINT64_MAX)
         logs_warn_of_gap(o, command, log);
-    if (!r && o->follow && !has_command && !o->common.in_cluster &&
-        machine_client_has_migrated(dir, name, &note))
+    if (!r && o->follow && !o->common.in_cluster && machine_client_has_migrated(dir, name, &note))
         fprintf(stderr, "note: %s\n", note.message);
     return r;
 }

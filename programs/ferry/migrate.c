@@ -8,10 +8,12 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/ids.h"
 #include "base/retry.h"
 #include "base/units.h"
 #include "cluster/records/records.h"
+#include "host/guest/command_record.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
@@ -44,6 +46,7 @@ struct migrate_options {
     struct grants changes;
     const char *new_disks, *new_name, *ferry_path;
     bool dry_run;
+    int command; // the machine's command record, opened early because --rm deletes it
 };
 
 // The default is the only limit above 99.
@@ -268,6 +271,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
                                           .fallback = way->fallback,
                                           .tls = way->tls ? &way->files : NULL,
                                           .tls_name = o->tls_name,
+                                          .command = o->command,
                                           .no_snapshots = o->no_snapshots};
     return migration_start_call(client, &start, params, err);
 }
@@ -312,13 +316,19 @@ static void warn_of_settings(const struct migrate_options *o, const char *name,
     auto_migration_request struct migration_request request = {
         .runtime_dir = o->vm.common.runtime_dir, .name = name, .client = client};
     struct error ignored = {0};
-    char settings[MACHINE_OFFER_DROPPED_SIZE];
+    char settings[MACHINE_OFFER_DROPPED_SIZE], key[PATH_MAX];
     migration_request_describe(&request, &ignored);
     if (machine_offer_list_dropped(&request.config, settings))
         fprintf(stderr,
                 "note: %s: the target chooses these settings itself (ferry receive "
                 "--config, ferry set): %s\n",
                 name, settings);
+    if (saved_machine_path(request.runtime_dir, name, "ssh_key", key, NULL) == 0 &&
+        access(key, F_OK) == 0)
+        fprintf(stderr,
+                "note: %s: `ferry ssh` won't work on a new host, because the login key is only "
+                "sent over SSH (ferry migrate NAME HOST). Use `ferry exec` or your own key there\n",
+                name);
     if (*request.pending)
         fprintf(stderr,
                 "note: %s: without SSH, these changes for the next start stay "
@@ -351,6 +361,10 @@ static int migrate_log_in(const struct migrate_options *o, const char *name,
         r = ssh_target_open(target, &login, request.details, err);
     if (r)
         return r;
+    const enum command_mobility command = command_record_mobility(o->command);
+    const bool is_accepted = json_is_true(json_object_get(target->answer, "takes_commands"));
+    if (o->dry_run && command != COMMAND_NONE && (command == COMMAND_STAYS || !is_accepted))
+        json_array_append_new(request.notes, json_string(COMMAND_STAYS_TEXT));
     const struct migration_answer answer = {.host = o->to,
                                             .new_name = o->new_name,
                                             .through_ssh = !target->is_direct,
@@ -515,6 +529,10 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
         r = migrate_finish(*client, name, pid_fd, o, err);
     else if (r == 0 && by_ssh)
         r = migrate_await_connection(*client, err);
+    if (r == 0 &&
+        (o->detach ? command_record_mobility(o->command) == COMMAND_STAYS
+                   : command_record_await_change(o->command, COMMAND_MOVES) != COMMAND_NONE))
+        fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
     if (r == 0 && o->vm.offline && !o->detach)
         ssh_target_await_end(&target);
     if (pid_fd >= 0)
@@ -595,7 +613,9 @@ static int migrate_open(const struct runtime_dir *dir, const char *name,
 static int migrate_here(const struct runtime_dir *dir, const char *name, void *opaque,
                         struct error *err)
 {
-    const struct migrate_options *o = opaque;
+    struct migrate_options *o = opaque;
+    auto_close int command = command_record_open(dir, name);
+    o->command = command;
     struct control_client *client = NULL;
     if (o->status)
         return migrate_show_status(dir, name, o->vm.common.format, err);

@@ -12,6 +12,7 @@
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "host/backups/backup_schedules.h"
+#include "host/guest/command_record.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/image_name.h"
 #include "host/machines/run_record.h"
@@ -25,7 +26,6 @@
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
-#include "programs/ferry/guest/command_record.h"
 #include "programs/ferry/port.h"
 #include "programs/ferry/ps.h"
 #include "programs/ferry/text/forwarding_text.h"
@@ -416,7 +416,7 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
         return out;
     }
     if (!lost)
-        return command_record_explain(machine, out);
+        return output_reason_of(machine, out);
     snprintf(out, size, "%.24s is lost", output_text(lost));
     return out;
 }

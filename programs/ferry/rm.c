@@ -10,6 +10,7 @@
 #include "base/process/terminal.h"
 #include "base/units.h"
 #include "cluster/records/tombstones.h"
+#include "host/guest/command_record.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_kill.h"
@@ -236,6 +237,9 @@ static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o,
         return error_set(err, why.code, "%s", why.message);
     if (is_running && !o->force)
         return error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+    auto_close int command = command_record_open(dir, name);
+    if (command_record_is_busy(command) && machine_client_has_migrated(dir, name, &why))
+        fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
     int r = rm_confirm(o, name, is_running, err);
     if (r || !o->force)
         return r;

@@ -42,10 +42,11 @@ static int find_config(const struct common_options *common, const char *name, ch
                          "there is no machine named '%s' that ferry can log in to (see `ferry ps "
                          "-a`)",
                          name);
-    return error_set(err, ENOENT,
-                     "ferry can't log in to '%s': it has keys only for machines that it has "
-                     "started from an image (ferry run debian --name NAME)",
-                     name);
+    return error_set(
+        err, ENOENT,
+        "cannot log in to '%s': this host has no key for it. Only image-based machines have one, "
+        "and a migration to `ferry receive` leaves it on the source",
+        name);
 }
 
 int ssh_way_add(struct ssh_way *way, struct error *err, const char *format, ...)

@@ -5,12 +5,12 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/retry.h"
+#include "host/guest/command_record.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/supervisor.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
-#include "programs/ferry/guest/command_record.h"
 #include "programs/ferry/guest/guest_access.h"
 #include "programs/ferry/guest/guest_boot.h"
 #include "programs/ferry/guest/stop_signals.h"
@@ -127,7 +127,7 @@ static int wait_until_ready(const struct runtime_dir *dir, const char *name, str
 static int wait_report(const struct runtime_dir *dir, const char *name, int command, int exit_file,
                        struct wait_options *o, struct error *err)
 {
-    char text[COMMAND_REASON_SIZE];
+    char text[OUTPUT_REASON_SIZE];
     json_auto_t *status = runtime_dir_read_open_exit(exit_file) ?: runtime_dir_read_exit(dir, name);
     const bool has_exit = status != NULL;
     if (!has_exit) // --rm may have removed the machine
@@ -143,7 +143,7 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     const bool is_status = json_is_integer(number) && value >= 0 && value <= 255;
     if (o->status == STATUS_OK)
         o->status = is_status ? (int)value : STATUS_FAILED;
-    const char *reason = command_record_explain(status, text);
+    const char *reason = output_reason_of(status, text);
     const bool has_migrated = !has_command_ended && machine_client_has_migrated(dir, name, err);
     if (o->common.format == OUTPUT_JSON)
         output_json_line(status);

@@ -13,6 +13,14 @@ at() {
 # belong to another process by now.
 is_ours() { tr '\0' '\n' 2>/dev/null <"/proc/$1/environ" | grep -q "^FERRY_RUNTIME_DIR=$work/"; }
 
+# Prints the IDs of ferry's processes on HOST.
+ferry_processes() {
+    local pid
+    for pid in $(grep -lszxF "FERRY_RUNTIME_DIR=$work/$1" /proc/[0-9]*/environ | cut -d/ -f3); do
+        ! grep -qs '^ferry' "/proc/$pid/comm" || grep -qsx ferry-guest "/proc/$pid/comm" || echo "$pid"
+    done
+}
+
 kill_receivers() {
     local pid
     for pid in $(cat "$work/receivers"); do

@@ -291,6 +291,23 @@ static void hub_answer(struct guest_hub *hub, struct hub_peer *client, struct gu
     guest_hub_put(&client->stream, &frame);
 }
 
+// After RELEASE, neither the session nor the machine ends when the client disconnects.
+static void hub_relay_handover(struct guest_hub *hub, struct hub_peer *client,
+                               const struct guest_frame *frame)
+{
+    struct hub_route *route = hub_find_route(hub, frame->session);
+    if (frame->type == GUEST_FRAME_RELEASE) {
+        client->socket.ends_machine = false;
+        if (route)
+            *route = hub->routes[--hub->route_count];
+    }
+    if (hub->link)
+        hub_send_to_guest(hub, frame);
+    for (unsigned i = 0; hub->machine && i < hub->client_count; i++)
+        if (hub->clients[i] != client)
+            guest_hub_put(&hub->clients[i]->stream, frame);
+}
+
 static void hub_read_client(struct guest_hub *hub, struct hub_peer *client)
 {
     struct guest_frame frame;
@@ -304,6 +321,8 @@ static void hub_read_client(struct guest_hub *hub, struct hub_peer *client)
             hub->must_kill = true;
         else if (frame.type == GUEST_FRAME_SWITCH)
             client->is_switching = true;
+        else if (frame.type >= GUEST_FRAME_SUCCESSOR && frame.type <= GUEST_FRAME_TAKEN)
+            hub_relay_handover(hub, client, &frame);
         else if (hub->machine && hub->has_started)
             hub_answer(hub, client, frame);
         else

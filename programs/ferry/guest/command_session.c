@@ -324,7 +324,8 @@ int command_session_run(struct guest_client *client, const struct command_option
     const struct winsize size = session_terminal_size();
     const bool reads = options->interactive && !options->is_in_background;
     const bool has_keyboard = reads && terminal_is_ours(STDIN_FILENO);
-    struct command_session s = {.options = options,
+    struct command_session s = {.channel = options->resumed,
+                                .options = options,
                                 .has_input = has_keyboard || (reads && !isatty(STDIN_FILENO)),
                                 .outputs = {session_choose_output(options, STDOUT_FILENO),
                                             session_choose_output(options, STDERR_FILENO)}};
@@ -350,7 +351,9 @@ int command_session_run(struct guest_client *client, const struct command_option
                        holds_all ? HELD_OUTPUT_BYTES : HELD_ERRORS_BYTES}};
     if (options->terminal && has_keyboard)
         terminal_make_raw(STDIN_FILENO);
-    int r = guest_command_start(client, &command, &s.channel, err);
+    int r = s.channel ? 0 : guest_command_start(client, &command, &s.channel, err);
+    if (!r && options->moves)
+        guest_client_allow_move(client);
     if (!r)
         r = session_exchange(&s, resized, end, err);
     terminal_restore();

@@ -1,8 +1,8 @@
 // Runs a command in a guest with this process's standard streams, for `ferry run` and `ferry exec`.
 #pragma once
 
+#include "host/guest/command_record.h"
 #include "host/guest/guest_requests.h"
-#include "programs/ferry/guest/command_record.h"
 #include "programs/ferry/options.h"
 
 enum { COMMAND_VARIABLES_LIMIT = 256, COMMAND_FILES_LIMIT = 16 };
@@ -33,7 +33,9 @@ struct command_options {
     // With `is_of_run`: is called when the program runs, so not if it isn't found. May be NULL.
     void (*started)(void *opaque);
     void *opaque;
-    uint64_t timeout_ns; // 0: none
+    bool moves;                    // a migration hands the command over to the target
+    struct guest_channel *resumed; // the session of a command that is already running, or NULL
+    uint64_t timeout_ns;           // 0: none
 };
 
 // `type` is the struct with the command's values, and `member` its struct command_options.

@@ -257,7 +257,7 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
         command_report_open(&report, &options, dir->path, config->name, command->arguments, &err);
     if (!r && command->no_wait)
         run_leave_user(&departure);
-    if (!r)
+    if (!r && !options.resumed)
         r = run_await_guest(client, command, cache, dir, config, &err);
     // Until now, the cache may have needed helpers.
     if (!r)
@@ -272,6 +272,10 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
         command_record_start(record);
     if (has_run)
         r = command_report_run(&report, client, &options, command->arguments, &end, &err);
+    if (r && guest_client_state(client).is_moving) {
+        run_leave_user(&departure);
+        return STATUS_FERRY_FAILED; // only counts if the handover fails
+    }
     const bool has_exited = !r && !stop_signals_status();
     int status = has_exited ? end.status : command_session_fail(&command_run, client, &err);
     if (has_run && r && status == STATUS_GUEST_CRASHED && !guest_client_state(client).has_migrated)
@@ -280,6 +284,43 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     status = command_report_end(&report, &command_run, status);
     command_record_end(record, status, has_exited);
     return status;
+}
+
+// Returns whether the machine's new host took over the command, or its result if it just exited.
+static bool run_hand_over(struct guest_client *client, const struct command_record *record)
+{
+    struct byte_writer state = {0};
+    if (!client || !guest_client_state(client).has_migrated)
+        return false;
+    byte_writer_u64(&state, stop_signals_time_left());
+    command_record_export(record, &state);
+    const bool is_taken = guest_client_hand_over(client, &state);
+    byte_writer_free(&state);
+    return is_taken;
+}
+
+// Continues what run_hand_over() sends, and returns the exit status.
+static int run_take_over(struct guest_client *client, struct run_command *command,
+                         struct command_record *record, const struct runtime_dir *dir,
+                         const struct machine_config *config)
+{
+    struct byte_writer state = {0};
+    struct byte_reader reader;
+    struct error err = {0};
+    run_leave_user(&(struct run_departure){command, config->name, record->log});
+    if (guest_access_confine(&(struct common_options){0}, CALLS_FILES | CALLS_SOCKETS, &err) == 0)
+        guest_client_take_over(client, &state);
+    byte_reader_init(&reader, state.data, state.length);
+    const uint64_t timeout_ns = byte_reader_u64(&reader);
+    command_record_import(record, &reader);
+    if (stop_signals_begin(timeout_ns, &err) == 0)
+        command->options.resumed = guest_client_resume(client, &reader, &err);
+    byte_writer_free(&state);
+    if (!command->options.resumed)
+        return STATUS_FERRY_FAILED;
+    const json_t *status = json_object_get(record->document, "exit_status");
+    return status ? (uint8_t)json_integer_value(status)
+                  : run_in_guest(client, command, record, &(struct boot_cache){0}, dir, config);
 }
 
 int run_command_finish(struct run_command *command, struct boot_cache *cache,
@@ -294,15 +335,23 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
         return command_session_fail(&command_run, NULL, &err);
     // The machine's directory lasts at least until the first client has connected.
     auto_close int process = machine_client_open_process(&dir, config->name, NULL);
-    const int recorded =
-        command_record_create(&record, &dir, config->name, command->arguments, &err);
-    const int status = guest_client_open(&client, &dir, config->name, &err) == 0 && !recorded
-                           ? run_in_guest(client, command, &record, cache, &dir, config)
-                           : command_session_fail(&command_run, NULL, &err);
+    // --out and --report write to this host's files, so their command has to stay here.
+    struct command_options *options = &command->options;
+    options->moves = options->is_in_background && !options->report && !command->files.outputs.count;
+    int status = command_record_create(&record, &dir, config->name, command->arguments,
+                                       options->moves, &err);
+    if (guest_client_open(&client, &dir, config->name, &err) != 0 || status)
+        status = command_session_fail(&command_run, NULL, &err);
+    else if (command->arguments)
+        status = run_in_guest(client, command, &record, cache, &dir, config);
+    else
+        status = run_take_over(client, command, &record, &dir, config);
     // The user sees this failure, so no restart policy should start the machine again.
     if (command->is_saved && command->ready >= 0 && recorded_process_outlasts(process, 0))
         machine_client_call(&dir, config->name, "kill", NULL, &err);
-    run_end_machine(client, process, &dir, runtime_dir, config, status == STATUS_OK);
+    const bool owns_machine = command->arguments || options->resumed;
+    if (owns_machine && !(options->moves && run_hand_over(client, &record)))
+        run_end_machine(client, process, &dir, runtime_dir, config, status == STATUS_OK);
     command_record_close(&record);
     guest_client_close(client);
     runtime_dir_close(&dir);
@@ -363,20 +412,19 @@ static int run_again_in_background(struct run_again *again, struct error *err)
     if (status != OPTIONS_GO)
         return status;
     // The machine ends with this process, which therefore must outlast the user's login, too.
-    struct machine_scope scope;
-    int r = machine_scope_begin(&scope, command->runtime_dir, &again->config, err);
-    if (!r)
-        r = machine_scope_finish(&scope, err);
-    if (!r)
+    int r = command->arguments ? machine_scope_enter(command->runtime_dir, &again->config, err) : 0;
+    if (!r && command->arguments) // a takeover inherits the scope and receives the timeout
         r = stop_signals_begin(again->saved.timeout_ns, err);
     return r ? r : run_command_finish(command, &(struct boot_cache){0}, &again->config);
 }
 
-int run_command_repeat(const char *runtime_dir, const char *name)
+int run_command_repeat(const char *runtime_dir, const char *name, bool takes_over)
 {
     struct error err = {0};
-    struct run_again again;
-    int r = run_again_load(&again, runtime_dir, name, &err);
+    // An incoming machine may have nothing saved on this host, and only its name is needed.
+    struct run_again again = {.command.runtime_dir = runtime_dir};
+    snprintf(again.config.name, sizeof(again.config.name), "%s", name);
+    int r = takes_over ? 0 : run_again_load(&again, runtime_dir, name, &err);
     if (!r)
         r = run_again_in_background(&again, &err);
     run_again_free(&again);

@@ -9,7 +9,7 @@
 enum { RUN_SETUP_LIMIT = 32 };
 
 struct run_command {
-    char **arguments;        // NULL: there is no command
+    char **arguments;        // NULL: there is no command to start
     const char *runtime_dir; // the option; may be NULL
     struct command_options options;
     struct run_files files;
@@ -46,8 +46,9 @@ int run_command_save(struct run_command *command, const struct machine_config *c
 // the exit status.
 int run_command_finish(struct run_command *command, struct boot_cache *cache,
                        const struct machine_config *config);
-// COMMAND_PROGRAM of host/machines/saved_command.h. Prints errors, and returns the exit status.
-int run_command_repeat(const char *runtime_dir, const char *name);
+// COMMAND_PROGRAM or TAKE_OVER_PROGRAM (saved_command.h). Prints errors and returns the exit
+// status.
+int run_command_repeat(const char *runtime_dir, const char *name, bool takes_over);
 // Starts a saved machine in the background, and runs its saved command with this process's streams.
 // Changes `request`. Prints errors, and returns the exit status.
 int run_command_attach(const char *name, struct start_request *request);

@@ -46,6 +46,15 @@ void stop_signals_delay_timeout(unsigned seconds)
     setitimer(ITIMER_REAL, &timer, NULL);
 }
 
+uint64_t stop_signals_time_left(void)
+{
+    struct itimerval timer = {0};
+    getitimer(ITIMER_REAL, &timer);
+    const uint64_t us =
+        (uint64_t)timer.it_value.tv_sec * 1000000 + (uint64_t)timer.it_value.tv_usec;
+    return stop_status == STATUS_TIMEOUT ? 1 : us * NSEC_PER_USEC;
+}
+
 int stop_signals_fd(void)
 {
     return stop_fd;

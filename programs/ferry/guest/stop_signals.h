@@ -16,3 +16,5 @@ void stop_signals_acknowledge(void);
 // The exit status for the first request: STATUS_TIMEOUT, or STATUS_SIGNAL plus the signal's number.
 // 0 if there was none.
 int stop_signals_status(void);
+// Returns the nanoseconds until the timeout: 0 if there is none, and 1 if it has expired.
+uint64_t stop_signals_time_left(void);

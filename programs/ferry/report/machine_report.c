@@ -10,8 +10,8 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "host/guest/command_record.h"
 #include "host/machines/machine_client.h"
-#include "programs/ferry/guest/command_record.h"
 #include "vmm/machine_counters.h"
 
 // Records events until `until_ns`. *end gets the data of the event "stopped". Returns false when

@@ -158,3 +158,13 @@ void output_add_first(struct table *table, const json_t *names)
     else
         table_add(table, "%s", first);
 }
+
+const char *output_reason_of(const json_t *machine, char text[OUTPUT_REASON_SIZE])
+{
+    const char *reason = output_text_of(machine, "reason");
+    if (strcmp(reason, "exited") != 0)
+        return reason;
+    snprintf(text, OUTPUT_REASON_SIZE, "exited %u",
+             (unsigned)output_number_of(machine, "exit_status"));
+    return text;
+}

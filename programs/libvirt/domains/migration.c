@@ -15,6 +15,7 @@
 #include "base/process/run_program.h"
 #include "base/text/text_list.h"
 #include "devices/net/net_mac.h"
+#include "host/guest/command_record.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
@@ -277,8 +278,12 @@ static int transfer_start(struct libvirt_call *call, const struct domain *domain
     if (channel_address_parse(to, false, &address, call->err))
         return error_prefix(call->err, "finding the target (--migrateuri tcp://ADDRESS names it)");
     channel_address_format(&address, to, sizeof(to));
-    const struct migration_start start = {
-        .runtime_dir = call->runtime_dir, .name = domain->machine, .through = to, .tls = &files};
+    auto_close int command = command_record_open(call->dir, domain->machine);
+    const struct migration_start start = {.runtime_dir = call->runtime_dir,
+                                          .name = domain->machine,
+                                          .through = to,
+                                          .tls = &files,
+                                          .command = command};
     const uint64_t streams = json_field_number(given, "parallel.connections");
     const bool throttles = call->flags & MOVE_AUTO_CONVERGE || !(call->flags & MOVE_LIVE);
     json_t *params = json_from_fields((struct json_field[]){

@@ -67,7 +67,7 @@ require "its machine migrates" ferry migrate back b --disks copy --downtime 10s
 FERRY_IMAGE_DIR=$work/b/.images
 require "and returns" at b ferry migrate back a --disks copy --downtime 10s
 : >"$guest_home/go"
-says "the first host still has the status" 5 "back: exited 5" ferry wait back
+says "the first host has the status" 5 "back: exited 5" ferry wait back
 says "and the output" 0 "early?late" ferry logs back
 
 rm "$guest_home/go"
@@ -76,7 +76,7 @@ require "a job has a restart policy" ferry run $command_image -d --name again --
     sh -c 'until [ -e go ]; do sleep 0.1; done; echo "$WORD" | tee -a runs'
 require "it migrates" ferry migrate again b --disks copy --downtime 10s
 : >"$guest_home/go"
-says "and succeeds" 0 "again: exited 0" ferry wait again
+says "and succeeds" 0 "again: exited 0" at b ferry wait again
 FERRY_IMAGE_DIR=$work/b/.images
 says "so the target doesn't start it again" 1 "*is not running*" at b ferry wait --ready again
 require "but its user can" at b ferry start again

@@ -1,4 +1,4 @@
-#include "programs/ferry/guest/command_record.h"
+#include "host/guest/command_record.h"
 
 #include <fcntl.h>
 #include <string.h>
@@ -8,12 +8,12 @@
 #include "base/files/bounded_read.h"
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
-#include "programs/ferry/text/output.h"
+#include "base/retry.h"
 #include "vmm/control/console_hub.h"
 
-#define REASON_EXITED "exited"
 #define DROPPED_BYTES "dropped_bytes"
-enum { RECORD_LIMIT = 16 << 20, END_SIZE = 64 };
+enum { LOG_LIMIT = CONSOLE_LOG_LIMIT + (1 << 20) }; // the last write can exceed the usual limit
+enum { RECORD_LIMIT = 16 << 20, END_SIZE = 64, CHANGE_MS = 30000, CHANGE_POLL_MS = 10 };
 
 // The machine's process can write to this directory, so only a new file is safe.
 static int command_record_create_file(const struct runtime_dir *dir, const char *name,
@@ -39,7 +39,7 @@ static int command_record_write(const struct command_record *record)
 }
 
 int command_record_create(struct command_record *record, const struct runtime_dir *dir,
-                          const char *name, char *const *arguments, struct error *err)
+                          const char *name, char *const *arguments, bool moves, struct error *err)
 {
     int r = command_record_create_file(dir, name, RUNTIME_COMMAND_LOG, &record->log, err);
     if (!r)
@@ -47,9 +47,9 @@ int command_record_create(struct command_record *record, const struct runtime_di
     if (r)
         return r;
     json_t *words = json_array();
-    for (; *arguments; arguments++)
+    for (; arguments && *arguments; arguments++)
         json_array_append_new(words, json_string(*arguments) ?: json_string("?"));
-    record->document = json_pack("{s:o}", "command", words);
+    record->document = json_pack("{s:o, s:b}", "command", words, "moves", moves);
     r = command_record_write(record);
     return r ? error_set_errno(err, -r, "recording the command in '%s'", dir->path) : 0;
 }
@@ -104,6 +104,28 @@ void command_record_close(struct command_record *record)
         close(record->fd);
     json_decref(record->document);
     *record = (struct command_record){0};
+}
+
+void command_record_export(const struct command_record *record, struct byte_writer *state)
+{
+    auto_free char *text = json_dumps(record->document, JSON_COMPACT), *log = NULL;
+    size_t length = 0;
+    bounded_read(record->log, LOG_LIMIT, &log, &length); // a damaged log must not stop the command
+    byte_writer_string(state, text ? text : "");
+    byte_writer_blob(state, log, log ? length : 0);
+}
+
+// The document needs no checks here, because its readers already treat it as untrusted.
+void command_record_import(struct command_record *record, struct byte_reader *state)
+{
+    size_t text_length, log_length;
+    const uint8_t *text = byte_reader_blob(state, RECORD_LIMIT, &text_length);
+    const uint8_t *log = byte_reader_blob(state, LOG_LIMIT, &log_length);
+    if (state->failed)
+        return;
+    json_object_update_new(record->document, json_loadb((const char *)text, text_length, 0, NULL));
+    command_record_add_output(record, log, log_length);
+    command_record_start(record);
 }
 
 // ---- for other commands ----
@@ -167,16 +189,24 @@ bool command_record_describe(int fd, json_t *machine)
         return false;
     json_object_set(machine, "exit_status", status);
     if (json_is_true(json_object_get(document, "has_exited")))
-        json_object_set_new(machine, "reason", json_string(REASON_EXITED));
+        json_object_set_new(machine, "reason", json_string("exited"));
     return true;
 }
 
-const char *command_record_explain(const json_t *machine, char text[COMMAND_REASON_SIZE])
+enum command_mobility command_record_mobility(int fd)
 {
-    const char *reason = output_text_of(machine, "reason");
-    if (strcmp(reason, REASON_EXITED) != 0)
-        return reason;
-    snprintf(text, COMMAND_REASON_SIZE, REASON_EXITED " %u",
-             (unsigned)output_number_of(machine, "exit_status"));
-    return text;
+    json_auto_t *document = command_record_is_busy(fd) ? command_record_read(fd) : NULL;
+    if (!document)
+        return COMMAND_NONE;
+    if (!json_is_true(json_object_get(document, "moves")))
+        return COMMAND_STAYS;
+    return json_object_get(document, "has_started") ? COMMAND_MOVES : COMMAND_STARTING;
+}
+
+enum command_mobility command_record_await_change(int fd, enum command_mobility from)
+{
+    struct retry retry = retry_begin(CHANGE_MS, CHANGE_POLL_MS);
+    while (command_record_mobility(fd) == from && retry_pause(&retry))
+        continue;
+    return command_record_mobility(fd);
 }

@@ -2,14 +2,15 @@
 // log, both files become those of the previous run when the machine starts again.
 //
 //   command.json   {"command": [WORD...], "has_started": BOOL, "dropped_bytes": N,
-//                   "has_exited": BOOL, "exit_status": N}
+//                   "moves": BOOL, "has_exited": BOOL, "exit_status": N}
 //   command.log    the newest 2 to 4 MiB of the command's output and errors
 //
-// `ferry run` locks both files until it has ended the machine, wherever that is by then.
+// `ferry run` locks both files until it has stopped the machine or handed the command over.
 #pragma once
 
 #include <jansson.h>
 
+#include "base/bytes.h"
 #include "vmm/runtime_dir.h"
 
 struct command_record { // initially zero
@@ -19,7 +20,7 @@ struct command_record { // initially zero
 
 // Returns 0 or -errno with a message. Close the record also after a failure.
 int command_record_create(struct command_record *record, const struct runtime_dir *dir,
-                          const char *name, char *const *arguments, struct error *err);
+                          const char *name, char *const *arguments, bool moves, struct error *err);
 // These three do nothing without a record. A full runtime directory doesn't disturb the command.
 void command_record_start(struct command_record *record);
 void command_record_add_output(const struct command_record *record, const void *bytes,
@@ -27,6 +28,9 @@ void command_record_add_output(const struct command_record *record, const void *
 // `status` is that of `ferry run`. `has_exited`: it is the command's own.
 void command_record_end(struct command_record *record, int status, bool has_exited);
 void command_record_close(struct command_record *record);
+// Copy the record and its log to another host. An error sets `state->failed`.
+void command_record_export(const struct command_record *record, struct byte_writer *state);
+void command_record_import(struct command_record *record, struct byte_reader *state);
 
 // ---- for other commands ----
 
@@ -42,6 +46,13 @@ uint64_t command_record_dropped_bytes(int fd);
 // Adds "command" to the description of a machine. If the command has ended, it replaces
 // "exit_status", and after the command's own exit also "reason". Returns whether it has ended.
 bool command_record_describe(int fd, json_t *machine);
-// Returns the "reason" of such a description for people, such as "exited 3".
-enum { COMMAND_REASON_SIZE = 32 };
-const char *command_record_explain(const json_t *machine, char text[COMMAND_REASON_SIZE]);
+
+// What a migration does with the command that this host is recording.
+enum command_mobility { COMMAND_NONE, COMMAND_STAYS, COMMAND_STARTING, COMMAND_MOVES };
+enum command_mobility command_record_mobility(int fd);
+// Waits up to 30 seconds for a value other than `from`, and returns the current value.
+enum command_mobility command_record_await_change(int fd, enum command_mobility from);
+#define COMMAND_STAYS_TEXT                                                                         \
+    "the machine's command still depends on this host, so the machine is killed if this host "     \
+    "shuts down first. A command can't move if it runs in the foreground, uses --out or "          \
+    "--report, or if ferry 0.4.0 started it or runs on the target"

@@ -1,0 +1,73 @@
+#!/bin/sh
+# test: quick kvm
+# A background command moves with its machine, so that the former host holds nothing that the machine needs.
+. tests/lib/migration.sh
+. tests/lib/guest_program.sh
+use_fake_ssh
+export FERRY_RUNTIME_DIR="$work/a" FERRY_IMAGE_DIR="$work/a/.images"
+mkdir -m 700 "$work/a" "$work/b" "$work/c"
+start_guest_programs "$work/a" "$work/b" "$work/c"
+on() { FERRY_IMAGE_DIR=$work/$1/.images at "$@"; }
+move() { on "$2" ferry migrate "$1" "$3" --disks copy --downtime 30s; } # NAME SOURCE TARGET
+has_log() { on "$1" ferry logs "$2" | grep -qx "$3"; }                  # HOST NAME LINE
+has_lines() { [ "$(on "$1" ferry logs job | wc -l)" -gt "$2" ]; }
+flows() { await has_lines "$1" "$(on "$1" ferry logs job | wc -l)"; }
+is_idle() { [ -z "$(ferry_processes "$1")" ]; }
+
+# Each burst spans several frames, so a handover can fall in the middle of a message.
+require "a command runs in the background" ferry run $command_image -d --name job -- sh -c '
+    i=0
+    until [ -e enough ]; do
+        step=$((i < 300000 ? 5000 : 1))
+        seq $((i + 1)) $((i + step))
+        i=$((i + step))
+        sleep 0.05
+    done
+    echo $i >last; exit 7'
+receive b
+require "a slow migration starts" ferry migrate job "$place" --bandwidth 64K --detach
+require "and is canceled" ferry migrate job --cancel
+check "the source still records the output" flows a
+kill $receiver 2>/dev/null
+wait $receiver
+here=a
+for there in b c a; do
+    require "the machine migrates to $there" move job $here $there
+    check "no process remains on $here" await is_idle $here
+    check "the log grows on $there" flows $there
+    here=$there
+done
+require "the machine is paused" ferry pause job
+receive b --token secret --detach
+says "a migration to ferry receive explains that the login key isn't sent" 0 "*ferry ssh*login key*" \
+    ferry migrate job "$place" --token secret --disks copy --downtime 30s
+check "the command of a paused machine moves too" await is_idle a
+says "the former host says where to wait" 1 "*migrated*" ferry wait job
+require "the machine resumes" on b ferry resume job
+: >"$guest_home/enough"
+says "the last host has the exit status" 7 "job: exited 7" on b ferry wait job
+seq "$(cat "$guest_home/last")" >"$work/expected"
+on b ferry logs job >"$work/log"
+check "and the whole log, without gaps or duplicates" cmp "$work/expected" "$work/log"
+
+await_go='echo waiting; until rm go 2>/dev/null; do sleep 0.1; done'
+require "a temporary machine is booting" ferry run $command_image -d --no-wait --rm --name brief -- sh -c "$await_go"
+require "it migrates" move brief a b
+check "the target has its output" await has_log b brief waiting
+check "no process remains on the source" await is_idle a
+: >"$guest_home/go"
+check "the machine is removed when its command exits" nothing_left b brief
+
+require "a service has a restart policy" ferry run $command_image -d --name service --restart on-failure -- \
+    sh -c "[ ! -e failed ] || exec echo restarted; $await_go; : >failed; exit 1"
+require "it migrates" move service a b
+: >"$guest_home/go"
+check "the target restarts it after a failure" await has_log b service restarted
+
+require "a job has an output file" ferry run $command_image -d --name tied --out "$work/result" -- sh -c "$await_go; echo 42 >result"
+says "the plan says that its command can't move" 0 "*depends on this host*" ferry migrate tied b --disks copy --dry-run
+says "so does the migration" 0 "*depends on this host*" move tied a b
+says "and ferry rm" 0 "*depends on this host*" ferry rm tied
+: >"$guest_home/go"
+check "the file arrives on the first host" await grep -qs 42 "$work/result"
+finish
