@@ -278,7 +278,7 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     struct migrate_control *mc = opaque;
     struct migration_params params = {.connector = -1};
     struct error err = {0};
-    const struct migration_listener listener = {on_done, on_ask, mc};
+    const struct migration_listener listener = {on_done, on_ask, mc, mc->listener.recorder};
     int rc = 0;
     enum machine_state state = machine_state(mc->machine);
     if (mc->busy || machine_is_held(mc->machine))
@@ -313,7 +313,7 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0)
         rc = read_tls(request, object, &params, &err);
     if (rc == 0 && mc->listener.begins)
-        rc = mc->listener.begins(mc->listener.opaque, &err);
+        mc->listener.begins(mc->listener.opaque);
     if (rc == 0) {
         migration_source_free(mc->source);
         mc->source = NULL;

@@ -7,19 +7,20 @@
 
 #include "base/error.h"
 #include "migrate/arbiter.h"
+#include "migrate/source.h"
 #include "vmm/control/control.h"
 #include "vmm/machine.h"
 
 struct migrate_control;
 
 struct migrate_control_listener {
-    // Called before a migration sends its first byte. If it returns an error, with a message, the
-    // migration is refused. On the main thread. May be NULL.
-    int (*begins)(void *opaque, struct error *err);
+    // Called before a migration sends its first byte. On the main thread. May be NULL.
+    void (*begins)(void *opaque);
     // A migration or snapshot has ended, or could not start, whatever the result. On the main
     // thread. May be NULL.
     void (*ended)(void *opaque);
     void *opaque;
+    struct migration_recorder recorder;
 };
 
 struct migration_target;

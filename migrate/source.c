@@ -168,18 +168,27 @@ static int switch_over(struct migration_source *s, struct error *err)
 
 // ---- the end ----
 
+static void source_record(const struct migration_source *s, enum migration_outcome outcome)
+{
+    const struct migration_recorder *recorder = &s->listener.recorder;
+    if (recorder->settled)
+        recorder->settled(recorder->opaque, s->params.target.text, outcome);
+}
+
 // Main thread. The machine resumes here after a failure, stops for good after a success, or stays
 // paused if the outcome is unknown.
 static void settle_on_main(void *opaque)
 {
     struct migration_source *s = opaque;
     struct error err = {0};
+    bool is_in_doubt = s->phase == PHASE_IN_DOUBT;
     source_networks_settle(s);
     source_commands_settle(s);
     if (s->result == 0) {
         machine_disks_disown(s->machine, s->new_disks | s->equal_disks);
+        source_record(s, MIGRATION_OUTCOME_LEFT);
         machine_migrated(s->machine);
-    } else if (s->phase == PHASE_IN_DOUBT) {
+    } else if (is_in_doubt) {
         machine_set_doubt(s->machine, true);
         machine_unfreeze(s->machine, false);
     } else if (s->frozen) {
@@ -188,12 +197,15 @@ static void settle_on_main(void *opaque)
             error_prefix(&s->err,
                          "the machine stays paused because it can't lock its disks again (%s)",
                          err.message);
+            is_in_doubt = true;
             machine_set_doubt(s->machine, true);
             machine_unfreeze(s->machine, false);
         } else {
             machine_unfreeze(s->machine, s->was_running);
         }
     }
+    if (s->result < 0) // the guest has already resumed, so it doesn't wait for the sync
+        source_record(s, is_in_doubt ? MIGRATION_OUTCOME_UNKNOWN : MIGRATION_OUTCOME_STAYED);
     machine_disks_unmark(s->machine);
     disk_sender_untrack(s->disk_sender);
     if (s->held)

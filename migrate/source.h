@@ -58,6 +58,24 @@ struct migration_params {
     uint8_t id[MIGRATE_ID_SIZE];
 };
 
+enum migration_outcome {
+    MIGRATION_OUTCOME_STAYED, // COMMIT was never sent, or the target refused it
+    MIGRATION_OUTCOME_LEFT,
+    MIGRATION_OUTCOME_UNKNOWN,
+};
+
+// Keeps the durable record of where the machine is. `target` is the host's name for messages.
+// Either function may be NULL.
+struct migration_recorder {
+    // Called on the migration's thread before the final pause, while the guest is still running. An
+    // error, with a message, fails the migration.
+    int (*switching)(void *opaque, const char *target, struct error *err);
+    // Called exactly once on the main thread, before any client can act on the outcome, and even if
+    // the machine was killed in the meantime.
+    void (*settled)(void *opaque, const char *target, enum migration_outcome outcome);
+    void *opaque;
+};
+
 struct migration_listener {
     // The migration has ended, and migration_source_free() may be called.
     void (*done)(void *opaque, int result, const struct error *err);
@@ -65,6 +83,7 @@ struct migration_listener {
     // answers. On the main thread. Returns false if the question has certainly reached nobody.
     bool (*ask)(void *opaque, enum arbiter_question question);
     void *opaque;
+    struct migration_recorder recorder;
 };
 
 // Closes the descriptors and frees params->tls and params->command.

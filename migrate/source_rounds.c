@@ -355,15 +355,11 @@ int source_explain_failure(const struct migration_source *s, bool timed_out, str
                      timed_out ? ", or use --on-timeout force" : "");
 }
 
-int source_run_rounds(struct migration_source *s, struct error *err)
+// Sends rounds until the remainder is small enough for the switchover.
+static int source_converge(struct migration_source *s, struct error *err)
 {
     enum convergence_decision decision = CONVERGENCE_ROUND;
-    source_set_phase(s, PHASE_ROUNDS);
-    int rc = write_back_create(&s->write_back, s->machine, s->new_disks, err);
-    if (rc == 0)
-        rc = start_disks(s, err);
-    if (rc == 0)
-        rc = start_log(s, err);
+    int rc = 0;
     while (rc == 0 && decision == CONVERGENCE_ROUND) {
         rc = run_round(s, &decision, err);
         if (rc == 0)
@@ -371,5 +367,33 @@ int source_run_rounds(struct migration_source *s, struct error *err)
     }
     if (rc == 0 && (decision == CONVERGENCE_TIMEOUT || decision == CONVERGENCE_STALLED))
         rc = source_explain_failure(s, decision == CONVERGENCE_TIMEOUT, err);
+    return rc;
+}
+
+// The guest keeps writing while the record is synced. After a slow sync, further rounds keep those
+// writes out of the pause.
+static int source_announce_switch(struct migration_source *s, struct error *err)
+{
+    const struct migration_recorder *recorder = &s->listener.recorder;
+    const uint64_t start = clock_monotonic_ns();
+    int rc = recorder->switching(recorder->opaque, s->params.target.text, err);
+    if (rc < 0 || clock_monotonic_ns() - start <= s->params.downtime_aim_ns)
+        return rc;
+    rc = dirty_log_read(&s->log, &s->pages, err);
+    return rc < 0 ? rc : source_converge(s, err);
+}
+
+int source_run_rounds(struct migration_source *s, struct error *err)
+{
+    source_set_phase(s, PHASE_ROUNDS);
+    int rc = write_back_create(&s->write_back, s->machine, s->new_disks, err);
+    if (rc == 0)
+        rc = start_disks(s, err);
+    if (rc == 0)
+        rc = start_log(s, err);
+    if (rc == 0)
+        rc = source_converge(s, err);
+    if (rc == 0 && s->listener.recorder.switching)
+        rc = source_announce_switch(s, err);
     return rc;
 }

@@ -763,7 +763,7 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
     if (machine_config_init(&added))
         return error_set(err, ENOMEM, "out of memory");
     auto_close int record = restoring_hold_machine(runtime_dir, name, err);
-    int r = record < 0 ? record : saved_migration_check(runtime_dir, name, err);
+    int r = record < 0 ? record : machine_location_require(runtime_dir, name, NEED_CHANGE, err);
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err)
                 ?: saved_machine_read(runtime_dir, name, &config, err);

@@ -497,15 +497,6 @@ static void inventory_settle_states(struct inventory_machine *machine)
 
 // ---- machines ----
 
-static enum saved_migration inventory_read_migration(int dir, struct outgoing_record **outgoing)
-{
-    auto_close int fd = regular_file_open(dir, MIGRATION_RECORD);
-    int r = fd < 0 ? fd : migration_record_read(fd, outgoing);
-    if (r == -ENOENT)
-        return SAVED_AT_HOME;
-    return r < 0 ? SAVED_DAMAGED : (enum saved_migration)r;
-}
-
 static int inventory_read_machine(struct inventory *inventory, int root, const char *name,
                                   unsigned flags, bool is_wanted)
 {
@@ -518,7 +509,7 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     if (dir < 0 && !is_link)
         return 0;
     enum saved_migration migration =
-        dir < 0 ? SAVED_AT_HOME : inventory_read_migration(dir, &outgoing);
+        dir < 0 ? SAVED_AT_HOME : migration_record_read(dir, MIGRATION_RECORD, &outgoing);
     if (!is_wanted && migration_record_is_here(migration))
         return 0;
     if (array_reserve(inventory->machines, inventory->machine_count, inventory->machine_capacity))

@@ -219,10 +219,19 @@ bool inventory_is_other_file(const struct inventory_machine *machine,
 // Without `force`, it also refuses to write to a user's file whose machine is on another host.
 int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
                            struct error *err);
-// Before a saved machine starts: makes its files the current copies, and gives `config` their
-// identities as far as they are known. If the machine had migrated away, a new state is added to
-// each disk's history.
+// Whether another copy of a disk may have newer data than a copy in this state.
+static inline bool disk_state_may_be_outdated(enum disk_state state)
+{
+    return state != DISK_STATE_CURRENT && state != DISK_STATE_DETACHED &&
+           state != DISK_STATE_SHARED;
+}
+// Gives `config` the known identities of its disks before a saved machine starts. If the start is
+// forced because the machine may be on another host, each identity gains a new history state, which
+// isn't saved until inventory_take_back().
 int inventory_take(const char *root, struct machine_config *config, struct error *err);
+// Saves those identities. Call it just before the guest runs, so that a forced start that fails
+// leaves the old copies as they were.
+int inventory_take_back(const char *root, const struct machine_config *config, struct error *err);
 
 enum inventory_admission {
     ADMIT_FORCE = 1, // as for inventory_check_usable()

@@ -80,26 +80,22 @@ static int inventory_finish_return(const struct inventory_disk *disk, struct err
     return disk_files_replace(staged, disk->path, disk->base, err);
 }
 
-// Makes the local copies current for a machine that starts here although it has migrated away. Each
-// disk gets a new history state, because it now diverges from the copy on the other host.
-static int inventory_take_back(const char *root, const char *name, struct error *err)
+int inventory_take_back(const char *root, const struct machine_config *config, struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
-    int r = inventory_open(&inventory, root, name, INVENTORY_LOCK, err);
-    struct inventory_machine *machine = inventory_find_machine(&inventory, name);
-    for (size_t i = 0; machine && i < machine->disk_count && !r; i++) {
-        struct inventory_disk *disk = &machine->disks[i];
-        if (disk->number < 0)
+    int r = inventory_open(&inventory, root, config->name, INVENTORY_LOCK, err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    if (r || !machine)
+        return r;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct inventory_disk *disk = inventory_find_file(machine, config->disks[i].path);
+        if (!disk)
             continue;
-        r = disk->state == DISK_STATE_INCOMPLETE
-                ? inventory_refuse_incomplete(machine, disk->path, err)
-                : inventory_finish_return(disk, err);
-        if (!r && disk_identity_is_set(&disk->identity))
-            r = disk_identity_advance(&disk->identity, 0, err);
+        disk->identity = config->disks[i].identity;
         disk->state = DISK_STATE_CURRENT;
         disk->is_forgotten = disk->is_outdated = false;
     }
-    return r || !machine ? r : inventory_save(&inventory, machine, err);
+    return inventory_save(&inventory, machine, err);
 }
 
 int inventory_take(const char *root, struct machine_config *config, struct error *err)
@@ -107,19 +103,18 @@ int inventory_take(const char *root, struct machine_config *config, struct error
     auto_inventory struct inventory inventory = {0};
     int r = config->disk_count ? inventory_open(&inventory, root, config->name, 0, err) : 0;
     const struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
-    if (!r && machine && !migration_record_is_here(machine->migration)) {
-        inventory_close(&inventory);
-        r = inventory_take_back(root, config->name, err);
-        if (!r)
-            r = inventory_open(&inventory, root, config->name, 0, err);
-        machine = inventory_find_machine(&inventory, config->name);
-    }
     for (unsigned i = 0; machine && i < config->disk_count && !r; i++) {
         const struct inventory_disk *disk = inventory_find_file(machine, config->disks[i].path);
-        if (disk && disk->state == DISK_STATE_INCOMPLETE)
-            r = inventory_refuse_incomplete(machine, disk->path, err);
-        else if (disk)
-            config->disks[i].identity = disk->identity;
+        if (!disk)
+            continue;
+        if (disk->state == DISK_STATE_INCOMPLETE)
+            return inventory_refuse_incomplete(machine, disk->path, err);
+        config->disks[i].identity = disk->identity;
+        if (migration_record_is_here(machine->migration))
+            continue;
+        r = inventory_finish_return(disk, err);
+        if (!r && disk_identity_is_set(&disk->identity)) // it diverges from the other host's copy
+            r = disk_identity_advance(&config->disks[i].identity, 0, err);
     }
     return r;
 }

@@ -286,7 +286,8 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
         json_object_set_new(object, "base", json_string(disk->base));
     if (disk->backing)
         json_object_set(object, "backing", disk->backing);
-    if (machine->outgoing && disk->state != DISK_STATE_DETACHED)
+    if (machine->migration == SAVED_MIGRATED && machine->outgoing &&
+        disk->state != DISK_STATE_DETACHED)
         json_object_set_new(object, "moved_to", json_string(machine->outgoing->target));
     return object;
 }

@@ -4,11 +4,15 @@
 
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
+#include "base/files/regular_file.h"
 #include "base/json_record.h"
 
 enum { STATE_SIZE = 10, RECORD_LIMIT = 8192, FORMAT_VERSION = 1 };
+// Padding lets the write before a switchover reuse space that the file already has, so its sync
+// doesn't have to wait for the file system's journal.
+enum { PADDED_SIZE = 400 };
 static const char *const state_lines[SAVED_DAMAGED] = {
-    [SAVED_AT_HOME] = "here     \n",  [SAVED_MIGRATING] = "migrating\n",
+    [SAVED_AT_HOME] = "here     \n",  [SAVED_IN_DOUBT] = "migrating\n",
     [SAVED_MIGRATED] = "migrated \n", [SAVED_STOPPED] = "stopped  \n",
     [SAVED_ARRIVING] = "arriving \n", [SAVED_CREATED] = "created  \n",
 };
@@ -18,6 +22,36 @@ static const struct record_field outgoing_disk_fields[] = {
     DISK_STAMP_FIELDS(struct outgoing_disk, stamp),
     {0},
 };
+
+int migration_record_next(enum saved_migration state, enum migration_event event)
+{
+    if (state == SAVED_ARRIVING && event != MIGRATION_EVENT_DISKS_COMPLETE)
+        return -1;
+    switch (event) {
+    case MIGRATION_EVENT_CREATED:
+        return SAVED_CREATED;
+    case MIGRATION_EVENT_GUEST_STARTED:
+        return SAVED_AT_HOME;
+    case MIGRATION_EVENT_USER_STOPPED:
+        return state == SAVED_AT_HOME ? SAVED_STOPPED : -1;
+    case MIGRATION_EVENT_STOP_FORGOTTEN:
+        return state == SAVED_STOPPED ? SAVED_AT_HOME : -1;
+    case MIGRATION_EVENT_SWITCHING:
+        return SAVED_IN_DOUBT;
+    case MIGRATION_EVENT_ABORTED:
+        return state == SAVED_IN_DOUBT ? SAVED_AT_HOME : -1;
+    case MIGRATION_EVENT_ABORTED_OFFLINE:
+        return state == SAVED_IN_DOUBT ? SAVED_STOPPED : -1;
+    case MIGRATION_EVENT_DEPARTED:
+    case MIGRATION_EVENT_DISKS_COMPLETE:
+        return SAVED_MIGRATED;
+    case MIGRATION_EVENT_DISKS_EXPECTED:
+        return SAVED_ARRIVING;
+    case MIGRATION_EVENT_ARRIVED_OFFLINE:
+        return SAVED_STOPPED;
+    }
+    return -1;
+}
 
 // Returns a new string, or NULL without memory.
 static char *migration_record_print(const struct outgoing_record *outgoing)
@@ -35,18 +69,32 @@ static char *migration_record_print(const struct outgoing_record *outgoing)
     return r ? NULL : json_dumps(object, JSON_COMPACT);
 }
 
+static enum saved_migration migration_record_read_state(int fd)
+{
+    char line[STATE_SIZE + 1] = {0};
+    if (file_range_read(fd, line, STATE_SIZE, 0) == 0)
+        return SAVED_AT_HOME;
+    enum saved_migration state = SAVED_AT_HOME;
+    while (state < SAVED_DAMAGED && strcmp(line, state_lines[state]) != 0)
+        state++;
+    return state;
+}
+
 // The file never shrinks. Without a JSON object, the "-" invalidates an earlier one.
-int migration_record_write(int fd, enum saved_migration migration,
+int migration_record_apply(int fd, enum migration_event event,
                            const struct outgoing_record *outgoing, struct error *err)
 {
+    const int next = migration_record_next(migration_record_read_state(fd), event);
+    if (next < 0)
+        return 0;
     auto_free char *disks = outgoing ? migration_record_print(outgoing) : NULL;
     char *text;
-    int length = asprintf(&text, "%s%s\n", state_lines[migration], disks ? disks : "-");
+    int length = asprintf(&text, "%s%-*s\n", state_lines[next], PADDED_SIZE, disks ? disks : "-");
     if (length < 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = file_range_write(fd, text, (size_t)length, 0);
     free(text);
-    return r ? error_set_errno(err, -r, "recording the migration in the machine's data directory")
+    return r ? error_set_errno(err, -r, "recording the machine's location in its data directory")
              : 0;
 }
 
@@ -79,16 +127,14 @@ static struct outgoing_record *migration_record_read_outgoing(int fd)
     return NULL;
 }
 
-int migration_record_read(int fd, struct outgoing_record **outgoing)
+enum saved_migration migration_record_read(int dir, const char *path,
+                                           struct outgoing_record **outgoing)
 {
-    char line[STATE_SIZE + 1] = {0};
-    ssize_t n = file_range_read(fd, line, STATE_SIZE, 0);
-    int state = 0;
-    while (state < SAVED_DAMAGED && strcmp(line, state_lines[state]) != 0)
-        state++;
+    auto_close int fd = regular_file_open(dir, path);
+    const enum saved_migration state =
+        fd == -ENOENT ? SAVED_AT_HOME : migration_record_read_state(fd);
+    const bool has_details = state == SAVED_MIGRATED || state == SAVED_IN_DOUBT;
     if (outgoing)
-        *outgoing = state == SAVED_MIGRATED ? migration_record_read_outgoing(fd) : NULL;
-    if (n < 0)
-        return (int)n;
-    return n ? state : SAVED_AT_HOME;
+        *outgoing = has_details ? migration_record_read_outgoing(fd) : NULL;
+    return state;
 }

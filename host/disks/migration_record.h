@@ -1,9 +1,12 @@
-// The file "migration" in a machine's data directory says whether the machine is on this host. The
-// machine's process keeps the file open, and writes it from inside its sandbox.
+// The file "migration" in a machine's data directory records whether the machine is on this host.
+// This module is its only writer: callers report events, and migration_record_next() decides what
+// they mean. Commands read the result through host/machines/machine_location.h.
 //
-// The first line is the state, padded to ten bytes. "migrated" is followed by a JSON object about
-// the disks that the machine had when it left. The object names disks by identity and never by
-// path, so a compromised process can say nothing about other files:
+// The file is always written in place, because the machine's sandboxed process holds it open.
+//
+// The first line is the state, padded to ten bytes. "migrating" and "migrated" are followed by a
+// JSON object with the target and the disks that the machine had when it left. It identifies disks
+// by UUID rather than by path, so a compromised process can't make claims about other files:
 //
 //   {"version", "target", "copies": [{"uuid", "history", "copied", "size", "mtime_ns", ...}]}
 #pragma once
@@ -18,12 +21,29 @@
 
 enum saved_migration {
     SAVED_AT_HOME,
-    SAVED_MIGRATING,
+    SAVED_IN_DOUBT, // the target of a migration may have started the machine
     SAVED_MIGRATED,
     SAVED_STOPPED, // here, and stopped by a user: the restart policy "unless-stopped" doesn't apply
     SAVED_ARRIVING, // the first migration to this host is in progress; the disks are incomplete
     SAVED_CREATED,  // here, but never started, so its restart policy doesn't apply yet
     SAVED_DAMAGED,  // never written, only returned by a read
+};
+
+enum migration_event {
+    MIGRATION_EVENT_CREATED,
+    // The guest is running here: it booted, arrived, or was forced to start or resume.
+    MIGRATION_EVENT_GUEST_STARTED,
+    MIGRATION_EVENT_USER_STOPPED,
+    MIGRATION_EVENT_STOP_FORGOTTEN, // the machine should start at the next boot despite its stop
+    // On the source:
+    MIGRATION_EVENT_SWITCHING,       // COMMIT may be sent from now on
+    MIGRATION_EVENT_ABORTED,         // COMMIT was never sent, or the target refused it
+    MIGRATION_EVENT_ABORTED_OFFLINE, // likewise, for a stopped machine
+    MIGRATION_EVENT_DEPARTED,        // the target confirmed the start
+    // On the target:
+    MIGRATION_EVENT_DISKS_EXPECTED,
+    MIGRATION_EVENT_DISKS_COMPLETE, // but the machine still belongs to its source
+    MIGRATION_EVENT_ARRIVED_OFFLINE,
 };
 
 static inline bool migration_record_is_here(int migration)
@@ -41,9 +61,15 @@ struct outgoing_record {
     unsigned disk_count;
 };
 
-// Writes the record. `outgoing` may be NULL. Returns 0 or -errno with a message.
-int migration_record_write(int fd, enum saved_migration migration,
+// Returns the enum saved_migration that follows `state`, or -1 if the event doesn't apply to it.
+int migration_record_next(enum saved_migration state, enum migration_event event);
+// Applies an event to the record at `fd`, which comes from saved_migration_open(). An event that
+// doesn't apply leaves the file untouched. `outgoing` may be NULL. Returns 0 once the new state is
+// durable, or -errno with a message.
+int migration_record_apply(int fd, enum migration_event event,
                            const struct outgoing_record *outgoing, struct error *err);
-// Returns an enum saved_migration or -errno. Unless `outgoing` is NULL, *outgoing receives a
-// record that the caller frees, or NULL if that is missing or damaged.
-int migration_record_read(int fd, struct outgoing_record **outgoing);
+// Reads the record at `path`, relative to the directory `dir`. A missing or empty file counts as
+// SAVED_AT_HOME, and an unreadable one as SAVED_DAMAGED. Unless `outgoing` is NULL, *outgoing
+// receives the details, which the caller frees, or NULL if there are none.
+enum saved_migration migration_record_read(int dir, const char *path,
+                                           struct outgoing_record **outgoing);

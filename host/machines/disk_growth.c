@@ -56,9 +56,9 @@ static int disk_growth_check_users(const char *runtime_dir, const struct disk_co
         const struct inventory_disk *known = inventory_find_file(machine, disk->path);
         if (!known || known->number < 0 || known->is_forgotten)
             continue;
-        if (!migration_record_is_here(machine->migration))
-            return error_set(err, EBUSY, "'%s' migrated to another host: resize its disk there",
-                             machine->name);
+        r = machine_location_require(runtime_dir, machine->name, NEED_CHANGE, err);
+        if (r)
+            return r;
         if (saved_memory_find(runtime_dir, machine->name) != SAVED_MEMORY_NONE)
             return error_set(err, EBUSY,
                              "the saved memory of '%s' is only valid while its disks are "

@@ -19,14 +19,29 @@
 
 enum { PORTS_RELEASE_MS = 10000 };
 
-static bool machine_client_describe_migration(const json_t *end, const char *name,
-                                              struct error *note)
+// Returns the --runtime-dir option that leads to the machine's data directory, whose location
+// depends on whether the user chose the runtime directory.
+static const char *machine_client_find_option(const struct runtime_dir *dir, const char *name)
 {
-    const char *target = json_field_text(json_object_get(end, "migration"), "target");
-    if (strcmp(json_field_text(end, "reason"), "migrated") != 0)
+    struct runtime_dir usual;
+    if (saved_machine_exists(dir->path, name) || !saved_machine_exists(NULL, name) ||
+        runtime_dir_open(&usual, NULL, NULL) != 0)
+        return dir->path;
+    const bool is_usual = strcmp(usual.path, dir->path) == 0;
+    runtime_dir_close(&usual);
+    return is_usual ? NULL : dir->path;
+}
+
+// Whether a machine without a process may be on another host. If so, `note` receives the details.
+static bool machine_client_is_elsewhere(const struct runtime_dir *dir, const char *name,
+                                        struct error *note)
+{
+    const struct machine_location location =
+        machine_location_read(dir, machine_client_find_option(dir, name), name);
+    struct error why;
+    if (machine_location_admit(&location, name, NEED_GUEST, &why) == 0)
         return false;
-    error_set(note, ESRCH, "'%s' has migrated to %.100s, and is not running here any more", name,
-              *target ? target : "another host");
+    error_set(note, ESRCH, "%s", why.message);
     return true;
 }
 
@@ -37,7 +52,7 @@ static int machine_client_describe_dead(const struct runtime_dir *dir, const cha
     json_auto_t *status = runtime_dir_read_exit(dir, name);
     const char *reason = json_string_value(json_object_get(status, "reason"));
     char death[RUNTIME_DEATH_SIZE];
-    if (machine_client_describe_migration(status, name, err))
+    if (machine_client_is_elsewhere(dir, name, err))
         return -ESRCH;
     if (reason)
         error_set(err, ESRCH, "'%s' is not running (%s)", name, reason);
@@ -48,23 +63,12 @@ static int machine_client_describe_dead(const struct runtime_dir *dir, const cha
     return -ESRCH;
 }
 
-// The data directory follows from whether the user has chosen the runtime directory.
-static bool machine_client_finds_saved(const struct runtime_dir *dir, const char *name)
-{
-    struct runtime_dir usual;
-    if (saved_machine_exists(dir->path, name))
-        return true;
-    if (!saved_machine_exists(NULL, name) || runtime_dir_open(&usual, NULL, NULL) != 0)
-        return false;
-    const bool is_usual = strcmp(usual.path, dir->path) == 0;
-    runtime_dir_close(&usual);
-    return is_usual;
-}
-
 int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     struct error why;
-    if (!machine_client_finds_saved(dir, name))
+    if (machine_client_is_elsewhere(dir, name, err))
+        return -ESRCH;
+    if (!saved_machine_exists(machine_client_find_option(dir, name), name))
         return error_set(
             err, ENOENT,
             "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
@@ -171,15 +175,6 @@ bool machine_client_await_end(const struct runtime_dir *dir, const char *name, i
     return true;
 }
 
-bool machine_client_is_migrating(struct control_client *client)
-{
-    json_auto_t *status = NULL;
-    struct error ignored = {0};
-    return control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
-                               &ignored) == 0 &&
-           !json_object_get(status, "error");
-}
-
 bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name,
                                  struct error *note)
 {
@@ -192,8 +187,7 @@ bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name
     // A process that still answers may not have written its exit status yet, so wait for it.
     if (!r)
         machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS);
-    json_auto_t *end = runtime_dir_read_exit(dir, name);
-    return machine_client_describe_migration(end, name, note);
+    return machine_client_is_elsewhere(dir, name, note);
 }
 
 // `changed` is the machine's answer to a change of its settings. A machine that has started without

@@ -33,8 +33,6 @@ int machine_client_open_process(const struct runtime_dir *dir, const char *name,
 // (-1: without limit). Returns true if the process has ended. Then it also waits, for some seconds
 // at most, until the published ports of `--net user` are free.
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);
-// Whether a migration of the machine to another host is under way.
-bool machine_client_is_migrating(struct control_client *client);
 // For commands that have lost their connection to a machine: returns whether the machine has
 // migrated away. If so, sets `note` to a message that names the new host.
 bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name,
@@ -44,6 +42,6 @@ bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name
 int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,
                        json_t *changes, json_t **result, struct error *err);
 // For a name that the runtime directory lacks. Returns -ENOENT, with a message that says whether
-// the machine is only stopped, or doesn't exist.
+// the machine is only stopped, or doesn't exist. Returns -ESRCH if it may be on another host.
 int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name,
                                  struct error *err);

@@ -122,8 +122,14 @@ bool saved_machine_has_directory(const char *runtime_dir, const char *name)
            (lstat(path, &st) == 0 || !saved_machine_is_missing(errno));
 }
 
-int saved_machine_refuse_name(const char *name, struct error *err)
+int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct error *err)
 {
+    if (saved_migration_read(runtime_dir, name) == SAVED_MIGRATED)
+        return error_set(
+            err, EEXIST,
+            "the name '%s' belongs to the old copy of a machine that migrated away "
+            "(see `ferry ps -a`). Choose another --name, or remove the copy: ferry rm %s",
+            name, name);
     return error_set(err, EEXIST,
                      "there is already a machine named '%s': start it (ferry start %s), remove it "
                      "(ferry rm %s), or choose another --name",
@@ -143,7 +149,7 @@ int saved_machine_reserve(const char *runtime_dir, const char *name, struct erro
     if (!r && mkdir(path, 0700) != 0)
         r = -errno;
     if (r == -EEXIST)
-        return saved_machine_refuse_name(name, err);
+        return saved_machine_refuse_name(runtime_dir, name, err);
     return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
 }
 
@@ -483,6 +489,28 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
     return r && r != -ENOENT && r != -EBUSY ? error_set(err, -r, "%s", why.message) : 0;
 }
 
+bool saved_machine_is_disposable(const char *runtime_dir, const char *name)
+{
+    auto_inventory struct inventory inventory = {0};
+    const enum saved_migration migration = saved_migration_read(runtime_dir, name);
+    if (migration != SAVED_MIGRATED)
+        return migration_record_is_here(migration);
+    if (saved_machine_inventory(runtime_dir, name, INVENTORY_EVERYTHING, &inventory, NULL) != 0)
+        return false;
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    if (!machine || !machine->outgoing || json_array_size(machine->snapshots))
+        return false;
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        // Only the machine's records show that a user's file is out of date.
+        const bool is_needed = disk->made_by_ferry ? disk->state != DISK_STATE_OLD
+                                                   : disk_state_may_be_outdated(disk->state);
+        if (is_needed && !disk->is_forgotten)
+            return false;
+    }
+    return true;
+}
+
 int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, void *opaque),
                        void *opaque, struct error *err)
 {
@@ -547,7 +575,7 @@ int saved_machine_delete_disk(const char *runtime_dir, const struct inventory *i
     auto_close int record = saved_migration_open(runtime_dir, machine->name, false, err);
     // The machine may have arrived since the inventory was read.
     if (record == -EBUSY ||
-        (record >= 0 && migration_record_read(record, NULL) != (int)machine->migration))
+        (record >= 0 && saved_migration_read(runtime_dir, machine->name) != machine->migration))
         return error_set(err, EBUSY, "'%s' stays, because '%s' is migrating", disk->path,
                          machine->name);
     return record < 0 ? record : inventory_delete(inventory, machine, disk, is_requested, err);
@@ -556,7 +584,10 @@ int saved_machine_delete_disk(const char *runtime_dir, const struct inventory *i
 int saved_machine_check_current(const char *runtime_dir, const char *name, struct error *err)
 {
     char root[PATH_MAX];
-    return saved_migration_check(runtime_dir, name, err) ?: find_dir(runtime_dir, root, err) ?: inventory_check_storages(root, name, NULL, err);
+    int r = machine_location_require(runtime_dir, name, NEED_CHANGE, err);
+    if (!r)
+        r = find_dir(runtime_dir, root, err);
+    return r ? r : inventory_check_storages(root, name, NULL, err);
 }
 
 int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,
@@ -614,21 +645,18 @@ int saved_migration_open(const char *runtime_dir, const char *name, bool create,
     return r;
 }
 
-// A damaged record counts as a migration that wasn't completed.
-static int read_migration(const char *runtime_dir, const char *name, struct error *err)
+enum saved_migration saved_migration_read_details(const char *runtime_dir, const char *name,
+                                                  struct outgoing_record **outgoing)
 {
-    auto_close int fd = open_record(runtime_dir, name, err);
-    if (fd < 0)
-        return fd;
-    int r = migration_record_read(fd, NULL);
-    if (r < 0)
-        return error_set_errno(err, -r, "checking whether '%s' was migrated", name);
-    return r == SAVED_DAMAGED ? SAVED_MIGRATING : r;
+    char path[PATH_MAX];
+    return make_path(runtime_dir, name, MIGRATION_RECORD, path, NULL) == 0
+               ? migration_record_read(AT_FDCWD, path, outgoing)
+               : SAVED_DAMAGED;
 }
 
-int saved_migration_read(const char *runtime_dir, const char *name)
+enum saved_migration saved_migration_read(const char *runtime_dir, const char *name)
 {
-    return read_migration(runtime_dir, name, NULL);
+    return saved_migration_read_details(runtime_dir, name, NULL);
 }
 
 bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
@@ -640,45 +668,13 @@ bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
     machine_config_free(&config);
     // The lock excludes the machine's process, which could record a migration at the same moment.
     auto_close int fd = restarts ? saved_migration_open(runtime_dir, name, false, NULL) : -1;
-    if (fd < 0)
-        return false;
-    const int migration = read_migration(runtime_dir, name, NULL);
-    if (migration == SAVED_CREATED)
-        return true;
-    return migration_record_is_here(migration) &&
-           migration_record_write(fd, SAVED_STOPPED, NULL, NULL) == 0;
+    return fd >= 0 && migration_record_is_here(saved_migration_read(runtime_dir, name)) &&
+           migration_record_apply(fd, MIGRATION_EVENT_USER_STOPPED, NULL, NULL) == 0;
 }
 
 void saved_machine_forget_stop(const char *runtime_dir, const char *name)
 {
     auto_close int fd = saved_migration_open(runtime_dir, name, false, NULL);
-    if (fd < 0)
-        return;
-    if (read_migration(runtime_dir, name, NULL) == SAVED_STOPPED)
-        migration_record_write(fd, SAVED_AT_HOME, NULL, NULL);
-}
-
-int saved_migration_check(const char *runtime_dir, const char *name, struct error *err)
-{
-    int migration = read_migration(runtime_dir, name, err);
-    if (migration < 0 || migration_record_is_here(migration))
-        return migration < 0 ? migration : 0;
-    if (migration == SAVED_ARRIVING)
-        return error_set(err, EBUSY,
-                         "the disks of '%s' are incomplete, because its migration to this host has "
-                         "not finished: use the machine at the source. Migrate it again, or remove "
-                         "it here (ferry rm %s)",
-                         name, name);
-    if (migration == SAVED_MIGRATED)
-        return error_set(err, EBUSY,
-                         "'%s' was migrated to another host, where it may be running: use it "
-                         "there. If it is gone there, start it with this host's disks, which may "
-                         "be older (ferry start --force %s)",
-                         name, name);
-    return error_set(
-        err, EBUSY,
-        "'%s' is migrating, or has ended in the middle of a migration and may be running on the "
-        "target: "
-        "look there. If it runs on neither host, start it here (ferry start --force %s)",
-        name, name);
+    if (fd >= 0)
+        migration_record_apply(fd, MIGRATION_EVENT_STOP_FORGOTTEN, NULL, NULL);
 }

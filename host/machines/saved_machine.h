@@ -25,6 +25,7 @@
 #include "base/error.h"
 #include "host/disks/inventory.h"
 #include "host/images/image_store.h"
+#include "host/machines/machine_location.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
@@ -54,7 +55,7 @@ bool saved_machine_is_being_created(const char *runtime_dir, const char *name);
 // Makes the data directory of a new machine, which decides which of two commands gets the name.
 // Needs no claim. Returns 0 or -errno with a message: -EEXIST from saved_machine_refuse_name().
 int saved_machine_reserve(const char *runtime_dir, const char *name, struct error *err);
-int saved_machine_refuse_name(const char *name, struct error *err);
+int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct error *err);
 
 // Saves the description, and replaces an earlier one. The file is durable when this returns 0. The
 // directory must exist: see saved_migration_open().
@@ -88,6 +89,10 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
 // itself. Returns 0 or -errno with a message: -EBUSY if the machine is running.
 int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtime_dir,
                                const char *name, struct error *err);
+// Whether this host can remove a temporary machine whose process exited. After a migration, that
+// requires the target to have confirmed the start, and the machine to have left nothing but
+// outdated copies that ferry created. Needs no claim.
+bool saved_machine_is_disposable(const char *runtime_dir, const char *name);
 // Calls visit() for each machine that has a data directory, in the order of their names, until it
 // returns non-zero.
 // Needs no claim.
@@ -119,9 +124,7 @@ int saved_machine_check_file(const char *runtime_dir, const char *name, const ch
                              struct error *err);
 
 // ---- a machine runs only once ----
-// The machine's process records a migration before the first byte leaves the host. If the process
-// or the host dies in the middle, it isn't known whether the machine runs on the target. Then
-// `ferry start` refuses to start it.
+// Commands don't interpret the migration record themselves: see machine_location_require().
 
 // Opens the migration record for the machine's process, which can't open files later, and locks it
 // until the descriptor is closed. Claiming the name isn't enough: a claim only covers one runtime
@@ -129,12 +132,12 @@ int saved_machine_check_file(const char *runtime_dir, const char *name, const ch
 // the record even if there is no such machine yet. Returns a descriptor or -errno with a message:
 // -EBUSY if the machine runs with another runtime directory.
 int saved_migration_open(const char *runtime_dir, const char *name, bool create, struct error *err);
-// Returns the state in the migration record (enum saved_migration), or -errno. Needs no claim.
-int saved_migration_read(const char *runtime_dir, const char *name);
+// Returns the state in the migration record, as migration_record_read() does. Needs no claim.
+enum saved_migration saved_migration_read(const char *runtime_dir, const char *name);
+enum saved_migration saved_migration_read_details(const char *runtime_dir, const char *name,
+                                                  struct outgoing_record **outgoing);
 // Cancels the pending restart of an ended machine, by recording that a user has stopped it. Needs
 // no claim. Returns false if the machine has no restart policy, or runs.
 bool saved_machine_stop_restarts(const char *runtime_dir, const char *name);
 // Lets an ended machine start at the next boot as if it hadn't been stopped.
 void saved_machine_forget_stop(const char *runtime_dir, const char *name);
-// Returns 0 if the machine may start here, or -EBUSY with a message.
-int saved_migration_check(const char *runtime_dir, const char *name, struct error *err);

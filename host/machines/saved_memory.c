@@ -169,9 +169,7 @@ static int saved_memory_describe(const struct saved_memory *request, struct cont
     if (config->temporary || !saved_machine_exists(request->runtime_dir, request->machine))
         return error_set(err, EINVAL, "'%s' isn't kept after its end, so it couldn't continue",
                          request->machine);
-    return machine_client_is_migrating(client)
-               ? error_set(err, EBUSY, "'%s' is migrating", request->machine)
-               : 0;
+    return machine_location_require(request->runtime_dir, request->machine, NEED_CHANGE, err);
 }
 
 static int saved_memory_stop(const struct saved_memory *request, struct control_client *client,

@@ -239,7 +239,8 @@ static void restart(const struct supervisor_task *task, enum supervisor_report e
     const char *before = getenv(SUPERVISOR_RESTARTS);
     if (before && !ran_long)
         units_parse_number(before, 1000000, &restarts);
-    if (!wants_restart(task, end, restarts))
+    if (!wants_restart(task, end, restarts) ||
+        saved_migration_read(task->runtime_dir, task->config->name) != SAVED_AT_HOME)
         return;
     supervisor_announce_restart(task->runtime_dir, task->config->name, NULL);
     supervisor_defer_termination(false);
@@ -375,6 +376,16 @@ static bool accept_incoming_disks(const struct supervisor_task *task, int socket
     return err.code == 0;
 }
 
+static void supervisor_take_back(const struct supervisor_task *task, int socket)
+{
+    struct error err = {0};
+    char root[PATH_MAX];
+    if (saved_machine_root(task->runtime_dir, root, &err) == 0 &&
+        inventory_take_back(root, task->config, &err) == 0)
+        err.code = 0;
+    helper_send(socket, &err, sizeof(err), -1);
+}
+
 // `are_old`: the machine keeps running at the source, so the disks that have arrived are old
 // copies.
 static void supervisor_end_incoming(const struct supervisor_task *task, bool are_old)
@@ -420,6 +431,8 @@ static void supervisor_run(int socket, const void *opaque)
     bool may_have_run = report == SUPERVISOR_STARTING;
     bool has_replaced =
         may_have_run && task.is_next && task.incoming_files && accept_incoming_disks(&task, socket);
+    if (may_have_run && task.takes_back)
+        supervisor_take_back(&task, socket);
     if (may_have_run)
         report = supervisor_receive(socket);
     struct error err = {0};
@@ -449,11 +462,13 @@ static void supervisor_run(int socket, const void *opaque)
     // temporary machine that has reported its end: its process is waiting for the removal below.
     if (!report || !temporary)
         poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, -1);
+    if (temporary && !saved_machine_is_disposable(task.runtime_dir, task.config->name))
+        return;
     if (temporary && !report) {
         remove_dead(&task);
-    } else if (temporary && report != SUPERVISOR_ELSEWHERE) {
+    } else if (temporary) {
         remove_data(&task);
-    } else if (task.restarts && report != SUPERVISOR_STOPPED && report != SUPERVISOR_ELSEWHERE) {
+    } else if (task.restarts && report != SUPERVISOR_STOPPED) {
         restart(&task, report, clock_monotonic_ns() - start > RUN_S * NSEC_PER_SEC);
     }
 }
@@ -466,8 +481,9 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
     *supervisor = -1;
     const bool may_undo = task->new_disks || task->new_description;
     const bool holds_macvtaps = task->incoming_files && supervisor_has_macvtaps(config);
-    if (!may_undo && !holds_macvtaps && !task->is_next && !task->takes_command &&
-        !config->temporary && (!task->restarts || !restart_policy_follows_end(config->restart)))
+    const bool helps_start = task->is_next || task->takes_back || task->takes_command;
+    if (!may_undo && !holds_macvtaps && !helps_start && !config->temporary &&
+        (!task->restarts || !restart_policy_follows_end(config->restart)))
         return 0;
     auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);
     if (self < 0)

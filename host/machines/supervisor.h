@@ -4,6 +4,7 @@
 // - remove a temporary machine (--rm),
 // - remove the new disks and the new description of a start that has failed,
 // - replace the old copy of a machine that comes back from another host,
+// - make the old copy current when a user forces it to start,
 // - give the macvtaps of an incoming machine the guest's MAC addresses at the switch.
 //
 // The supervisor exits after its last task. A restarted machine gets a new supervisor.
@@ -27,6 +28,7 @@ struct supervisor_task {
     bool new_description;    // this start has saved the description
     bool new_files;          // all other files in the machine's data directory are new too
     bool is_next;            // the description was saved by saved_machine_write_next()
+    bool takes_back;         // a forced start of a machine that may be on another host
     const struct incoming_files *incoming_files; // NULL unless the machine comes from another host
     bool restarts;                               // the machine's restart policy applies
     bool takes_command; // the incoming machine is running a background command
@@ -36,8 +38,8 @@ struct supervisor_task {
 // What the machine's process reports. If it exits without a report, it has died.
 enum supervisor_report {
     // The guest is about to run. If the process then dies, its new disks stay: they may contain the
-    // guest's writes, and the migration's source may have given up its copy. With `is_next`, the
-    // supervisor answers once the new disks are the current copies.
+    // guest's writes, and the migration's source may have given up its copy. With `is_next` or
+    // `takes_back`, the supervisor answers once this host's disks are the current copies.
     SUPERVISOR_STARTING = 1,
     // The cluster may give the machine to this host from now on. Only the cluster's record shows
     // the decision, so the new disks stay. If they replace old copies, the supervisor answers after
@@ -46,11 +48,10 @@ enum supervisor_report {
     SUPERVISOR_STARTED,
     SUPERVISOR_NOT_STARTED,
     SUPERVISOR_POWERED_OFF,
-    SUPERVISOR_FAILED,    // the guest crashed, or the machine was killed by a signal
-    SUPERVISOR_STOPPED,   // by `ferry stop` or `ferry kill`
-    SUPERVISOR_ELSEWHERE, // the machine runs on another host, or may do so
-    SUPERVISOR_MACVTAP,   // before the sandbox, with the descriptor of the next macvtap
-    SUPERVISOR_SWITCH,    // the supervisor answers once the macvtaps have the guest's addresses
+    SUPERVISOR_FAILED,  // the guest crashed, or the machine was killed by a signal
+    SUPERVISOR_STOPPED, // by `ferry stop` or `ferry kill`
+    SUPERVISOR_MACVTAP, // before the sandbox, with the descriptor of the next macvtap
+    SUPERVISOR_SWITCH,  // the supervisor answers once the macvtaps have the guest's addresses
 };
 
 // The environment variable with the number of restarts in a row, for a machine that a supervisor

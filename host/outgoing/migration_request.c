@@ -128,8 +128,6 @@ static void request_check_machine(const struct migration_request *q)
         incoming_check_append(q->obstacles, &q->unknown.card);
     if (machine_config_check_no_shares(&q->config, "the machine can't be migrated", &why) != 0)
         incoming_check_append(q->obstacles, &why);
-    if (q->client && machine_client_is_migrating(q->client))
-        request_report(q->obstacles, "a migration of this machine is under way");
 }
 
 static void request_note_next_start(const struct migration_request *q)

@@ -135,7 +135,7 @@ static int check_before_download(const struct new_machine *machine, struct machi
     if (described)
         return described;
     if (*config->name && saved_machine_has_directory(machine->runtime_dir, config->name))
-        return saved_machine_refuse_name(config->name, err);
+        return saved_machine_refuse_name(machine->runtime_dir, config->name, err);
     return machine_files_check_host(config, err);
 }
 
@@ -351,7 +351,7 @@ static int create_directory(struct new_machine *machine, const char *name, struc
         return r;
     if (saved_machine_exists(machine->runtime_dir, name)) { // another command locked it first
         close(r);
-        return saved_machine_refuse_name(name, err);
+        return saved_machine_refuse_name(machine->runtime_dir, name, err);
     }
     machine->record = r;
     machine->created = true;
@@ -497,7 +497,7 @@ int new_machine_save(struct new_machine *machine, struct machine_config *config,
     if (!r && !config->force)
         r = machine_files_check_unmanaged(config, err);
     if (!r)
-        r = migration_record_write(machine->record, SAVED_CREATED, NULL, err);
+        r = migration_record_apply(machine->record, MIGRATION_EVENT_CREATED, NULL, err);
     if (r)
         return r;
     machine_config_choose_macs(config);

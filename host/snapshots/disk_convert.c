@@ -68,6 +68,8 @@ int disk_convert(const char *runtime_dir, const char *name, json_t *converted, s
 {
     auto_config struct machine_config config = {0};
     int r = saved_machine_read(runtime_dir, name, &config, err);
+    if (!r)
+        r = machine_location_require(runtime_dir, name, NEED_CHANGE, err);
     if (r)
         return r;
     r = snapshot_restore_recover(SNAPSHOTS_OF(runtime_dir, name), err);

@@ -128,7 +128,7 @@ static int disk_move_check(struct move *move, struct error *err)
 {
     const struct inventory_disk *disk = move->disk;
     struct stat st;
-    if (!migration_record_is_here(move->machine->migration) || disk->path[0] != '/' ||
+    if (disk->path[0] != '/' ||
         (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_DETACHED))
         return error_set(err, EINVAL,
                          "'%s' can't be moved: only current and detached disks that are files of "
@@ -320,6 +320,9 @@ int disk_move(const char *runtime_dir, const char *reference, const char *to, ch
     snprintf(name, sizeof(name), "%s", move.machine->name);
     // This lock keeps the machine stopped.
     auto_close int record = saved_migration_open(runtime_dir, name, false, err);
+    r = machine_location_require(runtime_dir, name, NEED_CHANGE, err);
+    if (r)
+        return r;
     if (record == -EBUSY)
         return error_set(err, EBUSY, "'%s' is in use: stop it first (ferry stop %s)", name, name);
     r = record < 0 ? record : snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err);

@@ -94,24 +94,11 @@ static int machine_snapshot_launch(void *opaque, struct error *err)
                                     .again = true,
                                     .no_command = launch->no_command,
                                     .record = launch->record};
-    bool was_stopped = migration_record_read(launch->record, NULL) == SAVED_STOPPED;
     int r = snapshot_file_path(SNAPSHOTS_OF(request.runtime_dir, launch->machine), launch->snapshot,
                                "state", state, err);
     if (r || machine_spawn_with_memory(launch->config, state, &request, err) == STATUS_OK)
         return r;
-    if (was_stopped)
-        migration_record_write(launch->record, SAVED_STOPPED, NULL, NULL);
     return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
-}
-
-static int machine_snapshot_check_at_home(const struct snapshot_home *home, struct error *err)
-{
-    int r = saved_migration_check(home->runtime_dir, home->machine, err);
-    return r == -EBUSY && home->is_running
-               ? error_set(err, EBUSY,
-                           "'%s' is migrating: wait for the migration to finish, or cancel it",
-                           home->machine)
-               : r;
 }
 
 static int machine_snapshot_try(const struct machine_snapshot *request,
@@ -150,7 +137,7 @@ static int machine_snapshot_replace(const struct machine_snapshot *request,
                                              .config = &restore->continued,
                                              .record = record,
                                              .no_command = restore->no_command};
-    int r = saved_migration_check(request->runtime_dir, request->machine, err);
+    int r = machine_location_require(request->runtime_dir, request->machine, NEED_CHANGE, err);
     if (r)
         return r;
     return restore->has_memory
@@ -199,7 +186,7 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
                                        .with_hardware = request->with_hardware,
                                        .force = request->force};
     struct snapshot_restore restore;
-    int r = machine_snapshot_check_at_home(&home, err);
+    int r = machine_location_require(request->runtime_dir, machine, NEED_CHANGE, err);
     // The restore would overwrite a file that the machine has never used.
     if (!r && is_known)
         r = running_disks_check_same_files(&running, err);
@@ -217,7 +204,7 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     if (!r)
         r = machine_snapshot_try(request, &restore, notes, err);
     if (!r) // the copying may have taken a long time
-        r = machine_snapshot_check_at_home(&home, err);
+        r = machine_location_require(request->runtime_dir, machine, NEED_CHANGE, err);
     const bool has_begun = !r;
     auto_held_devices struct held_devices held __attribute__((unused)) =
         running_disks_hold_devices(&running);

@@ -281,6 +281,7 @@ static int start_supervisor(struct process *p, unsigned new_disks, struct error 
         .new_description = p->saving.is_new && !request->again,
         .new_files = request->incoming != NULL,
         .is_next = p->saving.is_next,
+        .takes_back = p->saving.takes_back,
         .incoming_files = request->incoming ? &p->incoming_files : NULL,
         .restarts = (request->save || request->incoming) && p->saving.migration_fd >= 0 &&
                     !request->foreground && !request->offline,

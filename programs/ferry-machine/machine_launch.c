@@ -225,7 +225,7 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     // The machine's process checks this again, when no other process can start the machine. But by
     // then the logs of the previous run are gone.
     if (!r && !request->force)
-        r = saved_migration_check(request->runtime_dir, name, err);
+        r = machine_location_require(request->runtime_dir, name, NEED_START, err);
     if (!r && request->offline && config.temporary)
         r = error_set(err, EINVAL,
                       "'%s' is removed when it ends (--rm), so it can't migrate offline", name);

@@ -13,7 +13,6 @@
 
 #include "base/clock.h"
 #include "base/control/local_socket.h"
-#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/options.h"
 #include "base/sandbox/sandbox.h"
@@ -121,15 +120,8 @@ static void process_on_time_limit(uv_timer_t *timer)
 static void on_machine_event(void *opaque, enum machine_event event)
 {
     struct process *p = opaque;
-    // Record the migration before any client learns of it, because a user may then change the old
-    // copies of the disks.
-    if (event == MACHINE_EVENT_STOPPED &&
-        machine_stop_reason(p->machine) == MACHINE_STOP_MIGRATED) {
-        json_auto_t *status = migrate_control_status(p->migrate);
-        machine_saving_record_outgoing(&p->saving, p->machine, json_field_text(status, "target"));
-        // `ferry migrate` waits for this process. The target's log has the output that waits here.
-        process_limit_reader(p);
-    }
+    if (event == MACHINE_EVENT_RESUMED)
+        machine_saving_record_resume(&p->saving);
     if (p->control)
         control_machine_event(p->control, event);
     if (event == MACHINE_EVENT_PAUSED && machine_guest_has_ended(p->machine))
@@ -155,24 +147,34 @@ static void on_device_event(void *opaque, const char *event, const char *id, con
         control_device_event(p->control, event, id, reason);
 }
 
-static int on_migration_begins(void *opaque, struct error *err)
+// A machine can leave again before its arrival has been reported.
+static void on_migration_begins(void *opaque)
 {
-    return machine_saving_record(&((const struct process *)opaque)->saving, SAVED_MIGRATING, err);
+    machine_saving_record_start(&((struct process *)opaque)->saving);
 }
 
-// Records that the machine is still here. If that isn't certain, the record stays as it is.
-static void record_migration(const struct process *p)
+static int on_migration_switching(void *opaque, const char *target, struct error *err)
 {
-    bool migrated = machine_stop_reason(p->machine) == MACHINE_STOP_MIGRATED;
-    if (!migrated && !machine_is_in_doubt(p->machine))
-        machine_saving_try_record(&p->saving, SAVED_AT_HOME);
+    const struct process *p = opaque;
+    struct outgoing_record outgoing = {0};
+    snprintf(outgoing.target, sizeof(outgoing.target), "%s", target);
+    return machine_saving_record(&p->saving, MIGRATION_EVENT_SWITCHING, &outgoing, err);
+}
+
+static void on_migration_settled(void *opaque, const char *target, enum migration_outcome outcome)
+{
+    struct process *p = opaque;
+    machine_saving_record_outcome(&p->saving, p->machine, target, outcome);
+    // `ferry migrate` waits for this process. The target's log has the output that waits here.
+    if (outcome == MIGRATION_OUTCOME_LEFT)
+        process_limit_reader(p);
 }
 
 // Ends a machine that was only started to migrate. If it isn't certain which host has the machine,
 // a user decides. In a cluster the agent ends the process, once it knows the outcome.
 static void end_offline(const struct process *p)
 {
-    if (p->request->offline && !p->request->lease && machine_state(p->machine) == MACHINE_PAUSED &&
+    if (p->saving.is_offline && !p->request->lease && machine_state(p->machine) == MACHINE_PAUSED &&
         !machine_is_in_doubt(p->machine))
         machine_kill(p->machine);
 }
@@ -180,7 +182,6 @@ static void end_offline(const struct process *p)
 static void on_migration_ended(void *opaque)
 {
     struct process *p = opaque;
-    record_migration(p);
     end_offline(p);
     if (p->ending)
         uv_async_send(&p->ended);
@@ -210,7 +211,9 @@ static int on_incoming_starting(void *opaque, struct error *err)
             ? supervisor_await_answer(p->supervisor, err)
             : 0;
     // The guest must not write to a disk that counts as incomplete, and may be deleted.
-    return r || !p->saving.is_arriving ? r : machine_saving_record(&p->saving, SAVED_MIGRATED, err);
+    return r || !p->saving.is_arriving
+               ? r
+               : machine_saving_record(&p->saving, MIGRATION_EVENT_DISKS_COMPLETE, NULL, err);
 }
 
 static int on_incoming_runs(void *opaque, struct error *err)
@@ -219,7 +222,6 @@ static int on_incoming_runs(void *opaque, struct error *err)
     if (p->ending)
         return error_set(err, ECANCELED, "the process is ending");
     p->may_have_run = true;
-    p->saving.is_at_source = false;
     return p->is_undecided ? runtime_machine_withdraw_exit(&p->runtime, err) : 0;
 }
 
@@ -230,8 +232,7 @@ static void on_incoming_started(void *opaque)
     machine_memory_end_filling(p->machine, false);
     runtime_machine_set_arriving(&p->runtime, false);
     log_info("the machine was migrated to this host");
-    if (!migrate_control_is_busy(p->migrate)) // the machine may be on its way to the next host
-        record_migration(p);
+    machine_saving_record_start(&p->saving);
     runtime_machine_keep_claim(&p->runtime);
     supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (p->request->started)
@@ -301,7 +302,7 @@ static void process_kill_machine(void *opaque)
 // refuses if a migration or a lost lease holds the guest.
 static int process_shut_down(struct process *p, int number, struct error *err)
 {
-    if (number == SIGTERM && !p->request->offline && machine_state(p->machine) == MACHINE_PAUSED)
+    if (number == SIGTERM && !p->saving.is_offline && machine_state(p->machine) == MACHINE_PAUSED)
         machine_resume(p->machine, false, &(struct error){0});
     return machine_power_button(p->machine, err);
 }
@@ -384,15 +385,13 @@ static int start_handles(struct process *p, struct error *err)
 static enum supervisor_report process_describe_end(const struct process *p, int status)
 {
     enum machine_stop_reason reason = machine_stop_reason(p->machine);
-    if (reason == MACHINE_STOP_MIGRATED || machine_is_in_doubt(p->machine))
-        return SUPERVISOR_ELSEWHERE;
     // A machine is killed when its command has ended, whatever the command's status is.
     const bool is_success =
         status == STATUS_OK || guest_hub_has_succeeded(machine_guest_hub(p->machine));
     if (!control_was_asked_to_end(p->control) ||
         (reason != MACHINE_STOP_POWER_OFF && reason != MACHINE_STOP_KILLED))
         return is_success ? SUPERVISOR_POWERED_OFF : SUPERVISOR_FAILED;
-    machine_saving_try_record(&p->saving, SAVED_STOPPED);
+    machine_saving_try_record(&p->saving, MIGRATION_EVENT_USER_STOPPED);
     return SUPERVISOR_STOPPED;
 }
 
@@ -414,6 +413,10 @@ static void process_pass_changes(struct process *p)
 static int process_start_machine(struct process *p, struct error *err)
 {
     int r = p->request->snapshot || p->request->lease ? machine_disks_acquire(p->machine, err) : 0;
+    if (!r && p->saving.takes_back) {
+        supervisor_notify(p->supervisor, SUPERVISOR_STARTING);
+        r = supervisor_await_answer(p->supervisor, err);
+    }
     if (r)
         return r;
     process_pass_changes(p);
@@ -494,7 +497,11 @@ static int create_control(struct process *p, struct error *err)
     if (p->request->lease)
         p->way_in = runtime_machine_open(&p->runtime, "control.sock", O_PATH, NULL);
     const struct migrate_control_listener listener = {
-        .begins = on_migration_begins, .ended = on_migration_ended, .opaque = p};
+        .begins = on_migration_begins,
+        .ended = on_migration_ended,
+        .opaque = p,
+        .recorder = {
+            .switching = on_migration_switching, .settled = on_migration_settled, .opaque = p}};
     return migrate_control_create(&p->migrate, &p->loop, p->machine, p->control, &listener, err);
 }
 
@@ -599,6 +606,7 @@ static int process_start(struct process *p, struct error *err)
     r = start_or_wait(p, err);
     if (r)
         return r;
+    machine_saving_record_start(&p->saving);
     if (p->request->timeout_ns)
         uv_timer_start(&p->timeout_timer, process_on_time_limit,
                        p->request->timeout_ns / NSEC_PER_MSEC, 0);
@@ -622,7 +630,7 @@ static void close_handle(uv_handle_t *handle, void *opaque)
 // Returns false if the file of --report is missing.
 static bool process_clean_up(struct process *p, enum supervisor_report end)
 {
-    bool is_temporary = p->config->temporary && end != SUPERVISOR_ELSEWHERE;
+    bool is_temporary = p->config->temporary;
     bool has_arrived_offline = p->request->offline && p->request->incoming;
     p->ending = true; // signals can still arrive
     foreground_stop(p->foreground);

@@ -225,16 +225,17 @@ static int prepare_again(struct machine_saving *saving, struct error *err)
 {
     const struct start_request *request = saving->request;
     struct error why = {0};
-    int r =
-        request->force ? 0 : saved_migration_check(request->runtime_dir, saving->config->name, err);
+    saving->takes_back =
+        request->force &&
+        !migration_record_is_here(saved_migration_read(request->runtime_dir, saving->config->name));
+    int r = machine_location_require(request->runtime_dir, saving->config->name,
+                                     request->force ? NEED_NO_MIGRATION : NEED_START, err);
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(request->runtime_dir, saving->config->name), err);
     if (!r && !request->snapshot)
         r = saved_memory_admit_boot(request->runtime_dir, saving->config->name, err);
     if (!r)
         r = machine_saving_take_disks(saving, err);
-    if (!r)
-        r = machine_saving_record(saving, SAVED_AT_HOME, err);
     if (r)
         return r;
     if (renew_port(saving, &why) != 0)
@@ -254,8 +255,9 @@ static int save_incoming(struct machine_saving *saving, struct error *err)
     saving->is_new = true;
     saving->migration_fd = fd;
     saving->is_arriving = saving->request->incoming_files.new_disks != 0;
-    int r = migration_record_write(fd, saving->is_arriving ? SAVED_ARRIVING : SAVED_MIGRATED, NULL,
-                                   err);
+    int r = migration_record_apply(
+        fd, saving->is_arriving ? MIGRATION_EVENT_DISKS_EXPECTED : MIGRATION_EVENT_DISKS_COMPLETE,
+        NULL, err);
     if (!r)
         r = take_images(saving, NULL, err);
     if (!r)
@@ -271,7 +273,6 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
     const char *runtime_dir = request->runtime_dir, *name = saving->config->name;
     struct machine_config old;
     struct error why = {0};
-    saving->is_at_source = true;
     if (saved_machine_read_same(runtime_dir, saving->config, &old)) {
         saving->migration_fd = saved_migration_open(runtime_dir, name, false, err);
         int r = saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, &old, err);
@@ -299,10 +300,9 @@ static int machine_saving_write_new(struct machine_saving *saving, struct error 
     const char *runtime_dir = saving->request->runtime_dir;
     // This process holds the record's lock, so no other command can take the name after the check.
     if (saved_machine_exists(runtime_dir, saving->config->name))
-        return saved_machine_refuse_name(saving->config->name, err);
+        return saved_machine_refuse_name(runtime_dir, saving->config->name, err);
     saving->is_new = true;
-    int r = saved_machine_write(runtime_dir, saving->config, err);
-    return r ? r : migration_record_write(saving->migration_fd, SAVED_AT_HOME, NULL, err);
+    return saved_machine_write(runtime_dir, saving->config, err);
 }
 
 // Saves the description. The machine has its name now, and no other process can start it.
@@ -310,6 +310,7 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
 {
     const struct start_request *request = saving->request;
     const char *name = saving->config->name;
+    saving->is_offline = request->offline;
     if (request->incoming && !request->lease)
         return machine_saving_receive(saving, err);
     int r = machine_saving_check_disks(saving, err);
@@ -330,32 +331,51 @@ void machine_saving_note_disks(const struct machine_saving *saving)
         saved_machine_note_files(request->runtime_dir, saving->config->name);
 }
 
-int machine_saving_record(const struct machine_saving *saving, enum saved_migration migration,
-                          struct error *err)
+int machine_saving_record(const struct machine_saving *saving, enum migration_event event,
+                          const struct outgoing_record *outgoing, struct error *err)
 {
-    // Nothing that users do to an incomplete copy may let the machine start on this host, too.
-    if (saving->is_at_source && migration != SAVED_MIGRATED)
-        return 0;
-    if (migration == SAVED_AT_HOME && saving->request->offline)
-        migration = SAVED_STOPPED; // no restart policy may start it
     return saving->migration_fd < 0
                ? 0
-               : migration_record_write(saving->migration_fd, migration, NULL, err);
+               : migration_record_apply(saving->migration_fd, event, outgoing, err);
 }
 
-void machine_saving_try_record(const struct machine_saving *saving, enum saved_migration migration)
+void machine_saving_try_record(const struct machine_saving *saving, enum migration_event event)
 {
     struct error err = {0};
-    if (machine_saving_record(saving, migration, &err) != 0)
+    if (machine_saving_record(saving, event, NULL, &err) != 0)
         log_error("%s", err.message);
 }
 
-void machine_saving_record_outgoing(const struct machine_saving *saving, struct machine *machine,
-                                    const char *target)
+void machine_saving_record_start(struct machine_saving *saving)
+{
+    if (saving->is_start_recorded)
+        return;
+    saving->is_start_recorded = true;
+    if (!saving->is_offline)
+        machine_saving_try_record(saving, MIGRATION_EVENT_GUEST_STARTED);
+    else if (saving->request->incoming)
+        machine_saving_try_record(saving, MIGRATION_EVENT_ARRIVED_OFFLINE);
+}
+
+void machine_saving_record_resume(struct machine_saving *saving)
+{
+    saving->is_offline = false;
+    if (saving->outcome != MIGRATION_OUTCOME_UNKNOWN)
+        return;
+    saving->outcome = MIGRATION_OUTCOME_STAYED;
+    machine_saving_try_record(saving, MIGRATION_EVENT_GUEST_STARTED);
+}
+
+void machine_saving_record_outcome(struct machine_saving *saving, struct machine *machine,
+                                   const char *target, enum migration_outcome outcome)
 {
     const struct machine_config *config = machine_config(machine);
     struct error err = {0};
-    if (saving->migration_fd < 0)
+    saving->outcome = outcome;
+    if (outcome == MIGRATION_OUTCOME_STAYED)
+        machine_saving_try_record(saving, saving->is_offline ? MIGRATION_EVENT_ABORTED_OFFLINE
+                                                             : MIGRATION_EVENT_ABORTED);
+    if (outcome != MIGRATION_OUTCOME_LEFT || saving->migration_fd < 0)
         return;
     struct outgoing_record outgoing = {.disk_count = config->disk_count};
     snprintf(outgoing.target, sizeof(outgoing.target), "%s", target);
@@ -365,7 +385,7 @@ void machine_saving_record_outgoing(const struct machine_saving *saving, struct 
         outgoing.disks[i].stamp = disk_stamp_of(&st);
         outgoing.disks[i].identity = config->disks[i].identity;
     }
-    if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, &outgoing, &err) != 0)
+    if (machine_saving_record(saving, MIGRATION_EVENT_DEPARTED, &outgoing, &err) != 0)
         log_error("%s", err.message);
     // The record's timestamp is evidence, too. On a journaling file system, this fsync() also
     // commits the disks' timestamps.

@@ -115,6 +115,6 @@ const struct subcommand command_balloon = {
                "the command prints the present size and the guest's own statistics.",
     .options = options,
     OPTION_VALUES(struct balloon_options),
-    .machines = &(const struct machine_command){.on_link = balloon_one},
+    .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = balloon_one},
     .act = balloon_run,
 };

@@ -92,7 +92,7 @@ static int clone_reserve_name(struct clone_batch *b, char name[NAME_LIMIT + 1], 
         stpcpy(mempcpy(name, b->stem, strnlen(b->stem, NAME_LIMIT - strlen(suffix))), suffix);
         *err = (struct error){0};
         r = runtime_dir_may_run(&b->dir, name)
-                ? saved_machine_refuse_name(name, err)
+                ? saved_machine_refuse_name(b->from.runtime_dir, name, err)
                 : saved_machine_reserve(b->from.runtime_dir, name, err);
     } while (r == -EEXIST && !is_exact);
     return r;
@@ -131,8 +131,9 @@ static struct clone_outcome clone_carry_out(const struct clone_options *o, struc
     int r = clone_create(c, &outcome.err);
     outcome.owns_name = c->record || (r != -EEXIST && r != -EBUSY);
     if (!r)
-        r = o->no_start ? migration_record_write(c->record, SAVED_CREATED, NULL, &outcome.err)
-                        : clone_start(c, &outcome.err);
+        r = o->no_start
+                ? migration_record_apply(c->record, MIGRATION_EVENT_CREATED, NULL, &outcome.err)
+                : clone_start(c, &outcome.err);
     if (!r && c->from->has_memory) {
         r = clone_introduce(c->from, &c->config, c->login, &outcome.err);
         outcome.lacks_identity = r == -ENOTCONN;
@@ -295,7 +296,7 @@ static int clone_here(const struct clone_options *o, const char *machine, const 
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)",
                          machine);
     if (o->name && !o->count && saved_machine_has_directory(request.runtime_dir, o->name))
-        return saved_machine_refuse_name(o->name, err);
+        return saved_machine_refuse_name(o->common.runtime_dir, o->name, err);
     int r = runtime_dir_open(&b.dir, request.runtime_dir, err);
     if (r)
         return r;
@@ -342,7 +343,8 @@ static int clone_run(const struct subcommand *command, void *values, struct erro
     if (o->name && !name_is_free(o->name))
         return options_usage_error(command, "'%s' is not a machine name: a name has " NAME_RULE,
                                    o->name);
-    if (machine_access_find(command, &o->common, machine, err))
+    if (machine_access_find(command, &o->common, machine, snapshot ? NEED_NOTHING : NEED_CHANGE,
+                            err))
         return -err->code;
     if (o->common.in_cluster)
         return clone_in_cluster(o, machine, snapshot, err);

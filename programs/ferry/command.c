@@ -15,10 +15,10 @@ int command_run_on_machines(const struct subcommand *command, struct common_opti
     char **names = options->arguments, *first[] = {names[0], NULL};
     if (strncmp(command->arguments, "NAME...", 7) != 0)
         names = first; // the other arguments aren't machine names
-    return machines->on_link
-               ? machine_link_each(command, options, names, machines->on_link, options)
-               : machine_access_each(command, options, names, machines->here, machines->in_cluster,
-                                     options);
+    return machines->on_link ? machine_link_each(command, options, names, machines->need,
+                                                 machines->on_link, options)
+                             : machine_access_each(command, options, names, machines->need,
+                                                   machines->here, machines->in_cluster, options);
 }
 
 // ---- methods ----

@@ -18,6 +18,7 @@
 
 // `opaque` is the command's struct of options. The functions return 0, or -errno with a message.
 struct machine_command {
+    enum machine_need need;
     machine_act_here *here;
     machine_act_in_cluster *in_cluster;
     // Or one function for both kinds of machine, if it only needs the control socket:

@@ -168,6 +168,7 @@ const struct subcommand command_console = {
                "output is printed until the machine ends.",
     .examples = "ferry console web\n",
     .options = options,
-    .machines =
-        &(const struct machine_command){.here = console_here, .in_cluster = console_in_cluster},
+    .machines = &(const struct machine_command){.need = NEED_GUEST,
+                                                .here = console_here,
+                                                .in_cluster = console_in_cluster},
 };

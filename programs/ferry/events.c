@@ -190,7 +190,8 @@ const struct subcommand command_events = {
                "--since, on any host, to continue without losing events.",
     .options = options,
     OPTION_VALUES(struct events_options, .since = UINT64_MAX),
-    .machines = &(const struct machine_command){.here = events_follow_here,
+    .machines = &(const struct machine_command){.need = NEED_NOTHING,
+                                                .here = events_follow_here,
                                                 .in_cluster = events_follow_in_cluster},
     .act = events,
 };

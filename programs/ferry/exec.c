@@ -329,7 +329,7 @@ static int exec(const struct subcommand *command, void *values, struct error *er
                                             "command's end, so leave out --detach");
     if (command_options_check(&o->command, err) != 0)
         return options_usage_error(command, "%s", err->message);
-    if (machine_access_find(command, &o->common, arguments[0], err) != 0)
+    if (machine_access_find(command, &o->common, arguments[0], NEED_GUEST, err) != 0)
         return exec_fail(command, &o->common, err, arguments[0]);
     // `ferry exec NAME -- COMMAND`: the dashes are only for readability.
     if (strcmp(arguments[1], "--") == 0 && arguments[2]) {

@@ -351,5 +351,7 @@ const struct subcommand command_info = {
                 "# Get the same information in a script\n"
                 "ferry info web --format json\n",
     .options = options_common,
-    .machines = &(const struct machine_command){.here = info_here, .in_cluster = info_in_cluster},
+    .machines = &(const struct machine_command){.need = NEED_NOTHING,
+                                                .here = info_here,
+                                                .in_cluster = info_in_cluster},
 };

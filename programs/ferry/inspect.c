@@ -130,6 +130,7 @@ const struct subcommand command_inspect = {
                 "ferry inspect web --next\n",
     .options = options,
     OPTION_VALUES(struct inspect_options),
-    .machines =
-        &(const struct machine_command){.here = inspect_one, .in_cluster = inspect_in_cluster},
+    .machines = &(const struct machine_command){.need = NEED_NOTHING,
+                                                .here = inspect_one,
+                                                .in_cluster = inspect_in_cluster},
 };

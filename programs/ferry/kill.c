@@ -77,5 +77,7 @@ const struct subcommand command_kill = {
     .options = options,
     OPTION_VALUES(struct vm_options, .timeout = 0),
     .hints = hints,
-    .machines = &(const struct machine_command){.here = kill_one, .in_cluster = kill_in_cluster},
+    .machines = &(const struct machine_command){.need = NEED_NOTHING,
+                                                .here = kill_one,
+                                                .in_cluster = kill_in_cluster},
 };

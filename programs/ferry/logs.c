@@ -132,5 +132,7 @@ const struct subcommand command_logs = {
                 "ferry logs web --previous --vmm\n",
     .options = options,
     OPTION_VALUES(struct logs_options, .tail = UINT64_MAX),
-    .machines = &(const struct machine_command){.here = logs_here, .in_cluster = logs_in_cluster},
+    .machines = &(const struct machine_command){.need = NEED_NOTHING,
+                                                .here = logs_here,
+                                                .in_cluster = logs_in_cluster},
 };

@@ -600,9 +600,10 @@ static int migrate_open(const struct runtime_dir *dir, const char *name,
                          "stop %s)",
                          name, name);
     if (o->vm.offline)
-        return saved_migration_check(runtime_dir, name, err);
-    if (!runs && !o->vm.cancel && saved_machine_exists(runtime_dir, name) &&
-        saved_migration_check(runtime_dir, name, NULL) == 0)
+        return saved_machine_exists(runtime_dir, name)
+                   ? 0
+                   : machine_client_refuse_absent(dir, name, err);
+    if (!runs && !o->vm.cancel && saved_machine_exists(runtime_dir, name))
         return error_set(err, ESRCH,
                          "'%s' is not running: start it first (ferry start %s), or migrate it as "
                          "it is (--offline)",
@@ -721,14 +722,15 @@ static int migrate_with_options(const struct subcommand *command, struct migrate
     if (status != OPTIONS_GO)
         return status;
     if (!o->to && !o->vm.cancel && !o->status) { // only a cluster chooses a host by itself
-        if (machine_access_find(command, &o->vm.common, arguments[0], &err))
+        if (machine_access_find(command, &o->vm.common, arguments[0], NEED_NOTHING, &err))
             return command_fail(command, &err);
         if (!o->vm.common.in_cluster)
             return options_usage_error(command, "the target is missing: ferry migrate %s HOST",
                                        arguments[0]);
     }
-    return machine_access_each(command, &o->vm.common, (char *[]){arguments[0], NULL}, migrate_here,
-                               migrate_in_cluster, o);
+    return machine_access_each(command, &o->vm.common, (char *[]){arguments[0], NULL},
+                               o->to ? NEED_CHANGE : NEED_NOTHING, migrate_here, migrate_in_cluster,
+                               o);
 }
 
 static int migrate(const struct subcommand *command, int argc, char **argv)

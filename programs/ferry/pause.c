@@ -40,7 +40,7 @@ const struct subcommand command_pause = {
     .examples = "ferry pause web\n",
     .options = options_common,
     OPTION_VALUES(struct state_options, .method = "pause"),
-    .machines = &(const struct machine_command){.on_link = change_state},
+    .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = change_state},
 };
 
 const struct subcommand command_reset = {
@@ -51,6 +51,13 @@ const struct subcommand command_reset = {
     OPTION_VALUES(struct state_options, .method = "reset"),
     .machines = &(const struct machine_command){.on_link = change_state},
 };
+
+static int resume_machines(const struct subcommand *command, void *values, struct error *err)
+{
+    struct state_options *o = values;
+    return machine_link_each(command, &o->common, o->common.arguments,
+                             o->force ? NEED_NO_MIGRATION : NEED_GUEST, change_state, o);
+}
 
 static const struct option_spec resume_options[] = {
     FLAG_OPTION("force", struct state_options, force,
@@ -66,5 +73,5 @@ const struct subcommand command_resume = {
     .examples = "ferry resume web\n",
     .options = resume_options,
     OPTION_VALUES(struct state_options, .method = "resume"),
-    .machines = &(const struct machine_command){.on_link = change_state},
+    .act = resume_machines,
 };

@@ -121,5 +121,7 @@ const struct subcommand command_port = {
                 "# Find out where guest port 80 is published\n"
                 "ferry port web 80\n",
     .options = options_common,
-    .machines = &(const struct machine_command){.here = port_here, .in_cluster = port_in_cluster},
+    .machines = &(const struct machine_command){.need = NEED_NOTHING,
+                                                .here = port_here,
+                                                .in_cluster = port_in_cluster},
 };

@@ -108,12 +108,27 @@ static void ps_add_local_config(json_t *machine, const char *runtime_dir, const 
     json_auto_t *addresses = record ? ps_list_leased_addresses(&config) : NULL;
     if (json_array_size(addresses))
         json_object_set(machine, "addresses", addresses);
-    if (!json_object_get(machine, "pid") && saved_migration_check(runtime_dir, name, NULL) != 0)
+}
+
+static void ps_add_location(json_t *machine, const struct machine_location *location)
+{
+    json_object_set_new(machine, "location", json_string(location_state_names[location->state]));
+    json_object_del(machine, "other_host"); // a machine could claim this
+    if (location->state == LOCATION_HERE)
+        return;
+    if (*location->host && location->state != LOCATION_ARRIVING)
+        json_object_set_new(machine, "other_host", json_string(location->host));
+    if (!location->has_process)
         json_array_clear(json_object_get(machine, "ports")); // they moved with the machine
+    if (location->state == LOCATION_MIGRATED) {
+        json_object_set_new(machine, "reason", json_string("migrated"));
+        json_object_set(machine, "target", json_object_get(machine, "other_host"));
+    }
 }
 
 // Asks a running machine for its description. Returns NULL if it has ended meanwhile.
-static json_t *describe_alive(const struct runtime_dir *dir, const char *name, json_t **record)
+static json_t *describe_alive(const struct runtime_dir *dir, const char *name, json_t **record,
+                              struct machine_location *location)
 {
     struct error err = {0};
     struct control_client *client;
@@ -124,6 +139,8 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name, j
         json_object_del(summary, "deleted_disks"); // a machine could claim these
         json_object_set_new(summary, "deleted_disks", running_disks_list_deleted(client));
         *record = run_record_read(client);
+        if (!r)
+            machine_location_ask(location, client, summary, ANSWER_MS);
         control_client_close(client);
     }
     if (!r) {
@@ -151,9 +168,6 @@ static json_t *describe_dead(const struct runtime_dir *dir, const char *name)
         json_object_set_new(summary, "reason", json_string("died"));
         json_object_set_new(summary, "death", json_string(death));
     }
-    json_t *target = json_object_get(json_object_get(status, "migration"), "target");
-    if (target && strcmp(output_text(reason), "migrated") == 0)
-        json_object_set(summary, "target", target);
     if (json_field_text(status, "cluster_name")[0])
         json_object_set(summary, "cluster_name", json_object_get(status, "cluster_name"));
     json_t *code = json_object_get(status, "exit_status");
@@ -176,7 +190,10 @@ static int ps_visit(const char *name, bool alive, void *opaque)
 {
     struct ps_options *o = opaque;
     json_auto_t *record = NULL;
-    json_t *summary = alive ? describe_alive(o->dir, name, &record) : NULL;
+    struct machine_location location = machine_location_read(o->dir, o->common.runtime_dir, name);
+    json_t *summary = alive ? describe_alive(o->dir, name, &record, &location) : NULL;
+    if (alive && !summary) // the process just exited, perhaps because the machine migrated
+        location = machine_location_read(o->dir, o->common.runtime_dir, name);
     if (!summary && supervisor_is_restarting(o->dir, o->common.runtime_dir, name))
         summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
     if (!summary && o->all)
@@ -188,6 +205,7 @@ static int ps_visit(const char *name, bool alive, void *opaque)
     auto_close int command = command_record_open(o->dir, name);
     command_record_describe(command, summary);
     ps_add_local_config(summary, o->common.runtime_dir, record);
+    ps_add_location(summary, &location);
     json_array_append_new(o->list, summary);
     return 0;
 }
@@ -204,7 +222,9 @@ static int visit_saved(const char *name, void *opaque)
                         : saved_machine_exists(runtime_dir, name)         ? "ended"
                                                                           : "incomplete";
     json_t *summary = json_pack("{s:s, s:s}", "name", name, "state", state);
+    const struct machine_location location = machine_location_read(o->dir, runtime_dir, name);
     ps_add_local_config(summary, runtime_dir, NULL);
+    ps_add_location(summary, &location);
     json_array_append_new(o->list, summary);
     return 0;
 }
@@ -236,8 +256,10 @@ static void ps_add_forwarding(const struct runtime_dir *dir, const char *only, j
         const char *name = json_field_text(card, "name");
         json_t *machine = json_list_find(list, "name", name);
         if (!machine) {
-            machine = json_pack("{s:s, s:s, s:s, s:s}", "name", name, "state", "ended", "reason",
-                                "migrated", "target", json_field_text(card, "target"));
+            struct machine_location location = {.state = LOCATION_MIGRATED};
+            snprintf(location.host, sizeof(location.host), "%s", json_field_text(card, "target"));
+            machine = json_pack("{s:s, s:s}", "name", name, "state", "ended");
+            ps_add_location(machine, &location);
             json_array_append_new(list, machine);
         }
         if (*json_field_text(card, "cluster_name"))
@@ -411,10 +433,6 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
     if (strcmp(output_text_of(machine, "state"), "paused") == 0 &&
         output_text_of(machine, "waits_for")[0])
         return "no space for a disk";
-    if (json_object_get(machine, "target")) {
-        snprintf(out, size, "migrated to %.90s", output_text_of(machine, "target"));
-        return out;
-    }
     if (!lost)
         return output_reason_of(machine, out);
     snprintf(out, size, "%.24s is lost", output_text(lost));
@@ -426,8 +444,21 @@ const char *ps_format_state(const json_t *machine, char out[PS_STATE_SIZE])
     char text[112];
     const char *state = output_text_of(machine, "state");
     const char *reason = explain_state(machine, text, sizeof(text));
-    snprintf(out, PS_STATE_SIZE, *reason ? "%s (%s)" : "%s%s",
-             strcmp(state, "ended") == 0 ? "stopped" : state, reason);
+    const char *location = output_text_of(machine, "location");
+    const char *host = json_string_value(json_object_get(machine, "other_host")) ?: "another host";
+    if (strcmp(state, "ended") == 0 || json_object_get(machine, "offline"))
+        state = "stopped";
+    if (strcmp(location, "sending") == 0)
+        snprintf(out, PS_STATE_SIZE, "%s (migrating to %s)", state, host);
+    else if (strcmp(location, "in-doubt") == 0)
+        snprintf(out, PS_STATE_SIZE, "in doubt (may be on %s)", host);
+    else if (strcmp(location, "migrated") == 0)
+        snprintf(out, PS_STATE_SIZE, "migrated to %s", host);
+    else if (strcmp(location, "arriving") == 0)
+        snprintf(out, PS_STATE_SIZE, "arriving%s",
+                 json_object_get(machine, "pid") ? "" : " (interrupted)");
+    else
+        snprintf(out, PS_STATE_SIZE, *reason ? "%s (%s)" : "%s%s", state, reason);
     return out;
 }
 

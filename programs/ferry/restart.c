@@ -28,9 +28,6 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
     const bool is_known = run_record_describe_running(dir, name, &running);
     struct machine_trial trial = {
         .runtime_dir = runtime_dir, .config = config, .predecessor = is_known ? &running : config};
-    if (saved_migration_check(runtime_dir, name, NULL) != 0)
-        return error_set(err, EBUSY,
-                         "'%s' is migrating: wait for the migration to finish, or cancel it", name);
     if (is_known && running_disks_check_same_files(&running, err) != 0)
         return error_prefix(err, "'%s' runs on", name);
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
@@ -81,10 +78,10 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
 }
 
 // Says what has become of the machine, in an error that came after its power button was pressed.
-static int restart_fail_after_stop(const struct runtime_dir *dir, const char *runtime_dir,
-                                   const char *name, struct error *err)
+static int restart_fail_after_stop(const struct runtime_dir *dir, const char *name,
+                                   struct error *err)
 {
-    if (runtime_dir_may_run(dir, name) || saved_migration_check(runtime_dir, name, NULL) != 0)
+    if (runtime_dir_may_run(dir, name) || machine_client_has_migrated(dir, name, NULL))
         return -err->code;
     return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
 }
@@ -119,13 +116,13 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
         r = 0;
     }
     if (r)
-        return restart_fail_after_stop(dir, runtime_dir, name, err);
+        return restart_fail_after_stop(dir, name, err);
     restart_warn_of_kill(name, how);
     // Former hosts can't go on forwarding to a card whose ports or rules have changed.
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
     r = start_machine(&o->common, name, o->no_command, err);
     forwarding_text_note_loss(dir->path, name, former_hosts);
-    return r && is_alive ? restart_fail_after_stop(dir, runtime_dir, name, err) : r;
+    return r && is_alive ? restart_fail_after_stop(dir, name, err) : r;
 }
 
 static int restart_in_cluster(const char *name, void *opaque, struct error *err)

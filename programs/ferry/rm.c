@@ -100,9 +100,7 @@ static void rm_print_plan(const struct inventory_machine *machine)
         if (disk->is_forgotten || disk->is_missing || rm_is_out_of_reach(disk))
             continue;
         // A user's file is only mentioned if it may lack the guest's latest data.
-        if (disk->made_by_ferry ||
-            (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_DETACHED &&
-             disk->state != DISK_STATE_SHARED))
+        if (disk->made_by_ferry || disk_state_may_be_outdated(disk->state))
             fprintf(stderr, "%s: %s %s (%s, %s)\n", machine->name,
                     disk->made_by_ferry ? "deleting the disk" : "keeping your file",
                     output_text(path),
@@ -481,7 +479,8 @@ static int rm_run(const struct subcommand *command, void *values, struct error *
     return o->all ? rm_all(common, err) : command_run_on_machines(command, common);
 }
 
-static const struct machine_command rm_machines = {.here = rm_here, .in_cluster = rm_in_cluster};
+static const struct machine_command rm_machines = {
+    .need = NEED_NOTHING, .here = rm_here, .in_cluster = rm_in_cluster};
 const struct subcommand command_rm = {
     .name = "rm",
     .arguments = "NAME... | --all",

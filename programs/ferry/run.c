@@ -638,7 +638,7 @@ static int run_check_not_running(const struct run_options *o, struct error *err)
         return r;
     const bool is_running = runtime_dir_may_run(&dir, o->config.name);
     runtime_dir_close(&dir);
-    return is_running ? saved_machine_refuse_name(o->config.name, err) : 0;
+    return is_running ? saved_machine_refuse_name(o->common.runtime_dir, o->config.name, err) : 0;
 }
 
 static int run_create_only(struct run_options *o)

@@ -314,6 +314,6 @@ const struct subcommand command_screen = {
                "can connect, and waits for them. Only this user can use the socket.",
     .options = options,
     OPTION_VALUES(struct screen_options),
-    .machines = &(const struct machine_command){.on_link = screen_try},
+    .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = screen_try},
     .act = screen_run,
 };

@@ -89,6 +89,6 @@ const struct subcommand command_screenshot = {
     .details =
         "The picture is a PNG, or a PPM if FILE ends with .ppm. Use - as FILE for standard output.",
     .options = options,
-    .machines = &(const struct machine_command){.on_link = screenshot_one},
+    .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = screenshot_one},
     .act = screenshot_run,
 };

@@ -527,8 +527,6 @@ static int set_connect(struct change *change, struct error *err)
     struct unknown_devices unknown = {0};
     int r =
         machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client, err);
-    if (!r && machine_client_is_migrating(change->client))
-        r = error_set(err, EBUSY, "the machine is migrating. Try again when the migration is over");
     if (!r)
         r = running_machine_ask(change->client, &change->live, err);
     return r ? r
@@ -700,11 +698,7 @@ static void set_try_next_start(const struct change *change)
         trial.predecessor = run_record_describe_running(change->dir, change->name, &running)
                                 ? &running
                                 : &change->config;
-    if (!change->client && saved_migration_read(trial.runtime_dir, change->name) == SAVED_MIGRATED)
-        fprintf(stderr,
-                "warning: '%s' migrated to another host, so only its old copy here was changed\n",
-                change->name);
-    else if (machine_trial_run(&trial, &why) != 0)
+    if (machine_trial_run(&trial, &why) != 0)
         fprintf(stderr, "warning: the change is saved, but '%s' couldn't start now: %s\n",
                 change->name, why.message);
 }
@@ -764,7 +758,8 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
                                      "nothing to change: specify an option, such as --memory 2G");
 
     if (status == OPTIONS_GO)
-        status = machine_access_each(command, &o.common, names, set_one, set_in_cluster, &o);
+        status = machine_access_each(command, &o.common, names, NEED_CHANGE, set_one,
+                                     set_in_cluster, &o);
     for (unsigned i = 0; i < o.edit_count; i++)
         json_decref(o.edits[i].limits);
     json_decref(o.cpu_time);

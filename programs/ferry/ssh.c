@@ -115,7 +115,7 @@ static int find_way(const struct subcommand *command, struct ssh_options *o, con
                     struct ssh_way *way, struct error *err)
 {
     *way = (struct ssh_way){0};
-    int r = machine_access_find(command, &o->common, name, err);
+    int r = machine_access_find(command, &o->common, name, NEED_GUEST, err);
     if (r)
         return r;
     return o->common.in_cluster ? vm_ssh_find_way(&o->common, name, o->user, way, err)
@@ -310,7 +310,7 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
                                    from_machine ? "NAME tar -c PATH" : "-i NAME tar -x -C PATH");
     int side = from_machine ? 0 : 1;
     ssh_split(arguments[side], name, &guest_path);
-    int r = machine_access_find(command, &o->common, name, err);
+    int r = machine_access_find(command, &o->common, name, NEED_GUEST, err);
     const bool has_pattern = from_machine && strpbrk(guest_path, "*?"); // only scp expands it
     if (r)
         return r;

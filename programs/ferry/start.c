@@ -175,7 +175,8 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
         return options_usage_error(command, "--attach works with only one machine");
     for (; *names; names++) {
         *err = (struct error){0};
-        int r = machine_access_find(command, &o->vm.common, *names, err);
+        int r = machine_access_find(command, &o->vm.common, *names,
+                                    o->force ? NEED_NO_MIGRATION : NEED_START, err);
         if (!r)
             r = o->vm.common.in_cluster ? start_in_cluster(o, *names, err)
                                         : start_one(o, *names, command);

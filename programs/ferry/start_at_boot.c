@@ -130,15 +130,18 @@ static int boot_follow_policy(struct boot *boot, const char *name,
                               const struct machine_config *config, struct error *err)
 {
     const char *runtime_dir = boot->request->runtime_dir;
-    int migration = saved_migration_read(runtime_dir, name);
-    bool stopped = migration == SAVED_STOPPED;
-    if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING || migration == SAVED_CREATED)
+    const enum saved_migration migration = saved_migration_read(runtime_dir, name);
+    if (migration == SAVED_CREATED)
         return 0;
-    if (config->temporary && (stopped || migration == SAVED_AT_HOME))
+    if (config->temporary && saved_machine_is_disposable(runtime_dir, name))
         return saved_machine_remove_whole(&boot->dir, runtime_dir, name, err);
-    if (!restart_policy_follows_boot(config->restart) ||
-        (config->restart == RESTART_UNLESS_STOPPED && stopped))
+    if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING ||
+        !restart_policy_follows_boot(config->restart) ||
+        (config->restart == RESTART_UNLESS_STOPPED && migration == SAVED_STOPPED))
         return 0;
+    // Retrying can't resolve a doubt, so only report it.
+    if (machine_location_require(runtime_dir, name, NEED_START, err) != 0)
+        return -err->code;
     return boot_begin_start(boot, name, err);
 }
 

@@ -148,8 +148,7 @@ static json_t *stats_of_ended(const struct common_options *common, const char *n
     json_auto_t *end = runtime_dir_read_exit(&dir, name);
     runtime_dir_close(&dir);
     json_t *stats = json_object_get(end, "stats");
-    const bool has_migrated = strcmp(output_text_of(end, "reason"), "migrated") == 0;
-    return json_is_object(stats) && !has_migrated ? json_incref(stats) : NULL;
+    return json_is_object(stats) ? json_incref(stats) : NULL;
 }
 
 static int stats_act(const struct subcommand *command, void *values, struct error *err)
@@ -157,7 +156,7 @@ static int stats_act(const struct subcommand *command, void *values, struct erro
     struct stats_options *o = values;
     const char *name = o->common.arguments[0];
     json_auto_t *stats = stats_of_ended(&o->common, name);
-    if (stats && machine_access_find(command, &o->common, name, err))
+    if (stats && machine_access_find(command, &o->common, name, NEED_GUEST, err))
         return -err->code;
     if (!stats || o->common.in_cluster)
         return command_run_on_machines(command, &o->common);
@@ -181,6 +180,6 @@ const struct subcommand command_stats = {
     .examples = "ferry stats web --watch\n",
     .options = options,
     OPTION_VALUES(struct stats_options),
-    .machines = &(const struct machine_command){.on_link = stats_one},
+    .machines = &(const struct machine_command){.need = NEED_NOTHING, .on_link = stats_one},
     .act = stats_act,
 };

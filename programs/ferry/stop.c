@@ -199,9 +199,7 @@ static bool stop_finds_ended(const struct runtime_dir *dir, const char *runtime_
         return runtime_dir_is_alive(dir, name) == 0;
     if (saved_machine_read(runtime_dir, name, &config, NULL) != 0)
         return false;
-    if (config.restart != RESTART_NO)
-        return saved_machine_stop_restarts(runtime_dir, name);
-    return saved_migration_check(runtime_dir, name, NULL) == 0;
+    return config.restart == RESTART_NO || saved_machine_stop_restarts(runtime_dir, name);
 }
 
 int stop_report(const struct runtime_dir *dir, const struct common_options *common,

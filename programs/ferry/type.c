@@ -90,6 +90,6 @@ const struct subcommand command_type = {
         (const struct option_hint[]){{"*", "if that is the text, write `ferry type NAME -- TEXT`"},
                                      {0}},
     OPTION_VALUES(struct type_options, .timeout_ns = 60 * NSEC_PER_SEC),
-    .machines = &(const struct machine_command){.on_link = type_one},
+    .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = type_one},
     .act = type_run,
 };

@@ -144,7 +144,9 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     if (o->status == STATUS_OK)
         o->status = is_status ? (int)value : STATUS_FAILED;
     const char *reason = output_reason_of(status, text);
-    const bool has_migrated = !has_command_ended && machine_client_has_migrated(dir, name, err);
+    const struct machine_location location = machine_location_at_exit(status);
+    const bool has_migrated =
+        !has_command_ended && machine_location_admit(&location, name, NEED_GUEST, err) != 0;
     if (o->common.format == OUTPUT_JSON)
         output_json_line(status);
     else if (!has_migrated)
@@ -247,6 +249,8 @@ const struct subcommand command_wait = {
                 "ferry wait --ready --timeout 5m web\n",
     .options = wait_options,
     OPTION_VALUES(struct wait_options),
-    .machines = &(const struct machine_command){.here = wait_one, .in_cluster = wait_in_cluster},
+    .machines = &(const struct machine_command){.need = NEED_NOTHING,
+                                                .here = wait_one,
+                                                .in_cluster = wait_in_cluster},
     .act = wait_for_machines,
 };

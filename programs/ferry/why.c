@@ -109,5 +109,7 @@ const struct subcommand command_why = {
     .examples = "ferry why web\n",
     .options = options,
     OPTION_VALUES(struct why_options, .interval_ns = WHY_INTERVAL_NS),
-    .machines = &(const struct machine_command){.here = why_here, .in_cluster = why_in_cluster},
+    .machines = &(const struct machine_command){.need = NEED_GUEST,
+                                                .here = why_here,
+                                                .in_cluster = why_in_cluster},
 };

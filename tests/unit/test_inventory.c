@@ -528,6 +528,7 @@ START_TEST(an_outdated_copy_is_overwritten_unless_it_changes_again)
     } else { // the machine runs here in between
         describe(&arriving, "web", DISKS("'path': '@'"));
         ck_assert_int_eq(inventory_take(scene_path("machines"), &arriving, &err), 0);
+        ck_assert_int_eq(inventory_take_back(scene_path("machines"), &arriving, &err), 0);
     }
     ck_assert_int_eq(choose(diverged), REFUSED);
 }
@@ -724,6 +725,7 @@ START_TEST(a_forced_start_diverges_from_the_disk_that_has_left)
     ck_assert_int_eq(inventory_take(scene_path("machines"), &arriving, &err), 0);
     ck_assert_int_eq(disk_identity_compare(&arriving.disks[0].identity, &there.disks[0].identity),
                      DISK_DIVERGED);
+    ck_assert_int_eq(inventory_take_back(scene_path("machines"), &arriving, &err), 0);
     ck_assert_int_eq(choose(DESCENDANT), REFUSED); // also if the record isn't written any more
 }
 END_TEST

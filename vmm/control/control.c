@@ -22,6 +22,7 @@
 #include "vmm/machine_guest.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
+#include "vmm/machine_migration.h"
 
 enum { MEMORY_READ_LIMIT = 256 * 1024 };
 
@@ -134,6 +135,10 @@ static json_t *machine_summary(const struct control *control)
         json_object_set_new(summary, "waits_for", json_string(waits_for));
     if (summary && machine_guest_has_ended(control->machine))
         json_object_set_new(summary, "guest_has_ended", json_true());
+    if (summary && machine_is_in_doubt(control->machine))
+        json_object_set_new(summary, "in_doubt", json_true());
+    if (summary && control->is_offline)
+        json_object_set_new(summary, "offline", json_true());
     json_t *lost = machine_list_lost(control->machine);
     if (summary && json_array_size(lost))
         json_object_set(summary, "lost", lost);
@@ -302,6 +307,8 @@ static void resume_machine(void *opaque, struct control_request *request, json_t
                       "can't resume: the machine is stopped, and is migrating offline");
     if (r == 0)
         r = machine_resume(control->machine, force, &err);
+    if (r == 0)
+        control->is_offline = false;
     answer_state(control, request, r, &err);
 }
 

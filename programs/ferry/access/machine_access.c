@@ -103,7 +103,7 @@ static int machine_access_check_options(const struct subcommand *command,
 }
 
 int machine_access_find(const struct subcommand *command, struct common_options *common,
-                        const char *name, struct error *err)
+                        const char *name, enum machine_need need, struct error *err)
 {
     struct uuid uuid;
     common->in_cluster = command->cluster_only || cluster_access_is_chosen(common);
@@ -112,14 +112,15 @@ int machine_access_find(const struct subcommand *command, struct common_options 
     bool asks = !common->in_cluster && !cluster_access_is_none(common) &&
                 !(here && uuid_parse(name, &uuid) == 0);
     int r = asks ? machine_access_ask_cluster(command, common, name, here, err) : 0;
-    return r || !(here || common->in_cluster)
-               ? r
-               : machine_access_check_options(command, common, name, err);
+    if (r || !(here || common->in_cluster))
+        return r;
+    r = machine_access_check_options(command, common, name, err);
+    return r || !here ? r : machine_location_require(common->runtime_dir, name, need, err);
 }
 
 int machine_access_each(const struct subcommand *command, struct common_options *common,
-                        char **names, machine_act_here *here, machine_act_in_cluster *in_cluster,
-                        void *opaque)
+                        char **names, enum machine_need need, machine_act_here *here,
+                        machine_act_in_cluster *in_cluster, void *opaque)
 {
     struct runtime_dir dir;
     struct error err = {0};
@@ -128,7 +129,7 @@ int machine_access_each(const struct subcommand *command, struct common_options 
         return command_fail(command, &err);
     for (char **name = names; *name; name++) {
         err = (struct error){0};
-        int r = machine_access_find(command, common, *name, &err);
+        int r = machine_access_find(command, common, *name, need, &err);
         if (!r)
             r = common->in_cluster ? in_cluster(*name, opaque, &err)
                                    : here(&dir, *name, opaque, &err);

@@ -144,13 +144,14 @@ static int act_on(const struct common_options *common, const char *name,
 }
 
 int machine_link_each(const struct subcommand *command, struct common_options *common, char **names,
+                      enum machine_need need,
                       int (*act)(struct machine_link *link, void *opaque, struct error *err),
                       void *opaque)
 {
     int status = STATUS_OK;
     for (char **name = names; *name; name++) {
         struct error err = {0};
-        int r = machine_access_find(command, common, *name, &err);
+        int r = machine_access_find(command, common, *name, need, &err);
         if (r || act_on(common, *name, act, opaque, &err))
             status = command_fail(command, &err);
     }

@@ -34,5 +34,6 @@ int machine_link_call(struct machine_link *link, const char *method, json_t *par
 // machine of the cluster has left its host meanwhile, act() is called again with a connection to
 // the new process.
 int machine_link_each(const struct subcommand *command, struct common_options *common, char **names,
+                      enum machine_need need,
                       int (*act)(struct machine_link *link, void *opaque, struct error *err),
                       void *opaque);

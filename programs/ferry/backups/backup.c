@@ -155,7 +155,7 @@ static int backups_find_machines(const struct subcommand *command, struct common
 {
     for (char **name = common->arguments; *name; name++) {
         const bool was_in_cluster = common->in_cluster;
-        if (machine_access_find(command, common, *name, err) ||
+        if (machine_access_find(command, common, *name, NEED_GUEST, err) ||
             (common->in_cluster
                  ? daemon_call(common, "vm.show", json_pack("{s:s}", "name", *name), NULL, err)
                  : backups_check_machine(common->runtime_dir, *name, err)))

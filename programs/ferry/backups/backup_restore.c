@@ -162,7 +162,7 @@ static int backups_restore_find_place(const struct subcommand *command, struct b
     else if (o->pool || o->tenant)
         o->common.in_cluster = true;
     else
-        return machine_access_find(command, &o->common, o->common.arguments[0], err);
+        return machine_access_find(command, &o->common, o->common.arguments[0], NEED_NOTHING, err);
     return 0;
 }
 

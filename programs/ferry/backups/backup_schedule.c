@@ -310,7 +310,7 @@ static int schedule_ls(const struct subcommand *command, void *values, struct er
 
 // Checks the arguments, and sets in_cluster. Returns 0, an exit status, or -errno with a message.
 static int schedule_find(const struct subcommand *command, struct schedule_options *o,
-                         struct error *err)
+                         enum machine_need need, struct error *err)
 {
     struct common_options *common = &o->backup.common;
     if (o->all == (common->arguments[0] != NULL))
@@ -318,7 +318,7 @@ static int schedule_find(const struct subcommand *command, struct schedule_optio
     if (!o->backup.location)
         return options_usage_error(command, "name the repository with --to");
     return o->all ? backups_choose_cluster(command, common, err)
-                  : machine_access_find(command, common, common->arguments[0], err);
+                  : machine_access_find(command, common, common->arguments[0], need, err);
 }
 
 static void schedule_print(const struct common_options *common, const char *location,
@@ -392,7 +392,7 @@ static int schedule_add(const struct subcommand *command, void *values, struct e
         json_pack("{s:s, s:I, s:I, s:s*, s:b}", "zone", zone, "every_ms",
                   (json_int_t)times.every_ms, "offset_ms", (json_int_t)times.offset_ms, "keep",
                   o->backup.keep, "slow_guest", o->backup.slow_guest);
-    int r = schedule_find(command, o, err);
+    int r = schedule_find(command, o, NEED_CHANGE, err);
     if (!r)
         r = (o->backup.common.in_cluster ? schedule_add_in_cluster
                                          : schedule_add_here)(o, schedule, &target, err);
@@ -406,7 +406,7 @@ static int schedule_rm(const struct subcommand *command, void *values, struct er
     struct schedule_options *o = values;
     const struct common_options *common = &o->backup.common;
     struct backup_target target;
-    int r = schedule_find(command, o, err);
+    int r = schedule_find(command, o, NEED_NOTHING, err);
     if (r)
         return r;
     r = backup_target_parse(&target, o->backup.location, err);

@@ -114,8 +114,7 @@ static bool run_machine_keeps_disk(const struct runtime_dir *dir, const char *na
 // `client` may be NULL. `process` is a pidfd of the machine, or -1: after a restart, the name
 // belongs to another process. Prints a warning if the machine may still run.
 static void run_end_machine(struct guest_client *client, int process, const struct runtime_dir *dir,
-                            const char *runtime_dir, const struct machine_config *config,
-                            bool has_succeeded)
+                            const struct machine_config *config, bool has_succeeded)
 {
     struct error err = {0};
     const char *name = config->name;
@@ -142,12 +141,6 @@ static void run_end_machine(struct guest_client *client, int process, const stru
     if (!has_ended)
         fprintf(stderr, "warning: '%s' may still run%s: `ferry kill` ends it\n", name,
                 has_migrated ? " on the host to which it has migrated" : "");
-    // A machine removes itself only where it ends.
-    auto_config struct machine_config saved = {0};
-    if (has_ended && has_migrated && config->temporary &&
-        saved_machine_read_same(runtime_dir, config, &saved) &&
-        saved_machine_remove_whole(dir, runtime_dir, name, &err) != 0)
-        fprintf(stderr, "warning: %s\n", err.message);
 }
 
 // ---- the whole run ----
@@ -351,7 +344,7 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
         machine_client_call(&dir, config->name, "kill", NULL, &err);
     const bool owns_machine = command->arguments || options->resumed;
     if (owns_machine && !(options->moves && run_hand_over(client, &record)))
-        run_end_machine(client, process, &dir, runtime_dir, config, status == STATUS_OK);
+        run_end_machine(client, process, &dir, config, status == STATUS_OK);
     command_record_close(&record);
     guest_client_close(client);
     runtime_dir_close(&dir);

@@ -82,7 +82,7 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
     char machine[2 * NAME_LIMIT + 3], file[PATH_MAX];
     snprintf(machine, sizeof(machine), "%.*s", slash ? (int)(slash - disk) : 0, disk);
     bool is_name = slash && disk[0] != '/' && disk[0] != '.'; // not a path or a UUID
-    if (is_name && machine_access_find(command, &o->common, machine, err))
+    if (is_name && machine_access_find(command, &o->common, machine, NEED_NOTHING, err))
         return -err->code;
     bool in_cluster = is_name && o->common.in_cluster;
     if (o->snapshot && !in_cluster && !(is_name && name_is_valid(machine)))

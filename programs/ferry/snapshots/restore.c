@@ -114,7 +114,8 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
 {
     struct common_options *common = &o->granted.common;
     struct error err = {0};
-    if (machine_access_find(command, common, arguments[0], &err))
+    if (machine_access_find(command, common, arguments[0], o->name ? NEED_NOTHING : NEED_CHANGE,
+                            &err))
         return command_fail(command, &err);
     if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0])) {
         error_set(&err, ENOENT,

@@ -90,7 +90,7 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         status = snapshots_read_name_or_file(command, arguments[1], &o.file);
     if (status != OPTIONS_GO)
         return status;
-    int r = machine_access_find(command, &o.common, arguments[0], &err);
+    int r = machine_access_find(command, &o.common, arguments[0], NEED_CHANGE, &err);
     if (r == 0 && !o.file)
         return snapshots_take(command, &o.common, arguments[0], arguments[1], o.disks_only,
                               o.freeze);

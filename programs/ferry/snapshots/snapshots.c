@@ -190,7 +190,7 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
 {
     const struct common_options *common = values;
     char **arguments = common->arguments;
-    if (machine_access_find(command, values, arguments[0], err))
+    if (machine_access_find(command, values, arguments[0], NEED_NOTHING, err))
         return -err->code;
     json_auto_t *list = common->in_cluster
                             ? vm_snapshots_list(common, arguments[0], err)
@@ -244,7 +244,7 @@ static int remove_snapshots(const struct subcommand *command, void *values, stru
     char **arguments = common->arguments;
     if (!arguments[1] && !o->wait)
         return options_usage_error(command, "name a snapshot, or say --wait");
-    if (machine_access_find(command, values, arguments[0], err))
+    if (machine_access_find(command, values, arguments[0], NEED_NO_MIGRATION, err))
         return -err->code;
     if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0]))
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)",
@@ -305,7 +305,7 @@ static int snapshots_verify(const struct subcommand *command, void *values, stru
 {
     const struct common_options *common = values;
     char **arguments = common->arguments;
-    if (machine_access_find(command, values, arguments[0], err))
+    if (machine_access_find(command, values, arguments[0], NEED_NOTHING, err))
         return -err->code;
     json_auto_t *names;
     if (arguments[1])
@@ -341,7 +341,7 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
 {
     const struct common_options *common = values;
     char **arguments = common->arguments;
-    if (machine_access_find(command, values, arguments[0], err))
+    if (machine_access_find(command, values, arguments[0], NEED_NOTHING, err))
         return -err->code;
     if (common->in_cluster)
         return error_set(err, ENOTSUP,

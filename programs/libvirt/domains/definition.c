@@ -426,9 +426,9 @@ static int definition_save_existing(struct libvirt_call *call, const struct doma
     const struct snapshot_home *home = SNAPSHOTS_OF(call->runtime_dir, domain->machine);
     struct definition_edit edit = {.call = call, .domain = domain, .described = described};
     auto_config struct machine_config config = {0};
-    if (domain->client && machine_client_is_migrating(domain->client))
-        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "the domain is migrating: change it afterwards");
+    struct error why = {0};
+    if (machine_location_require(call->runtime_dir, domain->machine, NEED_CHANGE, &why) != 0)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "%s", why.message);
     int r = definition_begin_devices(domain, &edit.added, call->err);
     for (unsigned i = 0; i < described->config.disk_count && !r; i++) {
         const struct disk_config *disk = &described->config.disks[i];
@@ -465,7 +465,7 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
     if (record < 0)
         return record;
     const bool is_ours = !saved_machine_exists(call->runtime_dir, domain->machine);
-    int r = is_ours ? migration_record_write(record, SAVED_AT_HOME, NULL, call->err)
+    int r = is_ours ? 0
                     : error_set(call->err, EEXIST, "another command has just made '%s'",
                                 domain->machine);
     if (!r)

@@ -26,17 +26,17 @@ flock "$work/lock" ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime
 check "a receiver in the background doesn't keep its caller's lock" flock --nonblock "$work/lock" true
 target=$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)
 check "it migrates" ferry migrate web "$target"
-says "it does not start here as well" 1 "*'web' was migrated to another host*" ferry start web
+says "it does not start here as well" 1 "*'web' has migrated to tcp://*" ferry start web
 says "a refused start keeps the logs" 0 "*migrated*" ferry logs --vmm web
 rm -r "$FERRY_RUNTIME_DIR/web"
-says "nor after a reboot" 1 "*'web' was migrated to another host*" ferry start web
+says "nor after a reboot" 1 "*'web' has migrated to tcp://*" ferry start web
 ferry kill web --runtime-dir "$work/other" >/dev/null
 says "with --force it does" 0 web ferry start --force web
 
 # The machine's process dies in the middle of a migration.
 ferry kill web >/dev/null
 printf 'migrating\n' >"$FERRY_RUNTIME_DIR/.machines/web/migration"
-says "a machine that may run elsewhere does not start" 1 "*in the middle of a migration*" ferry start web
+says "a machine that may run elsewhere does not start" 1 "*may be running on another host*" ferry start web
 
 # The same machine from its own description is still the same one.
 ferry inspect web >"$work/web.json"
@@ -44,14 +44,14 @@ says "nor does it with its description" 1 "*already a machine named 'web'*" ferr
 says "which stays" 0 '*"memory": 33554432*' ferry inspect web
 
 mv "$FERRY_RUNTIME_DIR/.machines/web" "$FERRY_RUNTIME_DIR/.machines/copy"
-says "nor under another name" 1 "*describes a machine named 'web'*" ferry start copy
+says "nor under another name" 1 "*describes a machine named 'web'*" ferry start --force copy
 mv "$FERRY_RUNTIME_DIR/.machines/copy" "$FERRY_RUNTIME_DIR/.machines/web"
 
 # Away and back.
 says "a machine that travels" 0 there start there
 ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
 check "it leaves" ferry migrate there "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
-says "it does not start at home now" 1 "*'there' was migrated to another host*" ferry start there
+says "it does not start at home now" 1 "*'there' has migrated to tcp://*" ferry start there
 place=$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)
 check "the receiver's port is free again" ferry receive --listen "$place" --insecure --detach
 check "it comes back" ferry migrate there "$place" --runtime-dir "$work/other"

@@ -98,7 +98,7 @@ says "a machine migrates with its disk to a host that has only ferry and a login
 printf '%s\n' "$says_output" >"$work/said"
 check "it says which disks are copied" grep -q '^disk0 (64 MiB) is copied' "$work/said"
 check "it runs on there when ssh has ended" works_on b
-says "ferry ps says where it went" 0 "*stopped (migrated to host-b)*" at a ferry ps -a
+says "ferry ps says where it went" 0 "*migrated to host-b*" at a ferry ps -a
 check "it comes back, without a command that waits" at b ferry migrate web host-a --disks copy --detach
 check "and works on" works_on a
 
@@ -148,7 +148,7 @@ says "it migrates" 0 "*web migrated to host-a: *" at b ferry migrate web host-a 
 check "its guest hasn't run on the old host" [ ! -s "$work/b/web/console.log" ]
 check "nor on the new one, where it is stopped" [ "$(state_of a)" = "ended " ]
 check "its disk is there" cmp "$work/before" "$(disk_of a)"
-says "ferry ps says where it went" 0 "*stopped (migrated to host-a)*" at b ferry ps -a
+says "ferry ps says where it went" 0 "*migrated to host-a*" at b ferry ps -a
 says "the old copy doesn't start" 1 "*migrated to another host*" at b ferry start web
 check "it starts on its new host" at a ferry start web
 check "and works on" works_on a

@@ -511,7 +511,8 @@ static bool source_asks(void *opaque, enum arbiter_question question)
 
 void start_source(struct source_side *side, const struct channel_address *address, unsigned streams)
 {
-    const struct migration_listener listener = {on_done, source_asks, side};
+    const struct migration_listener listener = {
+        .done = on_done, .ask = source_asks, .opaque = side};
     struct machine *nobody = NULL;
     *side = (struct source_side){0};
     side->machine = new_machine(MACHINE_RUNNING);
