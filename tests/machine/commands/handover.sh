@@ -24,8 +24,8 @@ require "a command runs in the background" ferry run $command_image -d --name jo
         sleep 0.05
     done
     echo $i >last; exit 7'
-receive b
-require "a slow migration starts" ferry migrate job "$place" --bandwidth 64K --detach
+receive b --token secret
+require "a slow migration starts" ferry migrate job "$place" --token secret --disks copy --bandwidth 16K --detach
 require "and is canceled" ferry migrate job --cancel
 check "the source still records the output" flows a
 kill $receiver 2>/dev/null
