@@ -130,6 +130,11 @@ uint32_t pci_hotplug_take_ejected(struct pci_hotplug *h, bool only_requested)
     return slots;
 }
 
+uint32_t pci_hotplug_unanswered(const struct pci_hotplug *h)
+{
+    return h->unanswered; // vCPU threads only read it
+}
+
 // Life and state
 
 static struct pci_hotplug *pci_hotplug_from_device(struct device *device)

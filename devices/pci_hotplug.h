@@ -51,6 +51,8 @@ void pci_hotplug_insert(struct pci_hotplug *hotplug, unsigned slot);
 void pci_hotplug_request_removal(struct pci_hotplug *hotplug, unsigned slot);
 // The slot's device is gone: drops all pending notifications about it.
 void pci_hotplug_forget(struct pci_hotplug *hotplug, unsigned slot);
+// The slots whose removal was requested, but that still have their device.
+uint32_t pci_hotplug_unanswered(const struct pci_hotplug *hotplug);
 // The slots that the guest has ejected. Each one is returned once.
 // With `only_requested`, it drops those whose removal the host hasn't requested.
 uint32_t pci_hotplug_take_ejected(struct pci_hotplug *hotplug, bool only_requested);

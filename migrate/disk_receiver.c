@@ -3,12 +3,14 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/falloc.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/files/file_range.h"
+#include "base/files/free_space.h"
 #include "migrate/disk_fingerprint.h"
 #include "migrate/protocol.h"
 #include "vmm/machine_migration.h"
@@ -68,10 +70,25 @@ static struct arriving_disk *find_disk(struct disk_receiver *r, uint32_t index, 
 
 // ---- changing a disk ----
 
+// Whether a write would allocate blocks from the margin of free space. The space is only measured
+// once per MiB, because that takes a round trip on network storage.
+static bool disk_receiver_hits_margin(struct arriving_disk *disk, uint64_t length, uint64_t offset)
+{
+    struct free_space space;
+    const uint64_t before = atomic_fetch_add(&disk->written, length);
+    if (before >> 20 == (before + length) >> 20 ||
+        free_space_measure(disk->fd, NULL, &space) != 0 ||
+        space.available >= free_space_margin(&space))
+        return false;
+    return disk->is_served || !disk->is_filled || file_range_is_hole(disk->fd, SECTOR, offset);
+}
+
 // Without a `buffer`, writes zeroes. Returns 0 or -errno.
-static int disk_receiver_write(const struct disk_receiver *r, const struct arriving_disk *disk,
+static int disk_receiver_write(const struct disk_receiver *r, struct arriving_disk *disk,
                                const uint8_t *buffer, uint64_t length, uint64_t offset)
 {
+    if (buffer && r->keeps_margin && disk_receiver_hits_margin(disk, length, offset))
+        return -ENOSPC;
     if (disk->is_served)
         return machine_disk_write(r->machine, (unsigned)(disk - r->disks), buffer, length, offset);
     return buffer ? file_range_write(disk->fd, buffer, length, offset)
@@ -82,7 +99,7 @@ int disk_receiver_start(struct disk_receiver *r, struct machine *machine, struct
 {
     r->machine = machine;
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
-        const struct arriving_disk *disk = &r->disks[i];
+        struct arriving_disk *disk = &r->disks[i];
         int rc = disk->is_served ? machine_disk_open_server(machine, i, true, err) : 0;
         if (rc < 0)
             return rc;

@@ -21,12 +21,14 @@ struct arriving_disk {
     bool is_served; // it is a qcow2 file: the machine's server writes to it, and `fd` can't
     bool is_filled; // it began with the contents of an image. Else it is empty
     int map_fd;     // of an overlay; else -1
+    _Atomic uint64_t written; // bytes
     struct block_map map;
     struct block_reader old; // the older copy. Not open if there is none
 };
 
 struct disk_receiver {
     struct machine *machine; // from disk_receiver_start() on
+    bool keeps_margin;       // of free space; a cluster reserves the space instead
     struct arriving_disk disks[MACHINE_DISKS_LIMIT];
     pthread_mutex_t lock; // guards the maps
 };

@@ -660,6 +660,7 @@ static int target_run(struct migration_target *t, struct error *err)
 {
     struct byte_writer frame;
     bool running = false;
+    t->disks.keeps_margin = !t->arbiter.present;
     if (disk_receiver_start(&t->disks, t->machine, err) < 0)
         return -err->code;
     byte_writer_init(&frame);

@@ -563,6 +563,8 @@ json_t *machine_list_devices(struct machine *m)
         json_object_set_new(object, "kind", json_string(d->ops->kind));
         json_object_set_new(object, "slot", json_integer(virtio_device_slot(d)));
         json_object_set_new(object, "removable", json_boolean(disk >= 0 || net >= 0));
+        if (m->hotplug && pci_hotplug_unanswered(m->hotplug) >> virtio_device_slot(d) & 1)
+            json_object_set_new(object, "removing", json_true());
         if (disk >= 0) {
             json_object_set_new(object, "disk", disk_config_to_json(&m->config.disks[disk]));
             json_object_set_new(object, "size_bytes", json_integer((json_int_t)virtio_blk_size(d)));

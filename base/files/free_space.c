@@ -1,6 +1,7 @@
 #include "base/files/free_space.h"
 
 #include <errno.h>
+#include <sys/param.h>
 #include <sys/statvfs.h>
 
 int free_space_measure(int fd, const char *path, struct free_space *space)
@@ -17,4 +18,9 @@ int free_space_measure(int fd, const char *path, struct free_space *space)
     space->available = fs.f_bavail * fs.f_frsize;
     space->unused = fs.f_bfree * fs.f_frsize;
     return 0;
+}
+
+uint64_t free_space_margin(const struct free_space *space)
+{
+    return MIN(space->size / 50, UINT64_C(1) << 30);
 }

@@ -1,4 +1,4 @@
-// The size and the free space of a file system. Each caller keeps its own margin.
+// The size and the free space of a file system.
 #pragma once
 
 #include <stdint.h>
@@ -14,3 +14,5 @@ struct free_space {
 // -ENODATA means that the file system reports no size, like ramfs and some FUSE file systems: such
 // a file system isn't full. `space` is always set, and has no bytes after an error.
 int free_space_measure(int fd, const char *path, struct free_space *space);
+// Returns the bytes that an arriving machine must leave free, so that its neighbors keep running.
+uint64_t free_space_margin(const struct free_space *space);

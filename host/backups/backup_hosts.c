@@ -64,27 +64,21 @@ struct host_search {
     const char *runtime_dir;
     const struct uuid *uuid;
     struct machine_config *config;
-    bool is_found;
 };
 
 static int backup_host_check_machine(const char *name, void *opaque)
 {
     struct host_search *search = opaque;
     struct error ignored = {0};
-    if (!search->is_found)
-        search->is_found =
-            machine_config_reset(search->config, CONFIG_ALL, &ignored) == 0 &&
-            saved_machine_read(search->runtime_dir, name, search->config, &ignored) == 0 &&
-            uuid_equal(&search->config->uuid, search->uuid);
-    return 0;
+    return saved_machine_read(search->runtime_dir, name, search->config, &ignored) == 0 &&
+           uuid_equal(&search->config->uuid, search->uuid);
 }
 
 int backup_host_find_copy(const char *runtime_dir, const struct uuid *uuid,
                           struct machine_config *config, struct error *err)
 {
-    struct host_search search = {runtime_dir, uuid, config, false};
-    int r = saved_machine_list(runtime_dir, backup_host_check_machine, &search, err);
-    return r ? r : search.is_found;
+    struct host_search search = {runtime_dir, uuid, config};
+    return saved_machine_list(runtime_dir, backup_host_check_machine, &search, err);
 }
 
 // ---- a lost host ----

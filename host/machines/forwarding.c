@@ -34,17 +34,19 @@ static int forwarding_send(const char *directory, const char *file,
         unlink(path);
     if (fd < 0)
         return -1;
-    descriptor_message_send(fd, &request, sizeof(request), &passed, passed >= 0, 0);
+    const size_t size = offsetof(struct forwarding_request, name) + strlen(request.name);
+    descriptor_message_send(fd, &request, size, &passed, passed >= 0, 0);
     return fd;
 }
 
 // Returns the helper's answer as a new object, or NULL.
 static json_t *forwarding_call(const char *directory, const char *file,
-                               enum forwarding_request_kind kind, int passed)
+                               enum forwarding_request_kind kind, const char *name, int passed)
 {
+    struct forwarding_request request = {.kind = kind};
+    strcpy(request.name, name);
     const uint64_t deadline = clock_monotonic_ns() + ANSWER_SECONDS * NSEC_PER_SEC;
-    auto_close int fd =
-        forwarding_send(directory, file, (struct forwarding_request){.kind = kind}, passed);
+    auto_close int fd = forwarding_send(directory, file, request, passed);
     if (fd < 0 || wait_ready(fd, POLLRDHUP, deadline) != 0)
         return NULL;
     return json_loadfd(fd, 0, NULL);
@@ -56,7 +58,7 @@ static json_t *forwarding_list_all(const char *directory, const char *name)
     auto_free char **files = directory_names(AT_FDCWD, directory);
     json_t *list = json_array();
     for (size_t i = 0; files && files[i]; i++) {
-        json_auto_t *card = forwarding_call(directory, files[i], FORWARDING_DESCRIBE, -1);
+        json_auto_t *card = forwarding_call(directory, files[i], FORWARDING_DESCRIBE, "", -1);
         if (!card || (name && strcmp(json_field_text(card, "name"), name) != 0))
             continue;
         json_object_set_new(card, "socket", json_string(files[i]));
@@ -85,9 +87,9 @@ json_t *forwarding_list(const char *directory, const char *name)
 }
 
 static bool forwarding_ask(const char *directory, const json_t *card,
-                           enum forwarding_request_kind kind, int passed)
+                           enum forwarding_request_kind kind)
 {
-    json_auto_t *answer = forwarding_call(directory, json_field_text(card, "socket"), kind, passed);
+    json_auto_t *answer = forwarding_call(directory, json_field_text(card, "socket"), kind, "", -1);
     return answer;
 }
 
@@ -97,9 +99,8 @@ int forwarding_end(const char *directory, const char *name, bool keeps_others, s
     const json_t *card;
     size_t i;
     json_array_foreach (list, i, card)
-        if (!forwarding_ask(directory, card, keeps_others ? FORWARDING_RELEASE : FORWARDING_END,
-                            -1) &&
-            forwarding_ask(directory, card, FORWARDING_DESCRIBE, -1))
+        if (!forwarding_ask(directory, card, keeps_others ? FORWARDING_RELEASE : FORWARDING_END) &&
+            forwarding_ask(directory, card, FORWARDING_DESCRIBE))
             return error_set(
                 err, EBUSY, "'%s' is migrating back to this host, which ends the forwarding", name);
     return 0;
@@ -110,7 +111,7 @@ void forwarding_limit(const char *directory, uint64_t limit_ns)
     auto_free char **files = directory_names(AT_FDCWD, directory);
     for (size_t i = 0; files && files[i]; i++) {
         int fd = forwarding_send(directory, files[i],
-                                 (struct forwarding_request){FORWARDING_LIMIT, limit_ns}, -1);
+                                 (struct forwarding_request){FORWARDING_LIMIT, limit_ns, ""}, -1);
         cleanup_close(&fd);
     }
 }
@@ -130,7 +131,7 @@ void forwarding_dismiss(const char *directory, const char *name)
 {
     json_auto_t *list = forwarding_select(directory, name, false);
     for (size_t i = 0; i < json_array_size(list); i++)
-        forwarding_ask(directory, json_array_get(list, i), FORWARDING_END, -1);
+        forwarding_ask(directory, json_array_get(list, i), FORWARDING_END);
 }
 
 // ---- a machine returns or restarts ----
@@ -143,11 +144,17 @@ static bool forwarding_has(const json_t *card, const char *member, const char *t
 static json_t *forwarding_list_own(const char *directory, const struct machine_config *config)
 {
     char uuid[UUID_TEXT_SIZE];
-    json_t *list = forwarding_list_all(directory, config->name);
+    json_t *list = forwarding_list_all(directory, NULL);
     uuid_format(&config->uuid, uuid);
-    for (size_t i = json_array_size(list); i-- > 0;)
-        if (!forwarding_has(json_array_get(list, i), "uuid", uuid))
+    for (size_t i = json_array_size(list); i-- > 0;) {
+        json_t *card = json_array_get(list, i);
+        // Outside a cluster, the machine may have been renamed while it was away.
+        const bool may_rename = forwarding_is_away(card) && name_is_free(config->name) &&
+                                name_is_free(json_field_text(card, "name"));
+        if (!forwarding_has(card, "uuid", uuid) ||
+            !(may_rename || forwarding_has(card, "name", config->name)))
             json_array_remove(list, i);
+    }
     return list;
 }
 
@@ -236,16 +243,18 @@ static bool forwarding_fits(const json_t *card, const struct machine_config *con
                port_forwards_find_ssh(net->forwards);
 }
 
-static int forwarding_attach(const char *directory, const json_t *card)
+static int forwarding_attach(const char *directory, const json_t *card, const char *name)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) != 0)
         return -1;
-    bool is_attached = forwarding_ask(directory, card, FORWARDING_TAKE_BACK, ends[1]);
+    json_auto_t *answer =
+        forwarding_call(directory, json_field_text(card, "socket"), FORWARDING_TAKE_BACK,
+                        forwarding_has(card, "name", name) ? "" : name, ends[1]);
     close(ends[1]);
-    if (!is_attached)
+    if (!answer)
         close(ends[0]);
-    return is_attached ? ends[0] : -1;
+    return answer ? ends[0] : -1;
 }
 
 int forwarding_take_back(const char *machine_path, const struct machine_config *config,
@@ -259,14 +268,14 @@ int forwarding_take_back(const char *machine_path, const struct machine_config *
     size_t i;
     json_array_foreach (list, i, card)
         if (forwarding_fits(card, config, net) && (may_return || !forwarding_is_away(card)))
-            return forwarding_attach(directory, card);
+            return forwarding_attach(directory, card, config->name);
     json_array_foreach (list, i, card) {
         const unsigned number = (unsigned)json_field_number(card, "card");
         const bool fits = forwarding_fits(card, config, machine_config_find_net(config, number));
         const bool is_in_the_way = forwarding_is_away(card) && (!fits || !may_return) &&
                                    port_forwards_check_free(net->forwards, NULL) != 0;
         if (is_in_the_way || (!forwarding_is_away(card) && !fits))
-            forwarding_ask(directory, card, FORWARDING_END, -1);
+            forwarding_ask(directory, card, FORWARDING_END);
     }
     return -1;
 }

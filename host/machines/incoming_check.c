@@ -1,5 +1,6 @@
 #include "host/machines/incoming_check.h"
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -7,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
+#include "base/files/directory_names.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
@@ -25,11 +27,12 @@
 struct preview {
     struct start_request *request;
     struct migrate_description description;
-    struct machine_config source; // the machine as the source has recorded it
-    bool runs_here;               // the source's process uses this host's ports
-    bool will_migrate;            // this is no dry run
-    const json_t *addressing;     // of each card on the source, or NULL
-    const json_t *mtus;           // likewise
+    struct machine_config source;  // the machine as the source has recorded it
+    bool runs_here;                // the source's process uses this host's ports
+    bool will_migrate;             // this is no dry run
+    const json_t *addressing;      // of each card on the source, or NULL
+    const json_t *mtus;            // likewise
+    char old_copy[NAME_LIMIT + 1]; // its name, or empty
     json_t *obstacles, *notes;
     struct machine_trial trial; // for the cards; it points to the next two
     struct machine_config renamed, predecessor;
@@ -49,6 +52,18 @@ json_t *incoming_check_network_stack(void)
     return stat("/proc/self/ns/net", &st) == 0
                ? json_sprintf("%s %llu", boot, (unsigned long long)st.st_ino)
                : NULL;
+}
+
+// The machine ID isn't enough, because cloned computers often share it.
+json_t *incoming_check_host_id(const char *runtime_dir)
+{
+    char id[UUID_TEXT_SIZE], boot[UUID_TEXT_SIZE], root[PATH_MAX];
+    struct stat st;
+    bounded_read_file(id, sizeof(id), "/etc/machine-id");
+    bounded_read_file(boot, sizeof(boot), "/proc/sys/kernel/random/boot_id");
+    if (saved_machine_root(runtime_dir, root, NULL) != 0 || stat(root, &st) != 0)
+        return NULL;
+    return json_sprintf("%.8s %s %ju %ju", id, boot, (uintmax_t)st.st_dev, (uintmax_t)st.st_ino);
 }
 
 // ---- networks ----
@@ -215,29 +230,54 @@ int incoming_check_return(const char *name, int migration, struct error *err)
     if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING)
         return 0;
     return error_set(err, EEXIST,
-                     "'%s' is here, too, and may be newer than the machine that arrives, or have "
-                     "diverged: remove it first (ferry rm %s)",
+                     "the target already has this machine as '%s', and that copy may be newer or "
+                     "have diverged. If you no longer need its data, remove it there: ferry rm %s",
                      name, name);
+}
+
+int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_dir,
+                             const struct machine_config *config, char name[NAME_LIMIT + 1],
+                             struct error *err)
+{
+    char root[PATH_MAX];
+    struct machine_config wanted = {.uuid = config->uuid}, old;
+    auto_free char **names =
+        saved_machine_root(runtime_dir, root, NULL) ? NULL : directory_names(AT_FDCWD, root);
+    int r = 0;
+    *name = 0;
+    for (char **each = names; each && *each && !r; each++) {
+        snprintf(wanted.name, sizeof(wanted.name), "%s", *each);
+        if (!saved_machine_read_same(runtime_dir, &wanted, &old))
+            continue;
+        machine_config_free(&old);
+        r = incoming_check_return(*each, saved_migration_read(runtime_dir, *each), err);
+        if (r && runtime_dir_may_run(dir, *each))
+            error_set(err, EEXIST,
+                      "the target already runs this machine as '%s', so either it's the same host "
+                      "as the source, or that copy may be newer",
+                      *each);
+        if (!*name || strcmp(*each, config->name) == 0) // version 0.4.0 kept a copy for each name
+            strcpy(name, wanted.name);
+    }
+    return r;
 }
 
 static int preview_check_name(struct preview *p, struct error *err)
 {
     const char *runtime_dir = p->request->runtime_dir, *name = p->description.config.name;
-    struct machine_config old;
     struct runtime_dir dir;
     int r = runtime_dir_open(&dir, runtime_dir, err);
     if (r)
         return r;
     r = runtime_dir_await_receiver(&dir, name, err);
     const bool runs = runtime_dir_may_run(&dir, name);
+    if (!r)
+        r = incoming_check_find_copy(&dir, runtime_dir, &p->description.config, p->old_copy, err);
     runtime_dir_close(&dir);
-    if (r)
-        return r;
     // If the same machine was here before, ignore `runs`: its old process may still be exiting.
-    if (saved_machine_read_same(runtime_dir, &p->description.config, &old)) {
-        machine_config_free(&old);
-        return incoming_check_return(name, saved_migration_read(runtime_dir, name), err);
-    }
+    if (r || strcmp(p->old_copy, name) == 0)
+        return r;
+    strcpy(p->request->incoming_files.former_name, p->old_copy);
     if (runs || saved_machine_has_directory(runtime_dir, name))
         return error_set(err, EEXIST,
                          "there is already a machine named '%s': remove it (ferry rm %s), or "
@@ -400,6 +440,9 @@ static int preview_run(struct preview *p, const json_t *description, const json_
         preview_check_name,      preview_check_memory,    preview_check_tuning,
         preview_check_processor, preview_check_directory, preview_check_disks};
     struct machine_config *config = &p->description.config;
+    json_auto_t *host = incoming_check_host_id(p->request->runtime_dir);
+    if (json_equal(host, json_object_get(preview, "host")))
+        return error_set(err, EINVAL, "the target is the same host as the source");
     if (machine_config_copy(&p->source, p->request->requested, err) ||
         migrate_description_preview(&p->description, description, preview, err))
         return error_prefix(err, "the description that `ferry migrate` has sent");
@@ -418,8 +461,9 @@ static int preview_run(struct preview *p, const json_t *description, const json_
 
 // ---- the plan ----
 
-static json_t *preview_list_disks(const struct preview *p)
+static void preview_add_storage(const struct preview *p, json_t *plan)
 {
+    uint64_t bytes = p->description.used_memory;
     json_t *disks = json_array();
     for (unsigned i = 0; i < p->description.config.disk_count; i++) {
         const struct disk_config *disk = &p->description.config.disks[i];
@@ -431,8 +475,11 @@ static json_t *preview_list_disks(const struct preview *p)
                                                json_string(DISK_ID(disk->number)), "action", action,
                                                "path", disk->path, "data_bytes",
                                                (json_int_t)p->description.disks[i].data));
+        bytes += way == INCOMING_NONE ? 0 : p->description.disks[i].data;
     }
-    return disks;
+    json_object_update_new(plan, json_pack("{s:o, s:s, s:I, s:I}", "disks", disks, "old_copy",
+                                           p->old_copy, "bytes", (json_int_t)bytes, "space_left",
+                                           (json_int_t)p->request->incoming_files.space_left));
 }
 
 json_t *incoming_check_preview(struct start_request *request, const json_t *description,
@@ -452,7 +499,7 @@ json_t *incoming_check_preview(struct start_request *request, const json_t *desc
         incoming_check_append(p.obstacles, &err);
     json_t *plan = json_pack("{s:o, s:o}", "obstacles", p.obstacles, "notes", p.notes);
     if (plan && !json_array_size(p.obstacles)) {
-        json_object_set_new(plan, "disks", preview_list_disks(&p));
+        preview_add_storage(&p, plan);
         json_object_update_new(
             plan, machine_config_part_to_json(&p.description.config, CONFIG_NETS | CONFIG_VSOCK));
     }

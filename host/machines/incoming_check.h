@@ -4,6 +4,7 @@
 #pragma once
 
 #include "host/machines/start_request.h"
+#include "vmm/runtime_dir.h"
 
 // Does a dry run of a migration by SSH, with the description and the preview that `ferry migrate`
 // has sent. Returns the plan with all obstacles as a new object. Modifies `request`, which can't
@@ -16,6 +17,13 @@ int incoming_check_ports(const char *runtime_dir, const struct machine_config *c
 // Checks that a machine may replace its old copy, whose record says `migration` (enum
 // saved_migration).
 int incoming_check_return(const char *name, int migration, struct error *err);
+// Finds this host's old copy of an incoming machine by its UUID, and writes the copy's name, or "".
+// Fails if any machine with that UUID hasn't left this host.
+int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_dir,
+                             const struct machine_config *config, char name[NAME_LIMIT + 1],
+                             struct error *err);
+// Returns a new JSON string that identifies this computer and its directory of machines, or NULL.
+json_t *incoming_check_host_id(const char *runtime_dir);
 // Returns a new JSON string that identifies this boot and network namespace. Processes with equal
 // strings compete for the same ports.
 json_t *incoming_check_network_stack(void);

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -124,6 +125,7 @@ struct choice {
     struct grants *grants;
     struct migrate_description *description;
     const char *runtime_dir;
+    const char *saved_name; // of the data directory, which a preview doesn't rename
     const struct inventory *inventory;
     // Both are NULL unless the machine was here before.
     const struct inventory_machine *machine;
@@ -174,12 +176,12 @@ static int incoming_files_choose_base(const struct choice *c, unsigned index, co
 static bool incoming_files_is_in_old_directory(const struct choice *c, const char *path)
 {
     char own[PATH_MAX], tail[PATH_MAX];
-    const char *name = c->description->config.name, *file = basename(path);
+    const char *name = c->description->offer.name.unchecked, *file = basename(path);
     const size_t length = (size_t)snprintf(tail, sizeof(tail), "machines/%s/%s", name, file);
     if ((strcmp(file, "seed.iso") != 0 && !inventory_is_disk_name(file)) || length > strlen(path) ||
         strcmp(path + strlen(path) - length, tail) != 0)
         return false;
-    return saved_machine_path(c->runtime_dir, name, file, own, NULL) == 0 &&
+    return saved_machine_path(c->runtime_dir, c->saved_name, file, own, NULL) == 0 &&
            !inventory_is_same_file(own, path);
 }
 
@@ -301,8 +303,7 @@ static int incoming_files_choose_variables(const struct choice *c, struct error 
 {
     char path[PATH_MAX];
     const char *name, *old = c->machine && c->old ? c->old->firmware_vars : NULL;
-    int r = saved_machine_path(c->runtime_dir, c->description->config.name, "uefi-variables", path,
-                               err);
+    int r = saved_machine_path(c->runtime_dir, c->saved_name, "uefi-variables", path, err);
     if (r)
         return r;
     auto_close int dir = old ? path_open_parent(old, &name) : -1;
@@ -322,20 +323,21 @@ static void incoming_files_find_directory(const char *path, char directory[PATH_
     }
 }
 
-// Checks the free space before the copy begins. Data that the base already has needs no space, nor
-// does data that overwrites an old copy in place. `reclaimable` bytes will be freed first.
-static int incoming_files_check_space(const struct incoming_files *incoming,
-                                      const struct migrate_description *description,
-                                      uint64_t reclaimable, struct error *err)
+// Returns the bytes that the new disks need on the file system of `directory`. Data that the base
+// already has needs no space, nor does data that overwrites an old copy in place.
+static uint64_t incoming_files_sum_disks(const struct incoming_files *incoming,
+                                         const struct migrate_description *description,
+                                         const char *directory)
 {
-    const struct machine_config *config = &description->config;
     uint64_t needed = 0;
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        const struct disk_config *disk = &config->disks[i];
-        char directory[PATH_MAX], sizes[2][32];
-        struct free_space space;
-        struct stat image = {0};
+    for (unsigned i = 0; i < description->config.disk_count; i++) {
+        const struct disk_config *disk = &description->config.disks[i];
+        char parent[PATH_MAX];
+        struct stat image = {0}, wanted, own;
         if (!(incoming->new_disks & 1u << i))
+            continue;
+        incoming_files_find_directory(disk->path, parent);
+        if (stat(directory, &wanted) == 0 && stat(parent, &own) == 0 && own.st_dev != wanted.st_dev)
             continue;
         uint64_t data = description->disks[i].data;
         if (disk->base && stat(disk->base, &image) != 0)
@@ -347,16 +349,37 @@ static int incoming_files_check_space(const struct incoming_files *incoming,
             image.st_blocks += stat(disk->backing[k], &backing) == 0 ? backing.st_blocks : 0;
         }
         uint64_t shared = (uint64_t)image.st_blocks * 512;
-        incoming_files_find_directory(disk->path, directory);
-        if (free_space_measure(-1, directory, &space) != 0)
-            continue; // there is no limit, or creating the disk will fail with the reason
-        uint64_t free_bytes = space.available + reclaimable;
         needed += data > shared ? data - shared : 0;
+    }
+    return needed;
+}
+
+// Returns the bytes that the machine may fill, after `reclaimable` bytes have been freed.
+static uint64_t incoming_files_usable_space(const char *directory, uint64_t reclaimable)
+{
+    struct free_space space;
+    if (free_space_measure(-1, directory, &space) != 0)
+        return INT64_MAX; // there is no limit, or creating the file will fail with the reason
+    space.available += reclaimable;
+    return space.available - MIN(space.available, free_space_margin(&space));
+}
+
+static int incoming_files_check_space(const struct incoming_files *incoming,
+                                      const struct migrate_description *description,
+                                      uint64_t reclaimable, struct error *err)
+{
+    for (unsigned i = 0; i < description->config.disk_count; i++) {
+        char directory[PATH_MAX], sizes[2][32];
+        if (!(incoming->new_disks & 1u << i))
+            continue;
+        incoming_files_find_directory(description->config.disks[i].path, directory);
+        const uint64_t needed = incoming_files_sum_disks(incoming, description, directory);
+        const uint64_t free_bytes = incoming_files_usable_space(directory, reclaimable);
         if (needed > free_bytes)
             return error_set(
                 err, ENOSPC,
-                "the machine's disks need %s, and '%s' has only %s of free space: %s, or choose "
-                "another directory (--new-disks)",
+                "the machine's disks need %s, and '%s' has only %s of free space beyond the "
+                "margin for other machines: %s, or choose another directory (--new-disks)",
                 units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
                 units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
                 incoming->disks.ways[i] == INCOMING_STAGED
@@ -410,6 +433,12 @@ static int incoming_files_preview_disks(const struct choice *c, struct error *er
         if (incoming_files_is_partial_copy(&c->machine->disks[i]) &&
             stat(c->machine->disks[i].path, &st) == 0)
             reclaimable += (uint64_t)st.st_blocks * 512;
+    char path[PATH_MAX] = "", directory[PATH_MAX];
+    saved_machine_path(c->runtime_dir, c->saved_name, "snapshots/", path, NULL);
+    incoming_files_find_directory(path, directory);
+    const uint64_t usable = incoming_files_usable_space(directory, reclaimable);
+    const uint64_t needed = incoming_files_sum_disks(c->incoming, c->description, directory);
+    c->incoming->space_left = usable - MIN(usable, needed);
     return r ? r : incoming_files_check_space(c->incoming, c->description, reclaimable, err);
 }
 
@@ -418,14 +447,18 @@ int incoming_files_choose(struct incoming_files *incoming, struct grants *grants
                           struct error *err)
 {
     struct machine_config *config = &description->config;
-    struct machine_config old;
+    struct machine_config old, saved = {.uuid = config->uuid};
+    const bool will_rename = incoming->obstacles && *incoming->former_name;
+    strcpy(saved.name, will_rename ? incoming->former_name : config->name);
     const bool has_variables = description->offer.firmware_vars.unchecked;
-    bool was_here = saved_machine_read_same(runtime_dir, config, &old);
+    bool was_here = saved_machine_read_same(runtime_dir, &saved, &old);
     auto_inventory struct inventory inventory = {0};
     int r = was_here && (config->disk_count || has_variables)
                 ? saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err)
                 : 0;
-    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, saved.name);
+    if (!r && machine && will_rename)
+        r = inventory_check_independent(&inventory, machine, err);
     incoming_disks_recognise(machine, config);
     // If the machine hasn't left this host, a later check refuses the whole migration.
     bool has_left =
@@ -434,6 +467,7 @@ int incoming_files_choose(struct incoming_files *incoming, struct grants *grants
                                   .grants = grants,
                                   .description = description,
                                   .runtime_dir = runtime_dir,
+                                  .saved_name = saved.name,
                                   .inventory = &inventory,
                                   .machine = has_left ? machine : NULL,
                                   .old = was_here ? &old : NULL};

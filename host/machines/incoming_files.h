@@ -34,6 +34,9 @@ struct incoming_files {
     // For a preview, else NULL: incoming_files_choose() adds the message of each error about a file
     // to this list, and goes on. It also checks that the new disks could be created.
     json_t *obstacles;
+    char former_name[NAME_LIMIT + 1]; // of this host's old copy, if it differs; otherwise empty
+    uint64_t removed_disks;           // one bit for each disk whose removal is pending
+    uint64_t space_left; // out, in a preview: the bytes that the data directory has for other files
 };
 
 // Sets the path of each disk that the source has open and that is at the same path here. If the

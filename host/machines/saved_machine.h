@@ -61,12 +61,14 @@ int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct 
 // directory must exist: see saved_migration_open().
 int saved_machine_write(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
-// Saves the description of a machine that comes back from another host. The description takes
-// effect when saved_machine_use_next() has returned 0. Until then, the old copy's description
-// applies.
+// Stages the configuration of a returning machine. Its boot files are staged with this suffix too.
+#define SAVED_NEXT ".next"
 int saved_machine_write_next(const char *runtime_dir, const struct machine_config *config,
                              struct error *err);
-int saved_machine_use_next(const char *runtime_dir, const char *name, struct error *err);
+// Deletes the staged files, or replaces the old copy's. Returns 0 or -errno with a message.
+enum next_end { NEXT_DELETE, NEXT_RENAME, NEXT_SYNC, NEXT_COMMIT = NEXT_RENAME | NEXT_SYNC };
+int saved_machine_end_next(const char *runtime_dir, const char *name, enum next_end how,
+                           struct error *err);
 // Reads this host's description of an incoming machine that was here before. Returns false if there
 // is none. Needs no claim.
 bool saved_machine_read_same(const char *runtime_dir, const struct machine_config *config,

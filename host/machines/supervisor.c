@@ -339,6 +339,8 @@ static void undo_start(const struct supervisor_task *task)
     if (task->new_description &&
         (task->new_files || !saved_machine_has_files(task->runtime_dir, name)))
         remove_data(task);
+    if (task->is_next)
+        task->undo(task->opaque);
     // The sandboxed process empties its runtime directory after this socket has closed, but can't
     // remove the directory.
     struct runtime_dir dir;
@@ -356,7 +358,15 @@ static int supervisor_commit_disks(const struct supervisor_task *task, struct er
     if (incoming_files->lease)
         return incoming_volumes_commit(&incoming_files->disks, task->config,
                                        incoming_files->lease->epoch, err);
-    int r = saved_machine_use_next(task->runtime_dir, task->config->name, err);
+    int r = saved_machine_end_next(task->runtime_dir, task->config->name,
+                                   task->new_disks ? NEXT_COMMIT : NEXT_RENAME, err);
+    const char *former = incoming_files->former_name;
+    struct runtime_dir dir;
+    if (!r && *former && !saved_machine_has_directory(task->runtime_dir, former) &&
+        runtime_dir_open(&dir, task->runtime_dir, NULL) == 0) {
+        runtime_dir_remove(&dir, former, NULL); // its logs would keep the old name in `ferry ps`
+        runtime_dir_close(&dir);
+    }
     return r ? r : incoming_disks_commit(&incoming_files->disks, task->config, err);
 }
 
@@ -370,6 +380,8 @@ static bool accept_incoming_disks(const struct supervisor_task *task, int socket
     if (!r && supervisor_commit_disks(task, &err) == 0)
         err.code = 0;
     helper_send(socket, &err, sizeof(err), -1);
+    if (!err.code && !task->new_disks) // no disk depends on this sync, so the guest needn't wait
+        saved_machine_end_next(task->runtime_dir, task->config->name, NEXT_SYNC, NULL);
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
         if (old[i] >= 0)
             close(old[i]);
@@ -400,6 +412,19 @@ static void supervisor_end_incoming(const struct supervisor_task *task, bool are
         (are_old && saved_machine_write(task->runtime_dir, &config, &err) != 0) ||
         incoming_disks_end(&task->incoming_files->disks, root, &config, are_old, &err) != 0)
         syslog(LOG_DAEMON | LOG_ERR, "%s", err.message);
+}
+
+// The inventory needs each arriving disk in the configuration, so pending removals are saved later.
+static int supervisor_remove_disks(struct machine_config *saved, void *opaque, struct error *err)
+{
+    const struct supervisor_task *task = opaque;
+    for (unsigned i = 0; i < task->config->disk_count; i++) {
+        const struct disk_config *disk =
+            machine_config_find_disk(saved, task->config->disks[i].number);
+        if (disk && task->incoming_files->removed_disks >> i & 1)
+            machine_config_remove_disk(saved, (unsigned)(disk - saved->disks));
+    }
+    return 0;
 }
 
 // Removes a temporary machine whose process was killed, including its runtime directory.
@@ -451,6 +476,10 @@ static void supervisor_run(int socket, const void *opaque)
     }
     if (task.incoming_files && !task.incoming_files->lease)
         saved_machine_note_files(task.runtime_dir, task.config->name);
+    auto_config struct machine_config saved = {0};
+    if (task.incoming_files && task.incoming_files->removed_disks)
+        saved_machine_edit(task.runtime_dir, task.config->name, &saved, supervisor_remove_disks,
+                           &task, &(struct error){0});
     bool temporary = task.config->temporary;
     if (!temporary && !(task.restarts && restart_policy_follows_end(task.config->restart)))
         return;

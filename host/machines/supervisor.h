@@ -33,6 +33,8 @@ struct supervisor_task {
     bool restarts;                               // the machine's restart policy applies
     bool takes_command; // the incoming machine is running a background command
     bool sandbox_off;
+    void (*undo)(const void *opaque); // with `is_next`: called if the migration fails
+    const void *opaque;
 };
 
 // What the machine's process reports. If it exits without a report, it has died.

@@ -11,8 +11,10 @@
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
+#include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
+#include "host/backups/backup_schedules.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_client.h"
@@ -66,18 +68,15 @@ int migration_request_describe(struct migration_request *q, struct error *err)
 
 // ---- obstacles on this host ----
 
-// A guest's driver keeps the features that it has chosen, and only a tap has offloads and an MTU.
-// If the process doesn't answer, the card counts as needing one.
-static bool request_card_needs_tap(const struct migration_request *q, const struct net_config *card)
+// Whether the machine's process reports this value for a member of a device.
+static bool request_device_has(const struct migration_request *q, const char *id, const char *key,
+                               bool value)
 {
     json_auto_t *answer = NULL;
-    if (!q->client || !net_has_tap(card))
-        return false;
     control_client_call(q->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer,
                         &(struct error){0});
-    const json_t *device =
-        json_list_find(json_object_get(answer, "devices"), "id", NET_ID(card->number));
-    return !json_is_false(json_object_get(device, "needs_tap"));
+    const json_t *device = json_list_find(json_object_get(answer, "devices"), "id", id);
+    return json_object_get(device, key) == json_boolean(value);
 }
 
 static void request_check_card(const struct migration_request *q, const struct net_config *net)
@@ -92,7 +91,8 @@ static void request_check_card(const struct migration_request *q, const struct n
         request_report(q->obstacles,
                        "--net: net%u has several queues, which need a tap or a named network",
                        net->number);
-    else if (!net_has_tap(net) && request_card_needs_tap(q, card))
+    else if (!net_has_tap(net) && q->client && net_has_tap(card) &&
+             !request_device_has(q, NET_ID(card->number), "needs_tap", false))
         request_report(
             q->obstacles,
             "--net: the guest uses offloads or the MTU of net%u, which only a tap, a macvtap or a "
@@ -130,8 +130,10 @@ static void request_check_machine(const struct migration_request *q)
         incoming_check_append(q->obstacles, &why);
 }
 
-static void request_note_next_start(const struct migration_request *q)
+// Returns one bit for each disk whose removal the guest hasn't confirmed yet.
+static unsigned request_note_next_start(const struct migration_request *q)
 {
+    unsigned removed = 0;
     const struct machine_config *now = &q->config, *later = &q->saved;
     for (unsigned i = 0; i < later->disk_count; i++)
         if (!machine_config_find_path(now, later->disks[i].path))
@@ -139,21 +141,45 @@ static void request_note_next_start(const struct migration_request *q)
                            "'%s' is unplugged, so it stays on this host, and the machine won't get "
                            "it back at its next start",
                            later->disks[i].path);
-    for (unsigned i = 0; *later->name && i < now->disk_count; i++)
-        if (!machine_config_find_path(later, now->disks[i].path))
-            request_report(
-                q->notes,
-                "disk%u was plugged in only for this run, and becomes permanent on the target",
-                now->disks[i].number);
+    for (unsigned i = 0; q->client && *later->name && i < now->disk_count; i++) {
+        const char *id = DISK_ID(now->disks[i].number);
+        if (machine_config_find_path(later, now->disks[i].path))
+            continue;
+        if (request_device_has(q, id, "removing", true))
+            removed |= 1u << i;
+        else
+            request_report(q->notes, "the hot-plugged %s becomes permanent on the target", id);
+    }
     if ((later->firmware || later->kernel) && later->firmware != now->firmware)
         request_report(q->notes, "the machine keeps its present way of booting: repeat the change "
                                  "of its firmware on the target (ferry set)");
     // A kernel that has come with a migration has no path.
-    if (later->kernel && now->kernel && strcmp(later->kernel, now->kernel) != 0 &&
-        access(now->kernel, F_OK) == 0)
-        request_report(q->notes,
-                       "the machine takes its present kernel along, and '%s' stays on this host",
-                       later->kernel);
+    if (later->kernel && now->kernel && access(now->kernel, F_OK) == 0 &&
+        machine_config_differences(now, later) & (CONFIG_KERNEL | CONFIG_INITRD))
+        request_report(q->notes, "the pending change of its kernel or initrd stays behind: repeat "
+                                 "it on the target (ferry set)");
+    return removed;
+}
+
+void migration_request_note_remains(const struct migration_request *q)
+{
+    json_auto_t *schedules = NULL;
+    auto_inventory struct inventory inventory = {0};
+    backup_schedules_read(q->runtime_dir, &schedules, &(struct error){0});
+    for (size_t i = 0; *q->saved.name && i < json_array_size(schedules); i++)
+        if (backup_schedule_covers(schedules, json_array_get(schedules, i), q->name))
+            request_report(q->notes,
+                           "its backup schedule for '%s' stays on this host, so make sure that the "
+                           "target has one (ferry backup schedule ls)",
+                           json_field_text(json_array_get(schedules, i), "location"));
+    saved_machine_inventory(q->runtime_dir, q->name, 0, &inventory, NULL);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, q->name);
+    for (size_t i = 0; machine && i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        if (disk->state == DISK_STATE_DETACHED && !disk->is_missing &&
+            !machine_config_find_path(&q->config, disk->path))
+            request_report(q->notes, "its detached disk '%s' stays on this host", disk->path);
+    }
 }
 
 // ---- the preview ----
@@ -260,12 +286,13 @@ static json_t *request_make_preview(struct migration_request *q)
         request_report(q->notes, "only the migration itself checks that the guest's memory fits");
     if (q->dry_run && !processor)
         request_report(q->notes, "only the migration itself compares the hosts' processors");
-    return json_pack("{s:b, s:o, s:o, s:o, s:o*, s:O*, s:O*, s:O*}", "will_migrate", !q->dry_run,
-                     "disks", disks, "addressing", request_list_addressing(q), "mtus",
+    return json_pack("{s:b, s:o, s:o, s:o, s:o*, s:O*, s:O*, s:O*, s:o*}", "will_migrate",
+                     !q->dry_run, "disks", disks, "addressing", request_list_addressing(q), "mtus",
                      request_list_mtus(q), "network_stack", incoming_check_network_stack(), "cpuid",
                      json_object_get(processor, "cpuid"), "processor",
                      json_object_get(processor, "processor"), "used_memory",
-                     json_object_get(memory, "used_bytes"));
+                     json_object_get(memory, "used_bytes"), "host",
+                     incoming_check_host_id(q->runtime_dir));
 }
 
 // ---- the request ----
@@ -322,12 +349,13 @@ int migration_request_build(struct migration_request *q, struct error *err)
     q->obstacles = json_array();
     q->notes = json_array();
     request_check_machine(q);
-    request_note_next_start(q);
+    migration_request_note_remains(q);
     if (*q->config.name)
         request_check_options(q);
     q->details = json_pack("{s:o*, s:o*, s:o, s:s*}", "description", request_to_json(&q->config),
                            "next_start", request_to_json(&q->saved), "devices",
                            request_list_devices(q), "new_disks", q->new_disks);
+    json_object_set_new(q->details, "removed_disks", json_integer(request_note_next_start(q)));
     json_object_set_new(q->details, "login", login_export(directory));
     json_object_set_new(q->details, "removed_snapshots",
                         snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));
@@ -351,21 +379,59 @@ static bool request_is_outdated(const struct migration_request *q)
 
 static void request_check_answer(const struct migration_request *q, const json_t *answer)
 {
-    const struct machine_config *changes = q->changes;
-    const bool is_old = json_field_number(answer, "version") < 1;
-    if (is_old && (q->dry_run || q->new_disks || changes->disk_count || changes->net_count ||
-                   changes->vsock.socket))
-        request_report(q->obstacles, "the target's ferry is too old for --dry-run, --net, --disk, "
-                                     "--vsock and --new-disks: update ferry there");
+    if (json_field_number(answer, "version") < 1)
+        request_report(q->obstacles, "the target's ferry is too old: update ferry there");
     else if (q->dry_run && !json_object_get(answer, "plan"))
         request_report(q->obstacles, "this host has no record of the machine's files and networks, "
                                      "so only a real migration can check them");
-    if (is_old && *q->pending)
-        request_report(q->notes,
-                       "the target's ferry is too old to take these changes for the next start: %s",
-                       q->pending);
     if (request_is_outdated(q))
         request_report(q->obstacles, "the machine has just been changed or stopped: try again");
+}
+
+// Returns a new list of the snapshots that will be sent, and notes those that stay behind.
+static json_t *request_list_snapshots(const struct migration_request *q, const json_t *theirs)
+{
+    const struct snapshot_home *home = SNAPSHOTS_OF(q->runtime_dir, q->name);
+    json_auto_t *all = snapshot_list(home, NULL), *known = json_array();
+    json_t *sent = json_array(), *each;
+    size_t i;
+    json_array_foreach (json_object_get(theirs, "snapshots"), i, each)
+        json_array_append(known, json_object_get(each, "created_ns"));
+    json_array_foreach (all, i, each) {
+        if (q->no_snapshots || snapshot_transfer_is_stale(home, each))
+            request_report(q->notes, "its snapshot '%s' stays on this host",
+                           json_field_text(each, "name"));
+        else if (!json_list_has_value(known, json_object_get(each, "created_ns")))
+            json_array_append(sent, each);
+    }
+    return sent;
+}
+
+// Returns the bytes of the snapshots and boot files, and adds an obstacle unless they fit.
+// Measuring snapshots exactly is slow, so it's only done if the estimate is too large.
+static uint64_t request_check_space(const struct migration_request *q, const json_t *theirs,
+                                    const json_t *snapshots, json_t *obstacles)
+{
+    const uint64_t boot =
+        request_measure_data(q->config.kernel) + request_measure_data(q->config.initrd);
+    const uint64_t left = json_field_number(theirs, "space_left");
+    uint64_t bytes = boot;
+    char sizes[2][32];
+    for (size_t i = 0; i < json_array_size(snapshots); i++)
+        bytes += json_field_number(json_array_get(snapshots, i), "bytes");
+    for (unsigned i = 0; json_array_size(snapshots) && i < q->config.disk_count; i++)
+        bytes += request_measure_data(q->config.disks[i].base);
+    if (bytes <= left || !json_object_get(theirs, "space_left"))
+        return bytes;
+    bytes = boot + snapshot_send_measure(SNAPSHOTS_OF(q->runtime_dir, q->name), snapshots);
+    if (bytes > left)
+        request_report(
+            obstacles,
+            "the snapshots and boot files need %s, but the disks and the margin for other machines "
+            "leave only %s of free space: free some, or pass --no-snapshots",
+            units_format_size(bytes, sizes[0], sizeof(sizes[0])),
+            units_format_size(left, sizes[1], sizeof(sizes[1])));
+    return bytes;
 }
 
 json_t *migration_request_plan(const struct migration_request *q,
@@ -373,14 +439,13 @@ json_t *migration_request_plan(const struct migration_request *q,
 {
     static const char *const devices[] = {"disks", "nets", "vsock", NULL};
     const json_t *theirs = json_object_get(target->answer, "plan");
-    struct error ignored = {0};
-    json_auto_t *snapshots = q->dry_run && !q->no_snapshots
-                                 ? snapshot_list(SNAPSHOTS_OF(q->runtime_dir, q->name), &ignored)
-                                 : NULL;
-    request_check_answer(q, target->answer);
+    json_auto_t *snapshots = request_list_snapshots(q, theirs);
     json_array_extend(q->notes, json_object_get(theirs, "notes"));
     json_t *obstacles = json_array();
     json_array_extend(obstacles, json_object_get(theirs, "obstacles"));
+    const uint64_t bytes =
+        request_check_space(q, theirs, snapshots, obstacles) + json_field_number(theirs, "bytes");
+    request_check_answer(q, target->answer);
     json_t *plan = json_from_fields((struct json_field[]){
         {"name", json_string(q->name)},
         {"target", json_string(target->host)},
@@ -388,6 +453,7 @@ json_t *migration_request_plan(const struct migration_request *q,
         {"through_ssh", json_boolean(target->through_ssh)},
         {"memory", json_integer(q->client ? (json_int_t)q->config.memory : 0)},
         {"snapshots", json_integer((json_int_t)json_array_size(snapshots))},
+        {"total_bytes", json_integer((json_int_t)bytes)},
         {"next_start", json_string(q->pending)},
         {"notes", json_incref(q->notes)},
         {"source_obstacles", json_incref(q->obstacles)},

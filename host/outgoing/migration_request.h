@@ -29,6 +29,8 @@ void migration_request_free(struct migration_request *request);
 
 // Sets only the members from `config` to `pending`. Returns 0 or -errno with a message.
 int migration_request_describe(struct migration_request *request, struct error *err);
+// Appends the backup schedules and detached disks that stay on this host to `notes`.
+void migration_request_note_remains(const struct migration_request *request);
 // Sets all members. An obstacle is no error. Returns 0 or -errno with a message.
 int migration_request_build(struct migration_request *request, struct error *err);
 

@@ -11,9 +11,11 @@
 #include "base/files/replace_file.h"
 #include "base/files/whole_file.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "host/backups/backup_schedules.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/relocation.h"
+#include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
 #include "host/machines/removal_proof.h"
 #include "host/machines/restart_lock.h"
@@ -23,7 +25,7 @@
 #include "vmm/config/machine_macs.h"
 
 struct renaming {
-    const struct runtime_dir *dir;
+    const struct runtime_dir *dir; // NULL for an old copy
     const char *runtime_dir, *from, *to;
     char root[PATH_MAX], old_path[PATH_MAX], new_path[PATH_MAX];
     // The logs have this hidden name during the commit, so that `ferry ps` never lists two
@@ -31,6 +33,12 @@ struct renaming {
     char logs[UUID_TEXT_SIZE + 8];
     bool is_committed;
 };
+
+static int rename_logs(const struct renaming *n, const char *from, const char *to,
+                       struct error *err)
+{
+    return n->dir ? runtime_dir_rename(n->dir, from, to, err) : 0;
+}
 
 // ---- after the commit ----
 
@@ -64,7 +72,7 @@ static int rename_finish(const struct renaming *n, const char *from, const char 
 {
     char marker[PATH_MAX + sizeof(RENAME_MARKER)];
     auto_config struct machine_config config = {0};
-    int r = runtime_dir_rename(n->dir, n->logs, to, err);
+    int r = rename_logs(n, n->logs, to, err);
     if (!r)
         r = saved_machine_edit(n->runtime_dir, to, &config, rename_update_login, directory, err);
     if (!r && !saved_machine_has_directory(n->runtime_dir, from))
@@ -109,13 +117,13 @@ static int rename_move_directory(struct renaming *n, int directory, struct error
         return error_set_errno(err, -r, "writing to the data directory");
     r = rename_copy_schedules(n, &schedules, err);
     if (!r)
-        r = runtime_dir_rename(n->dir, n->from, n->logs, err);
+        r = rename_logs(n, n->from, n->logs, err);
     if (!r)
         r = disk_files_move(n->old_path, n->new_path, err);
     n->is_committed = !r || !saved_machine_has_directory(n->runtime_dir, n->from);
     if (n->is_committed)
         return r;
-    runtime_dir_rename(n->dir, n->logs, n->from, NULL);
+    rename_logs(n, n->logs, n->from, NULL);
     if (schedules >= 0)
         backup_schedules_drop(n->runtime_dir, n->to, &(struct error){0});
     unlinkat(directory, RENAME_MARKER, 0);
@@ -148,7 +156,8 @@ static int rename_commit(struct renaming *n, struct error *err)
     int r = inventory_open(&inventory, n->root, NULL, INVENTORY_LOCK | INVENTORY_EVERYTHING, err);
     if (r)
         return r;
-    if (inventory_find_machine(&inventory, n->to) || runtime_dir_is_alive(n->dir, n->to) != -ENOENT)
+    if (inventory_find_machine(&inventory, n->to) ||
+        (n->dir && runtime_dir_is_alive(n->dir, n->to) != -ENOENT))
         return error_set(err, EEXIST, "there is already a machine named '%s'. Choose another name",
                          n->to);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, n->from);
@@ -167,11 +176,13 @@ static int rename_stopped(struct renaming *n, struct error *err)
 {
     char earlier[NAME_LIMIT + 1], path[PATH_MAX + 32];
     struct whole_file configuration;
-    int r = saved_machine_check_current(n->runtime_dir, n->from, err);
+    int r =
+        n->dir ? saved_machine_check_current(n->runtime_dir, n->from, err)
+               : incoming_check_return(n->from, saved_migration_read(n->runtime_dir, n->from), err);
     if (!r) // an earlier rename may have been interrupted, before or after its commit
         r = relocation_find_rename(n->root, n->from, earlier)
                 ? rename_finish(n, earlier, n->from, n->old_path, err)
-                : runtime_dir_rename(n->dir, n->logs, n->from, err);
+                : rename_logs(n, n->logs, n->from, err);
     snprintf(path, sizeof(path), "%s/description.json", n->old_path);
     if (!r) // writes nothing, but locks out `ferry set`
         r = whole_file_open(&configuration, path, err);
@@ -191,7 +202,8 @@ static int rename_perform(struct renaming *n, struct error *err)
                       strcmp(earlier, n->from) == 0;
     const char *name = n->is_committed ? n->to : n->from;
     __attribute__((unused)) auto_close int restart = restart_lock_take(n->runtime_dir, name);
-    if (runtime_dir_may_run(n->dir, name) || supervisor_is_restarting(n->dir, n->runtime_dir, name))
+    if (n->dir && (runtime_dir_may_run(n->dir, name) ||
+                   supervisor_is_restarting(n->dir, n->runtime_dir, name)))
         return error_set(err, EBUSY, "it is running. Stop it first: ferry stop %s", name);
     int r = saved_machine_read(n->runtime_dir, name, &config, err);
     if (!r)
@@ -223,4 +235,16 @@ int machine_rename(const struct runtime_dir *dir, const char *runtime_dir, const
             "the machine is now named '%s', but the cleanup failed (to retry: ferry rename %s %s)",
             to, from, to);
     return r ? error_prefix(err, "cannot rename '%s'", from) : 0;
+}
+
+// The processes of the previous migration may hold their locks for a moment longer.
+int machine_rename_old_copy(const char *runtime_dir, const char *from, const char *to,
+                            struct error *err)
+{
+    enum { LIMIT_MS = 5000, PAUSE_MS = 50 };
+    struct retry retry = retry_begin(LIMIT_MS, PAUSE_MS);
+    int r;
+    while ((r = machine_rename(NULL, runtime_dir, from, to, err)) == -EBUSY && retry_pause(&retry))
+        *err = (struct error){0};
+    return r;
 }

@@ -19,10 +19,6 @@
 // The placeholder path for a file that the machine no longer has. No real file can have this path.
 #define DETACHED "/dev/null/detached-"
 
-// Machines pause when their file system is full. So leave 1/RESERVE_DIVISOR of the file system
-// free, but at most RESERVE_BYTES.
-enum { RESERVE_DIVISOR = 50, RESERVE_BYTES = 1 << 30 };
-
 // ---- the record ----
 
 // Returns the incoming machine's disk that matches an offered disk, or NULL.
@@ -164,7 +160,7 @@ static int receive_write(void *opaque, const uint8_t *data, size_t length, uint6
         return -EDQUOT;
     *file->files->allowance -= stored;
     if (free_space_measure(file->fd, NULL, &space) == 0 &&
-        space.available < MIN(space.size / RESERVE_DIVISOR, RESERVE_BYTES))
+        space.available < free_space_margin(&space))
         return -ENOSPC;
     return file_range_write(file->fd, data, length, offset);
 }

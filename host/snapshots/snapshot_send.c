@@ -276,6 +276,21 @@ void snapshot_send_serve(int socket, const struct snapshot_home *home)
     snapshot_tree_unlock(s->snapshots);
 }
 
+uint64_t snapshot_send_measure(const struct snapshot_home *home, const json_t *list)
+{
+    uint64_t bytes = 0;
+    auto_free struct sender *s = calloc(1, sizeof(*s));
+    for (size_t i = 0; s && i < json_array_size(list); i++) {
+        const json_t *entry = json_array_get(list, i);
+        auto_source struct snapshot_source source;
+        s->home = home;
+        s->link.measured = &bytes;
+        if (snapshot_source_open(&source, home, json_field_text(entry, "name"), &s->link.err) == 0)
+            send_files(s, &source, json_field_text(entry, "parent"));
+    }
+    return bytes;
+}
+
 // ---- the helper ----
 
 struct send_arguments {

@@ -16,6 +16,10 @@ int transfer_send(struct transfer_link *link, enum snapshot_message kind, const 
     struct iovec parts[] = {{&(uint8_t){(uint8_t)kind}, 1}, {(void *)(uintptr_t)contents, length}};
     if (length >= SNAPSHOT_MESSAGE_LIMIT)
         return error_set(&link->err, EMSGSIZE, "the record is too long");
+    if (link->measured) {
+        *link->measured += length;
+        return 0;
+    }
     return sendmsg(link->socket, &(struct msghdr){.msg_iov = parts, .msg_iovlen = 2},
                    MSG_NOSIGNAL) < 0
                ? error_set_errno(&link->err, errno, "sending to the machine's process")
@@ -36,7 +40,9 @@ int transfer_refuse(struct transfer_link *link, const char *what)
 
 int transfer_expect(struct transfer_link *link, enum snapshot_message kind)
 {
-    return transfer_receive(link) == (int)kind ? 0 : transfer_refuse(link, "an unexpected message");
+    return link->measured || transfer_receive(link) == (int)kind
+               ? 0
+               : transfer_refuse(link, "an unexpected message");
 }
 
 void transfer_report(struct transfer_link *link)
@@ -133,6 +139,13 @@ uint64_t snapshot_transfer_find_arrived(const struct snapshot_home *home, const 
     return transfer_is_noted(notes, "arrived", record)
                ? (uint64_t)json_integer_value(transfer_id_of(record))
                : 0;
+}
+
+bool snapshot_transfer_is_stale(const struct snapshot_home *home, const json_t *snapshot)
+{
+    auto_close int snapshots = snapshots_open(home, false, NULL);
+    json_auto_t *notes = transfer_read_notes(snapshots);
+    return transfer_is_noted(notes, "stale", snapshot);
 }
 
 // ---- after the migration ----

@@ -21,6 +21,10 @@ int snapshot_send_start(const char *runtime_dir, const char *machine, int *socke
 // The source's side. Returns when the migration has ended. `home` is NULL for a machine that can't
 // have snapshots.
 void snapshot_send_serve(int socket, const struct snapshot_home *home);
+// Reads these entries of snapshot_list() in full, and returns the bytes to send. Ignores errors.
+uint64_t snapshot_send_measure(const struct snapshot_home *home, const json_t *list);
+// Whether this entry of snapshot_list() no longer migrates, because another host removed it.
+bool snapshot_transfer_is_stale(const struct snapshot_home *home, const json_t *snapshot);
 // Returns a new array with the IDs of the snapshots that the user has removed, and of which other
 // hosts may have copies.
 json_t *snapshot_transfer_list_removed(const struct snapshot_home *home);

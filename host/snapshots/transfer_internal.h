@@ -11,6 +11,7 @@ struct transfer_link {
     struct error err;
     uint8_t message[SNAPSHOT_MESSAGE_LIMIT]; // the last message received
     struct byte_reader contents;             // reads the contents of `message`
+    uint64_t *measured; // unless NULL, messages are only added to this byte count
 };
 
 int transfer_send(struct transfer_link *link, enum snapshot_message kind, const void *contents,

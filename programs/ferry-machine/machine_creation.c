@@ -282,6 +282,8 @@ static int start_supervisor(struct process *p, unsigned new_disks, struct error 
         .new_files = request->incoming != NULL,
         .is_next = p->saving.is_next,
         .takes_back = p->saving.takes_back,
+        .undo = machine_saving_undo_return,
+        .opaque = &p->saving,
         .incoming_files = request->incoming ? &p->incoming_files : NULL,
         .restarts = (request->save || request->incoming) && p->saving.migration_fd >= 0 &&
                     !request->foreground && !request->offline,

@@ -12,9 +12,11 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/options.h"
+#include "host/machines/incoming_check.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
+#include "host/rename/machine_rename.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry-machine/machine_process.h"
 
@@ -305,15 +307,27 @@ static int machine_launch_check_options(const struct machine_config *options,
                : 0;
 }
 
-static int machine_launch_await_name(const struct start_request *request, const char *name,
-                                     struct error *err)
+// Renaming the old copy turns a return under another name into an ordinary return.
+static int machine_launch_prepare_name(struct start_request *request,
+                                       const struct machine_config *config, const char *command,
+                                       struct error *err)
 {
     struct runtime_dir dir;
     int r = runtime_dir_open(&dir, request->runtime_dir, err);
     if (r)
         return r;
-    r = runtime_dir_await_receiver(&dir, name, err);
+    r = runtime_dir_await_receiver(&dir, config->name, err);
+    char old[NAME_LIMIT + 1] = "";
+    if (!r && !request->lease)
+        r = incoming_check_find_copy(&dir, request->runtime_dir, config, old, err);
     runtime_dir_close(&dir);
+    if (r || !*old || strcmp(old, config->name) == 0)
+        return r;
+    r = machine_launch_check_name(request, config->name, false, command, err);
+    if (!r)
+        r = machine_rename_old_copy(request->runtime_dir, old, config->name, err);
+    if (!r)
+        strcpy(request->incoming_files.former_name, old);
     return r;
 }
 
@@ -336,7 +350,7 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
     snprintf(config->name, sizeof(config->name), "%s", offer->name.unchecked);
     if (request->name)
         machine_config_rename(config, request->name);
-    if (request->incoming && machine_launch_await_name(request, config->name, err))
+    if (request->incoming && machine_launch_prepare_name(request, config, command, err))
         return -err->code;
     bool is_known = is_requested || (!request->lease &&
                                      saved_machine_read_same(request->runtime_dir, config, &known));

@@ -666,6 +666,8 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
         close(p->saving.migration_fd);
     else if (p->request->record) // the command needs this lock to remove the files it created
         close(p->request->record);
+    if (end == SUPERVISOR_NOT_STARTED && p->supervisor < 0)
+        machine_saving_undo_return(&p->saving);
     supervisor_notify(p->supervisor, end);
     if (end == SUPERVISOR_NOT_STARTED || is_temporary || has_arrived_offline)
         supervisor_await(p->supervisor);

@@ -13,6 +13,7 @@
 #include "host/machines/next_start.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_memory.h"
+#include "host/rename/machine_rename.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/machine_migration.h"
 
@@ -56,17 +57,6 @@ static int take_secrets(const struct machine_saving *saving, struct error *err)
              : login_import(saving->config, directory, files->login, saving->former_ssh_port, err);
 }
 
-static bool machine_saving_has_same_disks(const struct machine_config *old,
-                                          const struct machine_config *config)
-{
-    bool same = old->disk_count == config->disk_count;
-    for (unsigned i = 0; same && i < config->disk_count; i++)
-        same =
-            strcmp(old->disks[i].path, config->disks[i].path) == 0 &&
-            disk_identity_compare(&old->disks[i].identity, &config->disks[i].identity) == DISK_SAME;
-    return same;
-}
-
 // The images have a limit of their own, which is as large as that of the disks.
 static int machine_saving_check_images(const struct machine_saving *saving, struct error *err)
 {
@@ -89,26 +79,20 @@ static int keep_image(const struct machine_saving *saving, unsigned which, const
                       char **member, struct error *err)
 {
     const struct start_request *request = saving->request;
-    char path[PATH_MAX];
+    char path[PATH_MAX] = "", staged[PATH_MAX + sizeof(SAVED_NEXT)];
     int r = saved_machine_path(request->runtime_dir, saving->config->name, file, path, err);
+    snprintf(staged, sizeof(staged), "%s%s", path, saving->is_next ? SAVED_NEXT : "");
     if (!r)
-        r = snapshot_copy_open_file(migration_target_image(request->incoming, which), path, err);
+        r = snapshot_copy_open_file(migration_target_image(request->incoming, which), staged, err);
     return r ? r : machine_config_set_text(member, path, err);
 }
 
-// The source has named the images by their paths on its own host, where this host may have other
-// files. So a machine that comes back uses the paths that it had here, and any other machine keeps
-// the images that came with it.
-static int take_images(const struct machine_saving *saving, const struct machine_config *old,
-                       struct error *err)
+// Every migration brings the boot files, because any that this host has may be outdated.
+static int take_images(const struct machine_saving *saving, struct error *err)
 {
     struct machine_config *config = saving->config;
     if (saving->request->own_images || !config->kernel)
         return 0;
-    if (old && old->kernel && !old->initrd == !config->initrd) {
-        int r = machine_config_set_text(&config->kernel, old->kernel, err);
-        return r || !old->initrd ? r : machine_config_set_text(&config->initrd, old->initrd, err);
-    }
     int r = machine_saving_check_images(saving, err);
     if (!r)
         r = keep_image(saving, 0, "kernel", &config->kernel, err);
@@ -127,43 +111,34 @@ static int machine_saving_write_incoming(const struct machine_saving *saving, st
                            : saved_machine_write(request->runtime_dir, &next, err);
 }
 
-// Whether a card has allow rules that its old description would lift or change at the next start.
-static bool machine_saving_has_new_rules(const struct machine_config *old,
-                                         const struct machine_config *config)
-{
-    for (unsigned i = 0; i < config->net_count; i++) {
-        const struct net_config *card = &config->nets[i];
-        const struct net_config *before = machine_config_find_net(old, card->number);
-        if (card->allow && before && strcmp(card->allow, before->allow ?: "") != 0)
-            return true;
-    }
-    return false;
-}
-
-// Saves a machine that was here before. If it comes back with its disks, its old copy stays as it
-// is until the machine runs.
-static int save_return(struct machine_saving *saving, const struct machine_config *old,
-                       struct error *err)
+// Saves a machine that was here before. Its old copy is only replaced at the switchover.
+static int save_return(struct machine_saving *saving, struct error *err)
 {
     const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
-    const struct incoming_files *incoming_files = &saving->request->incoming_files;
     int migration = saved_migration_read(runtime_dir, name);
     saving->is_arriving = migration == SAVED_ARRIVING;
     int r = incoming_check_return(name, migration, err);
-    if (!r)
-        r = take_images(saving, old, err);
+    if (r)
+        return r;
+    saving->is_next = true;
+    saved_machine_end_next(runtime_dir, name, NEXT_DELETE, NULL); // left by a crash
+    r = take_images(saving, err);
     if (!r)
         r = take_secrets(saving, err);
     if (!r) // a restore on the other host may have replaced a shared file
         saved_machine_note_files(runtime_dir, name);
-    bool has_same_disks = machine_saving_has_same_disks(old, saving->config);
-    saving->is_next = !r && (incoming_files->new_disks || !has_same_disks);
+    return r ? r : machine_saving_write_incoming(saving, err);
+}
+
+void machine_saving_undo_return(const void *opaque)
+{
+    const struct machine_saving *saving = opaque;
+    const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
+    const char *former = saving->request->incoming_files.former_name;
     if (saving->is_next)
-        return machine_saving_write_incoming(saving, err);
-    // A migration over SSH carries along the changes that were made on the other host.
-    bool is_same = !saving->request->requested && !incoming_files->login &&
-                   !saving->request->offline && !machine_saving_has_new_rules(old, saving->config);
-    return r || is_same ? r : machine_saving_write_incoming(saving, err);
+        saved_machine_end_next(runtime_dir, name, NEXT_DELETE, NULL);
+    if (*former) // if this fails, the next return still finds the copy by its UUID
+        machine_rename_old_copy(runtime_dir, name, former, &(struct error){0});
 }
 
 // Gives a UUID to each disk that has none. Returns one bit for each such disk, or -errno.
@@ -259,7 +234,7 @@ static int save_incoming(struct machine_saving *saving, struct error *err)
         fd, saving->is_arriving ? MIGRATION_EVENT_DISKS_EXPECTED : MIGRATION_EVENT_DISKS_COMPLETE,
         NULL, err);
     if (!r)
-        r = take_images(saving, NULL, err);
+        r = take_images(saving, err);
     if (!r)
         r = take_secrets(saving, err);
     return r ? r : machine_saving_write_incoming(saving, err);
@@ -275,9 +250,8 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
     struct error why = {0};
     if (saved_machine_read_same(runtime_dir, saving->config, &old)) {
         saving->migration_fd = saved_migration_open(runtime_dir, name, false, err);
-        int r = saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, &old, err);
         machine_config_free(&old);
-        return r;
+        return saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, err);
     }
     if (saved_machine_has_directory(runtime_dir, name))
         return error_set(err, EEXIST,

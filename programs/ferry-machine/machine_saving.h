@@ -23,6 +23,9 @@ struct machine_saving {
 
 // Call this when the machine has its name, so that no other process can start it.
 int machine_saving_begin(struct machine_saving *saving, struct error *err);
+// After a failed return, deletes the staged files and restores the old copy's name. `opaque` is a
+// struct machine_saving whose record is closed. Does nothing after other starts.
+void machine_saving_undo_return(const void *opaque);
 // Records which files the disks are. Call it when they are open, so that a failed start records
 // none.
 void machine_saving_note_disks(const struct machine_saving *saving);

@@ -13,6 +13,7 @@
 #include "host/pools/pools.h"
 #include "programs/ferry-machine/machine_launch.h"
 #include "programs/ferry-machine/machine_process.h"
+#include "programs/ferry-machine/machine_saving.h"
 
 static int receiver_make_token(char token[MIGRATE_TOKEN_SIZE], struct error *err)
 {
@@ -157,10 +158,12 @@ static int receiver_become(struct receiver *receiver, struct migration_target *t
     const char *command = receiver->has_migrate_options ? "migrate" : "receive";
     int status = STATUS_FAILED;
     receiver->request.incoming = target;
-    if (machine_launch_admit(config, &receiver->request, "the source", command, err))
+    if (machine_launch_admit(config, &receiver->request, "the source", command, err)) {
+        machine_saving_undo_return(&(struct machine_saving){config, .request = &receiver->request});
         migration_target_refuse(target, err);
-    else
+    } else {
         status = machine_process_run(config, &receiver->request, err);
+    }
     migration_target_free(target);
     return err->code ? STATUS_FAILED : status;
 }

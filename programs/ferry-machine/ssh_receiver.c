@@ -21,6 +21,7 @@
 #include "host/machines/incoming_check.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/peer_request.h"
+#include "host/snapshots/snapshots.h"
 #include "migrate/channel.h"
 
 enum { REQUEST_LIMIT = 1 << 20, ANSWER_VERSION = 1 };
@@ -161,6 +162,7 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
     receiver->tls_key = o->paths[1];
     receiver->tls_ca = o->paths[2];
     int status = r ? STATUS_FAILED : receiver_open(receiver, err);
+    receiver->request.incoming_files.removed_disks = json_field_number(request, "removed_disks");
     receiver->listen = receiver->tls_certificate = receiver->tls_key = receiver->tls_ca = NULL;
     // The machine's process must not have the key.
     json_object_del(request, "key");
@@ -179,6 +181,10 @@ static int ssh_receiver_answer(struct receiver *receiver, const json_t *request,
                        ? incoming_check_preview(&receiver->request,
                                                 json_object_get(request, "description"), preview)
                        : NULL;
+    const char *copy = json_field_text(plan, "old_copy");
+    if (*copy && !receiver->is_for_peer)
+        json_object_set_new(plan, "snapshots",
+                            snapshot_list(SNAPSHOTS_OF(receiver->request.runtime_dir, copy), NULL));
     if (*o->descriptions.dropped)
         json_array_append_new(
             json_object_get(plan, "notes"),

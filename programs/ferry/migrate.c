@@ -27,6 +27,7 @@
 #include "programs/ferry/access/ssh_target.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/guest/stop_signals.h"
 #include "programs/ferry/stop_forwarding.h"
 #include "programs/ferry/text/migration_plan.h"
 #include "programs/ferry/text/migration_progress.h"
@@ -173,6 +174,8 @@ static int print_end(const char *name, const json_t *status, int format)
     }
     if (!completed)
         fprintf(stderr, "ferry: migrate: %s: %s\n", name, output_text_of(status, "error"));
+    fflush(stdout);
+    clearerr(stdout); // the exit status reports the outcome, even if the terminal was closed
     return completed ? STATUS_OK : STATUS_FAILED;
 }
 
@@ -334,6 +337,10 @@ static void warn_of_settings(const struct migrate_options *o, const char *name,
                 "note: %s: without SSH, these changes for the next start stay "
                 "behind: %s\n",
                 name, request.pending);
+    request.notes = json_array();
+    migration_request_note_remains(&request);
+    for (size_t i = 0; i < json_array_size(request.notes); i++)
+        fprintf(stderr, "note: %s: %s\n", name, output_text(json_array_get(request.notes, i)));
 }
 
 // Starts a target by SSH, and reports what either host has against the migration.
@@ -380,7 +387,7 @@ static int migrate_dry_run(const struct migrate_options *o, const char *name,
                            struct control_client *client, struct error *err)
 {
     struct ssh_target target = {0};
-    sigaction(SIGINT, &(const struct sigaction){.sa_handler = migrate_on_interrupt}, NULL);
+    stop_signals_catch(migrate_on_interrupt);
     int r = migrate_log_in(o, name, client, &target, err);
     ssh_target_close(&target);
     return r;
@@ -414,6 +421,8 @@ static int migrate_finish(struct control_client *client, const char *name, int p
 {
     json_t *end = NULL;
     int r = migrate_watch(client, &end, err);
+    if (r < 0 && saved_migration_read(o->vm.common.runtime_dir, name) == SAVED_MIGRATED)
+        return 0; // the process was killed between recording its success and reporting it
     if (r < 0)
         return error_prefix(err, "the machine ended during its migration");
     if (has_phase(end, "completed") || (o->vm.offline && !has_phase(end, "in-doubt")))
@@ -499,9 +508,8 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
 {
     struct migrate_way way = {0};
     struct ssh_target target = {0};
-    const struct sigaction action = {.sa_handler = migrate_on_interrupt};
     bool by_ssh = ssh_target_is_meant(o->to);
-    sigaction(SIGINT, &action, NULL);
+    stop_signals_catch(migrate_on_interrupt);
     int r = by_ssh ? migrate_find_host(o, name, *client, &target, &way, err)
                    : migrate_find_address(o, &way, err);
     if (r == 0 && !by_ssh)
@@ -519,7 +527,8 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
         r = control_client_call(*client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                                 err);
     if (r == 0)
-        r = migrate_send_start(*client, name, &way, o, err);
+        r = interrupted ? error_set(err, ECANCELED, "cancelled")
+                        : migrate_send_start(*client, name, &way, o, err);
     if (r && o->vm.offline && *client) {
         struct error ignored = {0};
         control_client_call(*client, "kill", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, &ignored);
@@ -756,8 +765,8 @@ const struct subcommand command_migrate = {
         "In a cluster, HOST is the name of a host; without HOST the cluster chooses the best host. "
         "A name with a colon at its end,\n"
         "such as paris:, is another cluster that accepts machines from this one.\n\n"
-        "This command shows the progress until the migration ends. Ctrl-C cancels it. If anything\n"
-        "fails before the switch, the machine continues to run here.",
+        "This command shows the progress until the migration ends. Ctrl-C or SIGTERM cancels it.\n"
+        "If anything fails before the switch, the machine continues to run here.",
     .examples = "ferry migrate web host2\n"
                 "ferry migrate web anna@host2 --bandwidth 100M\n"
                 "ferry migrate web --status\n",

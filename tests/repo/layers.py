@@ -33,7 +33,7 @@ LAYERS = {
     "host/diagnose": ["host/backups"],
     "host/rename": ["host/backups"],
     "host": ["host/diagnose", "host/rename"],
-    "host/outgoing": ["host/snapshots"],
+    "host/outgoing": ["host/backups"],
     "programs/libvirt/rpc": ["vmm"],
     "programs/libvirt": ["programs/libvirt/rpc", "host", "host/outgoing"],
     "cluster/store": ["base"],

@@ -55,7 +55,8 @@ struct user_net_arguments {
 };
 
 struct user_net_helper {
-    const struct user_net_arguments *arguments;
+    struct user_net_arguments *arguments;
+    char new_name[NAME_LIMIT + 1];     // of a returning machine, once it has arrived; or empty
     struct helper_child relay, engine; // the engine runs while the published ports are open
     struct helper_child last_engine;   // it still passes the guest's last bytes on to slow peers
     int guard;                         // to ferry-net-guard; -1 while there is none
@@ -170,7 +171,7 @@ static void engine_read_search_domains(char search[USER_ENGINE_SEARCH_SIZE])
 
 // ---- the guard ----
 
-static int helper_user_net_run_for(const struct user_net_arguments *arguments, int control);
+static int helper_user_net_run_for(struct user_net_arguments *arguments, int control);
 
 // The machine's sandbox can't start a helper. So this process keeps a copy of the socket to the
 // machine, and takes the place of a helper that was killed. A byte from the helper dismisses it.
@@ -555,6 +556,11 @@ static bool helper_user_net_serve_relay(struct user_net_helper *h)
         helper_user_net_open_port(h);
     else if (request.kind == USER_REQUEST_HOME)
         helper_user_net_stop_forwarding(h);
+    if (request.kind == USER_REQUEST_HOME && name_is_valid(h->new_name)) {
+        char *path = h->arguments->machine_path, *name = basename(path);
+        port_forwards_mark(&h->mark, path, false);
+        snprintf(name, LOCAL_SOCKET_PATH_LIMIT - (size_t)(name - path), "%s", h->new_name);
+    }
     return true;
 }
 
@@ -658,11 +664,11 @@ static void helper_user_net_end_for_client(struct user_net_helper *h, int client
 
 static void helper_user_net_serve_client(struct user_net_helper *h)
 {
-    struct forwarding_request request;
+    struct forwarding_request request = {0};
     auto_close int client = local_socket_accept(h->listener), passed = -1;
     if (client < 0 || wait_ready(client, POLLIN, clock_monotonic_ns() + NSEC_PER_SEC) != 0 ||
-        descriptor_message_receive(client, &request, sizeof(request), &passed, 0) !=
-            sizeof(request))
+        descriptor_message_receive(client, &request, sizeof(request), &passed, 0) <
+            (ssize_t)offsetof(struct forwarding_request, name))
         return;
     if (request.kind == FORWARDING_LIMIT && h->is_forwarding) {
         h->limited_at = h->limit_ns ? h->limited_at : clock_monotonic_ns();
@@ -671,6 +677,8 @@ static void helper_user_net_serve_client(struct user_net_helper *h)
         helper_user_net_end_for_client(h, client, request.kind == FORWARDING_RELEASE);
     } else if (request.kind == FORWARDING_DESCRIBE ||
                (request.kind == FORWARDING_TAKE_BACK && helper_user_net_take_machine(h, passed))) {
+        if (request.kind == FORWARDING_TAKE_BACK)
+            memcpy(h->new_name, request.name, NAME_LIMIT);
         helper_user_net_describe(h, client);
     }
 }
@@ -738,7 +746,7 @@ static void helper_user_net_pause(struct user_net_helper *h)
         helper_user_net_serve_machine(h);
 }
 
-static int helper_user_net_run_for(const struct user_net_arguments *arguments, int control)
+static int helper_user_net_run_for(struct user_net_arguments *arguments, int control)
 {
     struct user_net_helper h = {.arguments = arguments,
                                 .control = control,

@@ -8,6 +8,7 @@
 #include <stdint.h>
 
 #include "base/error.h"
+#include "base/ids.h"
 
 // Returns -ENOSYS with a message if libslirp is not installed. Loads that library into this
 // process.
@@ -41,4 +42,5 @@ enum forwarding_request_kind {
 };
 struct forwarding_request {
     uint64_t kind, limit_ns;
+    char name[NAME_LIMIT + 1]; // with TAKE_BACK: a new name. Only its characters are sent
 };

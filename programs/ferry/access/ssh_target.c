@@ -45,9 +45,8 @@ static int ssh_target_collect_errors(struct ssh_target *t)
     return t->errors < 0 ? t->errors : 0;
 }
 
-// The shell makes ssh ignore Ctrl-C, which cancels the migration. The answer to the cancellation
-// may still have to pass through ssh. The target may use its images, because the user can read them
-// by SSH anyway.
+// ssh ignores the signals that cancel a migration, because it may still have to carry the outcome.
+// The target may use its images, which the user can read over SSH anyway.
 static int ssh_target_start(struct ssh_target *t, struct error *err)
 {
     const struct ssh_login *login = &t->login;
@@ -56,7 +55,7 @@ static int ssh_target_start(struct ssh_target *t, struct error *err)
                      login->offline ? " --offline" : "", login->name ? login->name : "");
     const char *arguments[] = {"sh",
                                "-c",
-                               "trap '' INT HUP; exec ssh \"$@\"",
+                               "trap '' INT HUP TERM QUIT; exec ssh \"$@\"",
                                "ssh",
                                SSH_COMMAND_OPTIONS,
                                "-oServerAliveInterval=15",
@@ -276,8 +275,8 @@ void ssh_target_close(struct ssh_target *t)
         return;
     for (size_t i = 0; i < sizeof(fds) / sizeof(fds[0]); i++)
         ssh_target_close_fd(fds[i]);
-    if (t->ssh > 0 && !t->answer) // ssh may still be asking for a password
-        kill(t->ssh, SIGTERM);
+    if (t->ssh > 0 && !t->answer) // ssh may still be asking for a password, and ignores SIGTERM
+        kill(t->ssh, SIGALRM);
     migration_keys_close(&t->keys);
     json_decref(t->answer);
 }

@@ -17,13 +17,10 @@ static void stop_signals_handle(int number)
     eventfd_write(stop_fd, 1);
 }
 
-int stop_signals_begin(uint64_t timeout_ns, struct error *err)
+void stop_signals_catch(void (*handler)(int))
 {
     static const int numbers[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGALRM};
-    const struct sigaction action = {.sa_handler = stop_signals_handle, .sa_flags = SA_RESTART};
-    stop_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    if (stop_fd < 0)
-        return error_set_errno(err, errno, "preparing for signals");
+    const struct sigaction action = {.sa_handler = handler, .sa_flags = SA_RESTART};
     for (size_t i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++) {
         struct sigaction before;
         sigaction(numbers[i], NULL, &before);
@@ -31,6 +28,14 @@ int stop_signals_begin(uint64_t timeout_ns, struct error *err)
             sigaction(numbers[i], &action, NULL);
     }
     signal(SIGPIPE, SIG_IGN);
+}
+
+int stop_signals_begin(uint64_t timeout_ns, struct error *err)
+{
+    stop_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    if (stop_fd < 0)
+        return error_set_errno(err, errno, "preparing for signals");
+    stop_signals_catch(stop_signals_handle);
     const uint64_t us = timeout_ns / NSEC_PER_USEC + (timeout_ns % NSEC_PER_USEC != 0);
     const struct itimerval timer = {.it_value = {(time_t)(us / 1000000), (long)(us % 1000000)}};
     setitimer(ITIMER_REAL, &timer, NULL);

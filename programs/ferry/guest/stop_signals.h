@@ -6,6 +6,8 @@
 
 #include "base/error.h"
 
+// Only installs `handler` for these signals, and ignores SIGPIPE.
+void stop_signals_catch(void (*handler)(int));
 // `timeout_ns` counts from now; 0: none. Returns 0 or -errno with a message.
 int stop_signals_begin(uint64_t timeout_ns, struct error *err);
 // Does nothing if there is no timeout, or if it has expired.

@@ -68,6 +68,8 @@ static void plan_print(const json_t *plan)
         printf("  vsock       listens at %s\n", vsock);
     if (*pending)
         printf("  next start  changes %s\n", pending);
+    units_format_size(output_number_of(plan, "total_bytes"), size, sizeof(size));
+    printf("  total       about %s to copy\n", size);
     fflush(stdout);
 }
 

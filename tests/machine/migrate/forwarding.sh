@@ -114,6 +114,18 @@ for host in 1 2 3; do
     check "host $host has no helper left" await has_no_helpers $host
 done
 
+require "a machine publishes a port" start before "" --net user,tcp=8080:7
+require "a client connects to it" stream_open renamed hub 10.9.0.1 8080
+check "it migrates" on 1 migrate before 2
+check "and returns under another name" on 2 migrate before 1 --name after
+invariant "with its connection" streams_work renamed
+check "it leaves again" on 1 migrate after 3
+says "and the forwarding has the new name" 0 after on 1 migrate --stop-forwarding after
+on 3 kill after >/dev/null
+for host in 1 2 3; do
+    require "host $host frees the port" await has_no_helpers $host
+done
+
 # The port for logins is no published port.
 require "a machine has only a login" start shell port=22 --net user,tcp=127.0.0.1/20022:22,allow=none
 require "a user logs in" stream_open login 1 127.0.0.1 20022

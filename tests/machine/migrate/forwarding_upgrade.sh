@@ -27,4 +27,8 @@ check "and on the old one" port_answers 10.9.0.1
 require "the machine migrates to the previous release on a third host" migrates on 2 on_old 3
 invariant "the connections through both versions go on" streams_work first second
 check "and this version's port still answers" port_answers 10.9.0.2
+
+require "it returns under another name to the previous release's old copy" on 3 migrate web 1 --name shop
+check "which it replaces" test ! -e "$work/1/.machines/web"
+invariant "and keeps its connections" streams_work first second
 finish

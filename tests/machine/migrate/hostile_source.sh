@@ -29,7 +29,7 @@ check "it starts again with the kernel that it has brought" at b ferry start boo
 check "and not with a file of that host" [ "$(described b booted .kernel)" = "$work/b/.machines/booted/kernel" ]
 admit a
 check "it comes back" move b booted
-check "to the kernel that it had there" [ "$(described a booted .kernel)" = "$work/kernel" ]
+check "and brings its kernel again" cmp "$(described a booted .kernel)" "$GUEST"
 at a ferry kill booted >/dev/null
 
 # ---- other machines ----

@@ -234,12 +234,14 @@ if with_mount true 2>/dev/null; then
     cat >"$work/ssh" <<END
 #!/bin/sh
 while [ "\$1" != -- ]; do shift; done
-SSH_CONNECTION='127.0.0.1 1 127.0.0.1 22' FERRY_RUNTIME_DIR=$FERRY_RUNTIME_DIR exec sh -c "\$3"
+SSH_CONNECTION='127.0.0.1 1 127.0.0.1 22' FERRY_RUNTIME_DIR=$FERRY_RUNTIME_DIR FERRY_DATA_DIR=$FERRY_DATA_DIR exec sh -c "\$3"
 END
     chmod +x "$work/ssh"
-    run visitor idle --disk "$work/visitor,size=1M" >/dev/null
+    FERRY_RUNTIME_DIR=$work/guests FERRY_DATA_DIR=$work/guests.data run visitor idle --disk "$work/visitor,size=1M" >/dev/null
     says "and a migration" 1 "*isn't mounted*" \
-        env PATH="$work:$PATH" ferry migrate visitor here --name arrival --disks copy --new-disks "$work/point"
+        env PATH="$work:$PATH" FERRY_DATA_DIR="$work/guests.data" \
+        ferry migrate visitor here --runtime-dir "$work/guests" --disks copy --new-disks "$work/point"
+    ferry kill visitor --runtime-dir "$work/guests" >/dev/null
     check "the mount point stays empty" test -z "$(ls -A "$work/point")"
     check "with the mount, the machine starts" with_mount ferry start mounted
     ferry kill mounted >/dev/null && cp -a "$work/volume/disk" "$work/point"

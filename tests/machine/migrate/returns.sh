@@ -1,0 +1,57 @@
+#!/bin/sh
+# test: quick kvm network
+# A returning machine is recognized by its UUID, and reuses only the disks of its old copy.
+. tests/lib/migration.sh
+use_fake_ssh
+
+move() { # FROM NAME TO [OPTION]...
+    local from="$1"
+    shift
+    at "$from" ferry migrate "$@" --disks copy --downtime 10s
+}
+saved() { jq -r "$3" "$work/$1/.machines/$2/description.json"; } # HOST NAME FILTER
+initrd() { cat "$(saved "$1" "$2" .initrd)"; }
+names() { at "$1" ferry ps -a --format json | jq -r '[.[].name] | join(" ")'; }
+
+echo first >"$work/initrd"
+scribble "$work/disk" 1 255
+require "a machine starts" at a run web idle --initrd "$work/initrd" --disk "$work/disk,format=raw"
+at a ferry snapshot web kept --disks-only >/dev/null
+require "it migrates without its snapshot" move a web b --no-snapshots
+echo second >"$work/newer"
+end_machine b web
+at b ferry set web --initrd "$work/newer" --cpus 2 >/dev/null
+scribble "$(first_disk b web)" 1 255
+require "it restarts with a new initrd" at b ferry start web
+
+says "the plan finds the old copy under another name" 0 "*replaces its old copy $work/disk*" move b web a --name shop --dry-run
+require "a return starts" move b web a --name shop --bandwidth 4K --detach --no-snapshots
+at b ferry migrate web --cancel
+check "after its cancellation, the new name is free" nothing_left a shop
+says "the old copy has its name and configuration" 0 "web 1 $work/initrd" saved a web '"\(.name) \(.cpus) \(.initrd)"'
+check "and no staged files" [ -z "$(find "$work/a/.machines" -name '*.next')" ]
+
+require "the machine returns under another name" move b web a --name shop
+says "which replaces the old one" 0 shop names a
+check "it takes back its disk" cmp "$work/disk" "$work/b/.machines/web/disk"
+says "and the snapshot that stayed behind" 0 kept snapshot_names a shop
+says "it brings its initrd" 0 second initrd a shop
+says "without overwriting the user's" 0 first cat "$work/initrd"
+
+end_machine a shop
+at a ferry rename shop store >/dev/null
+require "it returns offline after a rename" at a ferry migrate store b --offline --disks copy
+says "and replaces its old copy" 0 store names b
+says "including ferry's copy of the initrd" 0 second initrd b store
+at b ferry set store --cpus 1 >/dev/null
+require "it starts there" at b ferry start store
+receive a last --token secret
+require "ferry receive renames it too" move b store "$place" --token secret
+says "and saves its current configuration" 0 "1 $work/disk" saved a last '"\(.cpus) \(.disks[0].path)"'
+
+at b ferry start --force store >/dev/null 2>&1
+end_machine b store
+says "--name doesn't bypass a copy that has run since" 1 "*'store'*may be newer*" move a last b --name other
+receive b other --token secret
+says "nor does ferry receive" 1 "*'store'*may be newer*" move a last "$place" --token secret
+finish
