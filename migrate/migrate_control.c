@@ -312,8 +312,6 @@ static void migrate_control_start(void *opaque, struct control_request *request,
             &params.command, json_string_value(json_object_get(object, "saved_command")), &err);
     if (rc == 0)
         rc = read_tls(request, object, &params, &err);
-    if (rc == 0 && mc->listener.begins)
-        mc->listener.begins(mc->listener.opaque);
     if (rc == 0) {
         migration_source_free(mc->source);
         mc->source = NULL;

@@ -14,8 +14,6 @@
 struct migrate_control;
 
 struct migrate_control_listener {
-    // Called before a migration sends its first byte. On the main thread. May be NULL.
-    void (*begins)(void *opaque);
     // A migration or snapshot has ended, or could not start, whatever the result. On the main
     // thread. May be NULL.
     void (*ended)(void *opaque);

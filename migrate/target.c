@@ -515,6 +515,8 @@ static void start_on_main(void *opaque)
     }
     if (call->result == 0)
         machine_announce(t->machine);
+    if (call->result == 0 && t->listener.arrived)
+        t->listener.arrived(t->listener.opaque);
     // Unlocks the disks before the source learns of the failure, because the source locks them
     // again.
     struct error ignored;

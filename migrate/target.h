@@ -49,6 +49,9 @@ struct migration_target_listener {
     // The machine is about to run its first instruction, with or without an arbiter. Returns -errno
     // with a message if it must not. On the main thread. May be NULL.
     int (*runs)(void *opaque, struct error *err);
+    // Called as soon as the machine has started, before the source is told. `started` follows the
+    // cleanup, which can take seconds. May be NULL.
+    void (*arrived)(void *opaque);
     // The machine runs, or is paused if it was paused on the source. On the main thread.
     void (*started)(void *opaque);
     // The attempt has failed. The machine never ran and must be destroyed. On the main thread.

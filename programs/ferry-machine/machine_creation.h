@@ -30,7 +30,7 @@ struct process {
     uv_check_t log_check;
     uv_timer_t lock_timer; // while a managed machine waits for its disks
     char waits_for[600];   // the reason that was reported last
-    uv_timer_t timeout_timer, term_timer, client_timer, reader_timer;
+    uv_timer_t timeout_timer, term_timer, client_timer, reader_timer, arrival_timer;
     unsigned client_checks;
     bool has_timed_out;
     uv_async_t ended;

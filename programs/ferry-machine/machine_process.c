@@ -147,12 +147,6 @@ static void on_device_event(void *opaque, const char *event, const char *id, con
         control_device_event(p->control, event, id, reason);
 }
 
-// A machine can leave again before its arrival has been reported.
-static void on_migration_begins(void *opaque)
-{
-    machine_saving_record_start(&((struct process *)opaque)->saving);
-}
-
 static int on_migration_switching(void *opaque, const char *target, struct error *err)
 {
     const struct process *p = opaque;
@@ -225,6 +219,20 @@ static int on_incoming_runs(void *opaque, struct error *err)
     return p->is_undecided ? runtime_machine_withdraw_exit(&p->runtime, err) : 0;
 }
 
+static void process_record_arrival(uv_timer_t *timer)
+{
+    const struct process *p = timer->data;
+    machine_saving_try_record(&p->saving, p->saving.is_offline ? MIGRATION_EVENT_ARRIVED_OFFLINE
+                                                               : MIGRATION_EVENT_GUEST_STARTED);
+}
+
+// Defers the record to the loop's next turn, so that the source doesn't wait for the sync.
+static void on_incoming_arrived(void *opaque)
+{
+    struct process *p = opaque;
+    uv_timer_start(&p->arrival_timer, process_record_arrival, 0, 0);
+}
+
 static void on_incoming_started(void *opaque)
 {
     struct process *p = opaque;
@@ -232,7 +240,6 @@ static void on_incoming_started(void *opaque)
     machine_memory_end_filling(p->machine, false);
     runtime_machine_set_arriving(&p->runtime, false);
     log_info("the machine was migrated to this host");
-    machine_saving_record_start(&p->saving);
     runtime_machine_keep_claim(&p->runtime);
     supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (p->request->started)
@@ -370,8 +377,8 @@ static int start_handles(struct process *p, struct error *err)
     uv_check_init(&p->loop, &p->log_check);
     p->log_check.data = p;
     uv_check_start(&p->log_check, on_log_check);
-    uv_timer_t *timers[] = {&p->lock_timer, &p->timeout_timer, &p->term_timer, &p->client_timer,
-                            &p->reader_timer};
+    uv_timer_t *timers[] = {&p->lock_timer,   &p->timeout_timer, &p->term_timer,
+                            &p->client_timer, &p->reader_timer,  &p->arrival_timer};
     for (size_t i = 0; i < sizeof(timers) / sizeof(timers[0]); i++) {
         uv_timer_init(&p->loop, timers[i]);
         timers[i]->data = p;
@@ -497,7 +504,6 @@ static int create_control(struct process *p, struct error *err)
     if (p->request->lease)
         p->way_in = runtime_machine_open(&p->runtime, "control.sock", O_PATH, NULL);
     const struct migrate_control_listener listener = {
-        .begins = on_migration_begins,
         .ended = on_migration_ended,
         .opaque = p,
         .recorder = {
@@ -580,6 +586,7 @@ static int start_incoming(struct process *p, struct error *err)
         .loaded = on_incoming_loaded,
         .starting = on_incoming_starting,
         .runs = on_incoming_runs,
+        .arrived = on_incoming_arrived,
         .started = on_incoming_started,
         .failed = on_incoming_failed,
         .ask = on_incoming_ask,
@@ -606,7 +613,8 @@ static int process_start(struct process *p, struct error *err)
     r = start_or_wait(p, err);
     if (r)
         return r;
-    machine_saving_record_start(&p->saving);
+    if (!p->saving.is_offline)
+        machine_saving_try_record(&p->saving, MIGRATION_EVENT_GUEST_STARTED);
     if (p->request->timeout_ns)
         uv_timer_start(&p->timeout_timer, process_on_time_limit,
                        p->request->timeout_ns / NSEC_PER_MSEC, 0);

@@ -320,17 +320,6 @@ void machine_saving_try_record(const struct machine_saving *saving, enum migrati
         log_error("%s", err.message);
 }
 
-void machine_saving_record_start(struct machine_saving *saving)
-{
-    if (saving->is_start_recorded)
-        return;
-    saving->is_start_recorded = true;
-    if (!saving->is_offline)
-        machine_saving_try_record(saving, MIGRATION_EVENT_GUEST_STARTED);
-    else if (saving->request->incoming)
-        machine_saving_try_record(saving, MIGRATION_EVENT_ARRIVED_OFFLINE);
-}
-
 void machine_saving_record_resume(struct machine_saving *saving)
 {
     saving->is_offline = false;

@@ -15,8 +15,7 @@ struct machine_saving {
     bool is_next;     // the description replaces the old copy's once the machine runs here
     bool is_arriving; // the record says that the disks are incomplete
     bool takes_back;  // a forced start of a machine that may be on another host
-    bool is_start_recorded;
-    bool is_offline; // the guest hasn't run in this process, which exists only to migrate it
+    bool is_offline;  // the guest hasn't run in this process, which exists only to migrate it
     enum migration_outcome outcome; // of the last outgoing migration
     uint16_t former_ssh_port;       // that this host still forwards to a returning machine, or 0
 };
@@ -36,8 +35,6 @@ int machine_saving_record(const struct machine_saving *saving, enum migration_ev
 // Records an event that can't be undone, and logs a failure. The record then errs on the side of
 // not starting the machine.
 void machine_saving_try_record(const struct machine_saving *saving, enum migration_event event);
-// Records that the guest started or arrived. Only the first call has an effect.
-void machine_saving_record_start(struct machine_saving *saving);
 // Records that the guest resumed, which resolves any doubt about the last migration.
 void machine_saving_record_resume(struct machine_saving *saving);
 // Records the outcome of a migration to `target`, including the disks that the machine left behind.

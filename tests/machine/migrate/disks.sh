@@ -44,7 +44,7 @@ sed 's/^/# /' "$work/output"
 check "and finds all that it has written" works_on b web
 check "holes stay holes" [ "$(du -k "$(disk_of b web)" | cut -f1)" -lt 105000 ]
 check "a snapshot there has the disk" at b ferry snapshot web before --disks-only
-says "the old copy doesn't start" 1 "*migrated to another host*" at a ferry start web
+says "the old copy doesn't start" 1 "*has migrated to*" at a ferry start web
 take a --allow-images
 check "it migrates back" move b web --streams 3 --disks copy --no-snapshots
 check "the user learns that its snapshot stays" grep -q "snapshots stay on this host" "$work/output"
@@ -159,16 +159,16 @@ arrives_slowly() {
     await is_at b back created
 }
 require "it sets out again" arrives_slowly
-says "it can't go onward before it has arrived" 1 "*can't migrate*" at b ferry migrate back tcp://127.0.0.1:1 --token secret
-says "a second migration is refused" 1 "*under way*" at a ferry migrate back tcp://127.0.0.1:1 --token secret
-check "and the source still records the first one" grep -q '^migrating' "$work/a/.machines/back/migration"
+says "it can't go onward before it has arrived" 1 "*still migrating to this host*" at b ferry migrate back tcp://127.0.0.1:1 --token secret
+says "a second migration is refused" 1 "*is migrating to*" at a ferry migrate back tcp://127.0.0.1:1 --token secret
+says "and the first one continues" 0 "*running (migrating to*" at a ferry ps
 at a ferry migrate back --cancel >/dev/null
 wait $! "$receiver"
-says "and doesn't start there after that attempt" 1 "*migrated to another host*" at b ferry start back
+says "and doesn't start there after that attempt" 1 "*has migrated to*" at b ferry start back
 require "it sets out once more" arrives_slowly
 at b ferry kill back >/dev/null
 wait $! "$receiver"
-says "nor after a kill of the incomplete copy" 1 "*migrated to another host*" at b ferry start back
+says "nor after a kill of the incomplete copy" 1 "*has migrated to*" at b ferry start back
 at a ferry kill back >/dev/null
 check "the file that the user has named is its disk again" [ "$(disk_of a back)" = "$work/own/back" ]
 

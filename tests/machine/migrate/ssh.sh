@@ -149,7 +149,7 @@ check "its guest hasn't run on the old host" [ ! -s "$work/b/web/console.log" ]
 check "nor on the new one, where it is stopped" [ "$(state_of a)" = "ended " ]
 check "its disk is there" cmp "$work/before" "$(disk_of a)"
 says "ferry ps says where it went" 0 "*migrated to host-a*" at b ferry ps -a
-says "the old copy doesn't start" 1 "*migrated to another host*" at b ferry start web
+says "the old copy doesn't start" 1 "*has migrated to*" at b ferry start web
 check "it starts on its new host" at a ferry start web
 check "and works on" works_on a
 
@@ -174,8 +174,8 @@ check "and has its disk" cmp "$work/before" "$(disk_of a)"
 check "the source dies" eval '! PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-frozen:kill \
     at a ferry migrate web host-b --offline --disks copy'
 check "the target ends" await nothing_receives b
-says "the other host's old copy doesn't start" 1 "*migrated to another host*" at b ferry start web
-says "the machine may be there" 1 "*look there*" at a ferry start web
+says "the other host's old copy doesn't start" 1 "*has migrated to*" at b ferry start web
+says "the machine may be there" 1 "*may be running on host-b*" at a ferry start web
 check "its disk is as it was" cmp "$work/before" "$(disk_of a)"
 check "it starts again" at a ferry start --force web
 check "and works on" works_on a
