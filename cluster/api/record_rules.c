@@ -95,12 +95,10 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
 static bool record_rules_resolves_to(const struct record_view *view, const char *pooled,
                                      const char *path)
 {
-    const size_t length = *path == '/' ? pool_name_length(pooled) : 0;
-    for (size_t i = 0; length && i < view->host_count; i++) {
+    char file[PATH_MAX];
+    for (size_t i = 0; *path == '/' && pool_name_length(pooled) && i < view->host_count; i++) {
         json_auto_t *facts = json_loads(view->hosts[i].host.facts ?: "{}", 0, NULL);
-        const char *directory = json_field_text(facts_find_pool(facts, pooled), "path");
-        json_auto_t *file = json_sprintf("%s/%s", directory, pooled + length + 1);
-        if (*directory && record_rules_same_text(json_string_value(file), path))
+        if (facts_resolve(facts, pooled, file, NULL) == 0 && strcmp(file, path) == 0)
             return true;
     }
     return false;

@@ -239,27 +239,22 @@ static bool leaves_pool(const char *file)
 
 int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], struct error *err)
 {
-    size_t length = pool_name_length(path), i;
-    const json_t *pool;
-    int n = -1;
+    size_t length = pool_name_length(path);
+    int n;
     if (!length) {
         n = snprintf(out, PATH_MAX, "%s", path);
         return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s' is too long", path);
     }
     if (leaves_pool(path + length + 1))
         return error_set(err, EINVAL, "'%s': the path must stay in the pool", path);
-    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
-        const char *name = json_string_value(json_object_get(pool, "name"));
-        const char *directory = json_string_value(json_object_get(pool, "path"));
-        if (!name || !directory || strncmp(name, path, length) != 0 || name[length])
-            continue;
-        // The query string of a server's URL stays at the end.
-        size_t end = strstr(directory, "://") ? strcspn(directory, "?") : strlen(directory);
-        n = snprintf(out, PATH_MAX, "%.*s/%s%s", (int)end, directory, path + length + 1,
-                     directory + end);
-    }
-    if (n < 0)
+    const char *directory =
+        json_string_value(json_object_get(facts_find_pool(facts, path), "path"));
+    if (!directory)
         return error_set(err, ENOENT, "'%s': this host has no pool of that name", path);
+    // The query string of a server's URL stays at the end.
+    size_t end = strstr(directory, "://") ? strcspn(directory, "?") : strlen(directory);
+    n = snprintf(out, PATH_MAX, "%.*s/%s%s", (int)end, directory, path + length + 1,
+                 directory + end);
     return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s' is too long", path);
 }
 

@@ -379,9 +379,7 @@ static void snapshot_op_forget_unused_bases(struct machine_config *config)
 static int snapshot_op_read_description(const json_t *description, struct machine_config *config,
                                         struct error *err)
 {
-    if (machine_config_init(config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(config, description, ORIGIN_HOST, err);
+    int r = machine_config_read(config, description, ORIGIN_HOST, err);
     snapshot_op_forget_unused_bases(config);
     managed_disks_read_identities(config);
     return r;
@@ -484,8 +482,6 @@ static bool snapshot_op_find_memory(const struct snapshot_op *op,
 {
     auto_config struct machine_config then = {0};
     struct error ignored = {0};
-    if (machine_config_init(&then) != 0)
-        return false;
     json_auto_t *record = snapshot_read(&op->location.home, op->name, &then, &ignored);
     return json_is_true(json_object_get(record, "memory")) &&
            snapshot_file_path(&op->location.home, op->name, "state", state, &ignored) == 0 &&
@@ -621,11 +617,8 @@ void snapshot_op_close(struct snapshot_op *op)
 
 static bool snapshot_op_has_checksums(const struct snapshot_op *op)
 {
-    struct machine_config then;
-    if (machine_config_init(&then) != 0)
-        return false;
+    auto_config struct machine_config then = {0};
     json_auto_t *record = snapshot_read(&op->location.home, op->name, &then, &(struct error){0});
-    machine_config_free(&then);
     return json_object_get(json_array_get(json_object_get(record, "files"), 0), "sums");
 }
 
@@ -809,7 +802,7 @@ int cluster_restore_before_start(const struct machine_config *config, const char
                                  char state[PATH_MAX], struct error *err)
 {
     char name[NAME_LIMIT + 1];
-    struct machine_config then;
+    struct machine_config then = {0};
     struct snapshot_dir location;
     uint64_t epoch;
     *state = 0;
@@ -819,8 +812,6 @@ int cluster_restore_before_start(const struct machine_config *config, const char
     int r = snapshot_restore_finish(&location.home, err);
     if (r || !request || !restore_parse(request, name, &epoch))
         return r;
-    if (machine_config_init(&then) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     json_auto_t *record = snapshot_read(&location.home, name, &then, err);
     r = record ? 0 : -err->code;
     // If an earlier start has claimed the disks, its guest may have changed them.

@@ -47,11 +47,9 @@ void device_choose_slots(struct control_client *client, struct machine_config *c
     machine_slots_update(config, before, device_list_slots(client));
 }
 
-// Removes the members that the machine chooses itself. It also chooses a slot if `slot` is in use.
-static void forget_slot(struct control_client *client, json_t *object, unsigned slot, bool keep_id)
+// Lets the machine choose the device's slot if `slot` is in use.
+static void forget_slot(struct control_client *client, json_t *object, unsigned slot)
 {
-    if (!keep_id)
-        json_object_del(object, "id");
     if (slot && device_list_slots(client) >> slot & 1)
         json_object_del(object, "slot");
 }
@@ -88,8 +86,6 @@ int device_resolve_paths(struct control_client *client, struct machine_config *a
 {
     auto_config struct machine_config running = {0};
     json_auto_t *record = run_record_read(client);
-    if (machine_config_init(&running) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     int r = record ? run_record_describe(record, &running, err) : 0;
     if (!r)
         r = keeps_text ? host_path_record_machine(added, &running, err)
@@ -131,15 +127,6 @@ int device_record_disks(const char *runtime_dir, const struct machine_config *co
     return r ? r : inventory_attach(root, config->name, config, err);
 }
 
-static json_t *describe_disk(struct control_client *client, const struct machine_config *config,
-                             unsigned index, bool keep_id)
-{
-    const struct disk_config *disk = &config->disks[index];
-    json_t *object = disk_config_to_json(&config->disks[index]);
-    forget_slot(client, object, disk->slot, keep_id);
-    return object;
-}
-
 // Appends O_PATH descriptors of the disk's backing files to `fds`, by which the machine notices
 // their deletion. Returns the parameter "backing_files". The caller closes the descriptors.
 static json_t *device_open_backing(const struct disk_config *disk, int *fds, unsigned *count)
@@ -156,8 +143,7 @@ static json_t *device_open_backing(const struct disk_config *disk, int *fds, uns
 }
 
 int device_call_add_disk(struct control_client *client, const struct machine_config *config,
-                         unsigned index, bool keep_id, bool managed, json_t **result,
-                         struct error *err)
+                         unsigned index, bool managed, struct error *err)
 {
     static const char *const keys[BLOCK_FILE_ROLES] = {
         [BLOCK_IN_IMAGE] = "file", [BLOCK_IN_BASE] = "base_file", [BLOCK_IN_MAP] = "map_file"};
@@ -165,6 +151,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     struct block_files files = {{-1, -1, -1}};
     int fds[BLOCK_FILE_ROLES + 1 + DISK_BACKING_LIMIT], epoch_fd = -1;
     unsigned count = 0;
+    json_auto_t *result = NULL;
     int r = managed ? 0 : lock_helper_nbd_check_unmanaged(config, err);
     if (managed && disk->is_qcow2)
         return disk_config_refuse_qcow2(disk->path, "a cluster", err);
@@ -181,7 +168,8 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         block_files_close(&files);
         return r;
     }
-    json_t *object = describe_disk(client, config, index, keep_id);
+    json_t *object = disk_config_to_json(disk);
+    forget_slot(client, object, disk->slot);
     for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         if (files.fds[i] < 0)
             continue;
@@ -198,7 +186,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     const unsigned first_backing = count;
     if (disk->is_qcow2)
         json_object_set_new(params, "backing_files", device_open_backing(disk, fds, &count));
-    r = run_record_call(client, "device.add", params, fds, count, ACCESS_TIMEOUT_MS, result, err);
+    r = run_record_call(client, "device.add", params, fds, count, ACCESS_TIMEOUT_MS, &result, err);
     for (unsigned i = first_backing; i < count; i++)
         close(fds[i]);
     if (epoch_fd >= 0)
@@ -208,7 +196,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
 }
 
 int device_call_add_net(struct control_client *client, const struct machine_config *config,
-                        unsigned index, bool keep_id, json_t **result, struct error *err)
+                        unsigned index, struct error *err)
 {
     const struct net_config *net = &config->nets[index];
     int fds[MACHINE_NET_QUEUES_LIMIT];
@@ -221,9 +209,9 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
         r = machine_files_open_net(net, run_record_machine_path(client, path), true, fds, err);
     if (r < 0)
         return r;
-    json_auto_t *object = net_config_to_json(&config->nets[index]);
+    json_auto_t *object = net_config_to_json(net), *result = NULL;
     json_t *files = json_array();
-    forget_slot(client, object, net->slot, keep_id);
+    forget_slot(client, object, net->slot);
     for (unsigned i = 0; i < net->queues; i++)
         json_array_append_new(files, json_pack("{s:i}", "fd", (int)i));
     json_object_set_new(object, "files", files);
@@ -235,7 +223,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
         r = run_record_call(client, "device.add",
                             json_pack("{s:O, s:o}", "net", object, "addressing",
                                       card_addressing_to_json(&facts.addressing)),
-                            fds, net->queues, ACCESS_TIMEOUT_MS, result, err);
+                            fds, net->queues, ACCESS_TIMEOUT_MS, &result, err);
     for (unsigned i = 0; i < net->queues; i++)
         close(fds[i]);
     return r;
@@ -245,11 +233,8 @@ int device_call_resize(struct control_client *client, const struct disk_config *
                        uint64_t *new_size, struct error *err)
 {
     json_auto_t *result = NULL;
-    json_t *params = json_pack("{s:s}", "id", DISK_ID(disk->number));
-    if (size && json_object_set_new(params, "size", json_integer((json_int_t)size)) != 0) {
-        json_decref(params);
-        return error_set(err, ENOMEM, "out of memory");
-    }
+    json_t *params = json_pack("{s:s, s:o*}", "id", DISK_ID(disk->number), "size",
+                               size ? json_integer((json_int_t)size) : NULL);
     const int r = control_client_call(client, "device.resize", params, NULL, 0, ACCESS_TIMEOUT_MS,
                                       &result, err);
     *new_size = json_field_number(result, "size_bytes");

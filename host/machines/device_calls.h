@@ -26,14 +26,12 @@ int device_create_disks(const char *runtime_dir, struct machine_config *config, 
 int device_record_disks(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
 // These hot-plug the disk or network `index` of `config`, which must have the machine's name. A
-// disk's image must exist. `keep_id`: the device keeps its ID from `config`, instead of getting the
-// lowest free one. `managed`: a cluster manages the machine, and its record has the disk. *result
-// has the "id". They return 0 or -errno with a message.
+// disk's image must exist. `managed` means that a cluster manages the machine, and that its record
+// has the disk. They return 0 or -errno with a message.
 int device_call_add_disk(struct control_client *client, const struct machine_config *config,
-                         unsigned index, bool keep_id, bool managed, json_t **result,
-                         struct error *err);
+                         unsigned index, bool managed, struct error *err);
 int device_call_add_net(struct control_client *client, const struct machine_config *config,
-                        unsigned index, bool keep_id, json_t **result, struct error *err);
+                        unsigned index, struct error *err);
 // Grows a running machine's raw, overlay or qcow2 disk to `size` bytes, or rereads the disk's size
 // if `size` is 0. `disk` has the running machine's ID. Returns 0 or -errno with a message.
 int device_call_resize(struct control_client *client, const struct disk_config *disk, uint64_t size,

@@ -38,15 +38,6 @@ static void next_start_merge_disk(struct disk_config *next, const struct disk_co
     next_start_merge_limits(&next->limits, &now->limits, &later->limits);
 }
 
-// A read-only file can be attached twice, so the disk with the same number comes first.
-static const struct disk_config *next_start_find_disk(const struct machine_config *saved,
-                                                      const struct disk_config *now)
-{
-    const struct disk_config *same = machine_config_find_disk(saved, now->number);
-    return same && strcmp(same->path, now->path) == 0 ? same
-                                                      : machine_config_find_path(saved, now->path);
-}
-
 // The target saves exactly the disks that arrive, because its inventory is derived from the
 // description.
 static void next_start_merge_disks(struct machine_config *next,
@@ -55,7 +46,7 @@ static void next_start_merge_disks(struct machine_config *next,
 {
     for (unsigned i = 0; i < next->disk_count; i++) {
         const struct disk_config *now = machine_config_find_disk(running, next->disks[i].number);
-        const struct disk_config *later = now ? next_start_find_disk(saved, now) : NULL;
+        const struct disk_config *later = now ? machine_config_match_disk(saved, now) : NULL;
         if (later && now->read_only == later->read_only)
             next_start_merge_disk(&next->disks[i], now, later);
     }

@@ -43,9 +43,7 @@ __attribute__((format(printf, 2, 3))) static void request_report(json_t *list, c
 
 static int request_describe_stopped(struct migration_request *q, struct error *err)
 {
-    int r = machine_config_init(&q->config)
-                ? error_set(err, ENOMEM, "out of memory")
-                : snapshot_restore_recover(SNAPSHOTS_OF(q->runtime_dir, q->name), err);
+    int r = snapshot_restore_recover(SNAPSHOTS_OF(q->runtime_dir, q->name), err);
     return r ? r : saved_machine_read(q->runtime_dir, q->name, &q->config, err);
 }
 

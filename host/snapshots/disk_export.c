@@ -44,17 +44,19 @@ static const struct export_format *disk_export_format_of(const char *file)
 // A new file that has no name until it is complete, so that an interrupted command leaves nothing.
 struct unnamed_file {
     int fd, directory, janitor;
-    char partial[NAME_MAX + 1]; // its name meanwhile, if the file system needs one; or ""
+    char partial[PATH_MAX + NAME_MAX]; // its temporary path, if the file system needs one; or ""
 };
 
-// Chooses a name beside `name`, which a signal removes. Returns 0 or -errno.
-static int unnamed_file_choose_name(struct unnamed_file *file, const char *name)
+// Chooses a name beside `path`, which a signal removes. Returns 0 or -errno.
+static int unnamed_file_choose_name(struct unnamed_file *file, const char *path)
 {
+    const char *name = basename(path);
     uint32_t number;
     if (random_bytes(&number, sizeof(number)))
         return -EIO;
-    snprintf(file->partial, sizeof(file->partial), "%.200s.partial-%08x", name, number);
-    whole_file_remove_at_signal(file->directory, file->partial);
+    snprintf(file->partial, sizeof(file->partial), "%.*s%.200s.partial-%08x", (int)(name - path),
+             path, name, number);
+    whole_file_remove_at_signal(file->directory, basename(file->partial));
     return 0;
 }
 
@@ -66,18 +68,16 @@ static int unnamed_file_clean(const void *path)
 // Returns 0 or -errno. NFS and most FUSE file systems lack O_TMPFILE.
 static int unnamed_file_open(struct unnamed_file *file, int directory, const char *path)
 {
-    char partial[PATH_MAX + NAME_MAX];
-    const char *name = basename(path);
     *file = (struct unnamed_file){
         .fd = openat(directory, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600), .directory = directory};
     if (file->fd >= 0 || errno != EOPNOTSUPP)
         return file->fd < 0 ? -errno : 0;
-    const int r = unnamed_file_choose_name(file, name);
+    const int r = unnamed_file_choose_name(file, path);
     if (r)
         return r;
-    snprintf(partial, sizeof(partial), "%.*s%s", (int)(name - path), path, file->partial);
-    file->janitor = janitor_start(unnamed_file_clean, partial);
-    file->fd = openat(directory, file->partial, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    file->janitor = janitor_start(unnamed_file_clean, file->partial);
+    file->fd =
+        openat(directory, basename(file->partial), O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     return file->fd < 0 ? -errno : 0;
 }
 
@@ -85,7 +85,7 @@ static void unnamed_file_drop_name(struct unnamed_file *file)
 {
     if (!file->partial[0])
         return;
-    unlinkat(file->directory, file->partial, 0);
+    unlinkat(file->directory, basename(file->partial), 0);
     whole_file_remove_at_signal(file->directory, "");
     janitor_dismiss(&file->janitor);
     file->partial[0] = 0;
@@ -103,17 +103,9 @@ static void unnamed_file_close(struct unnamed_file *file)
 static int unnamed_file_publish(const struct unnamed_file *file, const char *path,
                                 struct error *err)
 {
-    char from[PATH_MAX + NAME_MAX];
-    const char *name = basename(path);
-    int r;
-    if (fsync(file->fd) != 0) {
-        r = -errno;
-    } else if (file->partial[0]) {
-        snprintf(from, sizeof(from), "%.*s%s", (int)(name - path), path, file->partial);
-        r = path_move(from, path);
-    } else {
-        r = path_link_unnamed(file->fd, path);
-    }
+    int r = fsync(file->fd) == 0 ? 0 : -errno;
+    if (!r)
+        r = file->partial[0] ? path_move(file->partial, path) : path_link_unnamed(file->fd, path);
     if (!r)
         r = sync_directory_of(path);
     return r ? error_set_errno(err, -r, "exporting to '%s'", path) : 0;
@@ -122,16 +114,14 @@ static int unnamed_file_publish(const struct unnamed_file *file, const char *pat
 // Like unnamed_file_publish(), but replaces an existing file in one step.
 static int unnamed_file_replace(struct unnamed_file *file, const char *path, struct error *err)
 {
-    char partial[PATH_MAX + NAME_MAX];
-    const char *name = basename(path);
     int r = fsync(file->fd) == 0 ? 0 : -errno;
     if (!r && !file->partial[0]) {
-        r = unnamed_file_choose_name(file, name);
-        snprintf(partial, sizeof(partial), "%.*s%s", (int)(name - path), path, file->partial);
+        r = unnamed_file_choose_name(file, path);
         if (!r)
-            r = path_link_unnamed(file->fd, partial);
+            r = path_link_unnamed(file->fd, file->partial);
     }
-    if (!r && renameat(file->directory, file->partial, file->directory, name) != 0)
+    if (!r &&
+        renameat(file->directory, basename(file->partial), file->directory, basename(path)) != 0)
         r = -errno;
     if (!r)
         r = sync_directory_of(path);

@@ -353,8 +353,6 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
     if (!any)
         return error_set(err, ENOENT, "the snapshot '%s' has none of the machine's disks",
                          source->name);
-    if (machine_config_init(&plan->config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     int r = snapshots_read_description(&source->home, &plan->config, err);
     return r || !source->has_memory ? r : snapshot_source_check_state(source, err);
 }

@@ -22,8 +22,6 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
                          const char *name, struct error *err)
 {
     *source = (struct snapshot_source){.home = *home, .name = name, .snapshots = -1, .lock = -1};
-    if (machine_config_init(&source->then) != 0 || machine_config_init(&source->present) != 0)
-        return error_set(err, ENOMEM, "out of memory");
     if (!snapshot_is_saved(home, name))
         return snapshots_refuse_unknown(home->machine, name, err);
     source->snapshots = snapshots_open(home, false, err);

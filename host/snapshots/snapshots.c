@@ -569,7 +569,7 @@ json_t *snapshot_read(const struct snapshot_home *home, const char *name,
     json_t *description = json_object_get(record, "description");
     // A record from an older version has no description, so use the machine's current one.
     if (record)
-        r = description ? machine_config_from_json(config, description, ORIGIN_HOST, err)
+        r = description ? machine_config_read(config, description, ORIGIN_HOST, err)
                         : saved_machine_read(home->runtime_dir, home->machine, config, err);
     if (!r)
         return record;

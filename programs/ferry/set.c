@@ -272,11 +272,8 @@ static struct set_device set_find_added(const struct change *change, unsigned i)
 
 static int set_plug(struct control_client *client, struct set_device device, struct error *err)
 {
-    json_auto_t *result = NULL;
-    return device.is_disk
-               ? device_call_add_disk(client, device.config, device.index, true, false, &result,
-                                      err)
-               : device_call_add_net(client, device.config, device.index, true, &result, err);
+    return device.is_disk ? device_call_add_disk(client, device.config, device.index, false, err)
+                          : device_call_add_net(client, device.config, device.index, err);
 }
 
 // `i` is as for set_find_added().
@@ -383,11 +380,8 @@ static void set_report_devices(const struct change *change)
     unsigned position = 0;
     for (unsigned i = 0; i < change->live_config.disk_count; i++)
         position += set_stays_plugged(change, DISK_ID(change->live_config.disks[i].number));
-    for (const struct device_edit *edit = o->edits; edit < o->edits + o->edit_count; edit++) {
+    for (const struct device_edit *edit = o->edits; edit < o->edits + o->edit_count; edit++)
         set_report_edit(change->report, set_effect_of(change, edit->id), edit);
-        if (edit->sets_ports)
-            set_report_add(change->report, set_effect_of(change, edit->id), edit->id, "open ports");
-    }
     for (unsigned i = 0; i < o->removal_count; i++)
         set_report_add(change->report, set_effect_of(change, o->removals[i]), o->removals[i],
                        "removed");

@@ -103,8 +103,6 @@ static int device_add_to(struct api_call *call, struct device_change *change,
         return -call->err.code;
     if (!disk && !machine_config_card_count(&added))
         return error_set(&call->err, EINVAL, "the network 'none' can't be added");
-    if (!disk && !machine_config_card_count(config) && config->net_count)
-        machine_config_remove_net(config, 0);
     if (machine_options_add_devices(config, &added, &call->err))
         return -call->err.code;
     snprintf(change->id, sizeof(change->id), "%s",
@@ -288,12 +286,10 @@ int api_vm_device_set(struct api_call *call)
 // ---- vm.device.resize ----
 
 // Returns the size in bytes that a disk will have at its machine's next start, or 0 if the cluster
-// doesn't know it.
-static uint64_t device_recall_size(const struct machine_entry *entry,
-                                   const struct cluster_description *now,
-                                   const struct disk_config *disk)
+// doesn't know it. `mib` is the last measured size, or 0.
+static uint64_t device_recall_size(const struct cluster_description *now,
+                                   const struct disk_config *disk, uint64_t mib)
 {
-    const uint64_t mib = usage_size_of(&now->config, entry->owner.usage.disks, disk->path);
     uint64_t planned = disk->size;
     if (!mib && disk == now->config.disks && now->image && !cluster_copy_of(now))
         planned = MAX(planned, json_field_number(now->image, "disk_size") ?: NEW_MACHINE_DISK_SIZE);
@@ -349,7 +345,8 @@ static int device_resize(struct api_call *call, const struct machine_entry *entr
     if (!disk)
         return error_refuse(&call->err, "not-found", ENOENT, "there is no disk '%.40s'", id);
     const bool is_file = device_is_file(&call->view, disk);
-    uint64_t current = device_recall_size(entry, &now, disk);
+    const uint64_t mib = usage_size_of(&now.config, entry->owner.usage.disks, disk->path);
+    uint64_t current = device_recall_size(&now, disk, mib);
     int r = is_live ? reach_control(call, client)
                     : api_check_format(call, FORMAT_EDITS, "way to grow a stopped machine's disk");
     if (!r && is_live)
@@ -363,7 +360,6 @@ static int device_resize(struct api_call *call, const struct machine_entry *entr
                          "new size instead of an increase");
     const uint64_t size = api_number(call, "size", current + increase);
     // A size that is still pending can be lowered again.
-    const uint64_t mib = usage_size_of(&now.config, entry->owner.usage.disks, disk->path);
     if (!is_live && mib)
         current = MIN(current, mib << 20);
     r = machine_check_disk_growth(disk, is_file, current, size, &call->err);

@@ -116,7 +116,6 @@ static int record_device_identify(struct control_client *machine, struct machine
 static int plug_disk(struct control_client *machine, struct machine_config *config,
                      struct error *err)
 {
-    json_auto_t *result = NULL;
     struct disk_evidence found;
     // Don't grow a disk that belongs to another machine, because the hot plug will be rejected.
     disk_epoch_examine(config->disks[0].path, &found);
@@ -127,7 +126,7 @@ static int plug_disk(struct control_client *machine, struct machine_config *conf
         return created;
     int r = record_device_identify(machine, config, (unsigned)created, err);
     if (!r)
-        r = device_call_add_disk(machine, config, 0, true, true, &result, err);
+        r = device_call_add_disk(machine, config, 0, true, err);
     if (r == -EREMOTEIO) // the machine has refused it, so nothing uses the image
         machine_files_undo_disks(config, (unsigned)created);
     return r;
@@ -174,8 +173,6 @@ int record_device_plug(const struct runtime_dir *dir, struct control_client *cli
                                        json_field_text(card, "mac"), err);
     if (r)
         return r;
-    json_auto_t *result = NULL;
-    return device.config.disk_count
-               ? plug_disk(client, &device.config, err)
-               : device_call_add_net(client, &device.config, 0, true, &result, err);
+    return device.config.disk_count ? plug_disk(client, &device.config, err)
+                                    : device_call_add_net(client, &device.config, 0, err);
 }

@@ -88,11 +88,8 @@ static void vm_set_report_saved(const struct vm_change *change, const struct mac
     if (set_options_have(o, "memory"))
         set_report_memory(change->report, later, o->added.memory);
     set_options_report_deferred(o, change->report);
-    for (const struct device_edit *edit = o->edits; edit < o->edits + o->edit_count; edit++) {
+    for (const struct device_edit *edit = o->edits; edit < o->edits + o->edit_count; edit++)
         set_report_edit(change->report, later, edit);
-        if (edit->sets_ports)
-            set_report_add(change->report, later, edit->id, "open ports");
-    }
     for (unsigned i = 0; i < o->removal_count; i++)
         set_report_add(change->report, later, o->removals[i], "removed");
     for (unsigned i = after->disk_count - o->added.disk_count; i < after->disk_count; i++)
@@ -165,7 +162,9 @@ static int vm_set_device(struct vm_change *change, struct device_edit *edit, str
             return -err->code;
         const bool is_leaving =
             machine_config_drops_device(change->running, &change->next.config, edit->id);
-        set_report_edit(change->report, is_leaving ? SET_NOW_UNSAVED : SET_NOW, edit);
+        struct device_edit applied = *edit;
+        applied.sets_ports = false;
+        set_report_edit(change->report, is_leaving ? SET_NOW_UNSAVED : SET_NOW, &applied);
         edit->limits = NULL;
         edit->sets_link = false;
     }

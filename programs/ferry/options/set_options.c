@@ -387,8 +387,6 @@ int set_options_edit(const struct set_options *o, const struct machine_config *r
         r = set_options_edit_card(config, running, &o->cards.nets[i], err);
     for (unsigned i = 0; i < o->added.disk_count && !r; i++)
         r = set_options_refuse_attached(&o->added.disks[i], running, config, err);
-    if (!r && o->added.net_count && config->net_count && !machine_config_card_count(config))
-        machine_config_remove_net(config, 0);
     if (!r)
         r = machine_options_add_devices(config, &o->added, err);
     return r ? r : set_options_edit_ports(o, config, err);

@@ -43,6 +43,8 @@ void set_report_edit(json_t *report, enum set_effect effect, const struct device
         set_report_add(report, effect, edit->id, "I/O limits");
     if (edit->sets_link)
         set_report_add(report, effect, edit->id, "link %s", edit->link_down ? "down" : "up");
+    if (edit->sets_ports)
+        set_report_add(report, effect, edit->id, "open ports");
 }
 
 void set_report_plugged_disk(json_t *report, enum set_effect effect, const struct disk_config *disk,

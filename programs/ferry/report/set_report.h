@@ -13,7 +13,7 @@ __attribute__((format(printf, 4, 5))) json_t *
 set_report_add(json_t *report, enum set_effect effect, const char *id, const char *format, ...);
 void set_report_memory(json_t *report, enum set_effect effect, uint64_t bytes);
 void set_report_size(json_t *report, enum set_effect effect, const char *id, uint64_t bytes);
-// Adds the limits and the link state that `edit` changes.
+// Adds the limits, the link state and the open ports that `edit` changes.
 void set_report_edit(json_t *report, enum set_effect effect, const struct device_edit *edit);
 // Adds a disk of `next`, the saved configuration, that was just hot-plugged. `position` is the
 // number of disks that the guest already had.

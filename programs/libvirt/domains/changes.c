@@ -166,22 +166,19 @@ static int change_add(struct libvirt_call *call, const struct domain_config *des
 static int change_plug(struct libvirt_call *call, const struct domain *domain,
                        const struct change_device *device, struct machine_config *config)
 {
-    json_auto_t *result = NULL;
     char former[DEVICE_ID_SIZE];
     if (device_resolve_paths(domain->client, config, true, call->err) != 0)
         return -call->err->code;
     if (device->card)
         return definition_provide_networks(call, config)
-                   ?: device_call_add_net(domain->client, config, 0, true, &result, call->err);
+                   ?: device_call_add_net(domain->client, config, 0, call->err);
     if (device->disk && device_create_disks(call->runtime_dir, config, call->err) < 0)
         return -call->err->code;
     if (change_find(domain->running, device, former) &&
         device_call_remove(domain->client, former, call->flags & FORCE, DEVICE_REMOVE_NS,
                            call->err))
         return error_prefix(call->err, "ejecting the medium");
-    return device->disk
-               ? device_call_add_disk(domain->client, config, 0, true, false, &result, call->err)
-               : 0;
+    return device->disk ? device_call_add_disk(domain->client, config, 0, false, call->err) : 0;
 }
 
 static int change_attach(struct libvirt_call *call, struct domain *domain, bool is_update)

@@ -185,7 +185,7 @@ static int domain_snapshots_get_xml(struct libvirt_call *call, struct domain *do
     const json_t *list = domain_snapshots_read(call, domain),
                  *snapshot = domain_snapshots_find(call, list);
     auto_config struct machine_config config = {0};
-    json_auto_t *record = snapshot && machine_config_init(&config) == 0
+    json_auto_t *record = snapshot
                               ? snapshot_read(HOME_OF(call, domain),
                                               json_field_text(snapshot, "name"), &config, call->err)
                               : NULL;
