@@ -438,8 +438,8 @@ static int snapshot_check(const struct migrate_control *mc, struct error *err)
         return error_set(err, EBUSY, "a migration or snapshot of this machine is under way");
     if (change_control_check(mc->machine, err) != 0)
         return error_prefix(err, "can't take a snapshot");
-    return machine_config_check_no_shares(machine_config(mc->machine),
-                                          "the machine can't have snapshots", err);
+    return machine_config_check_no_shares(
+        machine_config(mc->machine), "while it's running, the machine can't have snapshots", err);
 }
 
 static int snapshot_check_backup(const struct migrate_control *mc, const json_t *params,

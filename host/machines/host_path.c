@@ -147,7 +147,13 @@ static int host_path_make_absolute(char **path, struct error *err)
     char here[PATH_MAX], *whole;
     if (!getcwd(here, sizeof(here)))
         return error_set_errno(err, errno, "the current directory");
-    if (asprintf(&whole, "%s/%s", here, *path) < 0)
+    // Resolve leading dots, so that the path remains valid if the current directory is deleted.
+    const char *rest = *path;
+    for (; strncmp(rest, "./", 2) == 0 || strncmp(rest, "../", 3) == 0;
+         rest = strchr(rest, '/') + 1)
+        if (rest[1] == '.' && *here)
+            *strrchr(here, '/') = 0;
+    if (asprintf(&whole, "%s/%s", here, rest) < 0)
         return error_set(err, ENOMEM, "out of memory");
     free(*path);
     *path = whole;

@@ -327,8 +327,10 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
     struct net_config *net = &config->nets[config->net_count - 1];
     // The guest has negotiated the card's offloads and queues.
     if (net_has_tap(net) != seen->has_offloads || net->queues != seen->queues)
-        return error_set(err, ENODEV, "net%u has a different kind or number of queues now",
-                         seen->number);
+        return error_set(err, ENODEV,
+                         "net%u needs its earlier type of network and number of queues (ferry set "
+                         "%s --net net%u=NETWORK)",
+                         seen->number, config->name, seen->number);
     guest_card_apply(seen, net);
     net->link_down |= former && former->link_down; // a 0.4.0 process doesn't report this
     // An address that was derived from a former name of the machine is only in the record.

@@ -250,6 +250,10 @@ static void info_print(const json_t *machine, const struct machine_config *now)
     if (!cpu_settings_are_default(&now->cpu_time))
         info_print_line("CPU time:", info_format_value(json_object_get(machine, "cpu_time"), text));
     info_print_line("Memory:", units_format_size(now->memory, text, sizeof(text)));
+    const uint64_t target = json_field_number(json_object_get(machine, "balloon"), "target_bytes");
+    if (target && target < now->memory)
+        printf("%-10s limits the guest to %s\n",
+               "Balloon:", units_format_size(target, text, sizeof(text)));
     info_print_line("Shares:", info_format_shares(now, text));
     putchar('\n');
     struct table *table = table_create(columns, true);
@@ -310,6 +314,10 @@ static int info_here(const struct runtime_dir *dir, const char *name, void *opaq
         now.cpu_time = (struct cpu_settings){0};
         r = cpu_settings_from_json(&now.cpu_time, cpu, err);
     }
+    json_auto_t *balloon = NULL;
+    if (!r && now.balloon &&
+        machine_client_call(dir, name, "balloon", &balloon, &(struct error){0}) == 0)
+        json_object_set(machine, "balloon", balloon);
     control_client_close(client);
     if (!r)
         info_show(common, machine, live, &now, is_saved ? &saved : NULL);

@@ -102,6 +102,11 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
     __attribute__((unused)) auto_close int lock = restart_lock_take(runtime_dir, name);
     const bool is_alive = runtime_dir_may_run(dir, name);
+    if (is_alive && o->timeout == VM_TIMEOUT_UNSET && stop_waits_for_space(dir, name))
+        return error_set(err, ENOSPC,
+                         "cannot restart '%s': it's waiting for disk space, and resumes once you "
+                         "free some. To discard its pending writes instead, pass --timeout 0",
+                         name);
     auto_held_devices struct held_devices held = {0};
     int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, &held, err);
     if (r)

@@ -658,6 +658,11 @@ static int run_create_only(struct run_options *o)
     if (machine_trial_run(&trial, &err) != 0)
         fprintf(stderr, "warning: '%s' was created, but can't start yet: %s\n", o->config.name,
                 err.message);
+    if (o->command.arguments && !o->name)
+        fprintf(stderr,
+                "note: '%s' and everything after it was saved as the guest's command. To name a "
+                "machine, use --name\n",
+                o->command.arguments[0]);
     start_note_boot(o->config.restart);
     output_name(o->config.name, "created", o->common.format);
     return STATUS_OK;

@@ -719,8 +719,10 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         r = set_change_machine(&change, err);
         set_report_print(change.report, name, change.client, o->common.format);
         json_decref(change.report);
-        if (!r)
+        if (!r) {
             set_note_mounts(&change);
+            set_options_note_nics(o, &change.config);
+        }
         if (!r && !change.is_unnamed)
             set_try_next_start(&change);
         if (!r && change.restart != UNCHANGED)

@@ -71,10 +71,10 @@ static int await_server(const struct runtime_dir *dir, const struct machine_conf
     if (!runtime_dir_may_run(dir, name))
         return error_set(err, ESRCH, "'%s' isn't running (ferry start %s)", name, name);
     if (!ssh_server_is_reachable(config))
-        return error_set(
-            err, ENETUNREACH,
-            "'%s' has neither a network of the kind 'user' nor a network with DHCP (ferry net ls)",
-            name);
+        return error_set(err, ENETUNREACH,
+                         "'%s' has neither a network of the kind 'user' nor a network with DHCP "
+                         "(ferry net ls). If you just added one, restart the machine",
+                         name);
     int r = start_phases_show(dir, name, START_FIRMWARE, ssh_server_find, config, err);
     if (r)
         return r;
@@ -303,7 +303,7 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     bool from_machine = ssh_split(arguments[0], name, &guest_path);
     if (ssh_split(arguments[1], name, &guest_path) == from_machine)
         return options_usage_error(
-            command, "either SOURCE or TARGET must be a machine's file, as in web:/srv");
+            command, "exactly one of SOURCE and TARGET must be a machine's file, as in web:/srv");
     if (strcmp(arguments[from_machine], "-") == 0)
         return options_usage_error(command,
                                    "- is no stream of an archive here: use `ferry exec %s`",
@@ -356,6 +356,7 @@ const struct subcommand command_cp = {
     .examples = "ferry cp site/ web:\n"
                 "ferry cp web:/etc/hosts .\n",
     .options = cp_options,
+    .hints = (const struct option_hint[]){{"-r", "omit it, because copies are recursive"}, {0}},
     OPTION_VALUES(struct ssh_options),
     .act = cp,
 };

@@ -67,8 +67,7 @@ uint64_t stop_timeout(const struct vm_options *o)
     return o->timeout == VM_TIMEOUT_UNSET ? 30 * NSEC_PER_SEC : o->timeout;
 }
 
-// Whether the machine is paused until its host has space for a disk. It then continues by itself.
-static bool stop_waits_for_space(const struct runtime_dir *dir, const char *name)
+bool stop_waits_for_space(const struct runtime_dir *dir, const char *name)
 {
     json_auto_t *summary = NULL;
     machine_client_call(dir, name, "query", &summary, &(struct error){0});

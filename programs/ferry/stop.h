@@ -13,6 +13,8 @@
 
 // Returns how long the guest may take.
 uint64_t stop_timeout(const struct vm_options *o);
+// Whether the machine is paused until its host has space for a disk. It then resumes automatically.
+bool stop_waits_for_space(const struct runtime_dir *dir, const char *name);
 // Sends vm.stop or vm.restart with the timeout, and waits. *how is as below.
 int stop_by_cluster(const struct vm_options *o, const char *name, const char *method,
                     const char **how, struct error *err);

@@ -57,6 +57,8 @@ int vm_operate(const struct vm_options *o, const char *name, const struct vm_req
 // Returns -EBUSY if the machine runs, and couldn't start again after a stop. Prints a note about
 // what couldn't be tried.
 int vm_check_restart(const struct common_options *common, const char *name, struct error *err);
+// Warns if the machine has no host and none could run it, as happens after a mistyped pool name.
+void vm_warn_if_no_host_fits(const struct common_options *common, const char *name);
 // Call this after a start. Warns about each disk that is still smaller than its configured size,
 // because a machine boots even if a disk can't grow.
 void vm_warn_of_small_disks(const struct common_options *common, const char *name);

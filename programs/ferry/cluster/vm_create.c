@@ -273,6 +273,8 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
     snprintf(full, sizeof(full), "%s%s%s", o->tenant ? o->tenant : "", o->tenant ? "/" : "", name);
     if (o->machine.image && !o->vm.timeout)
         o->vm.timeout = IMAGE_TIMEOUT;
+    if (!r)
+        vm_warn_if_no_host_fits(&o->vm.common, full);
     if (!r && o->vm.wait && !o->stopped)
         r = vm_await_running(&o->vm.common, full, o->vm.timeout, o->machine.image, err);
     if (!r && !cluster_access_is_tenant(&o->vm.common))

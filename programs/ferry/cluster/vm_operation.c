@@ -223,6 +223,17 @@ int vm_check_restart(const struct common_options *common, const char *name, stru
     return error_set(err, EBUSY, "'%s' runs, and couldn't start again: %s", name, obstacle);
 }
 
+void vm_warn_if_no_host_fits(const struct common_options *common, const char *name)
+{
+    json_auto_t *result = NULL;
+    daemon_call(common, "vm.explain", json_pack("{s:s}", "name", name), &result,
+                &(struct error){0});
+    if (*output_text_of(result, "why_not") && !*output_text_of(result, "host"))
+        fprintf(stderr,
+                "warning: '%s' can't start yet (%s). For details, run: ferry vm explain %s\n", name,
+                output_text_of(result, "why_not"), name);
+}
+
 void vm_warn_of_small_disks(const struct common_options *common, const char *name)
 {
     auto_description struct cluster_description wanted = {0};

@@ -355,6 +355,12 @@ int vm_set(struct set_options *o, const char *name, struct error *err)
     const bool has_files = change.rest.added.disk_count || o->added.kernel || o->added.initrd;
     if (!r && change.running && has_files && vm_check_restart(&o->common, name, &why) == -EBUSY)
         fprintf(stderr, "warning: %s\n", why.message);
+    if (!r && !change.running &&
+        (has_files || o->added.net_count || o->cards.net_count || set_options_have(o, "memory") ||
+         set_options_have(o, "cpus")))
+        vm_warn_if_no_host_fits(&o->common, name);
+    if (!r)
+        set_options_note_nics(o, &change.next.config);
     json_decref(change.machine);
     cluster_description_free(&change.now);
     cluster_description_free(&change.next);

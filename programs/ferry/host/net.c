@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "host/machines/saved_machine.h"
 #include "host/networks/network_check.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_access.h"
@@ -430,10 +431,34 @@ static int net_bring_up(const struct common_options *common, const char *name, s
     return r;
 }
 
+struct net_removal {
+    const char *runtime_dir, *name;
+};
+
+static int net_warn_of_user(const char *machine, void *opaque)
+{
+    const struct net_removal *removal = opaque;
+    auto_config struct machine_config config = {0};
+    saved_machine_read(removal->runtime_dir, machine, &config, NULL);
+    for (const struct net_config *net = config.nets; net < config.nets + config.net_count; net++)
+        if (net->kind == NET_NAMED && strcmp(net->interface, removal->name) == 0)
+            fprintf(stderr,
+                    "warning: '%s' can't start here until you recreate '%s' or run: ferry set %s "
+                    "--net net%u=NETWORK\n",
+                    machine, removal->name, machine, net->number);
+    return 0;
+}
+
 static int net_remove(const struct common_options *common, const char *name, struct error *err)
 {
     int r = net_call_cluster(common, "network.remove", name, NULL, err);
-    return r > 0 ? network_remove(name, err) : r;
+    if (r <= 0)
+        return r;
+    r = network_remove(name, err);
+    if (!r)
+        saved_machine_list(common->runtime_dir, net_warn_of_user,
+                           &(struct net_removal){common->runtime_dir, name}, &(struct error){0});
+    return r;
 }
 
 static int net_run_each(const struct subcommand *command, void *values, struct error *err)

@@ -6,6 +6,7 @@
 
 #include "base/bytes.h"
 #include "base/crc32c.h"
+#include "host/disks/inventory.h"
 #include "programs/ferry/report/set_report.h"
 #include "vmm/config/card_changes.h"
 #include "vmm/config/machine_limits.h"
@@ -87,11 +88,12 @@ static struct set_options *set_options_of(void *added)
 
 int set_options_add_disk(void *added, const char *text, struct error *err)
 {
-    if (strncmp(text, "vd", 2) == 0 && strcspn(text, ",") == strlen("vda"))
+    const int length = (int)strcspn(text, ",");
+    if ((length == 3 && strncmp(text, "vd", 2) == 0) || strncmp(text, "root,", 5) == 0)
         return error_set(err, EINVAL,
-                         "'%.3s' is the guest's name for a disk. Use the ID that `ferry info` "
-                         "shows, such as disk0, or write ./%.3s for a file",
-                         text, text);
+                         "'%.*s' isn't a disk ID. Use the ID that `ferry info` shows, such as "
+                         "disk0, or write ./%.*s for a file",
+                         length, text, length, text);
     const int r = set_options_add_edit(set_options_of(added), disk_id_parse, text, err);
     return r == 1 ? machine_option_add_disk(added, text, err) : r;
 }
@@ -226,7 +228,7 @@ static int set_options_clear(struct machine_config *config, const char *name, st
     }
     for (unsigned i = 0; i < config->share_count; i++) {
         const struct share_config *share = &config->shares[i];
-        if (strcmp(share->tag, name) == 0 || strcmp(share->path, name) == 0 ||
+        if (strcmp(share->tag, name) == 0 || inventory_is_same_file(share->path, name) ||
             strcmp(share->mount, name) == 0) {
             machine_config_remove_share(config, i);
             return 0;
@@ -245,7 +247,8 @@ static int set_options_add_share(struct machine_config *config, const struct sha
         share.mount = NULL; // the default depends on the tag
     for (struct share_config *old = config->shares; old < config->shares + config->share_count;
          old++) {
-        if (share.mount ? strcmp(old->mount, share.mount) != 0 : strcmp(old->path, share.path) != 0)
+        if (share.mount ? strcmp(old->mount, share.mount) != 0
+                        : !inventory_is_same_file(old->path, share.path))
             continue;
         old->read_only = share.read_only;
         return machine_config_set_text(&old->path, share.path, err);
@@ -429,4 +432,11 @@ void set_options_report_deferred(const struct set_options *o, json_t *report)
         set_report_add(report, later, NULL, "port %s unpublished", o->closed_ports[i]);
     for (unsigned i = 0; i < o->options.port_count; i++)
         set_report_add(report, later, NULL, "port %s published", o->options.ports[i]);
+}
+
+void set_options_note_nics(const struct set_options *o, const struct machine_config *config)
+{
+    if (machine_config_card_count(&o->added) && set_options_has_seed(config))
+        fprintf(stderr, "note: cloud-init only configures the NICs that exist at the first boot, "
+                        "so you may need to set up the new NIC in the guest\n");
 }

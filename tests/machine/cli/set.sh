@@ -88,6 +88,9 @@ says "too little memory" 1 "*'web': *16 MiB*" ferry set web --memory 1M
 check "changes nothing either" has web '.memory == 50331648'
 says "an ID isn't mistaken for a new file" 1 "*no device 'disk5'*" ferry set web --disk disk5,size=1M
 says "nor is a guest's device name" 2 "*such as disk0*" ferry set web --disk vda,size=2M
+says "nor Incus's name for the first disk" 2 "*such as disk0*" ferry set web --disk root,size=2M
+mkdir "$work/below"
+says "a relative path is recognized" 1 "*already attached as disk0*" env -C "$work/below" ferry set web --disk ./../first
 says "an attached file leads to its ID" 1 "*--disk disk0,size=*" ferry set web --disk "$work/first,size=2M"
 require "a disk grows after a snapshot" eval 'ferry snapshot web small && ferry set web --disk-size +1M'
 says "a restore says that it undoes that" 0 "*disk0 is back to its earlier size of 1 MiB*" ferry restore web small --yes

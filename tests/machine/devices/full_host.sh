@@ -23,6 +23,7 @@ check "a machine is paused when its host has no space for a disk" await is_state
 says "ferry ps says why" 0 "*paused (no space for a disk)*" ferry ps
 says "ferry why names the disk" 0 "*there is no space for disk '$small/disk'*" ferry why one
 says "it can't be resumed yet" 1 "*there is no space for disk*" ferry resume one
+says "nor restarted, which would lose its writes" 1 "*waiting for disk space*" ferry restart one
 says "nor saved" 1 "*there is no space for disk*" ferry snapshot one "$work/snapshot"
 check "the log has it once" [ "$(ferry logs --vmm one | grep -c 'the machine is paused: there is no space')" = 1 ]
 resize 8M

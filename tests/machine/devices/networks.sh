@@ -131,7 +131,8 @@ ferry kill bridged >/dev/null
 says "DHCP needs an address there" 1 "*br0*no address in 10.5.0.0/24*ip address add 10.5.0.1/24 dev br0*" \
     ferry net create served --bridge br0 --subnet 10.5.0.0/24
 
-check "networks are removed" ferry net rm lan wide old
+require "a stopped machine uses a network" ferry create "$GUEST" --name parked --memory 32M --net lan
+says "networks are removed, with a warning about it" 0 "*warning: 'parked' can't start*" ferry net rm lan wide old
 check "with their servers" await has_no_server
 check "their rules" [ -z "$(nft list ruleset)" ]
 check "and their bridges, but no other" [ "$(ip -br link show type bridge | cut -d ' ' -f 1)" = br0 ]
