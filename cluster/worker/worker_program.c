@@ -110,7 +110,7 @@ static void worker_add_copies(json_t *images, const json_t *copies)
 
 static int worker_list_images(json_t *params, json_t **result, struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct image_store store;
     json_t *images = json_object(), *entry;
     const char *name;
@@ -122,7 +122,6 @@ static int worker_list_images(json_t *params, json_t **result, struct error *err
                                           json_field_text(entry, "title"), "published", true,
                                           "stored", 0));
         }
-        catalogue_free(&catalogue);
         r = image_store_open(&store, NULL, err);
     }
     if (!r) {

@@ -235,14 +235,13 @@ static const char *find_similar(const struct catalogue *catalogue, const char *r
 
 int catalogue_find_name(const char *reference, char *name, struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     int r = catalogue_load(&catalogue, err);
     if (r)
         return r;
     const char *found = find_name(&catalogue, reference);
     if (found)
         snprintf(name, IMAGE_NAME_SIZE, "%s", found);
-    catalogue_free(&catalogue);
     return found != NULL;
 }
 

@@ -23,6 +23,7 @@ struct catalogue {
 // that names the file.
 int catalogue_load(struct catalogue *catalogue, struct error *err);
 void catalogue_free(struct catalogue *catalogue);
+#define auto_catalogue __attribute__((cleanup(catalogue_free)))
 // Adds the entries of one file. `origin` names it in messages.
 int catalogue_add(struct catalogue *catalogue, const char *text, size_t length, const char *origin,
                   struct error *err);

@@ -292,22 +292,18 @@ int image_store_pull(const struct image_store *store, const char *reference,
                      const struct image_pull_options *options, struct image *image,
                      struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct published_image published;
     image->lock = -1;
     int r = catalogue_load(&catalogue, err);
     if (r)
         return r;
     r = catalogue_find(&catalogue, reference, &published, err);
-    if (r) {
-        catalogue_free(&catalogue);
+    if (r)
         return r;
-    }
     struct pull pull = new_pull(store, &published, options);
     pull_note_cpu(&pull);
-    r = pull_published(&pull, image, err);
-    catalogue_free(&catalogue);
-    return r;
+    return pull_published(&pull, image, err);
 }
 
 // ---- a trial ----
@@ -355,7 +351,7 @@ static int pull_try(const struct image_store *store, const struct published_imag
 int image_store_check_published(const struct image_store *store, const char *reference,
                                 struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct published_image published;
     int r = catalogue_load(&catalogue, err);
     if (r)
@@ -363,7 +359,6 @@ int image_store_check_published(const struct image_store *store, const char *ref
     r = catalogue_find(&catalogue, reference, &published, err);
     if (!r)
         r = pull_try(store, &published, err);
-    catalogue_free(&catalogue);
     return r;
 }
 
@@ -399,7 +394,7 @@ int image_store_find_version(const struct image_store *store, const char *refere
                              const struct image_pull_options *options,
                              struct image_version *version, struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct published_image published;
     struct image image;
     *version = (struct image_version){0};
@@ -409,7 +404,6 @@ int image_store_find_version(const struct image_store *store, const char *refere
     r = catalogue_find(&catalogue, reference, &published, err);
     if (!r)
         r = find_present(store, &published, options, version, err);
-    catalogue_free(&catalogue);
     if (!r || image_store_find(store, reference, &image, NULL) != 0)
         return r;
     image_release(&image);
@@ -496,7 +490,7 @@ int image_store_pull_version(const struct image_store *store, const struct image
                                         .user = version->user,
                                         .http = version->http,
                                         .firmware = version->firmware};
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct checksum checksum;
     image->lock = -1;
     if (!image_name_is_valid(version->name) || checksum_parse(version->checksum, &checksum) != 0)
@@ -516,6 +510,5 @@ int image_store_pull_version(const struct image_store *store, const struct image
                  (int)strcspn(version->name, ":"), version->name);
     if (!r)
         r = pull_version(store, version, &published, options, image, err);
-    catalogue_free(&catalogue);
     return r;
 }

@@ -101,13 +101,11 @@ int image_check_early(const char *runtime_dir, const struct machine_config *conf
 // Returns 0 for images that the catalogue doesn't have.
 static unsigned image_check_find_level(const char *name)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct published_image image;
     if (catalogue_load(&catalogue, NULL) != 0)
         return 0;
-    const unsigned level = catalogue_find(&catalogue, name, &image, NULL) ? 0 : image.cpu_level;
-    catalogue_free(&catalogue);
-    return level;
+    return catalogue_find(&catalogue, name, &image, NULL) ? 0 : image.cpu_level;
 }
 
 int image_check_cpu(const char *name, const struct machine_config *config, struct error *err)

@@ -602,14 +602,13 @@ int saved_machine_check_current(const char *runtime_dir, const char *name, struc
 int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,
                              struct error *err)
 {
-    struct machine_config config = {0};
+    auto_config struct machine_config config = {0};
     auto_inventory struct inventory inventory = {0};
     int r = saved_machine_read(runtime_dir, name, &config, err);
     if (!r && disk_epoch_is_of_another(path, &config.uuid))
         r = error_set(err, EBUSY,
                       "'%s' belongs to a machine of a cluster now, which would lose its data",
                       path);
-    machine_config_free(&config);
     if (!r)
         r = saved_machine_inventory(runtime_dir, name, INVENTORY_EVERYTHING, &inventory, err);
     return r ? r
@@ -670,11 +669,10 @@ enum saved_migration saved_migration_read(const char *runtime_dir, const char *n
 
 bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
 {
-    struct machine_config config = {0};
+    auto_config struct machine_config config = {0};
     bool restarts = saved_machine_exists(runtime_dir, name) &&
                     saved_machine_read(runtime_dir, name, &config, NULL) == 0 &&
                     config.restart != RESTART_NO;
-    machine_config_free(&config);
     // The lock excludes the machine's process, which could record a migration at the same moment.
     auto_close int fd = restarts ? saved_migration_open(runtime_dir, name, false, NULL) : -1;
     return fd >= 0 && migration_record_is_here(saved_migration_read(runtime_dir, name)) &&

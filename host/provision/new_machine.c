@@ -97,13 +97,12 @@ int new_machine_end_options(struct new_machine *machine, struct machine_config *
 
 static int check_catalogue(const char *what, struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct published_image image;
     int r = catalogue_load(&catalogue, err);
     if (r)
         return r;
     r = catalogue_find(&catalogue, what, &image, err);
-    catalogue_free(&catalogue);
     return r == -ENOENT ? error_prefix(err, "'%s' is not a local file", what) : r;
 }
 

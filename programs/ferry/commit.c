@@ -72,14 +72,13 @@ static int commit_import(const struct commit_options *o, const struct image_stor
 // Such an image would stand in for the distribution's, and its machines would share one identity.
 static int commit_check_name(const char *name, struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct published_image published;
     int r = catalogue_load(&catalogue, err);
     if (r)
         return r;
     if (catalogue_find(&catalogue, name, &published, NULL) == 0)
         r = error_set(err, EEXIST, "'%s' is a distribution's image: choose another name", name);
-    catalogue_free(&catalogue);
     return r;
 }
 

@@ -24,12 +24,11 @@ static const struct option_spec options[] = {
 
 static int inspect_saved(const char *runtime_dir, const char *name, struct error *err)
 {
-    struct machine_config config = {0};
+    auto_config struct machine_config config = {0};
     int r = saved_machine_read(runtime_dir, name, &config, err);
     json_auto_t *description = r ? NULL : machine_config_to_json(&config);
     if (description)
         output_json(description);
-    machine_config_free(&config);
     return r;
 }
 

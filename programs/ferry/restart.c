@@ -48,7 +48,7 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
                          bool is_alive, bool no_command, struct held_devices *held,
                          struct error *err)
 {
-    struct machine_config config = {0};
+    auto_config struct machine_config config = {0};
     if (!saved_machine_exists(runtime_dir, name) && runtime_dir_is_alive(dir, name) == -ENOENT)
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
     if (!saved_machine_exists(runtime_dir, name))
@@ -73,7 +73,6 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
         *held = running_disks_hold_devices(&config);
         r = restart_try(dir, runtime_dir, name, &config, err);
     }
-    machine_config_free(&config);
     return r;
 }
 

@@ -736,11 +736,6 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
     return r;
 }
 
-static int set_in_cluster(const char *name, void *opaque, struct error *err)
-{
-    return vm_set(opaque, name, err);
-}
-
 static int set_run(const struct subcommand *command, int argc, char **argv)
 {
     struct set_options o = {.command = command, .timeout_ns = DEVICE_REMOVE_NS};
@@ -754,8 +749,7 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
                                      "nothing to change: specify an option, such as --memory 2G");
 
     if (status == OPTIONS_GO)
-        status = machine_access_each(command, &o.common, names, NEED_CHANGE, set_one,
-                                     set_in_cluster, &o);
+        status = machine_access_each(command, &o.common, names, NEED_CHANGE, set_one, vm_set, &o);
     for (unsigned i = 0; i < o.edit_count; i++)
         json_decref(o.edits[i].limits);
     json_decref(o.cpu_time);

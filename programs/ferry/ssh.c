@@ -91,7 +91,7 @@ static int find_local_way(const struct common_options *common, const char *name,
                           struct ssh_way *way, struct error *err)
 {
     struct runtime_dir dir;
-    struct machine_config config = {0};
+    auto_config struct machine_config config = {0};
     char path[PATH_MAX];
     int r = find_config(common, name, path, err);
     if (!r)
@@ -107,7 +107,6 @@ static int find_local_way(const struct common_options *common, const char *name,
         r = await_server(&dir, &config, way, err);
         runtime_dir_close(&dir);
     }
-    machine_config_free(&config);
     return r;
 }
 
@@ -366,13 +365,12 @@ const struct subcommand command_cp = {
 // Adds the address that a machine without a forwarded port has in a network.
 static void print_address(const struct common_options *common, const char *name)
 {
-    struct machine_config config = {0};
+    auto_config struct machine_config config = {0};
     struct sockaddr_in server;
     char address[INET_ADDRSTRLEN];
     if (saved_machine_read(common->runtime_dir, name, &config, NULL) == 0 &&
         !login_find_port(&config) && ssh_server_find(&config, &server))
         printf("    HostName %s\n", inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address)));
-    machine_config_free(&config);
 }
 
 static int print_config(const struct common_options *common, const char *name, struct error *err)

@@ -123,6 +123,17 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
     return config_unknown_key(err, key);
 }
 
+int config_read_list(struct machine_config *config, const json_t *list,
+                     config_element_reader *reader, struct error *err)
+{
+    if (!json_is_array(list))
+        return config_wrong_type(err, "an array");
+    for (size_t i = 0; i < json_array_size(list); i++)
+        if (reader(config, json_array_get(list, i), err) != 0)
+            return error_prefix(err, "number %zu", i);
+    return 0;
+}
+
 static int config_read_disk(struct machine_config *config, json_t *value, struct error *err)
 {
     if (!json_is_object(value))
@@ -148,16 +159,8 @@ static int config_read_disk(struct machine_config *config, json_t *value, struct
 
 int config_read_disks(struct machine_config *config, const json_t *value, struct error *err)
 {
-    if (!json_is_array(value))
-        return config_wrong_type(err, "an array");
     config_clear_disks(config);
-    size_t i;
-    json_t *element;
-    json_array_foreach (value, i, element) {
-        if (config_read_disk(config, element, err) != 0)
-            return error_prefix(err, "number %zu", i);
-    }
-    return 0;
+    return config_read_list(config, value, config_read_disk, err);
 }
 
 // Returns a new object with "id", and with "slot" if the device has a fixed one.
@@ -354,16 +357,8 @@ static int config_read_net(struct machine_config *config, json_t *value, struct 
 
 int config_read_nets(struct machine_config *config, const json_t *value, struct error *err)
 {
-    if (!json_is_array(value))
-        return config_wrong_type(err, "an array");
     config_clear_nets(config);
-    size_t i;
-    json_t *element;
-    json_array_foreach (value, i, element) {
-        if (config_read_net(config, element, err) != 0)
-            return error_prefix(err, "number %zu", i);
-    }
-    return 0;
+    return config_read_list(config, value, config_read_net, err);
 }
 
 // Writes a list with commas as an array.

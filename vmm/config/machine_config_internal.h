@@ -61,6 +61,10 @@ int config_read_disk_format(struct disk_config *disk, const json_t *value, struc
 int config_read_backing(struct disk_config *disk, const json_t *value, struct error *err);
 
 // machine_config_devices.c: the members "disks" and "nets".
+typedef int config_element_reader(struct machine_config *config, json_t *value, struct error *err);
+// Calls reader() for each element of an array, and prefixes an error with the element's index.
+int config_read_list(struct machine_config *config, const json_t *list,
+                     config_element_reader *reader, struct error *err);
 int config_read_disks(struct machine_config *config, const json_t *value, struct error *err);
 json_t *config_write_disks(const struct machine_config *config);
 int config_read_nets(struct machine_config *config, const json_t *value, struct error *err);

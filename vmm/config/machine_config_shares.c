@@ -171,16 +171,8 @@ static int read_share(struct machine_config *config, json_t *object, struct erro
 
 int config_read_shares(struct machine_config *config, const json_t *value, struct error *err)
 {
-    size_t i;
-    json_t *element;
-    if (!json_is_array(value))
-        return error_set(err, EINVAL, "must be an array");
     config_clear_shares(config);
-    json_array_foreach (value, i, element) {
-        if (read_share(config, element, err) != 0)
-            return error_prefix(err, "number %zu", i);
-    }
-    return 0;
+    return config_read_list(config, value, read_share, err);
 }
 
 json_t *config_write_shares(const struct machine_config *config)

@@ -255,7 +255,7 @@ static int import_any(struct import_files *files, const char *path, unsigned dep
 static int import_describe(char name[IMAGE_NAME_SIZE], struct image_record *record,
                            struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct published_image published;
     int r = catalogue_load(&catalogue, err);
     if (r)
@@ -267,7 +267,6 @@ static int import_describe(char name[IMAGE_NAME_SIZE], struct image_record *reco
         record->image.firmware = published.firmware;
         snprintf(name, IMAGE_NAME_SIZE, "%s", published.name);
     }
-    catalogue_free(&catalogue);
     return 0;
 }
 

@@ -76,9 +76,8 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
 // Returns the cluster's word for a restart policy of `ferry run`.
 const char *vm_restart_policy(const char *policy);
 
-struct set_options;
-// Changes a machine of the cluster, and prints when that takes effect.
-int vm_set(struct set_options *o, const char *name, struct error *err);
+// Applies a struct set_options to a cluster machine, and prints when each change takes effect.
+int vm_set(const char *name, void *options, struct error *err);
 
 extern const struct subcommand vm_create, vm_declare_dead, vm_delete;
 extern const struct subcommand vm_migrate_command;

@@ -334,8 +334,9 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
     return r;
 }
 
-int vm_set(struct set_options *o, const char *name, struct error *err)
+int vm_set(const char *name, void *options, struct error *err)
 {
+    struct set_options *o = options;
     int r = machine_config_check_no_shares(&o->added, "a cluster can't run the machine", err);
     if (!r && o->added.vsock.socket && o->added.vsock.socket[0] != '/')
         r = error_set(err, EINVAL, "--vsock: the hosts of a cluster need an absolute path");

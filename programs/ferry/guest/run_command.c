@@ -365,9 +365,7 @@ static int run_again_load(struct run_again *again, const char *runtime_dir, cons
 {
     struct saved_command *saved = &again->saved;
     *again = (struct run_again){0};
-    int r = machine_config_reset(&again->config, CONFIG_ALL, err);
-    if (!r)
-        r = saved_machine_read(runtime_dir, name, &again->config, err);
+    int r = saved_machine_read(runtime_dir, name, &again->config, err);
     if (!r)
         r = saved_command_read_for(runtime_dir, &again->config, saved, err);
     if (r)

@@ -211,7 +211,7 @@ static int cli_image_search(const struct subcommand *command, void *values, stru
 {
     const struct common_options *common = values;
     const char *text = common->arguments[0] ? common->arguments[0] : "", *name;
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     json_t *entry, *found = json_object();
     int r = catalogue_load(&catalogue, err);
     if (r) {
@@ -223,7 +223,6 @@ static int cli_image_search(const struct subcommand *command, void *values, stru
             json_object_set(found, name, entry);
     }
     output_answer(found, common->format, image_print_found);
-    catalogue_free(&catalogue);
     return 0;
 }
 

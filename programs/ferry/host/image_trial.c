@@ -185,7 +185,7 @@ static const char *trial_describe_protection(const struct published_image *image
 // Returns the results to fill in, or NULL with a message if the catalogue lacks a name.
 static json_t *trial_list_images(char *const *names, struct error *err)
 {
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct published_image image;
     const char *name;
     json_t *entry;
@@ -206,7 +206,6 @@ static json_t *trial_list_images(char *const *names, struct error *err)
                                                      trial_describe_protection(&image), "steps",
                                                      "problems"));
     }
-    catalogue_free(&catalogue);
     return r ? NULL : json_incref(results);
 }
 

@@ -121,7 +121,7 @@ static int offer_image(const struct image *image, void *opaque)
 void complete_images(const char *word, bool all)
 {
     struct image_store store;
-    struct catalogue catalogue;
+    auto_catalogue struct catalogue catalogue = {0};
     struct error err;
     const char *name;
     json_t *entry;
@@ -133,5 +133,4 @@ void complete_images(const char *word, bool all)
         return;
     json_object_foreach (catalogue.images, name, entry)
         complete_offer(word, name, output_text_of(entry, "title"));
-    catalogue_free(&catalogue);
 }
