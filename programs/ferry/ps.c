@@ -98,12 +98,13 @@ static void ps_add_local_config(json_t *machine, const char *runtime_dir, const 
 {
     const char *name = json_field_text(machine, "name");
     auto_config struct machine_config config = {0};
-    char image[IMAGE_NAME_SIZE];
+    char image[IMAGE_NAME_SIZE], uuid[UUID_TEXT_SIZE];
     if (record)
         run_record_describe(record, &config, &(struct error){0});
     else if (saved_machine_read(runtime_dir, name, &config, &(struct error){0}) == 0)
-        json_object_update_missing_new(machine, json_pack("{s:i, s:I}", "cpus", config.cpus,
-                                                          "memory", (json_int_t)config.memory));
+        json_object_update_missing_new(
+            machine, json_pack("{s:s, s:i, s:I}", "uuid", uuid_format(&config.uuid, uuid), "cpus",
+                               config.cpus, "memory", (json_int_t)config.memory));
     ps_add_config(machine, &config, image_name_find(runtime_dir, &config, image));
     json_auto_t *addresses = record ? ps_list_leased_addresses(&config) : NULL;
     if (json_array_size(addresses))
@@ -447,7 +448,7 @@ const char *ps_format_state(const json_t *machine, char out[PS_STATE_SIZE])
     const char *location = output_text_of(machine, "location");
     const char *host = json_string_value(json_object_get(machine, "other_host")) ?: "another host";
     if (strcmp(state, "ended") == 0 || json_object_get(machine, "offline"))
-        state = "stopped";
+        state = json_object_get(machine, "cluster_name") ? "stopped here" : "stopped";
     if (strcmp(location, "sending") == 0)
         snprintf(out, PS_STATE_SIZE, "%s (migrating to %s)", state, host);
     else if (strcmp(location, "in-doubt") == 0)

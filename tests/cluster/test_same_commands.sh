@@ -119,6 +119,7 @@ says "and disk move" 1 "*cluster*ferry migrate*" on 1 disk move web/disk0 "$work
 quiet on 1 clone web --name later --no-start 2>/dev/null
 says "a clone that hasn't started keeps its original" 1 "*'later' gets its disks from 'web'*" on 1 rm --force --yes web
 says "ferry vm is another spelling" 0 "web: killed" on 1 vm stop web --timeout 100ms
+says "ps only speaks for this host" 0 "*web *stopped here*" on 1 ps --all
 require "a stopped machine's disk gets a mistyped size" quiet on 1 set web --disk-size 2T
 says "which can be corrected" 0 "web: disk0 size 2 MiB*" on 1 set web --disk-size 2M
 name=rival

@@ -36,6 +36,7 @@ wait
 says "only one of several concurrent commands takes a name" 0 race cat "$work/winners"
 says "create warns if the machine couldn't start" 0 "warning: *no NUMA node 63*" ferry create "$GUEST" --name far --memory 32M --numa-node 63
 says "ps shows a stopped machine's size" 0 "*far *stopped* 1  32 MiB*" ferry ps -a
+check "and its UUID" sh -c 'ferry info far --format json | jq -e .uuid'
 says "a name in the command's place gets a hint" 0 "*note: 'shop' *--name*" create --disk-size 1M tiny shop
 says "a new NIC may need setup in the guest" 0 "*note: cloud-init only*" ferry set copy --net user
 ferry pause copy >/dev/null
