@@ -796,7 +796,7 @@ START_TEST(only_the_same_file_gets_a_detached_disks_identity)
     scene_put(WEB_DISKS, COPIES(USERS("detached") "$, " STATES("1")));
     scene_play(comebacks[_i].steps);
     describe(&arriving, "web", DISKS("'path': '@'"));
-    ck_assert_int_eq(inventory_admit(scene_path("machines"), &arriving, 0, &err), 0);
+    ck_assert_int_eq(inventory_admit(scene_path("machines"), &arriving, ADMIT_FORCE, &err), 0);
     ck_assert(disk_identity_is_set(&arriving.disks[0].identity));
     ck_assert_int_eq(strcmp(uuid_format(&arriving.disks[0].identity.uuid, text), UUID) == 0,
                      comebacks[_i].is_same_disk);
