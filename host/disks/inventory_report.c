@@ -69,7 +69,10 @@ int inventory_find(const struct inventory *inventory, const char *reference,
         }
     }
     return *disk ? 0
-                 : error_set(err, ENOENT, "there is no disk '%s' (see `ferry disk ls`)", reference);
+                 : error_set(err, ENOENT,
+                             "there is no disk '%s' (see `ferry disk ls`). For a cluster's disk, "
+                             "add --cluster",
+                             reference);
 }
 
 // ---- who needs a file ----
