@@ -240,16 +240,15 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
                              struct error *err)
 {
     char root[PATH_MAX];
-    struct machine_config wanted = {.uuid = config->uuid}, old;
+    auto_config struct machine_config old = {0};
     auto_free char **names =
         saved_machine_root(runtime_dir, root, NULL) ? NULL : directory_names(AT_FDCWD, root);
     int r = 0;
     *name = 0;
     for (char **each = names; each && *each && !r; each++) {
-        snprintf(wanted.name, sizeof(wanted.name), "%s", *each);
-        if (!saved_machine_read_same(runtime_dir, &wanted, &old))
+        if (saved_machine_read(runtime_dir, *each, &old, NULL) ||
+            !uuid_equal(&old.uuid, &config->uuid))
             continue;
-        machine_config_free(&old);
         r = incoming_check_return(*each, saved_migration_read(runtime_dir, *each), err);
         if (r && runtime_dir_may_run(dir, *each))
             error_set(err, EEXIST,
@@ -257,7 +256,7 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
                       "as the source, or that copy may be newer",
                       *each);
         if (!*name || strcmp(*each, config->name) == 0) // version 0.4.0 kept a copy for each name
-            strcpy(name, wanted.name);
+            strcpy(name, old.name);
     }
     return r;
 }

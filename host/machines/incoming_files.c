@@ -447,7 +447,7 @@ int incoming_files_choose(struct incoming_files *incoming, struct grants *grants
                           struct error *err)
 {
     struct machine_config *config = &description->config;
-    struct machine_config old, saved = {.uuid = config->uuid};
+    auto_config struct machine_config old = {0}, saved = {.uuid = config->uuid};
     const bool will_rename = incoming->obstacles && *incoming->former_name;
     strcpy(saved.name, will_rename ? incoming->former_name : config->name);
     const bool has_variables = description->offer.firmware_vars.unchecked;
@@ -479,8 +479,6 @@ int incoming_files_choose(struct incoming_files *incoming, struct grants *grants
                                          err);
     if (!r && incoming->obstacles)
         r = incoming_files_preview_disks(&choice, err);
-    if (was_here)
-        machine_config_free(&old);
     if (!r)
         r = incoming_files_check_size(incoming, description, err);
     return r || !incoming->may_bring_disks ? r : grants_add_net_pattern(grants, "user", err);

@@ -1,10 +1,14 @@
 #include "programs/ferry-machine/machine_saving.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
+#include "base/files/regular_file.h"
 #include "base/log.h"
 #include "base/units.h"
 #include "host/machines/incoming_check.h"
@@ -74,11 +78,26 @@ static int machine_saving_check_images(const struct machine_saving *saving, stru
                      units_format_size(limit, text, sizeof(text)));
 }
 
-// Writes an image that came with the machine to its data directory.
-static int keep_image(const struct machine_saving *saving, unsigned which, const char *file,
+static bool machine_saving_is_same_image(int image, const char *path)
+{
+    char sent[1 << 14], own[sizeof(sent)];
+    auto_close int fd = regular_file_open(AT_FDCWD, path);
+    for (uint64_t at = 0;; at += sizeof(sent)) {
+        const ssize_t n = file_range_read(image, sent, sizeof(sent), at);
+        const bool has_same_length = file_range_read(fd, own, sizeof(own), at) == n;
+        if (n <= 0 || !has_same_length || memcmp(sent, own, (size_t)n) != 0)
+            return n == 0 && has_same_length;
+    }
+}
+
+// Stores a boot file that came with the machine, unless the `old` one from its last visit is equal.
+static int keep_image(const struct machine_saving *saving, unsigned which, const char *old,
                       char **member, struct error *err)
 {
     const struct start_request *request = saving->request;
+    const char *file = which ? "initrd" : "kernel";
+    if (old && machine_saving_is_same_image(migration_target_image(request->incoming, which), old))
+        return machine_config_set_text(member, old, err);
     char path[PATH_MAX] = "", staged[PATH_MAX + sizeof(SAVED_NEXT)];
     int r = saved_machine_path(request->runtime_dir, saving->config->name, file, path, err);
     snprintf(staged, sizeof(staged), "%s%s", path, saving->is_next ? SAVED_NEXT : "");
@@ -87,16 +106,16 @@ static int keep_image(const struct machine_saving *saving, unsigned which, const
     return r ? r : machine_config_set_text(member, path, err);
 }
 
-// Every migration brings the boot files, because any that this host has may be outdated.
-static int take_images(const struct machine_saving *saving, struct error *err)
+static int take_images(const struct machine_saving *saving, const struct machine_config *old,
+                       struct error *err)
 {
     struct machine_config *config = saving->config;
     if (saving->request->own_images || !config->kernel)
         return 0;
     int r = machine_saving_check_images(saving, err);
     if (!r)
-        r = keep_image(saving, 0, "kernel", &config->kernel, err);
-    return r || !config->initrd ? r : keep_image(saving, 1, "initrd", &config->initrd, err);
+        r = keep_image(saving, 0, old->kernel, &config->kernel, err);
+    return r || !config->initrd ? r : keep_image(saving, 1, old->initrd, &config->initrd, err);
 }
 
 // Saves the description of an incoming machine, with what its user has set for the next start.
@@ -112,7 +131,8 @@ static int machine_saving_write_incoming(const struct machine_saving *saving, st
 }
 
 // Saves a machine that was here before. Its old copy is only replaced at the switchover.
-static int save_return(struct machine_saving *saving, struct error *err)
+static int save_return(struct machine_saving *saving, const struct machine_config *old,
+                       struct error *err)
 {
     const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
     int migration = saved_migration_read(runtime_dir, name);
@@ -122,7 +142,7 @@ static int save_return(struct machine_saving *saving, struct error *err)
         return r;
     saving->is_next = true;
     saved_machine_end_next(runtime_dir, name, NEXT_DELETE, NULL); // left by a crash
-    r = take_images(saving, err);
+    r = take_images(saving, old, err);
     if (!r)
         r = take_secrets(saving, err);
     if (!r) // a restore on the other host may have replaced a shared file
@@ -234,7 +254,7 @@ static int save_incoming(struct machine_saving *saving, struct error *err)
         fd, saving->is_arriving ? MIGRATION_EVENT_DISKS_EXPECTED : MIGRATION_EVENT_DISKS_COMPLETE,
         NULL, err);
     if (!r)
-        r = take_images(saving, err);
+        r = take_images(saving, &(struct machine_config){0}, err);
     if (!r)
         r = take_secrets(saving, err);
     return r ? r : machine_saving_write_incoming(saving, err);
@@ -246,12 +266,11 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
 {
     const struct start_request *request = saving->request;
     const char *runtime_dir = request->runtime_dir, *name = saving->config->name;
-    struct machine_config old;
+    auto_config struct machine_config old = {0};
     struct error why = {0};
     if (saved_machine_read_same(runtime_dir, saving->config, &old)) {
         saving->migration_fd = saved_migration_open(runtime_dir, name, false, err);
-        machine_config_free(&old);
-        return saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, err);
+        return saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, &old, err);
     }
     if (saved_machine_has_directory(runtime_dir, name))
         return error_set(err, EEXIST,

@@ -297,7 +297,6 @@ says "after a return that was cut off, the old copy is as it was" 0 old field a 
 says "and the rest is pruned" 0 "*half/half.img.incoming-*Freed*" at a ferry prune disks --yes
 lose_power b half
 write "$(echo "$work"/half.img.incoming-*)" "has arrived"
-mv "$a/half/kernel.next" "$a/half/kernel"
 mv "$a/half/description.next" "$a/half/description.json"
 says "a copy that only lacks its name isn't pruned" 0 "Nothing to prune" at a ferry prune disks --yes --old
 check "the next start" at a ferry start --force half

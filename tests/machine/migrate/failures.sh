@@ -68,7 +68,8 @@ in_doubt() {
 }
 
 source_killed() { begin "$1:kill" "" && { migrate; no_runs; }; }
-source_killed_late() { begin "$1:kill" "" && { migrate; runs_and_moves b; }; }
+# The old copy is in doubt, so it has to be removed before the machine can return.
+source_killed_late() { begin "$1:kill" "" && { migrate; await at a ferry rm "$name" --yes >/dev/null 2>&1 && runs_and_moves b; }; }
 target_killed() { begin "" "$1:kill" && { migrate; runs_and_moves a; }; }
 # After COMMIT the source can't know.
 target_killed_late() { begin "" "$1:kill" && { migrate; in_doubt && runs_and_moves a; }; }

@@ -37,6 +37,7 @@ check "it takes back its disk" cmp "$work/disk" "$work/b/.machines/web/disk"
 says "and the snapshot that stayed behind" 0 kept snapshot_names a shop
 says "it brings its initrd" 0 second initrd a shop
 says "without overwriting the user's" 0 first cat "$work/initrd"
+says "an unchanged kernel keeps its path" 0 "$(realpath "$GUEST")" saved a shop .kernel
 
 end_machine a shop
 at a ferry rename shop store >/dev/null
