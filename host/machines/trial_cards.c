@@ -331,6 +331,14 @@ static int trial_open_socket_net(const struct machine_trial *trial, const struct
     return r ? r : helper_stream_start("/dev/null", false, fd, err);
 }
 
+// A host only has a cluster network while a machine needs it, so it can vanish during the trial.
+static bool trial_network_comes_later(const struct machine_trial *trial, unsigned index,
+                                      const char *name)
+{
+    return trial->cluster_cards & 1u << index &&
+           network_read(&(struct network){0}, name, NULL) == -ENOENT;
+}
+
 static int trial_open_named_net(const struct machine_trial *trial, unsigned index,
                                 const struct net_config *net, int fds[MACHINE_NET_QUEUES_LIMIT],
                                 struct error *err)
@@ -339,18 +347,18 @@ static int trial_open_named_net(const struct machine_trial *trial, unsigned inde
     card.rules = net->rules;
     card.forwards = net->forwards;
     card.is_successor = trial->predecessor != NULL;
-    // Placement has chosen this host because it accepts the cluster's network.
-    const bool comes_later = trial->cluster_cards & 1u << index &&
-                             network_read(&(struct network){0}, net->interface, NULL) == -ENOENT;
-    const int r = comes_later ? network_check_unpublished(net->forwards, card.mac, err)
-                              : network_check_card(net->interface, &card, err);
+    int r = network_check_card(net->interface, &card, err);
+    if (r && trial_network_comes_later(trial, index, net->interface))
+        r = network_check_unpublished(net->forwards, card.mac, err);
     if (r)
         return r;
     if (trial_try_ports(trial, net, NULL, err) != 0)
         return error_prefix(err, "network '%s'", net->interface);
-    if (comes_later)
-        return net_tap_make((char[IFNAMSIZ]){NETWORK_TRIAL_TAP}, net->queues, fds, err);
-    return network_try_connect(net->interface, &card, net->queues, fds, err);
+    r = network_try_connect(net->interface, &card, net->queues, fds, err);
+    if (!r || !trial_network_comes_later(trial, index, net->interface))
+        return r;
+    *err = (struct error){0};
+    return net_tap_make((char[IFNAMSIZ]){NETWORK_TRIAL_TAP}, net->queues, fds, err);
 }
 
 static int trial_open_net(const struct machine_trial *trial, unsigned index,
