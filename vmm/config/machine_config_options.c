@@ -479,7 +479,9 @@ int machine_config_unpublish(struct machine_config *config, const char *text, st
         if (machine_config_set_text(&net->forwards, *kept ? kept : NULL, err) != 0)
             return -ENOMEM;
     }
-    return is_found ? 0 : error_set(err, ENOENT, "the port '%s' isn't published", text);
+    return is_found ? 0
+                    : error_set(err, ENOENT,
+                                "'%s' isn't published (include /udp or the full range)", text);
 }
 
 const char *net_config_format(const struct net_config *net, char *out, size_t size)
