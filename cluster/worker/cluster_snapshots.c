@@ -692,7 +692,7 @@ int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, con
 int cluster_snapshots_send(json_t *description, struct error *err)
 {
     enum { SOCKET = 3 };
-    struct machine_config config = {0};
+    auto_config struct machine_config config = {0};
     struct snapshot_dir location;
     int r = machine_config_read(&config, description, ORIGIN_HOST, err);
     if (!r) {
@@ -701,7 +701,6 @@ int cluster_snapshots_send(json_t *description, struct error *err)
                                         ? NULL
                                         : &location.home);
     }
-    machine_config_free(&config);
     return r;
 }
 
@@ -802,7 +801,7 @@ int cluster_restore_before_start(const struct machine_config *config, const char
                                  char state[PATH_MAX], struct error *err)
 {
     char name[NAME_LIMIT + 1];
-    struct machine_config then = {0};
+    auto_config struct machine_config then = {0};
     struct snapshot_dir location;
     uint64_t epoch;
     *state = 0;
@@ -820,6 +819,5 @@ int cluster_restore_before_start(const struct machine_config *config, const char
         r = snapshot_file_path(&location.home, name, "state", state, err);
     if (!r && *state && !restore_memory_fits(state, record, &then, config))
         *state = 0;
-    machine_config_free(&then);
     return r;
 }

@@ -357,9 +357,7 @@ int image_store_check_published(const struct image_store *store, const char *ref
     if (r)
         return r;
     r = catalogue_find(&catalogue, reference, &published, err);
-    if (!r)
-        r = pull_try(store, &published, err);
-    return r;
+    return r ? r : pull_try(store, &published, err);
 }
 
 // ---- versions ----
@@ -508,7 +506,5 @@ int image_store_pull_version(const struct image_store *store, const struct image
     if (*version->url)
         snprintf(published.distribution, sizeof(published.distribution), "%.*s",
                  (int)strcspn(version->name, ":"), version->name);
-    if (!r)
-        r = pull_version(store, version, &published, options, image, err);
-    return r;
+    return r ? r : pull_version(store, version, &published, options, image, err);
 }

@@ -281,8 +281,7 @@ int saved_machine_end_next(const char *runtime_dir, const char *name, enum next_
 bool saved_machine_read_same(const char *runtime_dir, const struct machine_config *config,
                              struct machine_config *saved)
 {
-    if (machine_config_init(saved) != 0)
-        return false;
+    *saved = (struct machine_config){0};
     if (saved_machine_exists(runtime_dir, config->name) &&
         saved_machine_read(runtime_dir, config->name, saved, NULL) == 0 &&
         uuid_equal(&saved->uuid, &config->uuid))
