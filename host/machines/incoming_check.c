@@ -229,6 +229,11 @@ int incoming_check_return(const char *name, int migration, struct error *err)
 {
     if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING)
         return 0;
+    if (migration == SAVED_IN_DOUBT)
+        return error_set(err, EEXIST,
+                         "the target's old copy '%s' is still in doubt after an earlier migration. "
+                         "Remove it there first: ferry rm -f %s",
+                         name, name);
     return error_set(err, EEXIST,
                      "the target already has this machine as '%s', and that copy may be newer or "
                      "have diverged. If you no longer need its data, remove it there: ferry rm %s",
@@ -249,8 +254,9 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
         if (saved_machine_read(runtime_dir, *each, &old, NULL) ||
             !uuid_equal(&old.uuid, &config->uuid))
             continue;
-        r = incoming_check_return(*each, saved_migration_read(runtime_dir, *each), err);
-        if (r && runtime_dir_may_run(dir, *each))
+        const enum saved_migration migration = saved_migration_read(runtime_dir, *each);
+        r = incoming_check_return(*each, migration, err);
+        if (migration_record_is_here(migration) && runtime_dir_may_run(dir, *each))
             error_set(err, EEXIST,
                       "the target already runs this machine as '%s', so either it's the same host "
                       "as the source, or that copy may be newer",

@@ -448,7 +448,8 @@ int machine_files_check_unmanaged(const struct machine_config *config, struct er
         if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
             return error_set(err, EPERM,
                              "disk image '%s' belongs to a machine which a cluster manages, as its "
-                             "'.epoch' file says: let the cluster start it, or use --force",
+                             "'.epoch' file says: let the cluster start it. Use --force only after "
+                             "verifying that no cluster host is running the machine",
                              config->disks[i].path);
     return 0;
 }

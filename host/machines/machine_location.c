@@ -66,8 +66,7 @@ void machine_location_ask(struct machine_location *location, struct control_clie
     location->has_process = true;
     location->is_offline = json_object_get(summary, "offline") != NULL;
     if (location_field_is(summary, "state", "created")) {
-        if (location->state == LOCATION_MIGRATED)
-            location->state = LOCATION_ARRIVING;
+        location->state = LOCATION_ARRIVING; // other processes start their guest before responding
         return;
     }
     control_client_call(client, "migrate.status", NULL, NULL, 0, timeout_ms, &status,

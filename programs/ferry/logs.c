@@ -88,7 +88,8 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
     guest_text_end(&o->text, stdout);
     if (!r && has_command && o->tail == UINT64_MAX)
         logs_warn_of_gap(o, command, log);
-    if (!r && o->follow && !o->common.in_cluster && machine_client_has_migrated(dir, name, &note))
+    if (!r && (o->follow || !runtime_dir_may_run(dir, name)) && !o->common.in_cluster &&
+        machine_client_has_migrated(dir, name, &note))
         fprintf(stderr, "note: %s\n", note.message);
     return r;
 }

@@ -233,8 +233,10 @@ static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o,
         runtime_dir_may_run(dir, name) || machine_client_refuse_unreachable(dir, name, &why) != 0;
     if (why.code && !o->force)
         return error_set(err, why.code, "%s", why.message);
-    if (is_running && !o->force)
-        return error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+    if (is_running && !o->force) // `ferry stop` is only good advice if it would be accepted
+        return machine_location_require(o->vm.common.runtime_dir, name, NEED_CHANGE, err)
+                   ?: error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name,
+                                name);
     auto_close int command = command_record_open(dir, name);
     if (command_record_is_busy(command) && machine_client_has_migrated(dir, name, &why))
         fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);

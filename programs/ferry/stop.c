@@ -277,14 +277,6 @@ static int add_running(const char *name, bool alive, void *opaque)
     return 0;
 }
 
-// Whether the machine's guest hasn't run here yet, as during an incoming migration.
-static bool stop_finds_unstarted(const struct runtime_dir *dir, const char *name)
-{
-    json_auto_t *summary = NULL;
-    machine_client_call(dir, name, "query", &summary, &(struct error){0});
-    return strcmp(output_text_of(summary, "state"), "created") == 0;
-}
-
 // Returns the exit status.
 static int stop_until_boot(const struct runtime_dir *dir, const char *name,
                            const struct stop_options *o)
@@ -296,8 +288,8 @@ static int stop_until_boot(const struct runtime_dir *dir, const char *name,
     if (timeout_ns)
         machine_client_call(dir, name, "resume", NULL, NULL);
     int r = stop_machine(dir, runtime_dir, name, timeout_ns, &how, &err);
-    // The migration fails, so that the guest runs on at its source.
-    if (r == -EREMOTEIO && stop_finds_unstarted(dir, name)) {
+    // A guest that is arriving, in doubt or migrating offline can't shut down here.
+    if (r == -EREMOTEIO && machine_location_require(runtime_dir, name, NEED_GUEST, NULL) != 0) {
         err = (struct error){0};
         r = kill_machine(dir, name, &err);
     }

@@ -72,10 +72,11 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
                guest_last - guest_first == last - first;
     }
     if (!fits || *at)
-        return error_set(err, EINVAL,
-                         "'%s' is not a valid port to forward: HOSTPORT[:GUESTPORT], each from 1 "
-                         "to 65535, or two ranges of the same length",
-                         text);
+        return error_set(
+            err, EINVAL,
+            "'%s' is not a valid port to forward: [ADDRESS/]HOSTPORT[:GUESTPORT], each port from 1 "
+            "to 65535, or two ranges of the same length",
+            text);
     if (!excludes) {
         forward->first = first;
         forward->last = last;
@@ -128,7 +129,10 @@ static int port_forward_explain(const struct port_forward *forward, unsigned por
 {
     const char *protocol = tcp ? "TCP" : "UDP";
     if (code == EADDRINUSE)
-        return error_set(err, code, "%s port %u of this host is already in use", protocol, port);
+        return error_set(err, code,
+                         "%s port %u of this host is already in use. `ferry ps` shows whether a "
+                         "machine or its forwarding has it",
+                         protocol, port);
     if (code == EADDRNOTAVAIL)
         return error_set(err, code, "port %u is published at %s, which is no address of this host",
                          port, forward->address);

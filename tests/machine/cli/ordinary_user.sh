@@ -65,7 +65,7 @@ migrate() {
         await lists "$2" web=running
 }
 check "the machine migrates" migrate a b
-says "its old host doesn't start it again" 1 "*was migrated*" on a ferry start web
+says "its old host doesn't start it again" 1 "*has migrated*" on a ferry start web
 check "it migrates back" migrate b a
 check "the other host removes its own copy" on b ferry rm web
 check "the machine ends" on a ferry kill web

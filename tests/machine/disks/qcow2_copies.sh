@@ -60,7 +60,7 @@ says "and has the contents" 0 "$backed_up" seen a
 
 # ---- a copy, and its return ----
 require "the machine migrates with a copy" move a b copy --allow-images
-says "its old copy isn't converted" 1 "*was migrated*" at a ferry disk convert web
+says "its old copy isn't converted" 1 "*has migrated*" at a ferry disk convert web
 says "the new copy is raw" 0 "raw $work/b/*" disk_on b
 says "and has the contents" 0 "$backed_up" seen b
 at b ferry set web --disk disk0,size=4M >/dev/null && write b 7000 6 && write b 200 0 && away=$(seen b)

@@ -114,7 +114,7 @@ for turn in first second; do
     says "a changed image is refused the $turn time" 125 "*'tiny' has changed*" bench --out continued -r 3 -- sh -c "$script"
 done
 
-(await eval 'grep -qs migrated a/bench-*/exit.json && ! pgrep -f "ferry migrate bench-.* --downtime $$s"'; touch "$guest_home/go") >/dev/null &
+(await eval 'grep -qs "migrated to this host" b/bench-*/log && ! pgrep -f "ferry migrate bench-.* --downtime $$s"'; touch "$guest_home/go") >/dev/null &
 check "a run migrates" bench --out migrated -r 1 --at 0s "migrate b --downtime $$s" -- sh -c 'until [ -e go ]; do sleep 0.1; done'
 check "its counters follow, and the event is recorded" has migrated/results.json \
     '.combinations[0].runs[0] | .totals.migrations == 1 and .events[0].end_s > .events[0].begin_s'
