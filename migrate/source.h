@@ -68,8 +68,9 @@ enum migration_outcome {
 // Either function may be NULL.
 struct migration_recorder {
     // Called on the migration's thread before the final pause, while the guest is still running. An
-    // error, with a message, fails the migration.
-    int (*switching)(void *opaque, const char *target, struct error *err);
+    // error, with a message, fails the migration. `copied_disks` has a bit for each disk that the
+    // target doesn't share.
+    int (*switching)(void *opaque, const char *target, unsigned copied_disks, struct error *err);
     // Called exactly once on the main thread, before any client can act on the outcome, and even if
     // the machine was killed in the meantime.
     void (*settled)(void *opaque, const char *target, enum migration_outcome outcome);

@@ -205,8 +205,8 @@ int source_commit(struct migration_source *s, struct error *err)
     if (rc < 0) {
         error_set(err, EOWNERDEAD,
                   "the link was lost at the switch and '%s' doesn't answer: the machine stays "
-                  "paused here, since it may be running there; check the target, and only if the "
-                  "machine isn't running there, use: `ferry resume --force`",
+                  "paused here, since it may be running there. Check `ferry ps -a` there, and use "
+                  "`ferry resume --force` only if the machine didn't arrive",
                   s->params.target.text);
         return stay_in_doubt(s);
     }

@@ -754,8 +754,8 @@ int machine_resume(struct machine *m, bool force, struct error *err)
         if (!force)
             return error_set(err, EBUSY,
                              "can't resume: the machine may be running on the target of a "
-                             "migration; check the target first, and only if the machine isn't "
-                             "running there, use: `ferry resume --force`");
+                             "migration. Check `ferry ps -a` there, and use `ferry resume --force` "
+                             "only if the machine didn't arrive");
         int rc = machine_disks_acquire(m, err);
         if (rc < 0)
             return rc;

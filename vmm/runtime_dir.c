@@ -798,8 +798,6 @@ json_t *runtime_dir_read_previous_end(const struct runtime_dir *dir, const char 
 int runtime_dir_rename(const struct runtime_dir *dir, const char *from, const char *to,
                        struct error *err)
 {
-    if (!dir) // the caller only renames the data directory
-        return 0;
     auto_close int lock = list_lock(dir, err);
     if (lock < 0)
         return lock;

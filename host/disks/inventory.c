@@ -429,14 +429,20 @@ static int inventory_read_unlisted(struct inventory_machine *machine, int dir)
 
 // ---- states ----
 
+static const struct outgoing_disk *inventory_find_outgoing(const struct inventory_machine *machine,
+                                                           const struct inventory_disk *disk)
+{
+    for (unsigned i = 0; machine->outgoing && i < machine->outgoing->disk_count; i++)
+        if (disk_identity_same_disk(&machine->outgoing->disks[i].identity, &disk->identity))
+            return &machine->outgoing->disks[i];
+    return NULL;
+}
+
 // Returns the state of a copy that the machine may have had when it left, and sets its stamp.
 static enum disk_state inventory_apply_outgoing(const struct inventory_machine *machine,
                                                 struct inventory_disk *disk)
 {
-    const struct outgoing_disk *left = NULL;
-    for (unsigned i = 0; machine->outgoing && i < machine->outgoing->disk_count && !left; i++)
-        if (disk_identity_same_disk(&machine->outgoing->disks[i].identity, &disk->identity))
-            left = &machine->outgoing->disks[i];
+    const struct outgoing_disk *left = inventory_find_outgoing(machine, disk);
     if (!left || disk_identity_compare(&disk->identity, &left->identity) != DISK_SAME) {
         if (disk->state == DISK_STATE_OLD)
             return DISK_STATE_OLD;
@@ -459,6 +465,9 @@ static enum disk_state inventory_find_state(const struct inventory_machine *mach
         return disk->state;
     if (machine->migration == SAVED_MIGRATED)
         return disk->is_outdated ? DISK_STATE_OLD : inventory_apply_outgoing(machine, disk);
+    const struct outgoing_disk *sent = inventory_find_outgoing(machine, disk);
+    if (sent && !sent->is_copied) // the machine is in doubt, but needs this file on either host
+        return DISK_STATE_SHARED;
     if (!is_described)
         return DISK_STATE_DETACHED;
     return migration_record_is_here(machine->migration) ? DISK_STATE_CURRENT : DISK_STATE_UNKNOWN;

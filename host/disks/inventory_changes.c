@@ -425,7 +425,8 @@ static bool inventory_is_own_name(const char *name)
         "config|" CHANGE_FILE_NAME "|"
         "command|description.@(libvirt|image)|memory?(.json)|"
         "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|image-+([0-9a-f])|.nfs*|.fuse_hidden*)"
-        "*(.map|.pub|.new|.ferry-new|.partial|.restored*([0-9])|.@(incoming|partial)-+([0-9a-f]))";
+        "*(.map|.pub|.new|.next|.ferry-new|.partial|.restored*([0-9])|.@(incoming|partial)-+([0-9a-"
+        "f]))";
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }
 

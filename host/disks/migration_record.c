@@ -10,7 +10,7 @@
 enum { STATE_SIZE = 10, RECORD_LIMIT = 8192, FORMAT_VERSION = 1 };
 // Padding lets the write before a switchover reuse space that the file already has, so its sync
 // doesn't have to wait for the file system's journal.
-enum { PADDED_SIZE = 400 };
+enum { PADDED_SIZE = 2000 };
 static const char *const state_lines[SAVED_DAMAGED] = {
     [SAVED_AT_HOME] = "here     \n",  [SAVED_IN_DOUBT] = "migrating\n",
     [SAVED_MIGRATED] = "migrated \n", [SAVED_STOPPED] = "stopped  \n",
@@ -51,6 +51,18 @@ int migration_record_next(enum saved_migration state, enum migration_event event
         return SAVED_STOPPED;
     }
     return -1;
+}
+
+struct outgoing_record outgoing_record_of(const struct machine_config *config, const char *target,
+                                          unsigned copied_disks)
+{
+    struct outgoing_record outgoing = {.disk_count = config->disk_count};
+    snprintf(outgoing.target, sizeof(outgoing.target), "%s", target);
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        outgoing.disks[i].identity = config->disks[i].identity;
+        outgoing.disks[i].is_copied = copied_disks & 1u << i;
+    }
+    return outgoing;
 }
 
 // Returns a new string, or NULL without memory.

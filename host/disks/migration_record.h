@@ -61,6 +61,9 @@ struct outgoing_record {
     unsigned disk_count;
 };
 
+// Returns the details of a migration, without the stamps. `copied_disks` has one bit for each disk.
+struct outgoing_record outgoing_record_of(const struct machine_config *config, const char *target,
+                                          unsigned copied_disks);
 // Returns the enum saved_migration that follows `state`, or -1 if the event doesn't apply to it.
 int migration_record_next(enum saved_migration state, enum migration_event event);
 // Applies an event to the record at `fd`, which comes from saved_migration_open(). An event that

@@ -231,8 +231,8 @@ int incoming_check_return(const char *name, int migration, struct error *err)
         return 0;
     if (migration == SAVED_IN_DOUBT)
         return error_set(err, EEXIST,
-                         "the target's old copy '%s' is still in doubt after an earlier migration. "
-                         "Remove it there first: ferry rm -f %s",
+                         "the target's copy '%s' is still in doubt after an earlier migration. If "
+                         "you no longer need its data, remove it there: ferry rm -f %s",
                          name, name);
     return error_set(err, EEXIST,
                      "the target already has this machine as '%s', and that copy may be newer or "
@@ -258,8 +258,8 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
         r = incoming_check_return(*each, migration, err);
         if (migration_record_is_here(migration) && runtime_dir_may_run(dir, *each))
             error_set(err, EEXIST,
-                      "the target already runs this machine as '%s', so either it's the same host "
-                      "as the source, or that copy may be newer",
+                      "the target already runs this machine as '%s'. Either it's the same host as "
+                      "the source, or it has a second copy that may be newer",
                       *each);
         if (!*name || strcmp(*each, config->name) == 0) // version 0.4.0 kept a copy for each name
             strcpy(name, old.name);

@@ -57,20 +57,22 @@ struct machine_location machine_location_read(const struct runtime_dir *dir,
     return location;
 }
 
-void machine_location_ask(struct machine_location *location, struct control_client *client,
-                          const json_t *summary, int timeout_ms)
+int machine_location_ask(struct machine_location *location, struct control_client *client,
+                         const json_t *summary, int timeout_ms, struct error *err)
 {
     json_auto_t *status = NULL;
     if (json_object_get(summary, "lease")) // the cluster tracks its own machines
-        return;
+        return 0;
     location->has_process = true;
     location->is_offline = json_object_get(summary, "offline") != NULL;
     if (location_field_is(summary, "state", "created")) {
         location->state = LOCATION_ARRIVING; // other processes start their guest before responding
-        return;
+        return 0;
     }
-    control_client_call(client, "migrate.status", NULL, NULL, 0, timeout_ms, &status,
-                        &(struct error){0});
+    // Any other error means that no migration is in progress.
+    if (control_client_call(client, "migrate.status", NULL, NULL, 0, timeout_ms, &status, err) ==
+        -ETIMEDOUT)
+        return -ETIMEDOUT;
     // A 0.4.0 process doesn't report its doubt, or update the record after a forced resume.
     const bool is_in_doubt =
         json_object_get(summary, "in_doubt") ||
@@ -86,6 +88,7 @@ void machine_location_ask(struct machine_location *location, struct control_clie
         location->state = LOCATION_HERE; // the record is written just after the guest starts
     if (status)
         location_set_host(location, json_field_text(status, "target"));
+    return 0;
 }
 
 int machine_location_admit(const struct machine_location *location, const char *name,
@@ -116,11 +119,12 @@ int machine_location_admit(const struct machine_location *location, const char *
     if (need == NEED_NO_MIGRATION)
         return 0;
     if (state == LOCATION_IN_DOUBT)
-        return error_set(err, EBUSY,
-                         "'%s' may be running on %s, because its migration was interrupted at the "
-                         "switchover. Check `ferry ps -a` there. If the machine arrived, remove "
-                         "this copy (ferry rm -f %s). Only if it didn't, run: ferry %s --force %s",
-                         name, host, name, location->has_process ? "resume" : "start", name);
+        return error_set(
+            err, EBUSY,
+            "'%s' may be running on %s, because its migration was interrupted at the switchover. "
+            "Check `ferry ps -a` there. If another host has the machine, running or stopped, "
+            "remove this copy (ferry rm -f %s). Only if none has it, run: ferry %s --force %s",
+            name, host, name, location->has_process ? "resume" : "start", name);
     if (need == NEED_START)
         return error_set(err, EBUSY,
                          "'%s' has migrated to %s, so start it there. If you have verified that no "
@@ -150,7 +154,7 @@ int machine_location_require(const char *runtime_dir, const char *name, enum mac
         r = error_prefix(&why, "'%s'", name);
     struct machine_location location = machine_location_read(&dir, runtime_dir, name);
     if (summary)
-        machine_location_ask(&location, client, summary, timeout_ms);
+        r = machine_location_ask(&location, client, summary, timeout_ms, &why);
     control_client_close(client);
     runtime_dir_close(&dir);
     // An unresponsive process could be in the middle of a migration.

@@ -50,9 +50,10 @@ struct machine_location machine_location_read(const struct runtime_dir *dir,
                                               const char *runtime_dir, const char *name);
 // Returns the location according to a process's exit status, which may be NULL.
 struct machine_location machine_location_at_exit(const json_t *end);
-// Updates `location` from the machine's process, whose response to "query" is `summary`.
-void machine_location_ask(struct machine_location *location, struct control_client *client,
-                          const json_t *summary, int timeout_ms);
+// Updates `location` from the machine's process, whose response to "query" is `summary`. Returns 0,
+// or -ETIMEDOUT with a message.
+int machine_location_ask(struct machine_location *location, struct control_client *client,
+                         const json_t *summary, int timeout_ms, struct error *err);
 // Returns 0 if `location` satisfies `need`, or -EBUSY with a message.
 int machine_location_admit(const struct machine_location *location, const char *name,
                            enum machine_need need, struct error *err);

@@ -257,25 +257,45 @@ int saved_machine_write_next(const char *runtime_dir, const struct machine_confi
     return write_description(runtime_dir, config, NEXT_DESCRIPTION, err);
 }
 
-int saved_machine_end_next(const char *runtime_dir, const char *name, enum next_end how,
-                           struct error *err)
+// The configuration comes last, because renaming it commits the return.
+static const struct staged_file {
+    const char *staged, *final;
+    bool is_optional;
+} staged_files[] = {
+    {"kernel" SAVED_NEXT, "kernel", true},
+    {"initrd" SAVED_NEXT, "initrd", true},
+    {NEXT_DESCRIPTION, "description.json", false},
+    {0},
+};
+
+void saved_machine_discard_next(const char *runtime_dir, const char *name)
 {
-    static const char *const staged[] = {"kernel" SAVED_NEXT, "initrd" SAVED_NEXT,
-                                         NEXT_DESCRIPTION};
-    static const char *const final[] = {"kernel", "initrd", "description.json"};
+    char path[PATH_MAX];
+    for (const struct staged_file *file = staged_files; file->staged; file++)
+        if (saved_machine_path(runtime_dir, name, file->staged, path, NULL) == 0)
+            unlink(path);
+}
+
+int saved_machine_use_next(const char *runtime_dir, const char *name, struct error *err)
+{
     char path[PATH_MAX];
     int r = saved_machine_path(runtime_dir, name, NULL, path, err);
-    auto_close int dir = r ? -1 : open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    for (unsigned i = 0; i < 3 && !r && how != NEXT_SYNC; i++) {
-        const bool is_optional = i < 2;
-        if (how == NEXT_DELETE)
-            unlinkat(dir, staged[i], 0);
-        else if (renameat(dir, staged[i], dir, final[i]) != 0 && !(is_optional && errno == ENOENT))
-            r = error_set_errno(err, errno, "replacing '%s/%s'", path, final[i]);
-    }
-    if (!r && how & NEXT_SYNC && fsync(dir) != 0)
-        return error_set_errno(err, errno, "syncing '%s'", path);
+    auto_close int dir = r ? -1 : open(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    for (const struct staged_file *file = staged_files; file->staged && !r; file++)
+        if (renameat(dir, file->staged, dir, file->final) != 0 &&
+            !(file->is_optional && errno == ENOENT))
+            r = error_set_errno(err, errno, "replacing '%s/%s'", path, file->final);
     return r;
+}
+
+int saved_machine_sync(const char *runtime_dir, const char *name, struct error *err)
+{
+    char path[PATH_MAX];
+    int r = saved_machine_path(runtime_dir, name, "description.json", path, err);
+    if (r)
+        return r;
+    r = sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "syncing '%s'", path) : 0;
 }
 
 bool saved_machine_read_same(const char *runtime_dir, const struct machine_config *config,

@@ -65,10 +65,12 @@ int saved_machine_write(const char *runtime_dir, const struct machine_config *co
 #define SAVED_NEXT ".next"
 int saved_machine_write_next(const char *runtime_dir, const struct machine_config *config,
                              struct error *err);
-// Deletes the staged files, or replaces the old copy's. Returns 0 or -errno with a message.
-enum next_end { NEXT_DELETE, NEXT_RENAME, NEXT_SYNC, NEXT_COMMIT = NEXT_RENAME | NEXT_SYNC };
-int saved_machine_end_next(const char *runtime_dir, const char *name, enum next_end how,
-                           struct error *err);
+// Deletes the staged files.
+void saved_machine_discard_next(const char *runtime_dir, const char *name);
+// Replaces the old copy's files with the staged ones, and saved_machine_sync() makes that durable.
+// Both return 0 or -errno with a message.
+int saved_machine_use_next(const char *runtime_dir, const char *name, struct error *err);
+int saved_machine_sync(const char *runtime_dir, const char *name, struct error *err);
 // Reads this host's description of an incoming machine that was here before. Returns false if there
 // is none. Needs no claim.
 bool saved_machine_read_same(const char *runtime_dir, const struct machine_config *config,
@@ -126,7 +128,7 @@ int saved_machine_check_file(const char *runtime_dir, const char *name, const ch
                              struct error *err);
 
 // ---- a machine runs only once ----
-// Commands don't interpret the migration record themselves: see machine_location_require().
+// To find out whether a command may act on a machine, use machine_location_require().
 
 // Opens the migration record for the machine's process, which can't open files later, and locks it
 // until the descriptor is closed. Claiming the name isn't enough: a claim only covers one runtime

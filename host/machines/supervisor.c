@@ -358,8 +358,9 @@ static int supervisor_commit_disks(const struct supervisor_task *task, struct er
     if (incoming_files->lease)
         return incoming_volumes_commit(&incoming_files->disks, task->config,
                                        incoming_files->lease->epoch, err);
-    int r = saved_machine_end_next(task->runtime_dir, task->config->name,
-                                   task->new_disks ? NEXT_COMMIT : NEXT_RENAME, err);
+    int r = saved_machine_use_next(task->runtime_dir, task->config->name, err);
+    if (!r && task->new_disks)
+        r = saved_machine_sync(task->runtime_dir, task->config->name, err);
     const char *former = incoming_files->former_name;
     struct runtime_dir dir;
     if (!r && *former && !saved_machine_has_directory(task->runtime_dir, former) &&
@@ -381,7 +382,7 @@ static bool accept_incoming_disks(const struct supervisor_task *task, int socket
         err.code = 0;
     helper_send(socket, &err, sizeof(err), -1);
     if (!err.code && !task->new_disks) // no disk depends on this sync, so the guest needn't wait
-        saved_machine_end_next(task->runtime_dir, task->config->name, NEXT_SYNC, NULL);
+        saved_machine_sync(task->runtime_dir, task->config->name, NULL);
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
         if (old[i] >= 0)
             close(old[i]);
@@ -491,9 +492,9 @@ static void supervisor_run(int socket, const void *opaque)
     // temporary machine that has reported its end: its process is waiting for the removal below.
     if (!report || !temporary)
         poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, -1);
-    if (temporary && !saved_machine_is_disposable(task.runtime_dir, task.config->name))
-        return;
-    if (temporary && !report) {
+    if (temporary && !saved_machine_is_disposable(task.runtime_dir, task.config->name)) {
+        supervisor_notify(socket, SUPERVISOR_KEPT);
+    } else if (temporary && !report) {
         remove_dead(&task);
     } else if (temporary) {
         remove_data(&task);
@@ -596,10 +597,12 @@ int supervisor_await_answer(int supervisor, struct error *err)
     return -answer.code;
 }
 
-void supervisor_await(int supervisor)
+bool supervisor_await(int supervisor)
 {
     if (supervisor < 0)
-        return;
+        return true;
     poll(&(struct pollfd){.fd = supervisor, .events = POLLIN}, 1, REMOVAL_MS);
+    const bool is_kept = supervisor_receive(supervisor) == SUPERVISOR_KEPT;
     close(supervisor);
+    return !is_kept;
 }

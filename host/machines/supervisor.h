@@ -54,6 +54,7 @@ enum supervisor_report {
     SUPERVISOR_STOPPED, // by `ferry stop` or `ferry kill`
     SUPERVISOR_MACVTAP, // before the sandbox, with the descriptor of the next macvtap
     SUPERVISOR_SWITCH,  // the supervisor answers once the macvtaps have the guest's addresses
+    SUPERVISOR_KEPT,    // the supervisor's response if it can't remove a temporary machine
 };
 
 // The environment variable with the number of restarts in a row, for a machine that a supervisor
@@ -95,5 +96,6 @@ void supervisor_notify(int supervisor, enum supervisor_report report);
 // Waits for the supervisor's answer to SUPERVISOR_STARTING or SUPERVISOR_UNDECIDED. Returns 0 or
 // -errno with a message.
 int supervisor_await_answer(int supervisor, struct error *err);
-// Waits until the supervisor has finished its cleanup, and closes the socket.
-void supervisor_await(int supervisor);
+// Waits until the supervisor has finished its cleanup, and closes the socket. Returns false if it
+// kept a temporary machine.
+bool supervisor_await(int supervisor);

@@ -89,6 +89,7 @@ static void request_check_card(const struct migration_request *q, const struct n
         request_report(q->obstacles,
                        "--net: net%u has several queues, which need a tap or a named network",
                        net->number);
+    // If the process doesn't respond, assume that the NIC needs a tap.
     else if (!net_has_tap(net) && q->client && net_has_tap(card) &&
              !request_device_has(q, NET_ID(card->number), "needs_tap", false))
         request_report(
@@ -129,7 +130,7 @@ static void request_check_machine(const struct migration_request *q)
 }
 
 // Returns one bit for each disk whose removal the guest hasn't confirmed yet.
-static unsigned request_note_next_start(const struct migration_request *q)
+static unsigned request_review_next_start(const struct migration_request *q)
 {
     unsigned removed = 0;
     const struct machine_config *now = &q->config, *later = &q->saved;
@@ -154,8 +155,8 @@ static unsigned request_note_next_start(const struct migration_request *q)
     // A kernel that has come with a migration has no path.
     if (later->kernel && now->kernel && access(now->kernel, F_OK) == 0 &&
         machine_config_differences(now, later) & (CONFIG_KERNEL | CONFIG_INITRD))
-        request_report(q->notes, "the pending change of its kernel or initrd stays behind: repeat "
-                                 "it on the target (ferry set)");
+        request_report(q->notes, "its pending kernel or initrd change isn't migrated: repeat it on "
+                                 "the target (ferry set)");
     return removed;
 }
 
@@ -353,7 +354,7 @@ int migration_request_build(struct migration_request *q, struct error *err)
     q->details = json_pack("{s:o*, s:o*, s:o, s:s*}", "description", request_to_json(&q->config),
                            "next_start", request_to_json(&q->saved), "devices",
                            request_list_devices(q), "new_disks", q->new_disks);
-    json_object_set_new(q->details, "removed_disks", json_integer(request_note_next_start(q)));
+    json_object_set_new(q->details, "removed_disks", json_integer(request_review_next_start(q)));
     json_object_set_new(q->details, "login", login_export(directory));
     json_object_set_new(q->details, "removed_snapshots",
                         snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));
@@ -423,12 +424,12 @@ static uint64_t request_check_space(const struct migration_request *q, const jso
         return bytes;
     bytes = boot + snapshot_send_measure(SNAPSHOTS_OF(q->runtime_dir, q->name), snapshots);
     if (bytes > left)
-        request_report(
-            obstacles,
-            "the snapshots and boot files need %s, but the disks and the margin for other machines "
-            "leave only %s of free space: free some, or pass --no-snapshots",
-            units_format_size(bytes, sizes[0], sizeof(sizes[0])),
-            units_format_size(left, sizes[1], sizeof(sizes[1])));
+        request_report(obstacles,
+                       "the snapshots and boot files need %s, but only %s will be left after "
+                       "copying the disks and reserving a margin for other machines. Free up "
+                       "space, or pass --no-snapshots",
+                       units_format_size(bytes, sizes[0], sizeof(sizes[0])),
+                       units_format_size(left, sizes[1], sizeof(sizes[1])));
     return bytes;
 }
 

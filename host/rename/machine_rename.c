@@ -34,6 +34,12 @@ struct renaming {
     bool is_committed;
 };
 
+static int rename_logs(const struct renaming *n, const char *from, const char *to,
+                       struct error *err)
+{
+    return n->dir ? runtime_dir_rename(n->dir, from, to, err) : 0;
+}
+
 // ---- after the commit ----
 
 // The image store knows an image's users by the paths of their "image-DIGEST" links. Errors are
@@ -66,7 +72,7 @@ static int rename_finish(const struct renaming *n, const char *from, const char 
 {
     char marker[PATH_MAX + sizeof(RENAME_MARKER)];
     auto_config struct machine_config config = {0};
-    int r = runtime_dir_rename(n->dir, n->logs, to, err);
+    int r = rename_logs(n, n->logs, to, err);
     if (!r)
         r = saved_machine_edit(n->runtime_dir, to, &config, rename_update_login, directory, err);
     if (!r && !saved_machine_has_directory(n->runtime_dir, from))
@@ -111,13 +117,13 @@ static int rename_move_directory(struct renaming *n, int directory, struct error
         return error_set_errno(err, -r, "writing to the data directory");
     r = rename_copy_schedules(n, &schedules, err);
     if (!r)
-        r = runtime_dir_rename(n->dir, n->from, n->logs, err);
+        r = rename_logs(n, n->from, n->logs, err);
     if (!r)
         r = disk_files_move(n->old_path, n->new_path, err);
     n->is_committed = !r || !saved_machine_has_directory(n->runtime_dir, n->from);
     if (n->is_committed)
         return r;
-    runtime_dir_rename(n->dir, n->logs, n->from, NULL);
+    rename_logs(n, n->logs, n->from, NULL);
     if (schedules >= 0)
         backup_schedules_drop(n->runtime_dir, n->to, &(struct error){0});
     unlinkat(directory, RENAME_MARKER, 0);
@@ -176,7 +182,7 @@ static int rename_stopped(struct renaming *n, struct error *err)
     if (!r) // an earlier rename may have been interrupted, before or after its commit
         r = relocation_find_rename(n->root, n->from, earlier)
                 ? rename_finish(n, earlier, n->from, n->old_path, err)
-                : runtime_dir_rename(n->dir, n->logs, n->from, err);
+                : rename_logs(n, n->logs, n->from, err);
     snprintf(path, sizeof(path), "%s/description.json", n->old_path);
     if (!r) // writes nothing, but locks out `ferry set`
         r = whole_file_open(&configuration, path, err);

@@ -147,11 +147,12 @@ static void on_device_event(void *opaque, const char *event, const char *id, con
         control_device_event(p->control, event, id, reason);
 }
 
-static int on_migration_switching(void *opaque, const char *target, struct error *err)
+static int on_migration_switching(void *opaque, const char *target, unsigned copied_disks,
+                                  struct error *err)
 {
     const struct process *p = opaque;
-    struct outgoing_record outgoing = {0};
-    snprintf(outgoing.target, sizeof(outgoing.target), "%s", target);
+    const struct outgoing_record outgoing =
+        outgoing_record_of(machine_config(p->machine), target, copied_disks);
     return machine_saving_record(&p->saving, MIGRATION_EVENT_SWITCHING, &outgoing, err);
 }
 
@@ -678,7 +679,7 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
         machine_saving_undo_return(&p->saving);
     supervisor_notify(p->supervisor, end);
     if (end == SUPERVISOR_NOT_STARTED || is_temporary || has_arrived_offline)
-        supervisor_await(p->supervisor);
+        is_temporary &= supervisor_await(p->supervisor);
     // A new machine that failed to start leaves no description. Once the process is sandboxed, and
     // the runtime directory closed, it can't remove files: then the supervisor has done so.
     const struct start_request *request = p->request;

@@ -130,7 +130,8 @@ static int machine_saving_write_incoming(const struct machine_saving *saving, st
                            : saved_machine_write(request->runtime_dir, &next, err);
 }
 
-// Saves a machine that was here before. Its old copy is only replaced at the switchover.
+// Saves a machine that was here before. The old copy's disks, boot files and configuration are only
+// replaced at the switchover, but its command and login keys are updated immediately.
 static int save_return(struct machine_saving *saving, const struct machine_config *old,
                        struct error *err)
 {
@@ -141,7 +142,7 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     if (r)
         return r;
     saving->is_next = true;
-    saved_machine_end_next(runtime_dir, name, NEXT_DELETE, NULL); // left by a crash
+    saved_machine_discard_next(runtime_dir, name); // left by a crash
     r = take_images(saving, old, err);
     if (!r)
         r = take_secrets(saving, err);
@@ -156,7 +157,7 @@ void machine_saving_undo_return(const void *opaque)
     const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
     const char *former = saving->request->incoming_files.former_name;
     if (saving->is_next)
-        saved_machine_end_next(runtime_dir, name, NEXT_DELETE, NULL);
+        saved_machine_discard_next(runtime_dir, name);
     if (*former) // if this fails, the next return still finds the copy by its UUID
         machine_rename_old_copy(runtime_dir, name, former, &(struct error){0});
 }
@@ -359,13 +360,11 @@ void machine_saving_record_outcome(struct machine_saving *saving, struct machine
                                                              : MIGRATION_EVENT_ABORTED);
     if (outcome != MIGRATION_OUTCOME_LEFT || saving->migration_fd < 0)
         return;
-    struct outgoing_record outgoing = {.disk_count = config->disk_count};
-    snprintf(outgoing.target, sizeof(outgoing.target), "%s", target);
+    struct outgoing_record outgoing = outgoing_record_of(config, target, 0);
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct stat st;
         outgoing.disks[i].is_copied = machine_disk_is_disowned(machine, i, &st);
         outgoing.disks[i].stamp = disk_stamp_of(&st);
-        outgoing.disks[i].identity = config->disks[i].identity;
     }
     if (machine_saving_record(saving, MIGRATION_EVENT_DEPARTED, &outgoing, &err) != 0)
         log_error("%s", err.message);

@@ -162,7 +162,9 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
     receiver->tls_key = o->paths[1];
     receiver->tls_ca = o->paths[2];
     int status = r ? STATUS_FAILED : receiver_open(receiver, err);
-    receiver->request.incoming_files.removed_disks = json_field_number(request, "removed_disks");
+    if (!receiver->is_for_peer)
+        receiver->request.incoming_files.removed_disks =
+            json_field_number(request, "removed_disks");
     receiver->listen = receiver->tls_certificate = receiver->tls_key = receiver->tls_ca = NULL;
     // The machine's process must not have the key.
     json_object_del(request, "key");

@@ -415,16 +415,27 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
     return 0;
 }
 
+// The machine's process died without reporting a result, so only its record knows the outcome.
+static int migrate_report_death(const char *name, const struct common_options *common,
+                                struct error *err)
+{
+    if (saved_migration_read(common->runtime_dir, name) != SAVED_MIGRATED)
+        return machine_location_require(common->runtime_dir, name, NEED_GUEST, err)
+                   ?: error_prefix(err, "the machine ended during its migration");
+    output_ended(name, "migrated", common->format);
+    return 0;
+}
+
 // Waits for the end of the migration, and prints the result.
 static int migrate_finish(struct control_client *client, const char *name, int pid_fd,
                           const struct migrate_options *o, struct error *err)
 {
     json_t *end = NULL;
     int r = migrate_watch(client, &end, err);
-    if (r < 0 && saved_migration_read(o->vm.common.runtime_dir, name) == SAVED_MIGRATED)
-        return 0; // the process was killed between recording its success and reporting it
-    if (r < 0)
-        return error_prefix(err, "the machine ended during its migration");
+    if (r < 0) {
+        await_process(pid_fd);
+        return migrate_report_death(name, &o->vm.common, err);
+    }
     if (has_phase(end, "completed") || (o->vm.offline && !has_phase(end, "in-doubt")))
         await_process(pid_fd);
     if (has_phase(end, "completed") && !json_is_true(json_object_get(end, "snapshots_sent")))

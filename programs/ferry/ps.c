@@ -141,7 +141,7 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name, j
         json_object_set_new(summary, "deleted_disks", running_disks_list_deleted(client));
         *record = run_record_read(client);
         if (!r)
-            machine_location_ask(location, client, summary, ANSWER_MS);
+            machine_location_ask(location, client, summary, ANSWER_MS, &err);
         control_client_close(client);
     }
     if (!r) {

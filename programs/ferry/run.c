@@ -660,7 +660,7 @@ static int run_create_only(struct run_options *o)
                 err.message);
     if (o->command.arguments && !o->name)
         fprintf(stderr,
-                "note: '%s' and everything after it was saved as the guest's command. To name a "
+                "note: '%s' and everything after it were saved as the guest's command. To name a "
                 "machine, use --name\n",
                 o->command.arguments[0]);
     start_note_boot(o->config.restart);

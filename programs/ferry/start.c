@@ -92,7 +92,7 @@ static bool start_finds_guest(const char *runtime_dir, const char *name)
     runtime_dir_close(&dir);
     const char *state = output_text_of(summary, "state");
     if (strcmp(state, "paused") == 0 && !json_object_get(summary, "guest_has_ended"))
-        fprintf(stderr, "note: '%s' is paused. To continue it, run: ferry resume %s\n", name, name);
+        fprintf(stderr, "note: '%s' is paused. To resume it, run: ferry resume %s\n", name, name);
     return (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0) &&
            !json_object_get(summary, "guest_has_ended");
 }

@@ -109,7 +109,7 @@ const struct subcommand command_why = {
     .examples = "ferry why web\n",
     .options = options,
     OPTION_VALUES(struct why_options, .interval_ns = WHY_INTERVAL_NS),
-    .machines = &(const struct machine_command){.need = NEED_GUEST,
+    .machines = &(const struct machine_command){.need = NEED_NOTHING,
                                                 .here = why_here,
                                                 .in_cluster = why_in_cluster},
 };

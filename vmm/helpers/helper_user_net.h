@@ -42,5 +42,7 @@ enum forwarding_request_kind {
 };
 struct forwarding_request {
     uint64_t kind, limit_ns;
-    char name[NAME_LIMIT + 1]; // with TAKE_BACK: a new name. Only its characters are sent
+    // The new name for TAKE_BACK, sent without padding so that other requests keep their 0.4.0
+    // size.
+    char name[NAME_LIMIT + 1];
 };

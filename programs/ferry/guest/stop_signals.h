@@ -6,7 +6,7 @@
 
 #include "base/error.h"
 
-// Only installs `handler` for these signals, and ignores SIGPIPE.
+// Installs `handler` for the stop signals and ignores SIGPIPE, without starting a timeout.
 void stop_signals_catch(void (*handler)(int));
 // `timeout_ns` counts from now; 0: none. Returns 0 or -errno with a message.
 int stop_signals_begin(uint64_t timeout_ns, struct error *err);

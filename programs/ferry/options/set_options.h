@@ -57,5 +57,5 @@ int set_options_remove_device(const char *given_id, const struct machine_config 
                               struct machine_config *config, struct error *err);
 // Adds the changes that always wait for the next start to a report (report/set_report.h).
 void set_options_report_deferred(const struct set_options *o, json_t *report);
-// Prints a note if the options add a NIC to `config`, and that is an image-based machine.
+// Prints a note if the options add a NIC to an image-based machine.
 void set_options_note_nics(const struct set_options *o, const struct machine_config *config);

@@ -52,7 +52,7 @@ s = socket.create_server(("127.0.0.1", 0)); print(s.getsockname()[1], flush=True
 taker=$!
 at_exit 'kill $taker $server'
 await test -s "$work/taken"
-says "a port in use is reported at once" 1 "*TCP port $(cat "$work/taken") of this host is already in use" \
+says "a port in use is reported at once" 1 "*TCP port $(cat "$work/taken") of this host is already in use*" \
     ferry run debian:12 -p "$(cat "$work/taken"):80"
 
 # ---- the machine ----

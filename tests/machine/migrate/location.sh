@@ -36,7 +36,7 @@ old_pid=$(pid_of_web)
 kill -KILL "$old_pid"
 has_restarted() { pid=$(pid_of_web) && [ "${pid:-$old_pid}" != "$old_pid" ]; }
 check "a crash during the copy leaves no doubt, so the machine restarts" await has_restarted
-await is_located b web ""
+require "the target cleans up" await is_located b web ""
 
 ferry kill web >/dev/null
 require "it's being sent offline" send_slowly --offline
@@ -45,7 +45,7 @@ rejects_changes "during an offline copy" "*'web' is migrating to b*"
 says "its guest can't be forced to boot" 1 "*'web' is migrating to b*" ferry resume --force web
 ferry migrate web --cancel
 await is_at a web ended
-await is_located b web ""
+require "the target cleans up" await is_located b web ""
 says "a canceled migration keeps the user's stop" 0 "" ferry start --at-boot
 
 # ---- migrated ----
@@ -102,4 +102,13 @@ disk=$(first_disk a sharer)
 receive b
 require "it migrates" ferry migrate sharer "$place" --disks shared --downtime 10s
 check "the source keeps the disk that the target is using" [ -e "$disk" ]
+check "and the machine's logs" ferry logs --vmm sharer
+
+doomed_source() { PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-after-commit:kill run_job --name doubtful; }
+require "another one shares its disk" doomed_source
+receive b
+says "its process dies at the switchover" 1 "*may be running on*" ferry migrate doubtful "$place" --disks shared --downtime 10s
+require "the machine arrives" await is_at b doubtful running
+end_machine b doubtful
+says "the copy in doubt can't be removed along with the only disk" 1 "*still uses the file*" ferry rm -f --yes doubtful
 finish

@@ -21,7 +21,7 @@ for signal in TERM HUP; do
     wait $command
     check "SIG$signal makes the command fail" [ $? = 1 ]
     require "and cancels the migration" phase_is a web failed
-    nothing_left b web
+    require "which leaves nothing on the target" nothing_left b web
 done
 
 # ---- space ----
