@@ -270,6 +270,10 @@ int inventory_delete(const struct inventory *inventory, struct inventory_machine
 // Declares that a copy is old, whatever has happened to it so far.
 int inventory_outdate(const struct inventory *inventory, const struct inventory_machine *machine,
                       struct inventory_disk *disk, struct error *err);
+// Whether removing the machine deletes this disk. The user's files are kept, and so is a file on
+// shared storage that the machine still uses on another host.
+bool inventory_deletes_with(const struct inventory_machine *machine,
+                            const struct inventory_disk *disk);
 // Checks that all disks which ferry has made for a machine can be deleted with the machine.
 int inventory_check_removal(const struct inventory *inventory,
                             const struct inventory_machine *machine, struct error *err);

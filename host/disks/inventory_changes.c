@@ -458,6 +458,13 @@ static bool inventory_is_lent(const struct inventory_disk *disk)
            !disk->is_missing;
 }
 
+bool inventory_deletes_with(const struct inventory_machine *machine,
+                            const struct inventory_disk *disk)
+{
+    return disk->made_by_ferry &&
+           (disk->state != DISK_STATE_SHARED || inventory_is_inside(machine, disk->path));
+}
+
 // A link may stand for the machine's directory, which then has to be the machine's own.
 static int inventory_check_directory(const struct inventory *inventory,
                                      const struct inventory_machine *machine, struct error *err)
@@ -495,7 +502,7 @@ int inventory_check_removal(const struct inventory *inventory,
                           "another file has taken the path '%s' since the machine has used it: "
                           "move that file away, or delete it",
                           disk->path);
-        else if (disk->made_by_ferry)
+        else if (inventory_deletes_with(machine, disk))
             r = disk_files_check_deletion(disk->path, &facts, err);
         else if (inventory_is_inside(machine, disk->path))
             r = error_set(err, EPERM,
@@ -519,7 +526,8 @@ int inventory_remove_machine(const struct inventory *inventory,
             r = inventory_keep_base(&machine->disks[i], err);
     for (size_t i = 0; i < machine->disk_count && !r; i++) {
         const struct disk_facts facts = inventory_facts_of_removal(&machine->disks[i]);
-        if (facts.made_by_ferry && inventory_check_storage(&machine->disks[i], NULL) == 0)
+        if (inventory_deletes_with(machine, &machine->disks[i]) &&
+            inventory_check_storage(&machine->disks[i], NULL) == 0)
             r = disk_files_delete(machine->disks[i].path, &facts, err);
     }
     // Delete the description first, so that the machine can't start after an interrupted deletion,

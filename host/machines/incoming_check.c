@@ -232,12 +232,22 @@ int incoming_check_return(const char *name, int migration, struct error *err)
     if (migration == SAVED_IN_DOUBT)
         return error_set(err, EEXIST,
                          "the target's copy '%s' is still in doubt after an earlier migration. If "
-                         "you no longer need its data, remove it there: ferry rm -f %s",
-                         name, name);
+                         "you no longer need its data, remove it on the target",
+                         name);
     return error_set(err, EEXIST,
                      "the target already has this machine as '%s', and that copy may be newer or "
-                     "have diverged. If you no longer need its data, remove it there: ferry rm %s",
-                     name, name);
+                     "have diverged. If you no longer need its data, remove it on the target",
+                     name);
+}
+
+int incoming_check_refuse_name(const char *runtime_dir, const char *name, const char *remedy,
+                               struct error *err)
+{
+    const bool is_old = saved_migration_read(runtime_dir, name) == SAVED_MIGRATED;
+    return error_set(
+        err, EEXIST,
+        "there is already a machine named '%s' on the target%s. Remove it there, or %s", name,
+        is_old ? ", the old copy of a different machine that migrated away" : "", remedy);
 }
 
 int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_dir,
@@ -284,10 +294,7 @@ static int preview_check_name(struct preview *p, struct error *err)
         return r;
     strcpy(p->request->incoming_files.former_name, p->old_copy);
     if (runs || saved_machine_has_directory(runtime_dir, name))
-        return error_set(err, EEXIST,
-                         "there is already a machine named '%s': remove it (ferry rm %s), or "
-                         "choose another --name",
-                         name, name);
+        return incoming_check_refuse_name(runtime_dir, name, "choose another --name", err);
     return 0;
 }
 

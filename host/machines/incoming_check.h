@@ -29,3 +29,7 @@ json_t *incoming_check_host_id(const char *runtime_dir);
 json_t *incoming_check_network_stack(void);
 // Appends an error's message to a plan's list of obstacles or notes.
 void incoming_check_append(json_t *list, const struct error *err);
+// Returns -EEXIST with a message for the source's user, who can also follow `remedy`. It contains
+// no `ferry rm` command, which would delete the real machine if it were pasted on the source.
+int incoming_check_refuse_name(const char *runtime_dir, const char *name, const char *remedy,
+                               struct error *err);

@@ -17,7 +17,7 @@ const char *const location_state_names[] = {"here", "sending", "in-doubt", "migr
 // The text comes from the machine's process, which isn't trusted.
 static void location_set_host(struct machine_location *location, const char *host)
 {
-    snprintf(location->host, sizeof(location->host), "%s", host);
+    snprintf(location->host, sizeof(location->host), "%.*s", (int)sizeof(location->host) - 1, host);
     printable_make(location->host, strlen(location->host), false);
 }
 

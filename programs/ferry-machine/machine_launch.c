@@ -261,12 +261,12 @@ static int machine_launch_check_name(const struct start_request *request, const 
         return error_set(err, EPERM,
                          "'%s' is reserved for machines of a cluster: give `ferry %s` another NAME",
                          name, command);
-    if (saved_machine_has_directory(request->runtime_dir, name))
-        return error_set(err, EEXIST,
-                         "there is already a machine named '%s': remove it (ferry rm %s), or give "
-                         "`ferry %s` another NAME",
-                         name, name, command);
-    return 0;
+    if (!saved_machine_has_directory(request->runtime_dir, name))
+        return 0;
+    return request->incoming
+               ? incoming_check_refuse_name(request->runtime_dir, name,
+                                            "pass another name to `ferry receive`", err)
+               : saved_machine_refuse_name(request->runtime_dir, name, err);
 }
 
 // A cluster names the disks to copy by their positions in its record. If the positions differ, a

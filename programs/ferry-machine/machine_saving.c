@@ -274,10 +274,8 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
         return saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, &old, err);
     }
     if (saved_machine_has_directory(runtime_dir, name))
-        return error_set(err, EEXIST,
-                         "there is already a machine named '%s': remove it (ferry rm %s), or "
-                         "receive the incoming machine under another name (ferry receive NAME)",
-                         name, name);
+        return incoming_check_refuse_name(runtime_dir, name, "pass another name to `ferry receive`",
+                                          err);
     if (request->incoming_files.new_disks || request->incoming_files.login || request->offline ||
         request->next_start)
         return save_incoming(saving, err);

@@ -100,7 +100,7 @@ static void rm_print_plan(const struct inventory_machine *machine)
         if (disk->is_forgotten || disk->is_missing || rm_is_out_of_reach(disk))
             continue;
         // A user's file is only mentioned if it may lack the guest's latest data.
-        if (disk->made_by_ferry || disk_state_may_be_outdated(disk->state))
+        if (inventory_deletes_with(machine, disk) || disk_state_may_be_outdated(disk->state))
             fprintf(stderr, "%s: %s %s (%s, %s)\n", machine->name,
                     disk->made_by_ferry ? "deleting the disk" : "keeping your file",
                     output_text(path),

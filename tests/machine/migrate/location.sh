@@ -104,6 +104,15 @@ require "it migrates" ferry migrate sharer "$place" --disks shared --downtime 10
 check "the source keeps the disk that the target is using" [ -e "$disk" ]
 check "and the machine's logs" ferry logs --vmm sharer
 
+mkdir "$work/nfs"
+run seeded disks --disk "$work/raw,ro" >/dev/null
+require "a read-only disk is copied to shared storage" move seeded b --new-disks "$work/nfs"
+require "the next host shares it" at b ferry migrate seeded c --disks shared --downtime 10s
+require "at that path" [ "$(dirname "$(first_disk c seeded)")" = "$work/nfs" ]
+end_machine c seeded
+check "the old copy can be removed" at b ferry rm --yes seeded
+check "without the file that the machine still needs" at c ferry start seeded
+
 doomed_source() { PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-after-commit:kill run_job --name doubtful; }
 require "another one shares its disk" doomed_source
 receive b

@@ -31,7 +31,7 @@ if mount -t tmpfs -o size=100M,mode=700 none "$work/small/.machines" 2>/dev/null
     at_exit "umount --lazy $work/small/.machines"
     filler=$work/small/.machines/.filler
     fallocate -l 92M "$filler" # the margin is 2 MiB
-    says "disks and snapshots must fit together" 1 "*snapshots*free space*--no-snapshots*" move web small --dry-run
+    says "disks and snapshots must fit together" 1 "*snapshots*Free up space*--no-snapshots*" move web small --dry-run
     says "the disks alone do" 0 "*total *MiB*snapshot 'before' stays*" move web small --dry-run --no-snapshots
     fallocate -l 95M "$filler"
     says "unless they would use the margin" 1 "*disks need*margin*" move web small --no-snapshots
