@@ -489,11 +489,12 @@ int inventory_check_removal(const struct inventory *inventory,
     for (size_t i = 0; i < machine->disk_count && !r; i++) {
         const struct inventory_disk *disk = &machine->disks[i];
         const struct disk_facts facts = inventory_facts_of_removal(disk);
-        if (inventory_is_lent(disk))
+        if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
             r = error_set(
                 err, EBUSY,
-                "'%s' has migrated away, but still uses the file '%s' of this host: move the disk "
-                "on its present host first (ferry disk move), or delete it here (ferry disk rm %s)",
+                "'%s' migrated away, but still uses the file '%s', which is the disk's only copy. "
+                "Move the disk on the machine's current host first (ferry disk move). If the "
+                "machine no longer exists anywhere, run: ferry disk rm %s",
                 machine->name, disk->path, inventory_name_disk(machine, disk, name));
         else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
                  !inventory_is_inside(machine, disk->path) &&

@@ -152,7 +152,8 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
             continue;
         has_disks |= disk->made_by_ferry;
         has_current |= disk->made_by_ferry && disk->state == DISK_STATE_CURRENT;
-        if (rm_is_surprising(disk) && (!surprise || disk->made_by_ferry))
+        const bool is_left = disk->made_by_ferry && !inventory_deletes_with(machine, disk);
+        if (!is_left && rm_is_surprising(disk) && (!surprise || disk->made_by_ferry))
             surprise = disk;
     }
     // Without a description, the directory only contains files left by an interrupted command.

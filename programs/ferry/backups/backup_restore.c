@@ -138,6 +138,9 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     backup_display_begin(&display, IMAGE_STEP_RESTORE);
     int r = backup_host_find_machines(target, o->host, o->at, &display.observer, &summaries, err);
     backup_display_end(&display);
+    if (o->restore.is_original_dead)
+        fprintf(stderr, "warning: this includes any machine that migrated away after the host's "
+                        "last backup. Check that none of them is running on another host\n");
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))
             status = command_fail(command, err);
@@ -247,7 +250,7 @@ const struct subcommand backup_restore_command = {
                "is declared dead. Otherwise it is a copy. Limits and other restrictions always "
                "come back. NAME may also be a UUID.",
     .examples = "ferry backup restore web --at 2026-12-20 --name web2\n"
-                "ferry backup restore --all --from /mnt/nas/backups --declare-dead --start\n"
+                "ferry backup restore --all --from /mnt/nas/backups --declare-dead\n"
                 "ferry backup restore web --disk disk0 --output web.raw\n",
     .options = options,
     OPTION_VALUES(struct backup_options),

@@ -105,13 +105,13 @@ check "the source keeps the disk that the target is using" [ -e "$disk" ]
 check "and the machine's logs" ferry logs --vmm sharer
 
 mkdir "$work/nfs"
-run seeded disks --disk "$work/raw,ro" >/dev/null
-require "a read-only disk is copied to shared storage" move seeded b --new-disks "$work/nfs"
-require "the next host shares it" at b ferry migrate seeded c --disks shared --downtime 10s
+run seeded disks --disk "$work/raw,ro" --disk "$work/seeded.img,size=1M" >/dev/null
+require "a machine's disks are copied to shared storage" move seeded b --new-disks "$work/nfs"
+require "the next host shares them" at b ferry migrate seeded c --disks shared --downtime 10s
 require "at that path" [ "$(dirname "$(first_disk c seeded)")" = "$work/nfs" ]
 end_machine c seeded
-check "the old copy can be removed" at b ferry rm --yes seeded
-check "without the file that the machine still needs" at c ferry start seeded
+check "the old copy can be removed" at b ferry rm seeded
+check "without the files that the machine still needs" at c ferry start seeded
 
 doomed_source() { PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-after-commit:kill run_job --name doubtful; }
 require "another one shares its disk" doomed_source
