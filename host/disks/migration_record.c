@@ -25,7 +25,7 @@ static const struct record_field outgoing_disk_fields[] = {
 
 int migration_record_next(enum saved_migration state, enum migration_event event)
 {
-    if (state == SAVED_ARRIVING && event != MIGRATION_EVENT_DISKS_COMPLETE)
+    if (state == SAVED_ARRIVING && event != MIGRATION_EVENT_SWITCHING)
         return -1;
     switch (event) {
     case MIGRATION_EVENT_CREATED:
@@ -81,7 +81,7 @@ static char *migration_record_print(const struct outgoing_record *outgoing)
     return r ? NULL : json_dumps(object, JSON_COMPACT);
 }
 
-static enum saved_migration migration_record_read_state(int fd)
+enum saved_migration migration_record_read_state(int fd)
 {
     char line[STATE_SIZE + 1] = {0};
     if (file_range_read(fd, line, STATE_SIZE, 0) == 0)

@@ -36,7 +36,7 @@ enum migration_event {
     MIGRATION_EVENT_USER_STOPPED,
     MIGRATION_EVENT_STOP_FORGOTTEN, // the machine should start at the next boot despite its stop
     // On the source:
-    MIGRATION_EVENT_SWITCHING,       // COMMIT may be sent from now on
+    MIGRATION_EVENT_SWITCHING,       // COMMIT may be sent (or, on the target, was received)
     MIGRATION_EVENT_ABORTED,         // COMMIT was never sent, or the target refused it
     MIGRATION_EVENT_ABORTED_OFFLINE, // likewise, for a stopped machine
     MIGRATION_EVENT_DEPARTED,        // the target confirmed the start
@@ -76,3 +76,5 @@ int migration_record_apply(int fd, enum migration_event event,
 // receives the details, which the caller frees, or NULL if there are none.
 enum saved_migration migration_record_read(int dir, const char *path,
                                            struct outgoing_record **outgoing);
+// Reads only the state, from an open record. Returns SAVED_DAMAGED if `fd` is invalid.
+enum saved_migration migration_record_read_state(int fd);

@@ -347,7 +347,10 @@ static void undo_start(const struct supervisor_task *task)
     close(HELPER_SOCKET);
     poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, REMOVAL_MS);
     if (runtime_dir_open(&dir, task->runtime_dir, NULL) == 0) {
-        runtime_dir_remove_empty(&dir, name);
+        // A receiver that was killed can't clean up, and would be listed as a stopped machine.
+        if (!runtime_dir_remove_empty(&dir, name) && task->incoming_files &&
+            task->new_description && !saved_machine_has_directory(task->runtime_dir, name))
+            runtime_dir_remove(&dir, name, NULL);
         runtime_dir_close(&dir);
     }
 }
@@ -483,6 +486,8 @@ static void supervisor_run(int socket, const void *opaque)
                            &task, &(struct error){0});
     bool temporary = task.config->temporary;
     if (!temporary && !(task.restarts && restart_policy_follows_end(task.config->restart)))
+        return;
+    if (task.awaits_resume && supervisor_receive(socket) != SUPERVISOR_STARTED)
         return;
     leave_directory(&task);
     task.runtime_dir = NULL; // now in the environment

@@ -32,6 +32,9 @@ struct supervisor_task {
     const struct incoming_files *incoming_files; // NULL unless the machine comes from another host
     bool restarts;                               // the machine's restart policy applies
     bool takes_command; // the incoming machine is running a background command
+    // The process only sends a stopped machine, so the restart policy doesn't apply unless a second
+    // SUPERVISOR_STARTED reports that the guest was forced to run.
+    bool awaits_resume;
     bool sandbox_off;
     void (*undo)(const void *opaque); // with `is_next`: called if the migration fails
     const void *opaque;

@@ -286,7 +286,8 @@ static int start_supervisor(struct process *p, unsigned new_disks, struct error 
         .opaque = &p->saving,
         .incoming_files = request->incoming ? &p->incoming_files : NULL,
         .restarts = (request->save || request->incoming) && p->saving.migration_fd >= 0 &&
-                    !request->foreground && !request->offline,
+                    !request->foreground && !(request->offline && request->incoming),
+        .awaits_resume = request->offline && !p->config->temporary,
         .takes_command = request->incoming && !request->lease && !request->offline &&
                          migration_target_description(request->incoming)->moves_command,
         .sandbox_off = request->sandbox_off};

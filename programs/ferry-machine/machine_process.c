@@ -120,6 +120,8 @@ static void process_on_time_limit(uv_timer_t *timer)
 static void on_machine_event(void *opaque, enum machine_event event)
 {
     struct process *p = opaque;
+    if (event == MACHINE_EVENT_RESUMED && p->saving.is_offline && !p->config->temporary)
+        supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (event == MACHINE_EVENT_RESUMED)
         machine_saving_record_resume(&p->saving);
     if (p->control)
@@ -194,6 +196,9 @@ static int on_incoming_loaded(void *opaque, struct error *err)
 static int on_incoming_starting(void *opaque, struct error *err)
 {
     struct process *p = opaque;
+    // A process that was killed after COMMIT must not replace this host's old copies of the disks.
+    if (p->ending && !p->request->lease)
+        return error_set(err, ECANCELED, "the machine was killed on the target");
     if (supervisor_switch_macvtaps(p->supervisor, p->config, err) != 0)
         return -err->code;
     p->is_undecided = p->request->lease != NULL;
@@ -206,9 +211,11 @@ static int on_incoming_starting(void *opaque, struct error *err)
             ? supervisor_await_answer(p->supervisor, err)
             : 0;
     // The guest must not write to a disk that counts as incomplete, and may be deleted.
-    return r || !p->saving.is_arriving
-               ? r
-               : machine_saving_record(&p->saving, MIGRATION_EVENT_DISKS_COMPLETE, NULL, err);
+    // After a crash from here on, nobody knows whether these copies are newer than the source's.
+    const bool replaces_disks = p->saving.is_next && p->request->incoming_files.new_disks;
+    if (r || (!p->saving.is_arriving && !replaces_disks))
+        return r;
+    return machine_saving_record(&p->saving, MIGRATION_EVENT_SWITCHING, NULL, err);
 }
 
 static int on_incoming_runs(void *opaque, struct error *err)
@@ -767,7 +774,9 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         malloc_trim(0); // free memory that only the start needed, such as images and strings
         uv_run(&p.loop, UV_RUN_DEFAULT);
     }
-    if (!r && p.is_undecided && !p.may_have_run && !request->offline && !p.incoming_err.code)
+    const bool was_arriving =
+        request->lease ? p.is_undecided && !request->offline : request->incoming != NULL;
+    if (!r && was_arriving && !p.may_have_run && !p.incoming_err.code)
         error_set(&p.incoming_err, ECANCELED,
                   "the machine has stopped before its guest ran here: %s",
                   machine_stop_reason_name(machine_stop_reason(p.machine)));

@@ -416,10 +416,10 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
 }
 
 // The machine's process died without reporting a result, so only its record knows the outcome.
-static int migrate_report_death(const char *name, const struct common_options *common,
+static int migrate_report_death(const char *name, int record, const struct common_options *common,
                                 struct error *err)
 {
-    if (saved_migration_read(common->runtime_dir, name) != SAVED_MIGRATED)
+    if (migration_record_read_state(record) != SAVED_MIGRATED)
         return machine_location_require(common->runtime_dir, name, NEED_GUEST, err)
                    ?: error_prefix(err, "the machine ended during its migration");
     output_ended(name, "migrated", common->format);
@@ -427,14 +427,14 @@ static int migrate_report_death(const char *name, const struct common_options *c
 }
 
 // Waits for the end of the migration, and prints the result.
-static int migrate_finish(struct control_client *client, const char *name, int pid_fd,
+static int migrate_finish(struct control_client *client, const char *name, int pid_fd, int record,
                           const struct migrate_options *o, struct error *err)
 {
     json_t *end = NULL;
     int r = migrate_watch(client, &end, err);
     if (r < 0) {
         await_process(pid_fd);
-        return migrate_report_death(name, &o->vm.common, err);
+        return migrate_report_death(name, record, &o->vm.common, err);
     }
     if (has_phase(end, "completed") || (o->vm.offline && !has_phase(end, "in-doubt")))
         await_process(pid_fd);
@@ -533,6 +533,11 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
                 name);
     if (r == 0 && !*client)
         r = migrate_open_stopped(dir, name, o, client, err);
+    // Opened in advance, because a temporary machine's record is deleted as soon as it has left.
+    char path[PATH_MAX];
+    auto_close int record = -1;
+    if (saved_machine_path(o->vm.common.runtime_dir, name, MIGRATION_RECORD, path, NULL) == 0)
+        record = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     int pid_fd = *client ? (int)syscall(SYS_pidfd_open, control_client_peer_pid(*client), 0) : -1;
     if (r == 0)
         r = control_client_call(*client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
@@ -546,7 +551,7 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
         await_process(pid_fd);
     }
     if (r == 0 && !o->detach)
-        r = migrate_finish(*client, name, pid_fd, o, err);
+        r = migrate_finish(*client, name, pid_fd, record, o, err);
     else if (r == 0 && by_ssh)
         r = migrate_await_connection(*client, err);
     if (r == 0 &&

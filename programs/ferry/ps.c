@@ -217,7 +217,8 @@ static int visit_saved(const char *name, void *opaque)
 {
     struct ps_options *o = opaque;
     const char *runtime_dir = o->common.runtime_dir;
-    if (runtime_dir_is_alive(o->dir, name) != -ENOENT)
+    // A process may have removed its runtime directory since it was listed.
+    if (runtime_dir_is_alive(o->dir, name) != -ENOENT || json_list_find(o->list, "name", name))
         return 0;
     const char *state = saved_machine_is_being_created(runtime_dir, name) ? "creating"
                         : saved_machine_exists(runtime_dir, name)         ? "ended"
