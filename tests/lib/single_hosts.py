@@ -42,9 +42,11 @@ def path_in(pid, path):
 
 class Host:
     """The host's programs see its files at `home`, and the test sees them at `outside(path)`.
-    With a `file_system` such as xfs, the files are on a loop device, and the host can lose its power."""
+    With a `file_system` such as xfs, the files are on a loop device, and the host can lose its power.
+    `variables` are added to the environment of its programs."""
 
-    def __init__(self, name, work, programs, file_system=None):
+    def __init__(self, name, work, programs, file_system=None, variables=()):
+        self.variables = dict(variables)
         self.name, self.work, self.programs, self.file_system = name, work, programs, file_system
         self.home, self.storage, self.runtime = work / "home", work / f"{name}.storage", work / f"{name}.run"
         self.data, self.init, self.mount_id, self.environment = self.home / "data", None, None, {}
@@ -77,7 +79,7 @@ class Host:
         self.environment = {"HOST_PID": str(self.init.pid), "HOME": str(self.home), "FERRY_DATA_DIR": str(path),
                             "FERRY_RUNTIME_DIR": str(self.runtime), "FERRY_CLUSTER": "none",
                             "PATH": f"{self.work}:{self.programs}:/usr/bin:/bin"}
-        self.environment.update(stand_in.environment())
+        self.environment.update(stand_in.environment() | self.variables)
         exports = (f"export {name}={shlex.quote(value)}\n" for name, value in self.environment.items())
         (self.work / f"{self.name}.login").write_text("".join(exports))
 
