@@ -43,7 +43,7 @@ int migration_record_next(enum saved_migration state, enum migration_event event
     case MIGRATION_EVENT_ABORTED_OFFLINE:
         return state == SAVED_IN_DOUBT ? SAVED_STOPPED : -1;
     case MIGRATION_EVENT_DEPARTED:
-    case MIGRATION_EVENT_DISKS_COMPLETE:
+    case MIGRATION_EVENT_MACHINE_EXPECTED:
         return SAVED_MIGRATED;
     case MIGRATION_EVENT_DISKS_EXPECTED:
         return SAVED_ARRIVING;

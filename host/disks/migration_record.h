@@ -42,7 +42,7 @@ enum migration_event {
     MIGRATION_EVENT_DEPARTED,        // the target confirmed the start
     // On the target:
     MIGRATION_EVENT_DISKS_EXPECTED,
-    MIGRATION_EVENT_DISKS_COMPLETE, // but the machine still belongs to its source
+    MIGRATION_EVENT_MACHINE_EXPECTED, // without new disks; the machine still belongs to its source
     MIGRATION_EVENT_ARRIVED_OFFLINE,
 };
 

@@ -252,7 +252,7 @@ static int save_incoming(struct machine_saving *saving, struct error *err)
     saving->migration_fd = fd;
     saving->is_arriving = saving->request->incoming_files.new_disks != 0;
     int r = migration_record_apply(
-        fd, saving->is_arriving ? MIGRATION_EVENT_DISKS_EXPECTED : MIGRATION_EVENT_DISKS_COMPLETE,
+        fd, saving->is_arriving ? MIGRATION_EVENT_DISKS_EXPECTED : MIGRATION_EVENT_MACHINE_EXPECTED,
         NULL, err);
     if (!r)
         r = take_images(saving, &(struct machine_config){0}, err);
