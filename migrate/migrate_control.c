@@ -10,6 +10,7 @@
 #include "base/json_fields.h"
 #include "migrate/change_control.h"
 #include "migrate/convergence.h"
+#include "migrate/description.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/source.h"
 #include "migrate/target.h"
@@ -315,6 +316,9 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0) {
         migration_source_free(mc->source);
         mc->source = NULL;
+        // The caller can't see a command that arrived so recently that it has no record yet.
+        if (mc->target && migration_target_description(mc->target)->moves_command)
+            params.moves_command = true;
         rc = migration_source_start(&mc->source, mc->machine, mc->loop, &params, &listener, &err);
     } else {
         migration_params_free(&params);

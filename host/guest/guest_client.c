@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/guest_link/guest_stream.h"
 #include "base/json_fields.h"
+#include "base/message_header.h"
 #include "base/retry.h"
 #include "base/wait_ready.h"
 #include "host/machines/machine_client.h"
@@ -22,6 +23,8 @@ enum {
     QUEUE_LIMIT = 1 << 20,
     HANDOVER_LIMIT = 12 << 20,
     HANDOVER_MS = 600000,
+    ADOPT_MS = 20000,    // of silence from the old host; well below GUEST_RECONNECT_MS
+    MOVABLE_SESSION = 1, // a fixed ID, so that a new host can find the session unaided
 };
 
 struct guest_client {
@@ -46,8 +49,8 @@ struct guest_client {
     // a program that has forgotten the session can't run a command twice.
     bool is_accepted;
     bool is_over;
-    bool may_move, has_successor, is_handed_over;
-    unsigned migrations;
+    bool may_move, has_successor, is_released, is_taken, is_resumed, has_ack;
+    uint64_t message_start;       // the offset of the first message that isn't completely delivered
     struct byte_writer *handover; // collects the state during guest_client_take_over(), or NULL
     uint64_t stats_number;
     json_t *stats, *last_stats;
@@ -67,6 +70,7 @@ static void client_send(struct guest_client *c, uint8_t type, uint64_t number)
 static void client_take_state(struct guest_client *c, bool program_runs)
 {
     c->has_state = true;
+    c->has_ack = false;
     c->state.program_runs = program_runs;
     c->is_over |= !program_runs;
     if (c->owns_machine)
@@ -89,6 +93,30 @@ static void client_take_end(struct guest_client *c, const struct guest_frame *fr
     state->has_crashed |= strcmp(state->reason, machine_stop_reason_name(MACHINE_STOP_CRASH)) == 0;
     state->has_migrated |= !state->has_ended;
     c->socket.is_broken = true;
+}
+
+// An adopted session learns its offsets from the guest, which responds to RESUME with an ACK and
+// then sends everything that is unacknowledged.
+static void client_learn_offsets(struct guest_client *c, const struct guest_frame *frame)
+{
+    struct guest_stream *s = c->stream;
+    c->has_ack |= frame->type == GUEST_FRAME_ACK;
+    if (frame->type == GUEST_FRAME_ACK && !s->acknowledged)
+        s->taken = s->sent = s->acknowledged = frame->number;
+    if (frame->type == GUEST_FRAME_DATA && c->has_ack && !s->received)
+        s->received = s->delivered = c->message_start = frame->number;
+}
+
+// A movable session acknowledges only whole messages, so a successor never starts inside one.
+static void client_skip_whole_messages(struct guest_client *c)
+{
+    uint8_t header[MESSAGE_HEADER_SIZE];
+    for (uint64_t next = c->message_start; next <= c->stream->delivered;) {
+        c->message_start = next;
+        for (size_t i = 0; i < sizeof(header); i++)
+            header[i] = c->stream->in[next++ % GUEST_STREAM_WINDOW];
+        next += message_header_decode(header).length;
+    }
 }
 
 static void client_take_frame(struct guest_client *c, const struct guest_frame *frame)
@@ -117,19 +145,19 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
     case GUEST_FRAME_MIGRATED:
         c->is_switching = false;
         c->state.has_migrated = true;
-        c->migrations++;
         break;
     case GUEST_FRAME_SUCCESSOR:
-        // A longer path may lead through ferry 0.4.0, which ignores RELEASE and kills the machine.
-        c->has_successor = c->migrations == 1;
+        c->has_successor = true;
         break;
     case GUEST_FRAME_HANDOVER:
         if (c->handover && c->handover->length < HANDOVER_LIMIT)
             byte_writer_bytes(c->handover, frame->bytes, frame->length);
         break;
     case GUEST_FRAME_RELEASE:
+        c->is_released = true;
+        break;
     case GUEST_FRAME_TAKEN:
-        c->is_handed_over = true;
+        c->is_taken = true;
         break;
     case GUEST_FRAME_ENDED:
         client_take_end(c, frame);
@@ -139,6 +167,8 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
             break;
         c->is_accepted = true;
         c->is_over = frame->type == GUEST_FRAME_CLOSE;
+        if (c->is_resumed && frame->number <= INT64_MAX)
+            client_learn_offsets(c, frame);
         guest_stream_receive(c->stream, frame);
     }
 }
@@ -180,14 +210,19 @@ static void client_serve(struct guest_client *c)
     if (!c->stream)
         return;
     guest_stream_transfer(c->stream);
+    if (c->may_move)
+        client_skip_whole_messages(c);
     // The successor can't repeat this client's bytes, so the guest must have all of them.
-    if (c->may_move && c->has_successor && !c->is_over &&
-        c->stream->acknowledged == c->stream->taken)
+    const bool is_settled = c->stream->taken && c->stream->acknowledged == c->stream->taken;
+    if (c->may_move && c->has_successor && !c->is_over && (is_settled || c->is_taken))
         c->state.is_moving = c->is_over = true;
     // A guest that asks for repetitions without end must not make the queue overflow.
     while (c->is_accepted && !c->is_over && !c->is_switching &&
-           user_stream_queued(&c->socket) < QUEUE_LIMIT && guest_stream_next(c->stream, &frame))
+           user_stream_queued(&c->socket) < QUEUE_LIMIT && guest_stream_next(c->stream, &frame)) {
+        if (c->may_move && frame.type == GUEST_FRAME_ACK)
+            frame.number = c->message_start;
         guest_hub_put(&c->socket, &frame);
+    }
     if (c->is_over)
         shutdown(c->stream->fd, c->stream->delivered == c->stream->received ? SHUT_RDWR : SHUT_RD);
 }
@@ -337,7 +372,7 @@ static void client_end_session(struct guest_client *c, uint8_t last_frame)
     if (!c->stream)
         return;
     client_send(c, last_frame, 0);
-    c->may_move = c->state.is_moving = false;
+    c->may_move = c->is_resumed = c->state.is_moving = false;
     close(c->stream->fd);
     free(c->stream);
     c->stream = NULL;
@@ -408,6 +443,8 @@ static int client_begin_session(struct guest_client *c, struct error *err)
         free(stream);
         return error_set_errno(err, errno, "beginning a session");
     }
+    if (c->may_move)
+        stream->session = MOVABLE_SESSION;
     stream->fd = ends[0];
     guest_channel_open(&c->channel, ends[1]);
     c->stream = stream;
@@ -456,8 +493,8 @@ int guest_client_explain(struct guest_client *c, int result, struct error *err)
 void guest_client_allow_move(struct guest_client *c)
 {
     pthread_mutex_lock(&c->lock);
+    client_end_session(c, GUEST_FRAME_CLOSE);
     c->may_move = true;
-    eventfd_write(c->wake_fd, 1);
     pthread_mutex_unlock(&c->lock);
 }
 
@@ -468,7 +505,7 @@ static bool client_has_successor(const struct guest_client *c)
 
 static bool client_is_handed_over(const struct guest_client *c)
 {
-    return c->is_handed_over;
+    return c->handover ? c->is_released : c->is_taken;
 }
 
 bool guest_client_hand_over(struct guest_client *c, struct byte_writer *state)
@@ -478,18 +515,18 @@ bool guest_client_hand_over(struct guest_client *c, struct byte_writer *state)
     pthread_mutex_lock(&c->lock);
     byte_writer_u64(state, c->stream->session);
     byte_writer_u64(state, c->stream->acknowledged);
-    byte_writer_u64(state, c->stream->delivered);
-    byte_writer_blob(state, c->channel.buffer.data, c->channel.filled);
-    struct guest_frame part = {.type = GUEST_FRAME_HANDOVER};
+    byte_writer_u64(state, c->message_start);
+    // If `state` failed, nothing is sent before RELEASE, and the successor adopts the session.
+    struct guest_frame part = {.type = GUEST_FRAME_HANDOVER, .session = c->stream->session};
     for (size_t sent = 0; !state->failed && sent < state->length; sent += part.length) {
         part.bytes = state->data + sent;
         part.length = MIN(state->length - sent, GUEST_FRAME_DATA_LIMIT);
         guest_hub_put(&c->socket, &part);
     }
-    c->owns_machine = c->is_handed_over = false;
+    c->owns_machine = false;
     client_end_session(c, GUEST_FRAME_RELEASE);
     pthread_mutex_unlock(&c->lock);
-    return client_await(c, client_is_handed_over, HANDOVER_MS, -1) == 0 && c->is_handed_over;
+    return client_await(c, client_is_handed_over, HANDOVER_MS, -1) == 0 && c->is_taken;
 }
 
 void guest_client_take_over(struct guest_client *c, struct byte_writer *state)
@@ -501,33 +538,30 @@ void guest_client_take_over(struct guest_client *c, struct byte_writer *state)
     do {
         before = state->length;
         pthread_mutex_unlock(&c->lock);
-        client_await(c, client_is_handed_over, GUEST_RECONNECT_MS, -1);
+        client_await(c, client_is_handed_over, ADOPT_MS, -1);
         pthread_mutex_lock(&c->lock);
     } while (state->length > before);
     c->handover = NULL;
+    state->length = c->is_released ? state->length : 0;
     pthread_mutex_unlock(&c->lock);
 }
 
 struct guest_channel *guest_client_resume(struct guest_client *c, struct byte_reader *state,
                                           struct error *err)
 {
-    size_t length;
-    const uint64_t session = byte_reader_u64(state);
+    const uint64_t session = byte_reader_u64(state) ?: MOVABLE_SESSION;
     const uint64_t sent = byte_reader_u64(state);
     const uint64_t received = byte_reader_u64(state);
-    const uint8_t *partial_message = byte_reader_blob(state, GUEST_MESSAGE_LIMIT, &length);
     pthread_mutex_lock(&c->lock);
-    const int r = state->failed || MAX(sent, received) > INT64_MAX ? guest_message_refuse(err)
-                                                                   : client_begin_session(c, err);
+    const int r =
+        MAX(sent, received) > INT64_MAX ? guest_message_refuse(err) : client_begin_session(c, err);
     if (!r) {
         c->stream->session = session;
         c->stream->taken = c->stream->sent = c->stream->acknowledged = sent;
-        c->stream->received = c->stream->delivered = received;
-        byte_writer_bytes(&c->channel.buffer, partial_message, length);
-        c->channel.filled = c->channel.buffer.length;
-        c->is_accepted = c->owns_machine = true;
-        client_take_state(c, c->state.program_runs && !c->state.is_lost);
+        c->stream->received = c->stream->delivered = c->message_start = received;
+        c->is_accepted = c->owns_machine = c->may_move = c->is_resumed = true;
         client_send(c, GUEST_FRAME_TAKEN, 0);
+        client_take_state(c, c->state.program_runs && !c->state.is_lost);
     }
     pthread_mutex_unlock(&c->lock);
     return r ? NULL : &c->channel;

@@ -59,14 +59,15 @@ struct guest_channel *guest_client_begin(struct guest_client *client, int silenc
 // the message with the reason.
 int guest_client_explain(struct guest_client *client, int result, struct error *err);
 
-// Lets the current session fail with `is_moving` once the machine's new host is ready for it.
+// Lets the next session fail with `is_moving` once the machine's new host is ready for it.
 void guest_client_allow_move(struct guest_client *client);
 // Appends the session to the caller's `state` and sends both to the new host. Returns whether that
 // host confirmed that it now owns the session and the machine.
 bool guest_client_hand_over(struct guest_client *client, struct byte_writer *state);
-// On the new host, receives that state, which is untrusted, and incomplete if the sender is lost.
+// On the new host, receives that state, which is untrusted, and empty if the sender is lost.
 void guest_client_take_over(struct guest_client *client, struct byte_writer *state);
-// Continues the session in the rest of `state` and confirms it. Returns like guest_client_begin().
+// Continues the session in the rest of `state`, which may be empty. Returns like
+// guest_client_begin().
 struct guest_channel *guest_client_resume(struct guest_client *client, struct byte_reader *state,
                                           struct error *err);
 

@@ -77,8 +77,8 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
                                                 .print = logs_print,
                                                 .opaque = o};
     if (!has_command && command_record_is_busy(command))
-        fprintf(stderr, "note: the command hasn't started yet, so this is the console. After a "
-                        "restart, --previous prints the output of the run before\n");
+        fprintf(stderr, "note: the command is still starting or moving here, so this is the "
+                        "console. After a restart, --previous prints the earlier output\n");
     struct error note;
     char path[PATH_MAX];
     auto_close int log = has_command && runtime_dir_path(dir, name, RUNTIME_COMMAND_LOG, path) == 0

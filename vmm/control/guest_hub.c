@@ -31,8 +31,9 @@ struct hub_peer {
     struct user_stream stream;
     short events; // that the epoll descriptor waits for
     struct hub_socket socket;
-    bool is_switching; // between GUEST_FRAME_SWITCH and the new process's first frame
-    bool must_reopen;  // when the answer to that frame has been sent
+    bool is_switching;     // between GUEST_FRAME_SWITCH and the new process's first frame
+    bool must_reopen;      // when the answer to that frame has been sent
+    uint64_t lost_session; // another client took over this session and the machine; 0: none
 };
 
 struct guest_hub {
@@ -303,9 +304,15 @@ static void hub_relay_handover(struct guest_hub *hub, struct hub_peer *client,
     }
     if (hub->link)
         hub_send_to_guest(hub, frame);
-    for (unsigned i = 0; hub->machine && i < hub->client_count; i++)
-        if (hub->clients[i] != client)
-            guest_hub_put(&hub->clients[i]->stream, frame);
+    for (unsigned i = 0; hub->machine && i < hub->client_count; i++) {
+        struct hub_peer *other = hub->clients[i];
+        if (other != client)
+            guest_hub_put(&other->stream, frame);
+        if (other != client && frame->type == GUEST_FRAME_TAKEN) {
+            other->socket.ends_machine = false;
+            other->lost_session = frame->session;
+        }
+    }
 }
 
 static void hub_read_client(struct guest_hub *hub, struct hub_peer *client)
@@ -313,6 +320,9 @@ static void hub_read_client(struct guest_hub *hub, struct hub_peer *client)
     struct guest_frame frame;
     user_stream_fill(&client->stream);
     while (hub_peer_next(client, &frame)) {
+        const bool needs_owner = frame.type == GUEST_FRAME_OWN || frame.type == GUEST_FRAME_KILL;
+        if (client->lost_session && (needs_owner || frame.session == client->lost_session))
+            continue;
         client->socket.ends_machine |= frame.type == GUEST_FRAME_OWN;
         hub->has_succeeded |= frame.type == GUEST_FRAME_KILL && frame.number == 1;
         if (frame.type < GUEST_FRAME_READY || frame.type == GUEST_FRAME_GONE)

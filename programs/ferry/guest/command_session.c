@@ -351,9 +351,9 @@ int command_session_run(struct guest_client *client, const struct command_option
                        holds_all ? HELD_OUTPUT_BYTES : HELD_ERRORS_BYTES}};
     if (options->terminal && has_keyboard)
         terminal_make_raw(STDIN_FILENO);
-    int r = s.channel ? 0 : guest_command_start(client, &command, &s.channel, err);
-    if (!r && options->moves)
+    if (!s.channel && options->moves)
         guest_client_allow_move(client);
+    int r = s.channel ? 0 : guest_command_start(client, &command, &s.channel, err);
     if (!r)
         r = session_exchange(&s, resized, end, err);
     terminal_restore();

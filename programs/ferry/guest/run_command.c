@@ -304,9 +304,14 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     if (guest_access_confine(&(struct common_options){0}, CALLS_FILES | CALLS_SOCKETS, &err) == 0)
         guest_client_take_over(client, &state);
     byte_reader_init(&reader, state.data, state.length);
-    const uint64_t timeout_ns = byte_reader_u64(&reader);
+    const uint64_t timeout_ns =
+        state.length ? byte_reader_u64(&reader) : command->options.timeout_ns;
     command_record_import(record, &reader);
-    if (stop_signals_begin(timeout_ns, &err) == 0)
+    if (reader.failed)
+        fprintf(stderr,
+                "warning: the previous host didn't hand over the command's earlier output\n");
+    const bool has_stopped = reader.failed && guest_client_state(client).is_lost;
+    if (!has_stopped && stop_signals_begin(timeout_ns, &err) == 0)
         command->options.resumed = guest_client_resume(client, &reader, &err);
     byte_writer_free(&state);
     if (!command->options.resumed)
@@ -331,18 +336,19 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
     // --out and --report write to this host's files, so their command has to stay here.
     struct command_options *options = &command->options;
     options->moves = options->is_in_background && !options->report && !command->files.outputs.count;
-    int status = command_record_create(&record, &dir, config->name, command->arguments,
-                                       options->moves, &err);
-    if (guest_client_open(&client, &dir, config->name, &err) != 0 || status)
+    const int r = command_record_create(&record, &dir, config->name, command->arguments,
+                                        options->moves, &err);
+    int status;
+    if (guest_client_open(&client, &dir, config->name, &err) != 0 || r)
         status = command_session_fail(&command_run, NULL, &err);
-    else if (command->arguments)
+    else if (!command->takes_over)
         status = run_in_guest(client, command, &record, cache, &dir, config);
     else
         status = run_take_over(client, command, &record, &dir, config);
     // The user sees this failure, so no restart policy should start the machine again.
     if (command->is_saved && command->ready >= 0 && recorded_process_outlasts(process, 0))
         machine_client_call(&dir, config->name, "kill", NULL, &err);
-    const bool owns_machine = command->arguments || options->resumed;
+    const bool owns_machine = !command->takes_over || options->resumed;
     if (owns_machine && !(options->moves && run_hand_over(client, &record)))
         run_end_machine(client, process, &dir, config, status == STATUS_OK);
     command_record_close(&record);
@@ -403,8 +409,9 @@ static int run_again_in_background(struct run_again *again, struct error *err)
     if (status != OPTIONS_GO)
         return status;
     // The machine ends with this process, which therefore must outlast the user's login, too.
-    int r = command->arguments ? machine_scope_enter(command->runtime_dir, &again->config, err) : 0;
-    if (!r && command->arguments) // a takeover inherits the scope and receives the timeout
+    int r =
+        command->takes_over ? 0 : machine_scope_enter(command->runtime_dir, &again->config, err);
+    if (!r && !command->takes_over) // a takeover inherits the scope and receives the timeout
         r = stop_signals_begin(again->saved.timeout_ns, err);
     return r ? r : run_command_finish(command, &(struct boot_cache){0}, &again->config);
 }
@@ -413,8 +420,11 @@ int run_command_repeat(const char *runtime_dir, const char *name, bool takes_ove
 {
     struct error err = {0};
     // An incoming machine may have nothing saved on this host, and only its name is needed.
-    struct run_again again = {.command.runtime_dir = runtime_dir};
+    struct run_again again = {.command = {.runtime_dir = runtime_dir, .takes_over = takes_over}};
     snprintf(again.config.name, sizeof(again.config.name), "%s", name);
+    if (takes_over && saved_command_read(runtime_dir, name, &again.saved, &(struct error){0}) == 0)
+        again.command.arguments = (char **)again.saved.arguments;
+    again.command.options.timeout_ns = again.saved.timeout_ns;
     int r = takes_over ? 0 : run_again_load(&again, runtime_dir, name, &err);
     if (!r)
         r = run_again_in_background(&again, &err);

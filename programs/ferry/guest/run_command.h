@@ -17,10 +17,11 @@ struct run_command {
     bool no_cache;
     enum start_phase first_phase;
     // With options.is_in_background:
-    int ready;     // from background_begin()
-    int format;    // in which the machine's name is printed
-    bool no_wait;  // the user's process ends before the boot
-    bool is_saved; // each start repeats the command; set by run_command_save()
+    int ready;       // from background_begin()
+    int format;      // in which the machine's name is printed
+    bool no_wait;    // the user's process ends before the boot
+    bool is_saved;   // each start repeats the command; set by run_command_save()
+    bool takes_over; // the command is already running in a machine that migrated here
 };
 
 // `type` is the struct with the command's values, and `member` its struct run_command.

@@ -1,0 +1,48 @@
+#!/bin/sh
+# test: check kvm
+# The target adopts a background command if the source fails at the switchover and never hands it over.
+. tests/lib/migration.sh
+. tests/lib/guest_program.sh
+PATH=$DEFECTS:$PATH
+use_fake_ssh
+export FERRY_RUNTIME_DIR="$work/a" FERRY_IMAGE_DIR="$work/a/.images"
+mkdir -m 700 "$work/a" "$work/b" "$work/c"
+start_guest_programs "$work/a" "$work/b" "$work/c"
+has_log() { at "$1" ferry logs "$2" | grep -q "$3"; } # HOST NAME PATTERN
+is_idle() { [ -z "$(ferry_processes "$1")" ]; }
+
+# The busy job's messages span several frames, so the switchover usually interrupts one.
+require "a busy job runs" env FERRY_FAILURE_POINT=source-started:kill ferry run $command_image -d --name busy -- sh -c '
+    i=0
+    until [ -e enough ]; do
+        step=$((i < 300000 ? 5000 : 1))
+        seq $((i + 1)) $((i + step))
+        i=$((i + step))
+        sleep 0.05
+    done
+    until [ -e go ]; do sleep 0.1; done
+    echo $((i + 1)) | tee last; exit 7'
+ferry migrate busy b --disks copy --downtime 30s >"$work/output" 2>&1
+require "it arrives although its source died" await is_at b busy running
+: >"$guest_home/enough"
+
+require "a quiet job runs" env FERRY_FAILURE_POINT=source-started:stop ferry run $command_image -d --name quiet -- sh -c '
+    echo early; until [ -e go ]; do sleep 0.1; done; echo late; exit 5'
+require "and prints a line" await has_log a quiet early
+source=$(ferry ps --format json | jq '.[] | select(.name == "quiet") | .pid')
+ferry migrate quiet b --disks copy --downtime 30s >"$work/output" 2>&1 &
+check "while its source hangs, the target reports the gap in the log" await has_log b quiet "earlier output"
+says "and lists the command" 0 "*echo early*" at b ferry ps --format json
+kill -CONT "$source"
+check "a source that reappears lets go of the command" await is_idle a
+require "an adopted command moves again" at b ferry migrate quiet c --disks copy --downtime 30s
+
+: >"$guest_home/go"
+says "the quiet job has its exit status" 5 "quiet: exited 5" at c ferry wait quiet
+says "and its later output" 0 "warning:*output?late" at c ferry logs quiet
+says "the busy job has its exit status" 7 "busy: exited 7" at b ferry wait busy
+at b ferry logs busy | sed 1d >"$work/log"
+seq "$(cat "$guest_home/last")" | tail -c "$(wc -c <"$work/log")" >"$work/expected"
+check "and its last line" has_log b busy "^$(cat "$guest_home/last")$"
+check "and intact output since the switchover" cmp "$work/expected" "$work/log"
+finish
