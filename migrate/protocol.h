@@ -97,6 +97,7 @@ enum migrate_feature {
     MIGRATE_FEATURE_SHORT_SWITCH = 1 << 1, // PING, and STATE before the last ROUND_DONE
     MIGRATE_FEATURE_RESULT = 1 << 2,
     MIGRATE_FEATURE_ONE_PORT = 1 << 3, // all connections go to the port of the control connection
+    MIGRATE_FEATURE_COMMAND = 1 << 4,  // it takes over a background command
 };
 
 enum migrate_frame {

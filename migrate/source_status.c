@@ -153,6 +153,8 @@ json_t *migration_source_status(struct migration_source *s)
     source_status_set(status, "disk_bytes_per_second_limit",
                       s->convergence.storage_limit ?: s->convergence.disk_limit);
     json_object_set_new(status, "breaks_connections_of", broken_networks(s));
+    if (s->phase == PHASE_COMPLETED && s->target_features & MIGRATE_FEATURE_COMMAND)
+        json_object_set_new(status, "moves_command", json_boolean(s->params.moves_command));
     if (s->phase >= PHASE_FAILED)
         json_object_set_new(status, "error", json_string(s->err.message));
     pthread_mutex_unlock(&s->lock);

@@ -669,6 +669,7 @@ static int target_run(struct migration_target *t, struct error *err)
     byte_writer_u16(&frame, channel_address_port(&t->params.listen));
     byte_writer_u8(&frame, t->snapshots != 0);
     byte_writer_u8(&frame, MIGRATE_FEATURE_SHORT_SWITCH | MIGRATE_FEATURE_RESULT |
+                               MIGRATE_FEATURE_COMMAND |
                                (t->has_second_port ? 0 : MIGRATE_FEATURE_ONE_PORT) |
                                (zstd_library_load() ? MIGRATE_FEATURE_PACKED : 0));
     int rc = target_send(t, MIGRATE_READY, &frame);

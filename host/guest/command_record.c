@@ -203,10 +203,11 @@ enum command_mobility command_record_mobility(int fd)
     return json_object_get(document, "has_started") ? COMMAND_MOVES : COMMAND_STARTING;
 }
 
-enum command_mobility command_record_await_change(int fd, enum command_mobility from)
+enum command_mobility command_record_await_change(int fd, enum command_mobility from,
+                                                  const volatile sig_atomic_t *canceled)
 {
     struct retry retry = retry_begin(CHANGE_MS, CHANGE_POLL_MS);
-    while (command_record_mobility(fd) == from && retry_pause(&retry))
+    while (command_record_mobility(fd) == from && !(canceled && *canceled) && retry_pause(&retry))
         continue;
     return command_record_mobility(fd);
 }

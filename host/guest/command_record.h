@@ -9,6 +9,7 @@
 #pragma once
 
 #include <jansson.h>
+#include <signal.h>
 
 #include "base/bytes.h"
 #include "vmm/runtime_dir.h"
@@ -50,9 +51,11 @@ bool command_record_describe(int fd, json_t *machine);
 // What a migration does with the command that this host is recording.
 enum command_mobility { COMMAND_NONE, COMMAND_STAYS, COMMAND_STARTING, COMMAND_MOVES };
 enum command_mobility command_record_mobility(int fd);
-// Waits up to 30 seconds for a value other than `from`, and returns the current value.
-enum command_mobility command_record_await_change(int fd, enum command_mobility from);
+// Waits up to 30 seconds for a value other than `from`, and returns the current value. Stops early
+// once `*canceled` is set; that pointer may be NULL.
+enum command_mobility command_record_await_change(int fd, enum command_mobility from,
+                                                  const volatile sig_atomic_t *canceled);
 #define COMMAND_STAYS_TEXT                                                                         \
-    "the machine's command still depends on this host, so the machine is killed if this host "     \
-    "shuts down first. A command can't move if it runs in the foreground, uses --out or "          \
-    "--report, or if ferry 0.4.0 started it or runs on the target"
+    "the machine's command still depends on this host, so shutting this host down will kill the "  \
+    "machine. A command can't move if it runs in the foreground, uses --out or --report, or was "  \
+    "started by ferry 0.4.0, or if this or an earlier target runs 0.4.0"

@@ -1,5 +1,4 @@
 #include "host/outgoing/migration_start.h"
-#include "host/guest/command_record.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -10,6 +9,7 @@
 #include "base/log.h"
 #include "base/tls/certificates.h"
 #include "host/guest/command_forwarder.h"
+#include "host/guest/command_record.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
@@ -101,7 +101,10 @@ int migration_start_call(struct control_client *client, const struct migration_s
         r = migration_sockets_add(params, start->through, start->fallback,
                                   migration_connector_start_process, fds, &fd_count, err);
     const enum command_mobility command =
-        command_record_await_change(start->command, COMMAND_STARTING);
+        r ? COMMAND_NONE
+          : command_record_await_change(start->command, COMMAND_STARTING, start->canceled);
+    if (r == 0 && start->canceled && *start->canceled)
+        r = error_set(err, ECANCELED, "cancelled");
     if (r == 0 && command == COMMAND_STARTING)
         r = error_set(err, EBUSY,
                       "cannot migrate '%s' until its command has started: try again later",

@@ -1,6 +1,8 @@
 // Starts the migration of a machine of this host to a target that waits for it.
 #pragma once
 
+#include <signal.h>
+
 #include "base/control/control_client.h"
 #include "base/tls/tls_signer.h"
 
@@ -23,7 +25,8 @@ struct migration_start {
     const struct tls_files *tls; // NULL: without TLS
     const char *tls_name;        // the host name in the target's certificate; NULL: any
     bool no_snapshots;
-    int command; // from command_record_open()
+    int command;                           // from command_record_open()
+    const volatile sig_atomic_t *canceled; // may be NULL
 };
 
 // Starts the helpers that the machine needs, adds them to `params`, and calls migrate.start. Takes

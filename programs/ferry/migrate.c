@@ -275,6 +275,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
                                           .tls = way->tls ? &way->files : NULL,
                                           .tls_name = o->tls_name,
                                           .command = o->command,
+                                          .canceled = &interrupted,
                                           .no_snapshots = o->no_snapshots};
     return migration_start_call(client, &start, params, err);
 }
@@ -343,6 +344,19 @@ static void warn_of_settings(const struct migrate_options *o, const char *name,
         fprintf(stderr, "note: %s: %s\n", name, output_text(json_array_get(request.notes, i)));
 }
 
+// Whether the machine's command will keep depending on this host. `answer` is NULL without SSH.
+static bool migrate_command_stays(int record, struct control_client *client, const json_t *answer)
+{
+    json_auto_t *summary = NULL;
+    const enum command_mobility command = command_record_mobility(record);
+    if (command != COMMAND_NONE)
+        return command == COMMAND_STAYS || (answer && !json_object_get(answer, "takes_commands"));
+    if (client) // an earlier host may be recording the command through this one
+        control_client_call(client, "query", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &summary,
+                            &(struct error){0});
+    return json_is_true(json_object_get(summary, "has_owner"));
+}
+
 // Starts a target by SSH, and reports what either host has against the migration.
 static int migrate_log_in(const struct migrate_options *o, const char *name,
                           struct control_client *client, struct ssh_target *target,
@@ -368,9 +382,7 @@ static int migrate_log_in(const struct migrate_options *o, const char *name,
         r = ssh_target_open(target, &login, request.details, err);
     if (r)
         return r;
-    const enum command_mobility command = command_record_mobility(o->command);
-    const bool is_accepted = json_is_true(json_object_get(target->answer, "takes_commands"));
-    if (o->dry_run && command != COMMAND_NONE && (command == COMMAND_STAYS || !is_accepted))
+    if (o->dry_run && migrate_command_stays(o->command, client, target->answer))
         json_array_append_new(request.notes, json_string(COMMAND_STAYS_TEXT));
     const struct migration_answer answer = {.host = o->to,
                                             .new_name = o->new_name,
@@ -426,9 +438,21 @@ static int migrate_report_death(const char *name, int record, const struct commo
     return 0;
 }
 
+static void migrate_await_handover(int record, const char *name, const json_t *end)
+{
+    const bool moves = json_is_true(json_object_get(end, "moves_command"));
+    if (moves && command_record_await_change(record, COMMAND_MOVES, &interrupted) != COMMAND_NONE)
+        fprintf(stderr,
+                "warning: %s: its command is still moving, so keep this host running until `ferry "
+                "wait` returns here\n",
+                name);
+    else if (!moves && command_record_is_busy(record)) // `ferry receive` 0.4.0
+        fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
+}
+
 // Waits for the end of the migration, and prints the result.
 static int migrate_finish(struct control_client *client, const char *name, int pid_fd, int record,
-                          const struct migrate_options *o, struct error *err)
+                          bool command_stays, const struct migrate_options *o, struct error *err)
 {
     json_t *end = NULL;
     int r = migrate_watch(client, &end, err);
@@ -442,6 +466,8 @@ static int migrate_finish(struct control_client *client, const char *name, int p
         warn_of_snapshots(o, name);
     if (has_phase(end, "completed") && !o->vm.offline)
         warn_of_networks(name, end);
+    if (has_phase(end, "completed") && !command_stays)
+        migrate_await_handover(o->command, name, end);
     int status = print_end(name, end, o->vm.common.format);
     json_decref(end);
     *err = (struct error){0}; // the error has been printed already
@@ -525,6 +551,9 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
                    : migrate_find_address(o, &way, err);
     if (r == 0 && !by_ssh)
         warn_of_settings(o, name, *client);
+    const bool command_stays = r == 0 && migrate_command_stays(o->command, *client, target.answer);
+    if (command_stays)
+        fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
     json_auto_t *command = saved_command_export(o->vm.common.runtime_dir, name);
     if (r == 0 && !command && saved_command_exists(o->vm.common.runtime_dir, name))
         fprintf(stderr,
@@ -543,21 +572,16 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
         r = control_client_call(*client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                                 err);
     if (r == 0)
-        r = interrupted ? error_set(err, ECANCELED, "cancelled")
-                        : migrate_send_start(*client, name, &way, o, err);
+        r = migrate_send_start(*client, name, &way, o, err);
     if (r && o->vm.offline && *client) {
         struct error ignored = {0};
         control_client_call(*client, "kill", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, &ignored);
         await_process(pid_fd);
     }
     if (r == 0 && !o->detach)
-        r = migrate_finish(*client, name, pid_fd, record, o, err);
+        r = migrate_finish(*client, name, pid_fd, record, command_stays, o, err);
     else if (r == 0 && by_ssh)
         r = migrate_await_connection(*client, err);
-    if (r == 0 &&
-        (o->detach ? command_record_mobility(o->command) == COMMAND_STAYS
-                   : command_record_await_change(o->command, COMMAND_MOVES) != COMMAND_NONE))
-        fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
     if (r == 0 && o->vm.offline && !o->detach)
         ssh_target_await_end(&target);
     if (pid_fd >= 0)

@@ -137,6 +137,8 @@ static json_t *machine_summary(const struct control *control)
         json_object_set_new(summary, "guest_has_ended", json_true());
     if (summary && machine_is_in_doubt(control->machine))
         json_object_set_new(summary, "in_doubt", json_true());
+    if (summary && guest_hub_has_owner(machine_guest_hub(control->machine)))
+        json_object_set_new(summary, "has_owner", json_true());
     if (summary && control->is_offline)
         json_object_set_new(summary, "offline", json_true());
     json_t *lost = machine_list_lost(control->machine);

@@ -421,6 +421,14 @@ bool guest_hub_add_client(struct guest_hub *hub, int fd, const uint8_t *key)
     return client != NULL;
 }
 
+bool guest_hub_has_owner(const struct guest_hub *hub)
+{
+    for (unsigned i = 0; hub && i < hub->client_count; i++)
+        if (hub->clients[i]->socket.ends_machine)
+            return true;
+    return false;
+}
+
 bool guest_hub_has_had_client(const struct guest_hub *hub)
 {
     return hub->has_had_client;

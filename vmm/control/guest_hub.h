@@ -33,6 +33,8 @@ void guest_hub_serve(struct guest_hub *hub);
 // Adds a client, and takes ownership of `fd`. With a `key` of USER_STREAM_KEY_SIZE bytes, the
 // connection uses TLS. Returns false if there are too many clients.
 bool guest_hub_add_client(struct guest_hub *hub, int fd, const uint8_t *key);
+// Whether the machine is killed when one of the current clients disconnects.
+bool guest_hub_has_owner(const struct guest_hub *hub);
 bool guest_hub_has_had_client(const struct guest_hub *hub);
 // Sends a frame without contents to all clients.
 void guest_hub_announce(struct guest_hub *hub, uint8_t type);
