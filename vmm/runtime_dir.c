@@ -319,7 +319,7 @@ static bool runtime_dir_follows_command(const struct runtime_dir *dir, const cha
     if (record < 0 || flock(record, LOCK_SH | LOCK_NB) == 0)
         return false;
     json_auto_t *end = runtime_dir_read_exit(dir, name);
-    return strcmp(json_field_text(end, "reason"), "migrated") == 0;
+    return strcmp(json_field_text(json_object_get(end, "migration"), "phase"), "completed") == 0;
 }
 
 // Claims the name. The caller holds the list's lock.

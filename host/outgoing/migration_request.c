@@ -15,6 +15,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "host/backups/backup_schedules.h"
+#include "host/guest/command_record.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_client.h"
@@ -179,6 +180,12 @@ void migration_request_note_remains(const struct migration_request *q)
             !machine_config_find_path(&q->config, disk->path))
             request_report(q->notes, "its detached disk '%s' stays on this host", disk->path);
     }
+    json_auto_t *result = json_object();
+    if (!q->client && command_record_describe(q->command, result))
+        request_report(q->notes,
+                       "its command finished with status %u, and the output stays on this host "
+                       "(ferry logs --previous %s)",
+                       (unsigned)json_field_number(result, "exit_status"), q->name);
 }
 
 // ---- the preview ----

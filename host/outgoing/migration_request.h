@@ -11,6 +11,7 @@ struct migration_request {
     const struct machine_config *changes; // the devices of --net, --disk and --vsock
     const char *new_disks;                // NULL: the target's default
     int disks;                            // enum migrate_disks
+    int command; // from command_record_open(); only read for a stopped machine
     bool no_snapshots, dry_run;
 
     struct machine_config config; // its name is empty if this host has no record of the machine
@@ -29,7 +30,8 @@ void migration_request_free(struct migration_request *request);
 
 // Sets only the members from `config` to `pending`. Returns 0 or -errno with a message.
 int migration_request_describe(struct migration_request *request, struct error *err);
-// Appends the backup schedules and detached disks that stay on this host to `notes`.
+// Appends the backup schedules, detached disks and command output that stay on this host to
+// `notes`.
 void migration_request_note_remains(const struct migration_request *request);
 // Sets all members. An obstacle is no error. Returns 0 or -errno with a message.
 int migration_request_build(struct migration_request *request, struct error *err);

@@ -317,8 +317,11 @@ static int migrate_find_address(const struct migrate_options *o, struct migrate_
 static void warn_of_settings(const struct migrate_options *o, const char *name,
                              struct control_client *client)
 {
-    auto_migration_request struct migration_request request = {
-        .runtime_dir = o->vm.common.runtime_dir, .name = name, .client = client};
+    auto_migration_request struct migration_request request = {.runtime_dir =
+                                                                   o->vm.common.runtime_dir,
+                                                               .name = name,
+                                                               .client = client,
+                                                               .command = o->command};
     struct error ignored = {0};
     char settings[MACHINE_OFFER_DROPPED_SIZE], key[PATH_MAX];
     migration_request_describe(&request, &ignored);
@@ -369,6 +372,7 @@ static int migrate_log_in(const struct migrate_options *o, const char *name,
                                                                .changes = &o->changes.devices,
                                                                .new_disks = o->new_disks,
                                                                .disks = o->disks,
+                                                               .command = o->command,
                                                                .no_snapshots = o->no_snapshots,
                                                                .dry_run = o->dry_run};
     const struct ssh_login login = {.host = o->to,

@@ -27,7 +27,7 @@ struct wait_options {
     struct common_options common;
     int status; // the first exit status other than 0
     const char *report;
-    bool ready, has_timed_out;
+    bool ready, has_timed_out, has_lost_command;
     uint64_t timeout_ns, deadline_ns; // for all machines together
 };
 
@@ -146,7 +146,9 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     const char *reason = output_reason_of(status, text);
     const struct machine_location location = machine_location_at_exit(status);
     const bool has_migrated =
-        !has_command_ended && machine_location_admit(&location, name, NEED_GUEST, err) != 0;
+        !has_command_ended && (machine_client_has_migrated(dir, name, err) ||
+                               machine_location_admit(&location, name, NEED_GUEST, err) != 0);
+    o->has_lost_command |= has_migrated && command >= 0;
     if (o->common.format == OUTPUT_JSON)
         output_json_line(status);
     else if (!has_migrated)
@@ -235,6 +237,8 @@ static int wait_for_machines(const struct subcommand *command, void *values, str
     int status = command_run_on_machines(command, &o->common);
     if (status == STATUS_OK)
         return o->status;
+    if (o->has_lost_command) // 1 could be mistaken for the command's own status
+        status = STATUS_FERRY_FAILED;
     return o->has_timed_out ? STATUS_TIMEOUT : stop_signals_status() ?: status;
 }
 
@@ -243,7 +247,8 @@ const struct subcommand command_wait = {
     .arguments = "NAME...",
     .summary = "Wait for machines to stop or become ready",
     .details = "Exit status: that of the machine or of its command, or 1 when it isn't known, as "
-               "after a migration. Of several machines, the first that has failed counts.\n"
+               "after a migration (125 if it runs a command). Of several machines, the first that "
+               "has failed counts.\n"
                "For a machine of a cluster: 1 if it has failed, or was killed.",
     .examples = "ferry wait job\n"
                 "ferry wait --ready --timeout 5m web\n",

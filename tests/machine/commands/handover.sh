@@ -26,6 +26,7 @@ require "a command runs in the background" ferry run $command_image -d --name jo
     echo $i >last; exit 7'
 receive b --token secret
 require "a slow migration starts" ferry migrate job "$place" --token secret --disks copy --bandwidth 16K --detach
+require "and begins to copy" await phase_is a job rounds
 require "and is canceled" ferry migrate job --cancel
 check "the source still records the output" flows a
 kill $receiver 2>/dev/null
@@ -42,16 +43,19 @@ receive b --token secret --detach
 says "a migration to ferry receive explains that the login key isn't sent" 0 "*ferry ssh*login key*" \
     ferry migrate job "$place" --token secret --disks copy --downtime 30s
 check "the command of a paused machine moves too" await is_idle a
-says "the former host says where to wait" 1 "*migrated*" ferry wait job
+says "the former host says where to wait" 125 "*migrated*" ferry wait job
 require "the machine resumes" on b ferry resume job
 : >"$guest_home/enough"
 says "the last host has the exit status" 7 "job: exited 7" on b ferry wait job
 seq "$(cat "$guest_home/last")" >"$work/expected"
 on b ferry logs job >"$work/log"
 check "and the whole log, without gaps or duplicates" cmp "$work/expected" "$work/log"
+says "an offline migration reports the result that stays behind" 0 "*status 7*logs --previous job*" on b ferry migrate job c --offline --disks copy
+on b ferry logs --previous job >"$work/log"
+check "and the log is where it says" cmp "$work/expected" "$work/log"
 
 await_go='echo waiting; until rm go 2>/dev/null; do sleep 0.1; done'
-require "a temporary machine is booting" ferry run $command_image -d --no-wait --rm --name brief -- sh -c "$await_go"
+require "a temporary machine runs" ferry run $command_image -d --rm --name brief -- sh -c "$await_go"
 require "it migrates" move brief a b
 check "the target has its output" await has_log b brief waiting
 check "no process remains on the source" await is_idle a
