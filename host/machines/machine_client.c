@@ -76,8 +76,8 @@ int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name
     if (runtime_dir_read_start_error(dir, name, why.message, sizeof(why.message)))
         return error_set(err, ENOENT, "'%s' is not running (start failed): %s", name, why.message);
     return error_set(err, ENOENT,
-                     "'%s' is not running, and hasn't run since it was created, migrated here or "
-                     "the host rebooted: start it (ferry start %s)",
+                     "'%s' is not running, and hasn't run since it was created or migrated here, "
+                     "or since the host rebooted: start it (ferry start %s)",
                      name, name);
 }
 
