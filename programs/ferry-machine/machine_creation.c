@@ -369,9 +369,7 @@ static int create_incoming(struct process *p, struct error *err)
         r = incoming_files_create_disks(incoming_files, target, p->request->runtime_dir, err);
     if (r)
         return r;
-    if (incoming_files->new_disks || p->saving.is_next || !p->config->temporary ||
-        supervisor_has_macvtaps(p->config))
-        r = start_supervisor(p, incoming_files->new_disks, err);
+    r = start_supervisor(p, incoming_files->new_disks, err);
     if (r)
         incoming_files_undo_disks(incoming_files, p->config, p->request->runtime_dir);
     if (!r && p->request->lease &&

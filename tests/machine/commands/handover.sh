@@ -62,6 +62,12 @@ check "no process remains on the source" await is_idle a
 : >"$guest_home/go"
 check "the machine is removed when its command exits" nothing_left b brief
 
+require "another one runs" ferry run $command_image -d --rm --name shared -- sh -c "$await_go"
+require "it migrates without copying a disk" ferry migrate shared b --disks shared --downtime 30s
+check "its command moves too" await has_log b shared waiting
+: >"$guest_home/go"
+check "and it's removed as well" nothing_left b shared
+
 require "a service has a restart policy" ferry run $command_image -d --name service --restart on-failure -- \
     sh -c "[ ! -e failed ] || exec echo restarted; $await_go; : >failed; exit 1"
 require "it migrates" move service a b
