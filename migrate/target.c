@@ -809,7 +809,7 @@ int migration_target_start(struct migration_target *t, struct machine *machine, 
     t->machine = machine;
     t->arbiter.present = machine_is_managed(machine);
     if (machine_guest_hub(machine))
-        guest_hub_expect_clients(machine_guest_hub(machine));
+        guest_hub_expect_clients(machine_guest_hub(machine), t->description.moves_command);
     t->loop = loop;
     t->listener = *listener;
     int rc = loop_call_create(&t->main, loop);

@@ -457,7 +457,7 @@ struct guest_channel *guest_client_begin(struct guest_client *c, int silence_ms,
 {
     pthread_mutex_lock(&c->lock);
     client_end_session(c, GUEST_FRAME_CLOSE);
-    c->patience_ms = c->dial && is_patient ? GUEST_RECONNECT_MS : 0;
+    c->patience_ms = c->may_move || (c->dial && is_patient) ? GUEST_RECONNECT_MS : 0;
     int r = client_check_machine(&c->state, err);
     if (!r && !c->state.program_runs)
         r = error_set(err, ENOTCONN, "ferry-guest doesn't run in the machine");

@@ -13,6 +13,7 @@
 #include "base/wait_ready.h"
 #include "host/machines/start_request.h"
 #include "vmm/control/control.h"
+#include "vmm/machine_guest.h"
 
 int machine_end_status(const struct machine_end *end)
 {
@@ -57,6 +58,8 @@ void machine_end_write(const struct machine_end *end, int status)
     json_t *incoming = migrate_control_incoming_status(end->migrate);
     if (incoming)
         json_object_set_new(object, "incoming_migration", incoming);
+    if (incoming && guest_hub_has_owner(machine_guest_hub(end->machine)))
+        json_object_set_new(object, "has_owner", json_true());
     if (!object || runtime_machine_write_exit(end->runtime, object, &err) != 0)
         log_error("%s", err.message);
 }

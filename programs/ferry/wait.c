@@ -154,6 +154,13 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     else if (!has_migrated)
         printf("%s: %s\n", name, reason[0] ? reason : "?");
     fflush(stdout);
+    if (!has_migrated && command < 0 && json_object_get(status, "has_owner")) {
+        o->has_lost_command = true;
+        return error_set(err, EREMOTE,
+                         "cannot report the exit status of '%s': its command stayed on an earlier "
+                         "host, so run `ferry wait` there",
+                         name);
+    }
     return has_migrated ? -err->code : 0;
 }
 

@@ -49,7 +49,7 @@ struct guest_hub {
     bool has_started;
     bool is_open;     // the port, as the clients know it
     bool has_dropped; // clients must send frames again when the queue is empty
-    bool must_kill, has_succeeded, has_had_client;
+    bool must_kill, has_succeeded, has_had_client, awaits_successor;
     struct guest_port_output output;
     struct hub_route {
         uint64_t session;
@@ -297,6 +297,7 @@ static void hub_relay_handover(struct guest_hub *hub, struct hub_peer *client,
                                const struct guest_frame *frame)
 {
     struct hub_route *route = hub_find_route(hub, frame->session);
+    hub->awaits_successor &= frame->type != GUEST_FRAME_TAKEN;
     if (frame->type == GUEST_FRAME_RELEASE) {
         client->socket.ends_machine = false;
         if (route)
@@ -349,7 +350,7 @@ static void hub_remove_client(struct guest_hub *hub, unsigned index)
         if (hub->routes[i].client == client)
             hub_take_session_frame(hub, client, &gone);
     }
-    hub->must_kill |= client->socket.ends_machine != 0;
+    hub->must_kill |= client->socket.ends_machine && !hub->awaits_successor;
     hub->clients[index] = hub->clients[--hub->client_count];
     hub_peer_close(hub, client);
 }
@@ -453,8 +454,9 @@ void guest_hub_set_guest_clock(struct guest_hub *hub)
         hub, &(struct guest_frame){.type = GUEST_FRAME_TIME, .number = clock_realtime_ns()});
 }
 
-void guest_hub_expect_clients(struct guest_hub *hub)
+void guest_hub_expect_clients(struct guest_hub *hub, bool awaits_successor)
 {
+    hub->awaits_successor = awaits_successor;
     hub->reconnect_ms = GUEST_RECONNECT_MS;
 }
 

@@ -42,8 +42,9 @@ void guest_hub_announce(struct guest_hub *hub, uint8_t type);
 void guest_hub_send_last_stats(struct guest_hub *hub);
 void guest_hub_set_guest_clock(struct guest_hub *hub);
 
-// For the target of a migration: the guest's sessions wait for their clients.
-void guest_hub_expect_clients(struct guest_hub *hub);
+// For the target of a migration: the guest's sessions wait for their clients. With
+// `awaits_successor`, the machine survives the loss of its owner until a new one has taken over.
+void guest_hub_expect_clients(struct guest_hub *hub, bool awaits_successor);
 // For the source: takes ownership of `link`, a client of the target's hub, and of `forwarder`, the
 // socket of a helper in guest_hub_forward(). A call with -1 for both closes them.
 void guest_hub_prepare_forwarding(struct guest_hub *hub, int forwarder, int link,

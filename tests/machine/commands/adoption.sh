@@ -26,6 +26,25 @@ ferry migrate busy b --disks copy --downtime 30s >"$work/output" 2>&1
 require "it arrives although its source died" await is_at b busy running
 : >"$guest_home/enough"
 
+# Suspending the target's supervisor delays the handover, so the source still owns the machine when the link breaks.
+helpers() { for pid in $(ferry_processes "$1"); do ! grep -qsx "$2" "/proc/$pid/comm" || echo "$pid"; done; } # HOST NAME
+has_keeper() { [ -n "$(helpers c ferry-keeper)" ]; }
+require "nothing remains on the source" await is_idle a
+require "another job runs" env FERRY_FAILURE_POINT=source-before-freeze:stop ferry run $command_image -d --name cut -- sh -c '
+    until [ -e linked ]; do sleep 0.1; done; echo linked; until [ -e go ]; do sleep 0.1; done; exit 6'
+source=$(ferry ps --format json | jq '.[] | select(.name == "cut") | .pid')
+ferry migrate cut c --disks copy --downtime 30s >"$work/output" 2>&1 &
+require "its migration reaches the switchover" await stopped "$source"
+await has_keeper
+keeper=$(helpers c ferry-keeper)
+check "the target's supervisor is suspended" kill -STOP "$keeper"
+kill -CONT "$source"
+check "the machine leaves" await is_at a cut ended
+: >"$guest_home/linked"
+check "the source still records its output" await has_log a cut linked
+check "the link breaks" kill -KILL "$(helpers a ferry-commands)"
+kill -CONT "$keeper"
+
 require "a quiet job runs" env FERRY_FAILURE_POINT=source-started:stop ferry run $command_image -d --name quiet -- sh -c '
     echo early; until [ -e go ]; do sleep 0.1; done; echo late; exit 5'
 require "and prints a line" await has_log a quiet early
@@ -40,6 +59,7 @@ require "an adopted command moves again" at b ferry migrate quiet c --disks copy
 : >"$guest_home/go"
 says "the quiet job has its exit status" 5 "quiet: exited 5" at c ferry wait quiet
 says "and its later output" 0 "warning:*output?late" at c ferry logs quiet
+says "the job whose link broke has its exit status" 6 "cut: exited 6" at c ferry wait cut
 says "the busy job has its exit status" 7 "busy: exited 7" at b ferry wait busy
 at b ferry logs busy | sed 1d >"$work/log"
 seq "$(cat "$guest_home/last")" | tail -c "$(wc -c <"$work/log")" >"$work/expected"

@@ -80,4 +80,5 @@ says "so does the migration" 0 "*depends on this host*" move tied a b
 says "and ferry rm" 0 "*depends on this host*" ferry rm tied
 : >"$guest_home/go"
 check "the file arrives on the first host" await grep -qs 42 "$work/result"
+says "the target says where the exit status is" 125 "*earlier host*" on b ferry wait tied
 finish
