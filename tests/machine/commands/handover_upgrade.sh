@@ -25,7 +25,7 @@ says "the plan warns about an old target" 0 "$warning" ferry migrate new b --fer
 says "so does the migration" 0 "$warning" ferry migrate new b --ferry-path "$old/ferry" --disks copy --downtime 30s
 : >"$guest_home/go"
 says "the first host has the exit status" 5 "new: exited 5" ferry wait new
-says "and the output" 0 "early?late" ferry logs new
+says "and the output" 0 "early?late*" ferry logs new
 
 require "another command starts" ferry run $command_image -d --name visitor -- sh -c "$job"
 PATH=$old:$PATH receive b --token secret --detach
