@@ -8,7 +8,7 @@ import sys
 from layers import ROOT, sources
 
 PAGE = "docs/internals/processes.md"
-NAMED = re.compile(r'HELPER_KIND\([^;]*?\.name = "([^"]+)"|PR_SET_NAME, "([^"]+)"|#define \w+_PROGRAM +"(ferry[^"]*|__\w+)"')
+NAMED = re.compile(r'HELPER_KIND\([^;]*?\.name = "([^"]+)"|PR_SET_NAME, "([^"]+)"|#define \w+_PROGRAM +"(ferry[^"]*|__[\w-]+)"')
 WITHOUT_NAME = {"ferryd": "programs/ferryd/ferryd_main.c", "ferry-bench": "programs/ferry/bench.c"}
 
 

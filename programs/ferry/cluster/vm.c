@@ -345,19 +345,25 @@ static const struct subcommand vm_explain = {
 // Most commands are shared with local machines. Under `ferry vm`, they only find machines of the
 // cluster.
 static const struct subcommand *const subcommands[] = {
-    &vm_create,       &vm_ls,           &vm_explain,
-    &vm_declare_dead, &vm_show,         &command_start,
-    &command_stop,    &command_restart, &command_kill,
-    &command_rm,      &vm_delete,       &vm_migrate_command,
-    &command_events,  &command_wait,    &command_logs,
-    &command_console, &command_screen,  &command_screenshot,
-    &command_type,    &command_exec,    &command_ssh,
-    &command_restore, &command_cp,      &command_pause,
-    &command_port,    &command_resume,  &command_reset,
-    &command_set,     &command_info,    &command_balloon,
-    &command_stats,   &command_why,     &command_snapshot,
-    &command_clone,   &command_backup,  &command_inspect,
-    &command_commit,  &command_rename,  NULL,
+    &vm_create,        &vm_ls,
+    &vm_explain,       &vm_declare_dead,
+    &vm_show,          &command_start,
+    &command_stop,     &command_restart,
+    &command_kill,     &command_rm,
+    &vm_delete,        &vm_migrate_command,
+    &command_events,   &command_wait,
+    &command_logs,     &command_console,
+    &command_screen,   &command_screenshot,
+    &command_type,     &command_exec,
+    &command_ssh,      &command_restore,
+    &command_cp,       &command_pause,
+    &command_port,     &command_resume,
+    &command_reset,    &command_set,
+    &command_info,     &command_balloon,
+    &command_stats,    &command_why,
+    &command_snapshot, &command_clone,
+    &command_backup,   &command_commit,
+    &command_rename,   NULL,
 };
 
 const struct subcommand command_vm = {

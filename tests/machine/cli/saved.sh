@@ -12,11 +12,11 @@ ends() { ferry kill "$1" >/dev/null && await is_state "$1" ended; }
 # ---- a machine that is elsewhere keeps its disks ----
 create_web() { ferry run "$GUEST" --name web --detach --append test=idle --memory 32M --disk "$work/web.img,size=1M"; }
 check "a machine with a disk" create_web
+check "and a restart policy" ferry set web --restart always
 FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --disk disk0="$work/web.img" --detach >"$work/receive" 2>&1
 check "migrates" ferry migrate web "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
 ferry kill web --runtime-dir "$work/other" >/dev/null # so that only the record speaks against a new one
-says "the same command makes no second machine" 1 "*already a machine named 'web'*ferry rm web*" create_web
-ferry set web --restart always >/dev/null
+says "the same command makes no second machine" 1 "*'web' belongs to the old copy*ferry rm web*" create_web
 says "nor does a boot start it" 0 "" ferry start --at-boot
 check "after rm it makes a new one" ferry rm web
 check "with the same disk" create_web
