@@ -158,7 +158,7 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
         o->has_lost_command = true;
         return error_set(err, EREMOTE,
                          "cannot report the exit status of '%s': its command stayed on an earlier "
-                         "host, so run `ferry wait` there",
+                         "host, where `ferry wait` reports it unless the machine used --rm",
                          name);
     }
     return has_migrated ? -err->code : 0;
