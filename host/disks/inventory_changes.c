@@ -425,8 +425,8 @@ static bool inventory_is_own_name(const char *name)
         "config|" CHANGE_FILE_NAME "|"
         "command|description.@(libvirt|image)|memory?(.json)|"
         "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|image-+([0-9a-f])|.nfs*|.fuse_hidden*)"
-        "*(.map|.pub|.new|.next|.ferry-new|.partial|.restored*([0-9])|.@(incoming|partial)-+([0-9a-"
-        "f]))";
+        "*(.map|.pub|.new|.next|.ferry-new|.partial|.restored*([0-9])|"
+        ".@(incoming|partial)-+([0-9a-f]))";
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }
 
@@ -490,12 +490,11 @@ int inventory_check_removal(const struct inventory *inventory,
         const struct inventory_disk *disk = &machine->disks[i];
         const struct disk_facts facts = inventory_facts_of_removal(disk);
         if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
-            r = error_set(
-                err, EBUSY,
-                "'%s' migrated away, but still uses the file '%s', which is the disk's only copy. "
-                "Move the disk on the machine's current host first (ferry disk move). If the "
-                "machine no longer exists anywhere, run: ferry disk rm %s",
-                machine->name, disk->path, inventory_name_disk(machine, disk, name));
+            r = error_set(err, EBUSY,
+                          "'%s' still uses the file '%s' from whichever host has it now, and that "
+                          "is the disk's only copy. Move the disk on that host first (ferry disk "
+                          "move). If the machine no longer exists anywhere, run: ferry disk rm %s",
+                          machine->name, disk->path, inventory_name_disk(machine, disk, name));
         else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
                  !inventory_is_inside(machine, disk->path) &&
                  inventory_is_other_file(machine, disk))

@@ -560,6 +560,7 @@ struct guest_channel *guest_client_resume(struct guest_client *c, struct byte_re
         c->stream->taken = c->stream->sent = c->stream->acknowledged = sent;
         c->stream->received = c->stream->delivered = c->message_start = received;
         c->is_accepted = c->owns_machine = c->may_move = c->is_resumed = true;
+        c->is_taken = false;
         client_send(c, GUEST_FRAME_TAKEN, 0);
         client_take_state(c, c->state.program_runs && !c->state.is_lost);
     }

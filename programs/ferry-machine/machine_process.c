@@ -193,6 +193,20 @@ static int on_incoming_loaded(void *opaque, struct error *err)
     return r ? error_set_errno(err, -r, "restoring the OOM score of the machine's process") : 0;
 }
 
+// The record has to keep listing the shared disks, so that removing this copy doesn't delete them.
+static int process_record_incoming(const struct process *p, enum migration_event event,
+                                   struct error *err)
+{
+    const struct outgoing_record disks =
+        outgoing_record_of(p->config, "", p->request->incoming_files.new_disks);
+    return machine_saving_record(&p->saving, event, &disks, err);
+}
+
+static bool process_replaces_disks(const struct process *p)
+{
+    return p->saving.is_next && p->request->incoming_files.new_disks;
+}
+
 static int on_incoming_starting(void *opaque, struct error *err)
 {
     struct process *p = opaque;
@@ -212,10 +226,9 @@ static int on_incoming_starting(void *opaque, struct error *err)
             : 0;
     // The guest must not write to a disk that counts as incomplete, and may be deleted.
     // After a crash from here on, nobody knows whether these copies are newer than the source's.
-    const bool replaces_disks = p->saving.is_next && p->request->incoming_files.new_disks;
-    if (r || (!p->saving.is_arriving && !replaces_disks))
+    if (r || (!p->saving.is_arriving && !process_replaces_disks(p)))
         return r;
-    return machine_saving_record(&p->saving, MIGRATION_EVENT_SWITCHING, NULL, err);
+    return process_record_incoming(p, MIGRATION_EVENT_SWITCHING, err);
 }
 
 static int on_incoming_runs(void *opaque, struct error *err)
@@ -270,6 +283,8 @@ static void on_incoming_failed(void *opaque, const struct error *err)
 {
     struct process *p = opaque;
     p->incoming_err = *err;
+    if (p->may_have_run && process_replaces_disks(p)) // the start failed, which leaves no doubt
+        process_record_incoming(p, MIGRATION_EVENT_MACHINE_EXPECTED, NULL);
     if (process_may_return(p))
         machine_end_write_not_started(&p->runtime, p->request->lease->epoch);
     p->ending = true;

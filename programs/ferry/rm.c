@@ -99,10 +99,11 @@ static void rm_print_plan(const struct inventory_machine *machine)
         json_auto_t *path = json_string(disk->path);
         if (disk->is_forgotten || disk->is_missing || rm_is_out_of_reach(disk))
             continue;
+        const char *kept = disk->made_by_ferry ? "keeping the shared disk" : "keeping your file";
         // A user's file is only mentioned if it may lack the guest's latest data.
-        if (inventory_deletes_with(machine, disk) || disk_state_may_be_outdated(disk->state))
+        if (disk->made_by_ferry || disk_state_may_be_outdated(disk->state))
             fprintf(stderr, "%s: %s %s (%s, %s)\n", machine->name,
-                    disk->made_by_ferry ? "deleting the disk" : "keeping your file",
+                    inventory_deletes_with(machine, disk) ? "deleting the disk" : kept,
                     output_text(path),
                     units_format_size(disk_stamp_read(disk->path).size, size, sizeof(size)),
                     disk_state_names[disk->state]);

@@ -138,8 +138,8 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     backup_display_begin(&display, IMAGE_STEP_RESTORE);
     int r = backup_host_find_machines(target, o->host, o->at, &display.observer, &summaries, err);
     backup_display_end(&display);
-    if (o->restore.is_original_dead)
-        fprintf(stderr, "warning: this includes any machine that migrated away after the host's "
+    if (o->restore.is_original_dead && json_array_size(summaries))
+        fprintf(stderr, "warning: this includes machines that migrated away after the host's "
                         "last backup. Check that none of them is running on another host\n");
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))

@@ -37,6 +37,7 @@ ferry migrate cut c --disks copy --downtime 30s >"$work/output" 2>&1 &
 require "its migration reaches the switchover" await stopped "$source"
 await has_keeper
 keeper=$(helpers c ferry-keeper)
+at_exit "kill -CONT $keeper"
 check "the target's supervisor is suspended" kill -STOP "$keeper"
 kill -CONT "$source"
 check "the machine leaves" await is_at a cut ended
@@ -58,7 +59,7 @@ require "an adopted command moves again" at b ferry migrate quiet c --disks copy
 
 : >"$guest_home/go"
 says "the quiet job has its exit status" 5 "quiet: exited 5" at c ferry wait quiet
-says "and its later output" 0 "warning:*output?late" at c ferry logs quiet
+says "and its later output" 0 "warning:*output*late" at c ferry logs quiet
 says "the job whose link broke has its exit status" 6 "cut: exited 6" at c ferry wait cut
 says "the busy job has its exit status" 7 "busy: exited 7" at b ferry wait busy
 at b ferry logs busy | sed 1d >"$work/log"

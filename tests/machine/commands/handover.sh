@@ -25,7 +25,7 @@ require "a command runs in the background" ferry run $command_image -d --name jo
     done
     echo $i >last; exit 7'
 receive b --token secret
-require "a slow migration starts" ferry migrate job "$place" --token secret --disks copy --bandwidth 16K --detach
+require "a slow migration starts" ferry migrate job "$place" --token secret --disks copy --bandwidth 4K --detach
 require "and begins to copy" await phase_is a job rounds
 require "and is canceled" ferry migrate job --cancel
 check "the source still records the output" flows a

@@ -231,7 +231,7 @@ class Migration:
         wait_until(lambda: self.points.held_pid() or self.command.poll() is not None, "the migration")
         if not self.points.held_pid():
             return False
-        if self.point in COMMITTED and self.point.startswith("source"):
+        if self.point in COMMITTED and self.point.startswith("source") and self.points.reached("source-after-commit"):
             self.await_point("target-awaits-query")
         self.processes = {host: Process(self.world.row(host).get("pid")) for host in (self.source, self.target)}
         return True
@@ -318,7 +318,7 @@ class Migration:
         self.points.release()
         if self.processes:
             self.await_point("source-ended", unless=self.processes[self.source].has_exited)
-        self.points.cut("target-awaits-query")
+        self.points.cut("target-queries")
         status, _, _ = self.world.collect(self.command)
         for command in self.other_commands:
             self.world.collect(command)
@@ -467,14 +467,14 @@ class World(Hosts):
     @operation(3)
     def commands_during_copy(self, dice):
         def try_commands(migration, source):
+            self.attempt(migration.target, dice.pick(["start web", "start web --force", "start --at-boot"]))
+            expect(self.row(migration.target)["location"] == ARRIVING, "the target doesn't list the machine as arriving")
             third, = set(self.hosts) - {source, migration.target}
             row = self.row(source)
             expect((row["location"], row.get("other_host")) == ("sending", migration.target.name), f"ferry ps hides the migration\n{row}")
             self.ferry(source, dice.pick(INSPECTIONS))
             for command in dice.sample(CHANGES, 3):
                 self.rejects(source, command.format(third=third), migration.target.name)
-            self.attempt(migration.target, dice.pick(["start web", "start web --force", "start --at-boot"]))
-            expect(self.row(migration.target)["location"] == ARRIVING, "the target doesn't list the machine as arriving")
             self.write(source, dice)
         self.disrupt(dice, "source-first-round", try_commands, "source")
 
