@@ -80,7 +80,9 @@ has_problems() { # JQ-CONDITION
 }
 check "a port in use and a wrong key are reported by the cluster" \
     await has_problems 'test("metrics doesn.t run.*in use") and test("web server doesn.t run.*doesn.t belong")'
-check "while the host's machine runs on" test "$(machine_field stays state) $(machine_field stays epoch)" = "running $epoch"
+# The state is unknown until the restarted ferryd has reported it.
+is_same_run() { [ "$(machine_field stays state) $(machine_field stays epoch)" = "running $epoch" ]; }
+check "while the host's machine runs on" await is_same_run
 kill "$taker"
 own_key third
 check "both parts run once they can" await has_problems '. == ""'
