@@ -60,27 +60,6 @@ json_t *backup_host_list_machines(const char *runtime_dir)
     return listing.machines;
 }
 
-struct host_search {
-    const char *runtime_dir;
-    const struct uuid *uuid;
-    struct machine_config *config;
-};
-
-static int backup_host_check_machine(const char *name, void *opaque)
-{
-    struct host_search *search = opaque;
-    struct error ignored = {0};
-    return saved_machine_read(search->runtime_dir, name, search->config, &ignored) == 0 &&
-           uuid_equal(&search->config->uuid, search->uuid);
-}
-
-int backup_host_find_copy(const char *runtime_dir, const struct uuid *uuid,
-                          struct machine_config *config, struct error *err)
-{
-    struct host_search search = {runtime_dir, uuid, config};
-    return saved_machine_list(runtime_dir, backup_host_check_machine, &search, err);
-}
-
 // ---- a lost host ----
 
 static bool backup_host_matches(const char *label, const char *wanted)

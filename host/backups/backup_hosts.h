@@ -21,11 +21,6 @@ void backup_host_note_machine(json_t *machines, const char *name,
 // backup records this, which proves that it was made after those, whatever the clocks say.
 json_t *backup_host_list_seen(struct repository *repository);
 
-// Reads the description of this host's machine with a UUID into `config`, which may be zeroed.
-// Returns 1, 0 if there is no such machine, or -errno with a message.
-int backup_host_find_copy(const char *runtime_dir, const struct uuid *uuid,
-                          struct machine_config *config, struct error *err);
-
 // Finds the machines that a host had at its last backup, or at its last one up to `at`, which may
 // be NULL. Those that have moved to another host since, or have no backup, are only noted. `host`
 // is a label, or the name in it; NULL means the repository's only host. The caller owns *summaries,

@@ -12,7 +12,6 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
-#include "host/backups/backup_hosts.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/machines/copy_identity.h"
@@ -198,7 +197,7 @@ static int restoring_add_disk(struct machine_config *config, const struct guest_
 static int restoring_check_unique(const struct restoring *s, struct error *err)
 {
     auto_config struct machine_config original = {0};
-    int r = backup_host_find_copy(s->restore->runtime_dir, &s->config.uuid, &original, err);
+    int r = saved_machine_find_copy(s->restore->runtime_dir, &s->config.uuid, "", &original, err);
     if (r <= 0)
         return r;
     return error_set(err, EEXIST,

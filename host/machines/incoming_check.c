@@ -1,6 +1,5 @@
 #include "host/machines/incoming_check.h"
 
-#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -8,7 +7,6 @@
 
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
-#include "base/files/directory_names.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
@@ -254,24 +252,20 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
                              const struct machine_config *config, char name[NAME_LIMIT + 1],
                              struct error *err)
 {
-    char root[PATH_MAX];
+    char each[NAME_LIMIT + 1] = "";
     auto_config struct machine_config old = {0};
-    auto_free char **names =
-        saved_machine_root(runtime_dir, root, NULL) ? NULL : directory_names(AT_FDCWD, root);
     int r = 0;
     *name = 0;
-    for (char **each = names; each && *each && !r; each++) {
-        if (saved_machine_read(runtime_dir, *each, &old, NULL) ||
-            !uuid_equal(&old.uuid, &config->uuid))
-            continue;
-        const enum saved_migration migration = saved_migration_read(runtime_dir, *each);
-        r = incoming_check_return(*each, migration, err);
-        if (migration_record_is_here(migration) && runtime_dir_may_run(dir, *each))
+    while (!r && saved_machine_find_copy(runtime_dir, &config->uuid, each, &old, NULL) > 0) {
+        strcpy(each, old.name);
+        const enum saved_migration migration = saved_migration_read(runtime_dir, each);
+        r = incoming_check_return(each, migration, err);
+        if (migration_record_is_here(migration) && runtime_dir_may_run(dir, each))
             error_set(err, EEXIST,
                       "the target already runs this machine as '%s'. Either it's the same host as "
                       "the source, or it has a second copy that may be newer",
-                      *each);
-        if (!*name || strcmp(*each, config->name) == 0) // version 0.4.0 kept a copy for each name
+                      each);
+        if (!*name || strcmp(each, config->name) == 0) // version 0.4.0 kept a copy for each name
             strcpy(name, old.name);
     }
     return r;

@@ -560,6 +560,27 @@ int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, v
     return r;
 }
 
+struct copy_search {
+    const char *runtime_dir, *after;
+    const struct uuid *uuid;
+    struct machine_config *config;
+};
+
+static int saved_machine_match_copy(const char *name, void *opaque)
+{
+    const struct copy_search *search = opaque;
+    return strcoll(name, search->after) > 0 &&
+           saved_machine_read(search->runtime_dir, name, search->config, NULL) == 0 &&
+           uuid_equal(&search->config->uuid, search->uuid);
+}
+
+int saved_machine_find_copy(const char *runtime_dir, const struct uuid *uuid, const char *after,
+                            struct machine_config *config, struct error *err)
+{
+    struct copy_search search = {runtime_dir, after, uuid, config};
+    return saved_machine_list(runtime_dir, saved_machine_match_copy, &search, err);
+}
+
 // ---- the inventory of disks ----
 
 int saved_machine_find_former_disk(const char *runtime_dir, const char *name, const char *path)

@@ -102,6 +102,11 @@ bool saved_machine_is_disposable(const char *runtime_dir, const char *name);
 // Needs no claim.
 int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, void *opaque),
                        void *opaque, struct error *err);
+// Finds the first machine with this UUID whose name sorts after `after`, which may be "", and reads
+// its configuration as saved_machine_read() does. Returns 1, 0 if there is no such machine, or
+// -errno with a message. Needs no claim.
+int saved_machine_find_copy(const char *runtime_dir, const struct uuid *uuid, const char *after,
+                            struct machine_config *config, struct error *err);
 
 // Calls inventory_open() for this host's machines. Needs no claim.
 int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned flags,

@@ -364,14 +364,19 @@ static int supervisor_commit_disks(const struct supervisor_task *task, struct er
     int r = saved_machine_use_next(task->runtime_dir, task->config->name, err);
     if (!r && task->new_disks)
         r = saved_machine_sync(task->runtime_dir, task->config->name, err);
-    const char *former = incoming_files->former_name;
+    return r ? r : incoming_disks_commit(&incoming_files->disks, task->config, err);
+}
+
+// After a return under another name, the old logs would keep the former name in `ferry ps`.
+static void supervisor_remove_former_logs(const struct supervisor_task *task)
+{
+    const char *former = task->incoming_files->former_name;
     struct runtime_dir dir;
-    if (!r && *former && !saved_machine_has_directory(task->runtime_dir, former) &&
+    if (*former && !saved_machine_has_directory(task->runtime_dir, former) &&
         runtime_dir_open(&dir, task->runtime_dir, NULL) == 0) {
-        runtime_dir_remove(&dir, former, NULL); // its logs would keep the old name in `ferry ps`
+        runtime_dir_remove(&dir, former, NULL);
         runtime_dir_close(&dir);
     }
-    return r ? r : incoming_disks_commit(&incoming_files->disks, task->config, err);
 }
 
 // Makes the received disks the current copies, instead of the old ones. The guest must not run
@@ -384,6 +389,8 @@ static bool accept_incoming_disks(const struct supervisor_task *task, int socket
     if (!r && supervisor_commit_disks(task, &err) == 0)
         err.code = 0;
     helper_send(socket, &err, sizeof(err), -1);
+    if (!err.code)
+        supervisor_remove_former_logs(task);
     if (!err.code && !task->new_disks) // no disk depends on this sync, so the guest needn't wait
         saved_machine_sync(task->runtime_dir, task->config->name, NULL);
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
@@ -481,9 +488,11 @@ static void supervisor_run(int socket, const void *opaque)
     if (task.incoming_files && !task.incoming_files->lease)
         saved_machine_note_files(task.runtime_dir, task.config->name);
     auto_config struct machine_config saved = {0};
-    if (task.incoming_files && task.incoming_files->removed_disks)
+    if (task.incoming_files && task.incoming_files->removed_disks &&
         saved_machine_edit(task.runtime_dir, task.config->name, &saved, supervisor_remove_disks,
-                           &task, &(struct error){0});
+                           &task, &err) != 0)
+        syslog(LOG_DAEMON | LOG_ERR, "cannot save the pending disk removal of '%s': %s",
+               task.config->name, err.message);
     bool temporary = task.config->temporary;
     if (!temporary && !(task.restarts && restart_policy_follows_end(task.config->restart)))
         return;
@@ -509,6 +518,14 @@ static void supervisor_run(int socket, const void *opaque)
 }
 
 // ---- the machine's side ----
+
+static bool supervisor_has_macvtaps(const struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_MACVTAP)
+            return true;
+    return false;
+}
 
 int supervisor_start(const struct supervisor_task *task, int *supervisor, struct error *err)
 {
@@ -544,14 +561,6 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
     fcntl(ends[0], F_SETFL, O_NONBLOCK);
     *supervisor = ends[0];
     return 0;
-}
-
-bool supervisor_has_macvtaps(const struct machine_config *config)
-{
-    for (unsigned i = 0; i < config->net_count; i++)
-        if (config->nets[i].kind == NET_MACVTAP)
-            return true;
-    return false;
 }
 
 int supervisor_hold_macvtaps(int supervisor, const struct machine_config *config,

@@ -91,8 +91,6 @@ int supervisor_hold_macvtaps(int supervisor, const struct machine_config *config
                              const struct machine_files *files, struct error *err);
 int supervisor_switch_macvtaps(int supervisor, const struct machine_config *config,
                                struct error *err);
-// Whether these two functions need a supervisor.
-bool supervisor_has_macvtaps(const struct machine_config *config);
 // Reports to the supervisor; does nothing if `supervisor` is -1. When the machine's process reports
 // that the guest has ended, it must have closed its disks, and must still hold the machine's name.
 void supervisor_notify(int supervisor, enum supervisor_report report);

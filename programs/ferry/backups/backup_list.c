@@ -4,7 +4,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/time_zone.h"
-#include "host/backups/backup_hosts.h"
+#include "host/machines/saved_machine.h"
 #include "programs/ferry/backups/backups.h"
 #include "programs/ferry/backups/in_cluster.h"
 #include "programs/ferry/cluster/cluster_access.h"
@@ -182,7 +182,7 @@ static int backups_prune_add_rule(const struct backup_options *o, const json_t *
         backup_resolve(list, &choice, uuid, err))
         return -err->code;
     uuid_parse(uuid, &parsed);
-    int r = backup_host_find_copy(o->common.runtime_dir, &parsed, &copy, err);
+    int r = saved_machine_find_copy(o->common.runtime_dir, &parsed, "", &copy, err);
     if (r < 0)
         return r;
     struct machine_config of_cluster = {0}; // its records don't know the states of the disks

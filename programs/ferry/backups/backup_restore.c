@@ -6,6 +6,7 @@
 #include "host/backups/backup_hosts.h"
 #include "host/machines/host_path.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/backups/backups.h"
 #include "programs/ferry/backups/in_cluster.h"
@@ -119,7 +120,7 @@ static int backups_restore_next(const struct backup_options *o, const struct bac
     struct backup_options one = *o;
     struct uuid uuid;
     uuid_parse(json_field_text(newest, "uuid"), &uuid);
-    int r = backup_host_find_copy(o->common.runtime_dir, &uuid, &present, err);
+    int r = saved_machine_find_copy(o->common.runtime_dir, &uuid, "", &present, err);
     if (r > 0) {
         fprintf(stderr, "note: '%s' is on this host already\n", present.name);
         return 0;

@@ -11,7 +11,7 @@ move() { # FROM NAME TO [OPTION]...
 }
 saved() { jq -r "$3" "$work/$1/.machines/$2/description.json"; } # HOST NAME FILTER
 initrd() { cat "$(saved "$1" "$2" .initrd)"; }
-names() { at "$1" ferry ps -a --format json | jq -r '[.[].name] | join(" ")'; }
+lists_only() { [ "$(at "$1" ferry ps -a --format json | jq -r '.[].name')" = "$2" ]; } # HOST NAME
 
 echo first >"$work/initrd"
 scribble "$work/disk" 1 255
@@ -32,7 +32,7 @@ says "the old copy has its name and configuration" 0 "web 1 $work/initrd" saved 
 check "and no staged files" [ -z "$(find "$work/a/.machines" -name '*.next')" ]
 
 require "the machine returns under another name" move b web a --name shop
-says "which replaces the old one" 0 shop names a
+check "which replaces the old one" await lists_only a shop
 check "it takes back its disk" cmp "$work/disk" "$work/b/.machines/web/disk"
 says "and the snapshot that stayed behind" 0 kept snapshot_names a shop
 says "it brings its initrd" 0 second initrd a shop
@@ -42,7 +42,7 @@ says "an unchanged kernel keeps its path" 0 "$(realpath "$GUEST")" saved a shop 
 end_machine a shop
 at a ferry rename shop store >/dev/null
 require "it returns offline after a rename" at a ferry migrate store b --offline --disks copy
-says "and replaces its old copy" 0 store names b
+check "and replaces its old copy" await lists_only b store
 says "including ferry's copy of the initrd" 0 second initrd b store
 at b ferry set store --cpus 1 >/dev/null
 require "it starts there" at b ferry start store
