@@ -274,9 +274,11 @@ int inventory_outdate(const struct inventory *inventory, const struct inventory_
 // shared storage that the machine still uses on another host.
 bool inventory_deletes_with(const struct inventory_machine *machine,
                             const struct inventory_disk *disk);
-// Checks that all disks which ferry has made for a machine can be deleted with the machine.
+// Checks that the machine can be removed along with the disks that ferry created for it. With
+// `is_running`, the disks' locks are ignored, because the machine's own process still holds them.
 int inventory_check_removal(const struct inventory *inventory,
-                            const struct inventory_machine *machine, struct error *err);
+                            const struct inventory_machine *machine, bool is_running,
+                            struct error *err);
 // Deletes the disks that ferry has made for the machine, and the machine's directory. `record` is
 // as for disk_files_delete_directory().
 int inventory_remove_machine(const struct inventory *inventory,

@@ -481,7 +481,8 @@ static int inventory_check_directory(const struct inventory *inventory,
 }
 
 int inventory_check_removal(const struct inventory *inventory,
-                            const struct inventory_machine *machine, struct error *err)
+                            const struct inventory_machine *machine, bool is_running,
+                            struct error *err)
 {
     char name[INVENTORY_NAME_SIZE];
     int r = inventory_check_directory(inventory, machine, err)
@@ -503,7 +504,7 @@ int inventory_check_removal(const struct inventory *inventory,
                           "move that file away, or delete it",
                           disk->path);
         else if (inventory_deletes_with(machine, disk))
-            r = disk_files_check_deletion(disk->path, &facts, err);
+            r = is_running ? 0 : disk_files_check_deletion(disk->path, &facts, err);
         else if (inventory_is_inside(machine, disk->path))
             r = error_set(err, EPERM,
                           "ferry has not made the disk '%s': move it out of the machine's "
@@ -520,7 +521,7 @@ int inventory_remove_machine(const struct inventory *inventory,
                              const struct inventory_machine *machine, int *record,
                              struct error *err)
 {
-    int r = inventory_check_removal(inventory, machine, err);
+    int r = inventory_check_removal(inventory, machine, false, err);
     for (size_t i = 0; i < machine->disk_count && !r; i++)
         if (!machine->disks[i].made_by_ferry)
             r = inventory_keep_base(&machine->disks[i], err);

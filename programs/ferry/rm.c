@@ -161,9 +161,7 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
     if ((surprise && !surprise->made_by_ferry && !has_current) ||
         !saved_machine_exists(o->vm.common.runtime_dir, name))
         surprise = NULL;
-    // A running machine still locks its own disks.
-    r = is_running ? inventory_check_independent(&inventory, machine, err)
-                   : inventory_check_removal(&inventory, machine, err);
+    r = inventory_check_removal(&inventory, machine, is_running, err);
     // Two damaged machines must not keep each other from being removed.
     if (!r && has_disks && !machine->has_unknown_needs)
         r = inventory_check_readable(&inventory, machine, err);

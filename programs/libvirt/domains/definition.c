@@ -543,7 +543,7 @@ static int definition_check_removal(struct libvirt_call *call, const struct doma
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
                             "the domain has snapshots, whose data would be deleted with it: use "
                             "`virsh snapshot-delete` first, if you want that");
-    return inventory_check_removal(&inventory, machine, call->err);
+    return inventory_check_removal(&inventory, machine, false, call->err);
 }
 
 static int definition_make_transient(struct libvirt_call *call, const struct domain *domain)

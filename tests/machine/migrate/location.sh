@@ -120,4 +120,12 @@ says "its process dies at the switchover" 1 "*may be running on*" ferry migrate 
 require "the machine arrives" await is_at b doubtful running
 end_machine b doubtful
 says "the copy in doubt can't be removed along with the only disk" 1 "*still uses the file*" ferry rm -f --yes doubtful
+
+require "a third one shares its disk" run_job --name waiting
+export PATH="$DEFECTS:$PATH" FERRY_FAILURE_POINT=target-before-start:kill
+receive b
+says "its target dies at the switchover" 1 "*" ferry migrate waiting "$place" --disks shared --downtime 10s
+require "which leaves it in doubt" is_located a waiting in-doubt
+says "its removal is rejected as well" 1 "*still uses the file*" ferry rm -f --yes waiting
+check "without killing the guest" ferry resume --force waiting
 finish
