@@ -10,6 +10,7 @@
 #include "base/files/replace_file.h"
 #include "devices/net/net_mac.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/machine_location.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
@@ -568,12 +569,16 @@ int domain_call(struct libvirt_call *call, const struct domain *domain, const ch
     return r;
 }
 
-const struct domain_end *domain_find_end(const char *reason)
+const struct domain_end *domain_find_end(const struct libvirt_call *call, const char *machine,
+                                         const json_t *status)
 {
     static const struct domain_end ends[] = {
         {"power-off", 1, 0}, {"reboot", 1, 0},   {"exit", 1, 0}, {"killed", 2, 1},
-        {"crash", 3, 2},     {"migrated", 4, 3}, {NULL, 6, 5},
+        {"crash", 3, 2},     {"migrated", 4, 3}, {"", 0, 5},     {NULL, 6, 5},
     };
+    const char *reason = json_field_text(status, "reason");
+    if (machine_location_read(call->dir, call->runtime_dir, machine).state == LOCATION_MIGRATED)
+        reason = "migrated";
     const struct domain_end *end = ends;
     while (end->reason && strcmp(end->reason, reason) != 0)
         end++;
@@ -582,7 +587,7 @@ const struct domain_end *domain_find_end(const char *reason)
 
 uint32_t domain_state_reason(const struct libvirt_call *call, const struct domain *domain)
 {
-    enum { UNKNOWN, BOOTED = 1, BY_USER = 1, IO_ERROR = 5, SAVED = 5 };
+    enum { BOOTED = 1, BY_USER = 1, IO_ERROR = 5, SAVED = 5 };
     if (domain->state == DOMAIN_RUNNING)
         return BOOTED;
     if (domain->state == DOMAIN_PAUSED)
@@ -590,5 +595,5 @@ uint32_t domain_state_reason(const struct libvirt_call *call, const struct domai
     if (!domain->running && saved_memory_find(call->runtime_dir, domain->machine))
         return SAVED;
     json_auto_t *end = domain->running ? NULL : runtime_dir_read_exit(call->dir, domain->machine);
-    return end ? domain_find_end(json_field_text(end, "reason"))->of_state : UNKNOWN;
+    return domain_find_end(call, domain->machine, end)->of_state;
 }

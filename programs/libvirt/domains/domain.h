@@ -85,7 +85,10 @@ struct domain_end {
     const char *reason; // in exit.json
     uint32_t of_state, of_event;
 };
-const struct domain_end *domain_find_end(const char *reason);
+// `status` is the machine's exit status or the data of its "stopped" event, and may be NULL. A
+// completed migration takes precedence over it.
+const struct domain_end *domain_find_end(const struct libvirt_call *call, const char *machine,
+                                         const json_t *status);
 uint32_t domain_state_reason(const struct libvirt_call *call, const struct domain *domain);
 // Returns the bytes of RAM that the balloon leaves to the guest.
 uint64_t domain_current_memory(const struct domain *domain);

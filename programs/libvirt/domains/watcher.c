@@ -90,7 +90,7 @@ static void watcher_translate(const struct watcher *watcher, struct watched *ent
     else if (strcmp(name, "device-removed") == 0)
         watcher_emit(watcher, entry, DOMAIN_EVENT_DEVICE_REMOVED);
     else if (strcmp(name, "stopped") == 0)
-        entry->stop = domain_find_end(json_field_text(data, "reason"));
+        entry->stop = domain_find_end(&watcher->call, entry->machine, data);
 }
 
 static void watcher_read_machine(const struct watcher *watcher, struct watched *entry)
@@ -140,7 +140,7 @@ static void watcher_compare(struct watcher *watcher, struct watched *entry)
             ? json_pack("[o, O]", machine_config_to_json(&domain.saved->config), domain.labels)
             : NULL;
     json_t *end = domain.running ? NULL : runtime_dir_read_exit(watcher->call.dir, entry->machine);
-    const struct domain_end *reason = domain_find_end(json_field_text(end, "reason"));
+    const struct domain_end *reason = domain_find_end(&watcher->call, entry->machine, end);
     const bool was_brief = exists && !entry->is_running && end && !json_equal(end, entry->end);
     if (entry->client)
         watcher_read_machine(watcher, entry);

@@ -41,6 +41,8 @@ require "migrate" virsh migrate --live Web "$b" $to
 says "the target runs it" 0 "*Web*running*shop*vda*/shared*vdd*/data-b/*" virsh -c "$b" 'list --title; domblklist Web'
 check "with a copy of the disk that it doesn't reach" cmp "$work/disks/own" "$work/data-b/machines/web/disk1"
 says "the source can't run it again" 1 "*shut off (migrated)*has migrated to*" virsh 'domstate Web --reason; start Web'
+require "the source loses its exit status, as in a reboot" await rm "$FERRY_RUNTIME_DIR/web/exit.json"
+says "and still knows that the domain migrated" 0 "*shut off (migrated)*" virsh domstate Web --reason
 says "undefine spares the copy" 1 "*would be deleted*" virsh -c "$b" undefine Web
 check "back" virsh -c "$b" migrate --live Web "$a" $to --suspend --undefinesource
 check "without leaving the old copy" not test -e "$work/data-b/machines/web"
