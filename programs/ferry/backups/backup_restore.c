@@ -1,7 +1,9 @@
 // ferry backup restore
 #include <string.h>
+#include <unistd.h>
 
 #include "base/json_fields.h"
+#include "base/process/terminal.h"
 #include "base/units.h"
 #include "host/backups/backup_hosts.h"
 #include "host/machines/host_path.h"
@@ -12,6 +14,7 @@
 #include "programs/ferry/backups/in_cluster.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/text/output.h"
 
 static int backups_option_net(void *opaque, const char *text, struct error *err)
 {
@@ -130,6 +133,18 @@ static int backups_restore_next(const struct backup_options *o, const struct bac
     return r || backups_restore_one(&one, target, 0, err) ? error_prefix(err, "%s", name) : 0;
 }
 
+// The user only declared the host dead, and the repository may not know about recent migrations.
+static bool backups_confirm_dead(const struct backup_options *o, const json_t *summaries)
+{
+    fprintf(stderr, "warning: these machines will be declared dead and restored:\n");
+    for (size_t i = 0; i < json_array_size(summaries); i++)
+        fprintf(stderr, "  %s\n", output_text_of(json_array_get(summaries, i), "machine"));
+    fprintf(stderr,
+            "Any of them that migrated away after the host's last backup could then run twice.\n"
+            "To exclude those, first back up your surviving hosts to the same repository.\n");
+    return o->yes || !isatty(STDIN_FILENO) || terminal_confirm();
+}
+
 static int backups_restore_all(const struct subcommand *command, const struct backup_options *o,
                                const struct backup_target *target, struct error *err)
 {
@@ -139,9 +154,9 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     backup_display_begin(&display, IMAGE_STEP_RESTORE);
     int r = backup_host_find_machines(target, o->host, o->at, &display.observer, &summaries, err);
     backup_display_end(&display);
-    if (o->restore.is_original_dead && json_array_size(summaries))
-        fprintf(stderr, "warning: this includes machines that migrated away after the host's "
-                        "last backup. Check that none of them is running on another host\n");
+    if (o->restore.is_original_dead && json_array_size(summaries) &&
+        !backups_confirm_dead(o, summaries))
+        return error_set(err, ECANCELED, "nothing was restored");
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))
             status = command_fail(command, err);
@@ -186,7 +201,7 @@ static int backups_restore(const struct subcommand *command, void *values, struc
     if (o->all &&
         options_check_form(command, o->common.given, "with --all",
                            "all host from at password-file declare-dead accept-settings disk-dir "
-                           "start format runtime-dir cluster") != OPTIONS_GO)
+                           "start yes format runtime-dir cluster") != OPTIONS_GO)
         return STATUS_USAGE;
     if (backups_restore_find_place(command, values, err))
         return -err->code;
@@ -221,6 +236,9 @@ static const struct option_spec options[] = {
                 "restore all machines of a lost host, as of its last backups"),
     TEXT_OPTION("host", "NAME", struct backup_options, host,
                 "that host, as in `ferry backup ls --wide` (the only one in the repository)",
+                .needs = "all"),
+    FLAG_OPTION("yes", struct backup_options, yes,
+                "Don't ask before declaring all of a host's machines dead", .letter = 'y',
                 .needs = "all"),
     OPTION_USE_ROOM(struct backup_options, use_room),
     MEMBER_CALL_OPTION("net", "KIND[,...]", backups_option_net, struct backup_options, restore,

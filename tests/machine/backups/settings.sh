@@ -75,6 +75,9 @@ before=$(ferry backup ls stays --from "$repository" --format json | jq -r '.[0].
 await sh -c "[ \$(date +%s) -gt $before ]"
 stopped late idle >/dev/null && stopped own idle >/dev/null
 mkdir -m 700 "$work/other" "$work/other/.machines" && mv "$machines/moves" "$machines/own" "$work/other/.machines"
+decline() { echo n | script -qec "ferry backup restore --all --declare-dead --start --from $repository --runtime-dir $work/new" /dev/null; }
+says "machines are listed before they're declared dead" 1 "*  moves*could then run twice*nothing was restored*" decline
+check "and declining restores none" has_restored '[]'
 require "another host gets one, and backs up only its own" other backup own --to "$repository"
 says "a machine that has moved isn't restored with its former host" 0 "*'moves'*has moved*also had 'unsaved'*" \
     restore --all --host "$(host_of stays)"
