@@ -414,8 +414,8 @@ static int restoring_write_files(struct restoring *s, struct error *err)
     }
     if (!r && !restore->is_trial)
         r = saved_command_import(restore->runtime_dir, restore->name,
-                                 json_object_get(s->backup->record, "command"), err);
-    return r || !login ? r : login_import(&s->config, directory, login, 0, err);
+                                 json_object_get(s->backup->record, "command"), false, err);
+    return r || !login ? r : login_import(&s->config, directory, login, 0, "", err);
 }
 
 // Two restores of one machine may run at once. Only the first to finish gets the identity.

@@ -171,7 +171,7 @@ static int login_add_port(struct machine_config *config, uint16_t port, struct e
 // ---- files ----
 
 struct login_files {
-    const char *directory;
+    const char *directory, *suffix; // the suffix is appended to each file name, and may be NULL
     const char *host_key, *public_host_key; // as in struct ssh_key
 };
 
@@ -194,12 +194,13 @@ static int login_read_file(const char *directory, const char *name, char **text,
     return r ? error_set_errno(err, -r, "reading '%s'", path) : 0;
 }
 
-static int login_write_file(const char *directory, const char *name, const char *text,
+static int login_write_file(const struct login_files *files, const char *name, const char *text,
                             struct error *err)
 {
-    char path[PATH_MAX];
+    char path[PATH_MAX], suffixed[NAME_MAX];
     struct whole_file file;
-    int r = file_path(directory, name, path, err);
+    snprintf(suffixed, sizeof(suffixed), "%s%s", name, files->suffix ?: "");
+    int r = file_path(files->directory, suffixed, path, err);
     if (!r)
         r = whole_file_open(&file, path, err);
     if (r)
@@ -208,26 +209,27 @@ static int login_write_file(const char *directory, const char *name, const char 
     return whole_file_end(&file, 0, err);
 }
 
-static int login_write_public_key(const char *directory, const char *name,
+static int login_write_public_key(const struct login_files *files, const char *name,
                                   const struct ssh_key *key, struct error *err)
 {
     char text[sizeof(key->public_line) + 1];
     snprintf(text, sizeof(text), "%s\n", key->public_line);
-    return login_write_file(directory, name, text, err);
+    return login_write_file(files, name, text, err);
 }
 
 // Generates the key with which ferry logs in, and adds it to `keys`.
-static int login_make_own_key(const char *directory, struct login_keys *keys, struct error *err)
+static int login_make_own_key(const struct login_files *files, struct login_keys *keys,
+                              struct error *err)
 {
     char path[PATH_MAX];
     struct ssh_key key;
     int r = ssh_key_create(&key, err);
     if (!r)
-        r = login_write_file(directory, "ssh_key", key.private_text, err);
+        r = login_write_file(files, "ssh_key", key.private_text, err);
     if (!r)
-        r = login_write_public_key(directory, "ssh_key.pub", &key, err);
+        r = login_write_public_key(files, "ssh_key.pub", &key, err);
     if (!r)
-        r = file_path(directory, "ssh_key.pub", path, err);
+        r = file_path(files->directory, "ssh_key.pub", path, err);
     return r ? r : login_keys_add(keys, path, err);
 }
 
@@ -250,7 +252,7 @@ static int quote_directory(const char *directory, char *out, size_t size, struct
     return 0;
 }
 
-static int write_ssh_config(const struct machine_config *config, const char *directory,
+static int write_ssh_config(const struct machine_config *config, const struct login_files *files,
                             const char *user, struct error *err)
 {
     static const char format[] = "Host %s.ferry\n"
@@ -263,14 +265,14 @@ static int write_ssh_config(const struct machine_config *config, const char *dir
                                  "    StrictHostKeyChecking yes\n";
     char quoted[2 * PATH_MAX], host_lines[60] = "", *text;
     uint16_t port = login_find_port(config);
-    int r = quote_directory(directory, quoted, sizeof(quoted), err);
+    int r = quote_directory(files->directory, quoted, sizeof(quoted), err);
     if (r)
         return r;
     if (port) // otherwise the address isn't known yet (host/machines/ssh_server.h)
         snprintf(host_lines, sizeof(host_lines), "    HostName 127.0.0.1\n    Port %u\n", port);
     if (asprintf(&text, format, config->name, host_lines, user, quoted, config->name, quoted) < 0)
         return error_set(err, ENOMEM, "out of memory");
-    r = login_write_file(directory, "ssh_config", text, err);
+    r = login_write_file(files, "ssh_config", text, err);
     free(text);
     return r;
 }
@@ -281,7 +283,7 @@ static int write_known_hosts(const struct machine_config *config, const struct l
     char *text;
     if (asprintf(&text, "%s.ferry %s\n", config->name, files->public_host_key) < 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = login_write_file(files->directory, "known_hosts", text, err);
+    int r = login_write_file(files, "known_hosts", text, err);
     free(text);
     return r;
 }
@@ -319,6 +321,7 @@ static unsigned list_shares(const struct machine_config *config, struct seed_sha
 int login_add_credentials(struct machine_config *config, const struct seed *seed,
                           const char *directory, struct error *err)
 {
+    const struct login_files files = {.directory = directory};
     char *credentials[SEED_CREDENTIALS];
     if (!config->firmware || strcmp(seed->user, "root") != 0)
         return 0;
@@ -328,7 +331,7 @@ int login_add_credentials(struct machine_config *config, const struct seed *seed
     for (int i = 0; i < SEED_CREDENTIALS; i++) {
         if (!r && credentials[i])
             r = i == SEED_SECRET_CREDENTIAL
-                    ? login_write_file(directory, SECRET_FILE, credentials[i], err)
+                    ? login_write_file(&files, SECRET_FILE, credentials[i], err)
                     : machine_config_add_oem_string(config, credentials[i], err);
         free(credentials[i]);
     }
@@ -391,11 +394,11 @@ int login_create(struct machine_config *config, const char *directory,
     if (!r)
         r = login_add_port(config, 0, err);
     if (!r)
-        r = login_make_own_key(directory, &options->keys, err);
+        r = login_make_own_key(&files, &options->keys, err);
     if (!r)
         r = ssh_key_create(&host_key, err);
     if (!r)
-        r = login_write_public_key(directory, "ssh_host_key.pub", &host_key, err);
+        r = login_write_public_key(&files, "ssh_host_key.pub", &host_key, err);
     if (!r && options->made) {
         *options->made = json_pack("{s:s, s:s, s:s, s:s}", "user", login_find_user(options), "key",
                                    options->keys.lines[options->keys.count - 1], "host_key",
@@ -411,7 +414,7 @@ int login_create(struct machine_config *config, const char *directory,
     if (!r)
         r = write_known_hosts(config, &files, err);
     if (!r)
-        r = write_ssh_config(config, directory, login_find_user(options), err);
+        r = write_ssh_config(config, &files, login_find_user(options), err);
     return r;
 }
 
@@ -480,8 +483,9 @@ int login_follow_name(const struct machine_config *config, const char *directory
     if (r)
         return r;
     key[strcspn(key, "\n")] = 0;
-    r = write_known_hosts(config, &(struct login_files){directory, .public_host_key = key}, err);
-    return r ? r : write_ssh_config(config, directory, user, err);
+    const struct login_files files = {.directory = directory, .public_host_key = key};
+    r = write_known_hosts(config, &files, err);
+    return r ? r : write_ssh_config(config, &files, user, err);
 }
 
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err)
@@ -500,7 +504,7 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
         r = login_add_port(config, 0, err);
     if (r || login_find_port(config) == login_read_port(directory))
         return r;
-    return write_ssh_config(config, directory, user, err);
+    return write_ssh_config(config, &(struct login_files){.directory = directory}, user, err);
 }
 
 int login_follow_port(struct machine_config *config, const struct machine_config *renewed,
@@ -531,7 +535,7 @@ json_t *login_export(const char *directory)
 }
 
 int login_import(struct machine_config *config, const char *directory, const json_t *login,
-                 uint16_t former_port, struct error *err)
+                 uint16_t former_port, const char *suffix, struct error *err)
 {
     const char *user = json_string_value(json_object_get(login, "user")), *key, *public_key, *host;
     key = json_string_value(json_object_get(login, "ssh_key"));
@@ -540,7 +544,7 @@ int login_import(struct machine_config *config, const char *directory, const jso
     if (!user || !seed_user_is_valid(user) || !key || !public_key || !host)
         return error_set(err, EPROTO, "the source sent incomplete SSH keys for the machine");
     char *line = strndup(host, strcspn(host, "\n"));
-    struct login_files files = {.directory = directory, .public_host_key = line};
+    struct login_files files = {.directory = directory, .suffix = suffix, .public_host_key = line};
     int r = line ? 0 : error_set(err, ENOMEM, "out of memory");
     if (former_port && port_is_for_login(login_find_port(config)))
         replace_port(config, login_find_port(config), former_port);
@@ -549,17 +553,17 @@ int login_import(struct machine_config *config, const char *directory, const jso
     if (!r)
         r = login_add_port(config, former_port, err);
     if (!r)
-        r = login_write_file(directory, "ssh_key", key, err);
+        r = login_write_file(&files, "ssh_key", key, err);
     if (!r)
-        r = login_write_file(directory, "ssh_key.pub", public_key, err);
+        r = login_write_file(&files, "ssh_key.pub", public_key, err);
     if (!r)
-        r = login_write_file(directory, "ssh_host_key.pub", host, err);
+        r = login_write_file(&files, "ssh_host_key.pub", host, err);
     if (!r && seed_is_credential(json_field_text(login, SECRET_FILE)))
-        r = login_write_file(directory, SECRET_FILE, json_field_text(login, SECRET_FILE), err);
+        r = login_write_file(&files, SECRET_FILE, json_field_text(login, SECRET_FILE), err);
     if (!r)
         r = write_known_hosts(config, &files, err);
     if (!r)
-        r = write_ssh_config(config, directory, user, err);
+        r = write_ssh_config(config, &files, user, err);
     free(line);
     return r;
 }

@@ -100,9 +100,9 @@ int login_follow_port(struct machine_config *config, const struct machine_config
 json_t *login_export(const char *directory);
 // Creates the files from login_export() on the new host, and chooses another port if the machine's
 // SSH port is in use here. `login` may come from an attacker. Returns 0 or -errno with a message.
-// `former_port` is the result of forwarding_login_port().
+// `former_port` is the result of forwarding_login_port(). `suffix` is appended to each file name.
 int login_import(struct machine_config *config, const char *directory, const json_t *login,
-                 uint16_t former_port, struct error *err);
+                 uint16_t former_port, const char *suffix, struct error *err);
 
 // Finds the port of 127.0.0.1 that leads to the machine's SSH server. Returns 0 if there is none.
 uint16_t login_find_port(const struct machine_config *config);

@@ -162,7 +162,7 @@ json_t *saved_command_export(const char *runtime_dir, const char *name)
 }
 
 int saved_command_import(const char *runtime_dir, const char *name, const json_t *exported,
-                         struct error *err)
+                         bool is_staged, struct error *err)
 {
     char path[PATH_MAX];
     struct whole_file file;
@@ -172,8 +172,8 @@ int saved_command_import(const char *runtime_dir, const char *name, const json_t
     size_t length = bytes ? strlen(bytes) : 0;
     if (!bytes || base64_decode((uint8_t *)bytes, &length) != 0)
         return error_set(err, EINVAL, "the machine's command can't be decoded");
-    if (saved_machine_path(runtime_dir, name, SAVED_COMMAND_FILE, path, err) ||
-        whole_file_open(&file, path, err))
+    const char *to = is_staged ? SAVED_COMMAND_FILE SAVED_NEXT : SAVED_COMMAND_FILE;
+    if (saved_machine_path(runtime_dir, name, to, path, err) || whole_file_open(&file, path, err))
         return error_prefix(err, "saving the command");
     fwrite(bytes, 1, length, file.stream);
     return whole_file_end(&file, 0, err) ? error_prefix(err, "saving the command") : 0;

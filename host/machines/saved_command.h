@@ -50,9 +50,9 @@ void saved_command_free(struct saved_command *command);
 // Returns the file as a new JSON string. NULL if there is none, or if it has more than 512 KiB.
 json_t *saved_command_export(const char *runtime_dir, const char *name);
 // Writes what saved_command_export() has returned elsewhere. Does nothing for NULL. The contents
-// are checked when they are read.
+// are checked when they are read. A staged file takes effect with saved_machine_use_next().
 int saved_command_import(const char *runtime_dir, const char *name, const json_t *exported,
-                         struct error *err);
+                         bool is_staged, struct error *err);
 
 // Runs COMMAND_PROGRAM or TAKE_OVER_PROGRAM.
 int saved_command_spawn(const char *which, const char *runtime_dir, const char *name,

@@ -264,6 +264,13 @@ static const struct staged_file {
 } staged_files[] = {
     {"kernel" SAVED_NEXT, "kernel", true},
     {"initrd" SAVED_NEXT, "initrd", true},
+    {"command" SAVED_NEXT, "command", true},
+    {"ssh_key" SAVED_NEXT, "ssh_key", true},
+    {"ssh_key.pub" SAVED_NEXT, "ssh_key.pub", true},
+    {"ssh_host_key.pub" SAVED_NEXT, "ssh_host_key.pub", true},
+    {"ssh_host_credential" SAVED_NEXT, "ssh_host_credential", true},
+    {"known_hosts" SAVED_NEXT, "known_hosts", true},
+    {"ssh_config" SAVED_NEXT, "ssh_config", true},
     {NEXT_DESCRIPTION, "description.json", false},
     {0},
 };

@@ -61,7 +61,7 @@ int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct 
 // directory must exist: see saved_migration_open().
 int saved_machine_write(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
-// Stages the configuration of a returning machine. Its boot files are staged with this suffix too.
+// Stages the configuration of a returning machine. Its other files are staged with this suffix too.
 #define SAVED_NEXT ".next"
 int saved_machine_write_next(const char *runtime_dir, const struct machine_config *config,
                              struct error *err);

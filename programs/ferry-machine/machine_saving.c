@@ -53,12 +53,14 @@ static int take_secrets(const struct machine_saving *saving, struct error *err)
     const bool takes_command = !saving->request->lease && saving->request->origin != ORIGIN_PEER;
     json_auto_t *command =
         json_string(migration_target_description(saving->request->incoming)->command);
-    int r = takes_command ? saved_command_import(runtime_dir, name, command, err) : 0;
+    int r =
+        takes_command ? saved_command_import(runtime_dir, name, command, saving->is_next, err) : 0;
     if (r || !files->login)
         return r;
     r = saved_machine_path(runtime_dir, name, NULL, directory, err);
     return r ? r
-             : login_import(saving->config, directory, files->login, saving->former_ssh_port, err);
+             : login_import(saving->config, directory, files->login, saving->former_ssh_port,
+                            saving->is_next ? SAVED_NEXT : "", err);
 }
 
 // The images have a limit of their own, which is as large as that of the disks.
@@ -130,8 +132,7 @@ static int machine_saving_write_incoming(const struct machine_saving *saving, st
                            : saved_machine_write(request->runtime_dir, &next, err);
 }
 
-// Saves a machine that was here before. The old copy's disks, boot files and configuration are only
-// replaced at the switchover, but its command and login keys are updated immediately.
+// Saves a machine that was here before. The old copy's files are only replaced at the switchover.
 static int save_return(struct machine_saving *saving, const struct machine_config *old,
                        struct error *err)
 {

@@ -74,6 +74,22 @@ require "it migrates" move service a b
 : >"$guest_home/go"
 check "the target restarts it after a failure" await has_log b service restarted
 
+secrets() { (cd "$work/a/.machines/service" && cksum command* ssh_* known_hosts*); }
+has_old_secrets() { [ "$(secrets)" = "$old_secrets" ]; }
+on b ferry wait service >/dev/null
+for file in command ssh_key known_hosts; do echo old >>"$work/a/.machines/service/$file"; done
+old_secrets=$(secrets)
+require "it restarts" on b ferry start service --no-command
+require "a slow return starts" on b ferry migrate service a --disks copy --bandwidth 4K --detach
+require "and begins to copy" await phase_is b service rounds
+require "and is canceled" on b ferry migrate service --cancel
+check "the old copy keeps its command and login keys" await has_old_secrets
+require "the machine returns" move service b a
+for file in command ssh_key known_hosts; do
+    check "which replaces $file" cmp "$work/a/.machines/service/$file" "$work/b/.machines/service/$file"
+done
+ferry kill service >/dev/null
+
 require "a job has an output file" ferry run $command_image -d --name tied --out "$work/result" -- sh -c "$await_go; echo 42 >result"
 says "the plan says that its command can't move" 0 "*depends on this host*" ferry migrate tied b --disks copy --dry-run
 says "so does the migration" 0 "*depends on this host*" move tied a b
