@@ -156,7 +156,8 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
         complete = false;
     if (d->command && json_object_set_new(object, "command", json_string(d->command)) != 0)
         complete = false;
-    if (d->moves_command && json_object_set_new(object, "moves_command", json_true()) != 0)
+    if (d->moves_command &&
+        json_object_set_new(object, "moves_command", json_string(d->moves_command)) != 0)
         complete = false;
     char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     json_decref(object);
@@ -236,7 +237,9 @@ static int description_decode(struct migrate_description *d, const json_t *objec
     const char *command = json_string_value(json_object_get(object, "command"));
     if (rc == 0)
         rc = machine_config_set_text(&d->command, command, err);
-    d->moves_command = json_is_true(json_object_get(object, "moves_command"));
+    const char *options = json_string_value(json_object_get(object, "moves_command"));
+    if (rc == 0)
+        rc = machine_config_set_text(&d->moves_command, options, err);
     d->has_holes = json_is_true(json_object_get(object, "ballooned"));
     const char *version = json_string_value(json_object_get(object, "version"));
     snprintf(d->version, sizeof(d->version), "%s", version ? version : "unknown");
@@ -291,5 +294,6 @@ void migrate_description_free(struct migrate_description *d)
     machine_config_free(&d->config);
     machine_offer_free(&d->offer);
     free(d->command);
-    d->command = NULL;
+    free(d->moves_command);
+    d->command = d->moves_command = NULL;
 }

@@ -29,7 +29,7 @@ struct migrate_description {
     // Only in a migration: what the source's host runs at each start of the machine
     // (host/machines/saved_command.h), or NULL.
     char *command;
-    bool moves_command; // the target should take over a running background command
+    char *moves_command; // the options of a running command for the target to take over, or NULL
     unsigned streams;
     char version[32]; // of the source's ferry
 };

@@ -171,7 +171,6 @@ static int read_command_forwarder(struct control_request *request, const json_t 
                                   struct migration_params *params, struct error *err)
 {
     const json_t *forwarder = json_object_get(object, "commands");
-    params->moves_command = json_is_true(json_object_get(object, "moves_command"));
     params->commands = forwarder ? control_request_take_fd(request, forwarder, err) : 0;
     return params->commands < 0 ? error_prefix(err, "\"commands\"") : 0;
 }
@@ -311,14 +310,16 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0)
         rc = machine_config_set_text(
             &params.command, json_string_value(json_object_get(object, "saved_command")), &err);
+    const char *options = json_string_value(json_object_get(object, "moves_command"));
+    if (!options && mc->target) // a command that just arrived has no record for the caller to see
+        options = migration_target_description(mc->target)->moves_command;
+    if (rc == 0)
+        rc = machine_config_set_text(&params.moves_command, options, &err);
     if (rc == 0)
         rc = read_tls(request, object, &params, &err);
     if (rc == 0) {
         migration_source_free(mc->source);
         mc->source = NULL;
-        // The caller can't see a command that arrived so recently that it has no record yet.
-        if (mc->target && migration_target_description(mc->target)->moves_command)
-            params.moves_command = true;
         rc = migration_source_start(&mc->source, mc->machine, mc->loop, &params, &listener, &err);
     } else {
         migration_params_free(&params);

@@ -324,7 +324,8 @@ void migration_params_free(struct migration_params *params)
         close(params->commands);
     params->commands = 0;
     free(params->command);
-    params->command = NULL;
+    free(params->moves_command);
+    params->command = params->moves_command = NULL;
     snapshot_carrier_close(&params->snapshots);
     tls_credentials_free(params->tls);
     params->tls = NULL;

@@ -50,8 +50,7 @@ struct migration_params {
     int connector; // opens the connections (base/net/connector.h); -1: the source does it itself
     int snapshots; // the helper that sends the snapshots (snapshot_carrier.h); 0: none
     int commands;  // the helper that forwards the clients of ferry-guest; 0: none
-    char *command; // for the description; may be NULL
-    bool moves_command;
+    char *command, *moves_command; // for the description; may be NULL
     char tls_peer[80];  // the certificate that the target must have (tls_subject_is()); "" = any
     char tls_name[256]; // the host whose certificate the target must have; "" = any of the CA
     bool has_id;        // the caller has chosen the migration's id; otherwise one is generated
@@ -87,7 +86,7 @@ struct migration_listener {
     struct migration_recorder recorder;
 };
 
-// Closes the descriptors and frees params->tls and params->command.
+// Closes the descriptors and frees params->tls and the strings.
 void migration_params_free(struct migration_params *params);
 
 // Starts a migration of a machine that is running or paused. Takes over what

@@ -8,12 +8,13 @@
 #include "base/files/bounded_read.h"
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
+#include "base/json_fields.h"
 #include "base/retry.h"
 #include "vmm/control/console_hub.h"
 
 #define DROPPED_BYTES "dropped_bytes"
 enum { LOG_LIMIT = CONSOLE_LOG_LIMIT + (1 << 20) }; // the last write can exceed the usual limit
-enum { RECORD_LIMIT = 16 << 20, END_SIZE = 64, CHANGE_MS = 30000, CHANGE_POLL_MS = 10 };
+enum { RECORD_LIMIT = 16 << 20, END_SIZE = 64, START_MS = 30000, MOVE_MS = 600000, POLL_MS = 10 };
 
 // The machine's process can write to this directory, so only a new file is safe.
 static int command_record_create_file(const struct runtime_dir *dir, const char *name,
@@ -39,7 +40,8 @@ static int command_record_write(const struct command_record *record)
 }
 
 int command_record_create(struct command_record *record, const struct runtime_dir *dir,
-                          const char *name, char *const *arguments, bool moves, struct error *err)
+                          const char *name, char *const *arguments, const char *moves,
+                          struct error *err)
 {
     int r = command_record_create_file(dir, name, RUNTIME_COMMAND_LOG, &record->log, err);
     if (!r)
@@ -49,7 +51,9 @@ int command_record_create(struct command_record *record, const struct runtime_di
     json_t *words = json_array();
     for (; arguments && *arguments; arguments++)
         json_array_append_new(words, json_string(*arguments) ?: json_string("?"));
-    record->document = json_pack("{s:o, s:b}", "command", words, "moves", moves);
+    if (moves)
+        flock(dir->fd, LOCK_SH);
+    record->document = json_pack("{s:o, s:s*}", "command", words, "moves", moves);
     r = command_record_write(record);
     return r ? error_set_errno(err, -r, "recording the command in '%s'", dir->path) : 0;
 }
@@ -125,7 +129,6 @@ void command_record_import(struct command_record *record, struct byte_reader *st
         return;
     json_object_update_new(record->document, json_loadb((const char *)text, text_length, 0, NULL));
     command_record_add_output(record, log, log_length);
-    command_record_start(record);
 }
 
 // ---- for other commands ----
@@ -159,7 +162,7 @@ bool command_record_is_busy(int fd)
     return false;
 }
 
-static json_t *command_record_read(int fd)
+json_t *command_record_read(int fd)
 {
     auto_free char *text = NULL;
     size_t length = 0;
@@ -168,23 +171,13 @@ static json_t *command_record_read(int fd)
     return json_loadb(text, length, 0, NULL);
 }
 
-bool command_record_has_started(int fd)
-{
-    json_auto_t *document = command_record_read(fd);
-    return json_is_true(json_object_get(document, "has_started"));
-}
-
-uint64_t command_record_dropped_bytes(int fd)
-{
-    json_auto_t *document = command_record_read(fd);
-    return (uint64_t)json_integer_value(json_object_get(document, DROPPED_BYTES));
-}
-
 bool command_record_describe(int fd, json_t *machine)
 {
     json_auto_t *document = command_record_read(fd);
     json_t *status = json_object_get(document, "exit_status");
     json_object_set(machine, "command", json_object_get(document, "command"));
+    if (access(json_field_text(document, "results"), F_OK) == 0)
+        json_object_set(machine, "results", json_object_get(document, "results"));
     if (!json_is_integer(status))
         return false;
     json_object_set(machine, "exit_status", status);
@@ -198,7 +191,7 @@ enum command_mobility command_record_mobility(int fd)
     json_auto_t *document = command_record_is_busy(fd) ? command_record_read(fd) : NULL;
     if (!document)
         return COMMAND_NONE;
-    if (!json_is_true(json_object_get(document, "moves")))
+    if (!json_object_get(document, "moves"))
         return COMMAND_STAYS;
     return json_object_get(document, "has_started") ? COMMAND_MOVES : COMMAND_STARTING;
 }
@@ -206,7 +199,7 @@ enum command_mobility command_record_mobility(int fd)
 enum command_mobility command_record_await_change(int fd, enum command_mobility from,
                                                   const volatile sig_atomic_t *canceled)
 {
-    struct retry retry = retry_begin(CHANGE_MS, CHANGE_POLL_MS);
+    struct retry retry = retry_begin(from == COMMAND_MOVES ? MOVE_MS : START_MS, POLL_MS);
     while (command_record_mobility(fd) == from && !(canceled && *canceled) && retry_pause(&retry))
         continue;
     return command_record_mobility(fd);

@@ -2,10 +2,11 @@
 // log, both files become those of the previous run when the machine starts again.
 //
 //   command.json   {"command": [WORD...], "has_started": BOOL, "dropped_bytes": N,
-//                   "moves": BOOL, "has_exited": BOOL, "exit_status": N}
+//                   "moves": OPTIONS, "results": DIRECTORY, "has_exited": BOOL, "exit_status": N}
 //   command.log    the newest 2 to 4 MiB of the command's output and errors
 //
-// `ferry run` locks both files until it has stopped the machine or handed the command over.
+// `ferry run` locks both files until it has stopped the machine or handed the command over. For a
+// command that can move, it also holds a shared flock() on the runtime directory, despite --rm.
 #pragma once
 
 #include <jansson.h>
@@ -19,9 +20,11 @@ struct command_record { // initially zero
     int fd, log;
 };
 
-// Returns 0 or -errno with a message. Close the record also after a failure.
+// Returns 0 or -errno with a message. Close the record also after a failure. `moves` is the result
+// of run_files_export(), or NULL for a command that stays on this host.
 int command_record_create(struct command_record *record, const struct runtime_dir *dir,
-                          const char *name, char *const *arguments, bool moves, struct error *err);
+                          const char *name, char *const *arguments, const char *moves,
+                          struct error *err);
 // These three do nothing without a record. A full runtime directory doesn't disturb the command.
 void command_record_start(struct command_record *record);
 void command_record_add_output(const struct command_record *record, const void *bytes,
@@ -39,23 +42,22 @@ void command_record_import(struct command_record *record, struct byte_reader *st
 // following functions accept both.
 int command_record_open(const struct runtime_dir *dir, const char *name);
 int command_record_open_previous(const struct runtime_dir *dir, const char *name);
+// Returns the untrusted document as a new reference, or NULL.
+json_t *command_record_read(int fd);
 // Whether `ferry run` is still at work.
 bool command_record_is_busy(int fd);
-bool command_record_has_started(int fd);
-// How much older output command.log no longer has.
-uint64_t command_record_dropped_bytes(int fd);
-// Adds "command" to the description of a machine. If the command has ended, it replaces
+// Adds "command" and "results" to a machine's summary. If the command has ended, it replaces
 // "exit_status", and after the command's own exit also "reason". Returns whether it has ended.
 bool command_record_describe(int fd, json_t *machine);
 
 // What a migration does with the command that this host is recording.
 enum command_mobility { COMMAND_NONE, COMMAND_STAYS, COMMAND_STARTING, COMMAND_MOVES };
 enum command_mobility command_record_mobility(int fd);
-// Waits up to 30 seconds for a value other than `from`, and returns the current value. Stops early
-// once `*canceled` is set; that pointer may be NULL.
+// Waits for a value other than `from`, and returns the current one. Gives up after 30 seconds (10
+// minutes for COMMAND_MOVES), or once `*canceled` is set; that pointer may be NULL.
 enum command_mobility command_record_await_change(int fd, enum command_mobility from,
                                                   const volatile sig_atomic_t *canceled);
 #define COMMAND_STAYS_TEXT                                                                         \
-    "the machine's command still depends on this host, so shutting this host down will kill the "  \
-    "machine. A command can't move if it runs in the foreground, uses --out or --report, or was "  \
+    "until it exits, the machine's command depends on this host, so shutting this host down "      \
+    "will kill the machine. A command can't move if it runs in the foreground or was "             \
     "started by ferry 0.4.0, or if this or an earlier target runs 0.4.0"

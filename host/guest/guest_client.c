@@ -49,7 +49,7 @@ struct guest_client {
     // a program that has forgotten the session can't run a command twice.
     bool is_accepted;
     bool is_over;
-    bool may_move, has_successor, is_released, is_taken, is_resumed, has_ack;
+    bool may_move, has_successor, is_released, is_taken, is_resumed, has_ack, has_progress;
     uint64_t message_start;       // the offset of the first message that isn't completely delivered
     struct byte_writer *handover; // collects the state during guest_client_take_over(), or NULL
     uint64_t stats_number;
@@ -150,6 +150,7 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
         c->has_successor = true;
         break;
     case GUEST_FRAME_HANDOVER:
+        c->has_progress = true;
         if (c->handover && c->handover->length < HANDOVER_LIMIT)
             byte_writer_bytes(c->handover, frame->bytes, frame->length);
         break;
@@ -165,6 +166,8 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
     default:
         if (!c->stream || frame->session != c->stream->session || c->is_over)
             break;
+        if (c->has_successor && !c->may_move && c->owns_machine) // it must wait for --out to finish
+            client_send(c, GUEST_FRAME_HANDOVER, 0);
         c->is_accepted = true;
         c->is_over = frame->type == GUEST_FRAME_CLOSE;
         if (c->is_resumed && frame->number <= INT64_MAX)
@@ -531,16 +534,15 @@ bool guest_client_hand_over(struct guest_client *c, struct byte_writer *state)
 
 void guest_client_take_over(struct guest_client *c, struct byte_writer *state)
 {
-    size_t before;
     pthread_mutex_lock(&c->lock);
     c->handover = state;
     client_send(c, GUEST_FRAME_SUCCESSOR, 0);
     do {
-        before = state->length;
+        c->has_progress = false;
         pthread_mutex_unlock(&c->lock);
         client_await(c, client_is_handed_over, ADOPT_MS, -1);
         pthread_mutex_lock(&c->lock);
-    } while (state->length > before);
+    } while (c->has_progress);
     c->handover = NULL;
     state->length = c->is_released ? state->length : 0;
     pthread_mutex_unlock(&c->lock);
@@ -572,7 +574,7 @@ struct guest_channel *guest_client_resume(struct guest_client *c, struct byte_re
 
 static bool client_has_stats(const struct guest_client *c)
 {
-    return c->stats != NULL;
+    return c->stats || c->state.is_moving;
 }
 
 json_t *guest_client_stats(struct guest_client *c, int timeout_ms)

@@ -181,12 +181,13 @@ int saved_command_import(const char *runtime_dir, const char *name, const json_t
 
 // ---- a run ----
 
-int saved_command_spawn(const char *which, const char *runtime_dir, const char *name,
+int saved_command_spawn(const char *runtime_dir, const char *name, const char *moved,
                         struct error *err)
 {
     char program[PATH_MAX];
     // "" is the default runtime directory. A path instead would choose another data directory.
-    const char *const arguments[] = {program, which, runtime_dir ?: "", name, NULL};
+    const char *const arguments[] = {program, COMMAND_PROGRAM, runtime_dir ?: "",
+                                     name,    moved,           NULL};
     int r = own_program_find("ferry", "runs commands in machines", program, err);
     return r ? r : run_program(arguments, "ferry", err);
 }
@@ -194,7 +195,7 @@ int saved_command_spawn(const char *which, const char *runtime_dir, const char *
 int saved_command_start(const char *runtime_dir, const char *name, struct error *err)
 {
     struct runtime_dir dir;
-    if (saved_command_spawn(COMMAND_PROGRAM, runtime_dir, name, err) == 0)
+    if (saved_command_spawn(runtime_dir, name, NULL, err) == 0)
         return 0;
     if (runtime_dir_open(&dir, runtime_dir, NULL) == 0) {
         kill_machine(&dir, name, &(struct error){0});

@@ -19,9 +19,8 @@
 #define SAVED_COMMAND_FILE "command"
 // `ferry COMMAND_PROGRAM RUNTIME_DIR NAME` runs the saved command in a machine that has just
 // started. The program ends when a process in the background has connected to the machine.
+// With a third argument, "moves" in command_record.h, it takes over a command that migrated here.
 #define COMMAND_PROGRAM "__command"
-// The same for a command that is already running in a machine that has just migrated here.
-#define TAKE_OVER_PROGRAM "__take-over"
 
 struct saved_command {
     const char **arguments, **environment; // each ends with NULL
@@ -54,8 +53,8 @@ json_t *saved_command_export(const char *runtime_dir, const char *name);
 int saved_command_import(const char *runtime_dir, const char *name, const json_t *exported,
                          bool is_staged, struct error *err);
 
-// Runs COMMAND_PROGRAM or TAKE_OVER_PROGRAM.
-int saved_command_spawn(const char *which, const char *runtime_dir, const char *name,
+// Runs COMMAND_PROGRAM. `moved` is its third argument, or NULL.
+int saved_command_spawn(const char *runtime_dir, const char *name, const char *moved,
                         struct error *err);
 // Starts COMMAND_PROGRAM for a machine that has started with `awaits_client`. Kills the machine if
 // that fails.

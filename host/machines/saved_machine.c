@@ -257,21 +257,20 @@ int saved_machine_write_next(const char *runtime_dir, const struct machine_confi
     return write_description(runtime_dir, config, NEXT_DESCRIPTION, err);
 }
 
-// The configuration comes last, because renaming it commits the return.
+// Only the configuration is required. It comes last, because renaming it commits the return.
 static const struct staged_file {
     const char *staged, *final;
-    bool is_optional;
 } staged_files[] = {
-    {"kernel" SAVED_NEXT, "kernel", true},
-    {"initrd" SAVED_NEXT, "initrd", true},
-    {"command" SAVED_NEXT, "command", true},
-    {"ssh_key" SAVED_NEXT, "ssh_key", true},
-    {"ssh_key.pub" SAVED_NEXT, "ssh_key.pub", true},
-    {"ssh_host_key.pub" SAVED_NEXT, "ssh_host_key.pub", true},
-    {"ssh_host_credential" SAVED_NEXT, "ssh_host_credential", true},
-    {"known_hosts" SAVED_NEXT, "known_hosts", true},
-    {"ssh_config" SAVED_NEXT, "ssh_config", true},
-    {NEXT_DESCRIPTION, "description.json", false},
+    {"kernel" SAVED_NEXT, "kernel"},
+    {"initrd" SAVED_NEXT, "initrd"},
+    {"command" SAVED_NEXT, "command"},
+    {"ssh_key" SAVED_NEXT, "ssh_key"},
+    {"ssh_key.pub" SAVED_NEXT, "ssh_key.pub"},
+    {"ssh_host_key.pub" SAVED_NEXT, "ssh_host_key.pub"},
+    {"ssh_host_credential" SAVED_NEXT, "ssh_host_credential"},
+    {"known_hosts" SAVED_NEXT, "known_hosts"},
+    {"ssh_config" SAVED_NEXT, "ssh_config"},
+    {NEXT_DESCRIPTION, "description.json"},
     {0},
 };
 
@@ -290,7 +289,7 @@ int saved_machine_use_next(const char *runtime_dir, const char *name, struct err
     auto_close int dir = r ? -1 : open(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
     for (const struct staged_file *file = staged_files; file->staged && !r; file++)
         if (renameat(dir, file->staged, dir, file->final) != 0 &&
-            !(file->is_optional && errno == ENOENT))
+            (errno != ENOENT || !file[1].staged))
             r = error_set_errno(err, errno, "replacing '%s/%s'", path, file->final);
     return r;
 }

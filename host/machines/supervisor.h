@@ -31,7 +31,7 @@ struct supervisor_task {
     bool takes_back;         // a forced start of a machine that may be on another host
     const struct incoming_files *incoming_files; // NULL unless the machine comes from another host
     bool restarts;                               // the machine's restart policy applies
-    bool takes_command; // the incoming machine is running a background command
+    const char *takes_command; // the options of an incoming machine's background command, or NULL
     // The process only sends a stopped machine, so the restart policy doesn't apply unless a second
     // SUPERVISOR_STARTED reports that the guest was forced to run.
     bool awaits_resume;

@@ -109,8 +109,8 @@ int migration_start_call(struct control_client *client, const struct migration_s
         r = error_set(err, EBUSY,
                       "cannot migrate '%s' until its command has started: try again later",
                       start->name);
-    if (command == COMMAND_MOVES)
-        json_object_set_new(params, "moves_command", json_true());
+    json_auto_t *record = command == COMMAND_MOVES ? command_record_read(start->command) : NULL;
+    json_object_set(params, "moves_command", json_object_get(record, "moves"));
     int helper = -1;
     if (r == 0 && !start->no_snapshots && saved_machine_exists(start->runtime_dir, start->name))
         r = snapshot_send_start(start->runtime_dir, start->name, &helper, err);

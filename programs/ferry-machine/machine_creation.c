@@ -288,8 +288,9 @@ static int start_supervisor(struct process *p, unsigned new_disks, struct error 
         .restarts = (request->save || request->incoming) && p->saving.migration_fd >= 0 &&
                     !request->foreground && !(request->offline && request->incoming),
         .awaits_resume = request->offline && !p->config->temporary,
-        .takes_command = request->incoming && !request->lease && !request->offline &&
-                         migration_target_description(request->incoming)->moves_command,
+        .takes_command = request->incoming && !request->lease && !request->offline
+                             ? migration_target_description(request->incoming)->moves_command
+                             : NULL,
         .sandbox_off = request->sandbox_off};
     return supervisor_start(&task, &p->supervisor, err);
 }

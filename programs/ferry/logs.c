@@ -13,6 +13,7 @@
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/text/guest_text.h"
+#include "programs/ferry/text/output.h"
 
 struct logs_options {
     struct common_options common;
@@ -50,7 +51,8 @@ static int logs_print(void *opaque, const char *bytes, size_t length)
 static void logs_warn_of_gap(const struct logs_options *o, int command, int log)
 {
     struct stat st;
-    const uint64_t dropped = command_record_dropped_bytes(command);
+    json_auto_t *record = command_record_read(command);
+    const uint64_t dropped = output_number_of(record, "dropped_bytes");
     if (!dropped ||
         (o->follow && fstat(log, &st) == 0 && o->printed_bytes >= dropped + (uint64_t)st.st_size))
         return;
@@ -66,9 +68,10 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
     if (!o->vmm && !o->console)
         command =
             o->previous ? command_record_open_previous(dir, name) : command_record_open(dir, name);
+    json_auto_t *record = command_record_read(command);
     // Before the command's start, only the console says what is happening.
     const bool has_command =
-        command_record_has_started(command) || (o->follow && command_record_is_busy(command));
+        json_object_get(record, "has_started") || (o->follow && command_record_is_busy(command));
     const struct machine_log_request request = {.vmm = o->vmm,
                                                 .command = has_command,
                                                 .previous = o->previous,
@@ -88,6 +91,8 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
     guest_text_end(&o->text, stdout);
     if (!r && has_command && o->tail == UINT64_MAX)
         logs_warn_of_gap(o, command, log);
+    if (!r && access(output_text_of(record, "results"), F_OK) == 0)
+        fprintf(stderr, "note: results of '%s': %s\n", name, output_text_of(record, "results"));
     if (!r && (o->follow || !runtime_dir_may_run(dir, name)) && !o->common.in_cluster &&
         machine_client_has_migrated(dir, name, &note))
         fprintf(stderr, "note: %s\n", note.message);

@@ -634,6 +634,9 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
         json_decref(end);
         r = status ? 0 : r;
     }
+    auto_close int command = command_record_open(dir, name);
+    if (json_is_true(json_object_get(status, "moves_command")) && command_record_is_busy(command))
+        json_object_set_new(status, "phase", json_string("handover"));
     if (!r)
         migrate_print_status(name, status, format);
     json_decref(status);

@@ -195,6 +195,9 @@ static int ps_visit(const char *name, bool alive, void *opaque)
     json_t *summary = alive ? describe_alive(o->dir, name, &record, &location) : NULL;
     if (alive && !summary) // the process just exited, perhaps because the machine migrated
         location = machine_location_read(o->dir, o->common.runtime_dir, name);
+    auto_close int command = command_record_open(o->dir, name);
+    if (location.state == LOCATION_MIGRATED && command_record_is_busy(command))
+        fprintf(stderr, "warning: '%s' migrated, but its command still needs this host\n", name);
     if (!summary && supervisor_is_restarting(o->dir, o->common.runtime_dir, name))
         summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
     if (!summary && o->all)
@@ -203,7 +206,6 @@ static int ps_visit(const char *name, bool alive, void *opaque)
         return 0;
     if (!alive)
         ps_add_start_error(o->dir, name, summary);
-    auto_close int command = command_record_open(o->dir, name);
     command_record_describe(command, summary);
     ps_add_local_config(summary, o->common.runtime_dir, record);
     ps_add_location(summary, &location);

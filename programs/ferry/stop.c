@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -23,7 +24,7 @@
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
 
-enum { SHUTDOWN_MS = 1000, ENDING_MS = 5000, ENDING_POLL_MS = 20 };
+enum { SHUTDOWN_MS = 1000, ENDING_MS = 5000, ENDING_POLL_MS = 20, HANDOVER_MS = 120000 };
 
 struct stop_options {
     struct vm_options vm;
@@ -330,6 +331,10 @@ static int stop_at_shutdown(const struct stop_options *o, struct error *err)
         return r;
     r = runtime_dir_list(&dir, add_running, &names, err);
     int status = stop_end_all(&dir, &names, o);
+    struct retry retry = retry_begin(HANDOVER_MS, ENDING_POLL_MS);
+    while (!r && flock(dir.fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) // command_record.h
+        if (!retry_pause(&retry))
+            r = error_set(err, ETIMEDOUT, "a background command still depends on this host");
     free(names.list);
     runtime_dir_close(&dir);
     return r ? r : status;

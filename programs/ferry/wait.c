@@ -154,6 +154,8 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     else if (!has_migrated)
         printf("%s: %s\n", name, reason[0] ? reason : "?");
     fflush(stdout);
+    if (json_object_get(status, "results"))
+        fprintf(stderr, "note: results of '%s': %s\n", name, output_text_of(status, "results"));
     if (!has_migrated && command < 0 && json_object_get(status, "has_owner")) {
         o->has_lost_command = true;
         return error_set(err, EREMOTE,

@@ -18,7 +18,7 @@ int command_report_open(struct command_report *report, const struct command_opti
     if (r)
         return r;
     json_t *words = json_array(), *variables = json_array();
-    for (; *arguments; arguments++)
+    for (; arguments && *arguments; arguments++)
         json_array_append_new(words, json_string(*arguments) ?: json_null());
     // Reports are sent to others, and values of variables are often secrets.
     for (const char *const *variable = options->environment; *variable; variable++)
@@ -85,10 +85,11 @@ int command_report_run(struct command_report *report, struct guest_client *clien
 {
     if (!report->file.document)
         return command_session_run(client, options, arguments, end, err);
-    json_auto_t *first = guest_client_stats(client, ACCESS_TIMEOUT_MS);
-    if (!first)
+    json_auto_t *first = options->resumed ? NULL : guest_client_stats(client, ACCESS_TIMEOUT_MS);
+    if (first)
+        run_report_begin(&report->file, first);
+    else if (!options->resumed)
         return error_set(err, EIO, "--report: the machine doesn't send its counters");
-    run_report_begin(&report->file, first);
     report->client = client;
     int r = sleeping_thread_start(&report->sampler, command_report_sampler_main, report,
                                   "the thread of --report", err);
@@ -96,6 +97,8 @@ int command_report_run(struct command_report *report, struct guest_client *clien
         return r;
     struct command_options reporting = *options;
     reporting.kernel_events = json_array();
+    json_array_extend(reporting.kernel_events,
+                      json_object_get(report->file.document, "kernel_events"));
     r = command_session_run(client, &reporting, arguments, end, err);
     run_report_set(&report->file, "kernel_events", reporting.kernel_events);
     sleeping_thread_stop(&report->sampler);
@@ -116,5 +119,6 @@ int command_report_end(struct command_report *report, const struct subcommand *c
         status = STATUS_FERRY_FAILED;
     }
     run_report_free(&report->file);
+    report->file = (struct run_report){0};
     return status;
 }

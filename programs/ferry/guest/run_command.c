@@ -11,7 +11,6 @@
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/guest/background.h"
-#include "programs/ferry/guest/command_report.h"
 #include "programs/ferry/guest/guest_access.h"
 #include "programs/ferry/guest/guest_boot.h"
 #include "programs/ferry/guest/stop_signals.h"
@@ -236,7 +235,6 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
 {
     struct command_options options = command->options;
     struct guest_exit end = {0};
-    struct command_report report = {0};
     struct error err = {0};
     auto_close int console = start_phases_open_console(dir, config->name);
     struct run_departure departure = {command, config->name, record->log};
@@ -246,16 +244,13 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     options.opaque = &departure;
     guest_client_own_machine(client);
     guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
-    int r =
-        command_report_open(&report, &options, dir->path, config->name, command->arguments, &err);
-    if (!r && command->no_wait)
+    if (command->no_wait)
         run_leave_user(&departure);
-    if (!r && !options.resumed)
-        r = run_await_guest(client, command, cache, dir, config, &err);
+    int r = options.resumed ? 0 : run_await_guest(client, command, cache, dir, config, &err);
     // Until now, the cache may have needed helpers.
     if (!r)
         r = guest_access_confine(&(struct common_options){0}, CALLS_FILES | CALLS_SOCKETS, &err);
-    if (!r)
+    if (!r && !options.resumed)
         r = run_prepare_files(client, command, &err);
     if (!r && command->is_saved && run_has_preparation(command))
         r = run_write_command(command, config->name, true, &err);
@@ -264,7 +259,7 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     if (has_run || command->no_wait)
         command_record_start(record);
     if (has_run)
-        r = command_report_run(&report, client, &options, command->arguments, &end, &err);
+        r = command_report_run(&command->report, client, &options, command->arguments, &end, &err);
     if (r && guest_client_state(client).is_moving) {
         run_leave_user(&departure);
         return STATUS_FERRY_FAILED; // only counts if the handover fails
@@ -274,18 +269,20 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     if (has_run && r && status == STATUS_GUEST_CRASHED && !guest_client_state(client).has_migrated)
         start_phases_print_crash(console);
     status = run_save_results(client, command, config, has_run, status);
-    status = command_report_end(&report, &command_run, status);
+    status = command_report_end(&command->report, &command_run, status);
     command_record_end(record, status, has_exited);
     return status;
 }
 
 // Returns whether the machine's new host took over the command, or its result if it just exited.
-static bool run_hand_over(struct guest_client *client, const struct command_record *record)
+static bool run_hand_over(struct guest_client *client, const struct run_command *command,
+                          const struct command_record *record)
 {
     struct byte_writer state = {0};
     if (!client || !guest_client_state(client).has_migrated)
         return false;
     byte_writer_u64(&state, stop_signals_time_left());
+    json_object_set_new(record->document, "report", run_report_export(&command->report.file));
     command_record_export(record, &state);
     const bool is_taken = guest_client_hand_over(client, &state);
     byte_writer_free(&state);
@@ -307,6 +304,10 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     const uint64_t timeout_ns =
         state.length ? byte_reader_u64(&reader) : command->options.timeout_ns;
     command_record_import(record, &reader);
+    run_report_import(&command->report.file, json_object_get(record->document, "report"));
+    json_object_del(record->document, "report");
+    json_object_set_new(record->document, "results", json_string(command->files.results));
+    command_record_start(record);
     if (reader.failed)
         fprintf(stderr,
                 "warning: the previous host didn't hand over the command's earlier output\n");
@@ -333,13 +334,15 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
         return command_session_fail(&command_run, NULL, &err);
     // The machine's directory lasts at least until the first client has connected.
     auto_close int process = machine_client_open_process(&dir, config->name, NULL);
-    // --out and --report write to this host's files, so their command has to stay here.
     struct command_options *options = &command->options;
-    options->moves = options->is_in_background && !options->report && !command->files.outputs.count;
-    const int r = command_record_create(&record, &dir, config->name, command->arguments,
-                                        options->moves, &err);
+    auto_free char *moves =
+        options->is_in_background ? run_files_export(&command->files, options) : NULL;
+    options->moves = moves != NULL;
+    int r = command_record_create(&record, &dir, config->name, command->arguments, moves, &err);
     int status;
-    if (guest_client_open(&client, &dir, config->name, &err) != 0 || r)
+    if (guest_client_open(&client, &dir, config->name, &err) != 0 || r ||
+        command_report_open(&command->report, options, dir.path, config->name, command->arguments,
+                            &err) != 0)
         status = command_session_fail(&command_run, NULL, &err);
     else if (!command->takes_over)
         status = run_in_guest(client, command, &record, cache, &dir, config);
@@ -349,8 +352,10 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
     if (command->is_saved && command->ready >= 0 && recorded_process_outlasts(process, 0))
         machine_client_call(&dir, config->name, "kill", NULL, &err);
     const bool owns_machine = !command->takes_over || options->resumed;
-    if (owns_machine && !(options->moves && run_hand_over(client, &record)))
+    if (owns_machine && !(options->moves && run_hand_over(client, command, &record)))
         run_end_machine(client, process, &dir, config, status == STATUS_OK);
+    rmdir(command->files.results); // succeeds only if there are no results on this host
+    run_report_free(&command->report.file);
     command_record_close(&record);
     guest_client_close(client);
     runtime_dir_close(&dir);
@@ -416,16 +421,20 @@ static int run_again_in_background(struct run_again *again, struct error *err)
     return r ? r : run_command_finish(command, &(struct boot_cache){0}, &again->config);
 }
 
-int run_command_repeat(const char *runtime_dir, const char *name, bool takes_over)
+int run_command_repeat(const char *runtime_dir, const char *name, const char *moved)
 {
     struct error err = {0};
     // An incoming machine may have nothing saved on this host, and only its name is needed.
-    struct run_again again = {.command = {.runtime_dir = runtime_dir, .takes_over = takes_over}};
+    struct run_again again = {.command = {.runtime_dir = runtime_dir, .takes_over = moved != NULL}};
     snprintf(again.config.name, sizeof(again.config.name), "%s", name);
-    if (takes_over && saved_command_read(runtime_dir, name, &again.saved, &(struct error){0}) == 0)
+    if (moved && saved_command_read(runtime_dir, name, &again.saved, &(struct error){0}) == 0)
         again.command.arguments = (char **)again.saved.arguments;
     again.command.options.timeout_ns = again.saved.timeout_ns;
-    int r = takes_over ? 0 : run_again_load(&again, runtime_dir, name, &err);
+    int r = moved ? 0 : run_again_load(&again, runtime_dir, name, &err);
+    json_auto_t *results = json_loads(moved ?: "", 0, NULL);
+    if (results)
+        r = run_files_import(&again.command.files, &again.command.options, results, runtime_dir,
+                             &again.config, &err);
     if (!r)
         r = run_again_in_background(&again, &err);
     run_again_free(&again);

@@ -3,6 +3,7 @@
 
 #include "host/machines/start_request.h"
 #include "host/provision/boot_cache.h"
+#include "programs/ferry/guest/command_report.h"
 #include "programs/ferry/guest/run_files.h"
 #include "programs/ferry/text/start_phases.h"
 
@@ -13,6 +14,7 @@ struct run_command {
     const char *runtime_dir; // the option; may be NULL
     struct command_options options;
     struct run_files files;
+    struct command_report report;
     const char *setup[RUN_SETUP_LIMIT + 1]; // scripts; ends with NULL
     bool no_cache;
     enum start_phase first_phase;
@@ -47,9 +49,8 @@ int run_command_save(struct run_command *command, const struct machine_config *c
 // the exit status.
 int run_command_finish(struct run_command *command, struct boot_cache *cache,
                        const struct machine_config *config);
-// COMMAND_PROGRAM or TAKE_OVER_PROGRAM (saved_command.h). Prints errors and returns the exit
-// status.
-int run_command_repeat(const char *runtime_dir, const char *name, bool takes_over);
+// COMMAND_PROGRAM (saved_command.h). Prints errors and returns the exit status.
+int run_command_repeat(const char *runtime_dir, const char *name, const char *moved);
 // Starts a saved machine in the background, and runs its saved command with this process's streams.
 // Changes `request`. Prints errors, and returns the exit status.
 int run_command_attach(const char *name, struct start_request *request);

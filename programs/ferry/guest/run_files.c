@@ -7,8 +7,10 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/data_dir.h"
 #include "base/files/path_links.h"
 #include "host/machines/host_path.h"
+#include "host/machines/saved_machine.h"
 #include "programs/ferry/report/run_report.h"
 
 int run_files_add(void *opaque, const char *text, struct error *err)
@@ -172,6 +174,44 @@ int run_files_open(struct run_files *files, struct command_options *options,
             return error_prefix(err, "--out");
     }
     return options->report ? run_files_open_report(files, options, config, err) : 0;
+}
+
+char *run_files_export(const struct run_files *files, const struct command_options *options)
+{
+    if (!files->outputs.count && !options->report)
+        return strdup("");
+    json_auto_t *moved = json_pack("{s:[], s:b, s:s*, s:s*}", "out", "report", !!options->report,
+                                   "user", options->user, "directory", options->directory);
+    for (const char *const *text = files->outputs.texts; *text; text++)
+        if (json_array_append_new(json_object_get(moved, "out"), json_string(*text)) != 0)
+            return NULL;
+    return json_dumps(moved, JSON_COMPACT);
+}
+
+int run_files_import(struct run_files *files, struct command_options *options, json_t *moved,
+                     const char *runtime_dir, const struct machine_config *config,
+                     struct error *err)
+{
+    const json_t *outputs = json_object_get(moved, "out");
+    char path[sizeof(files->report)], *results = files->results;
+    int r = saved_machine_sibling(runtime_dir, "results", results, err);
+    if (r)
+        return r;
+    data_dir_create(results); // mkdtemp() reports a failure
+    snprintf(results + strlen(results), NAME_MAX, "/%s.XXXXXX", config->name);
+    if (!mkdtemp(results))
+        return error_set_errno(err, errno, "cannot create '%s'", results);
+    snprintf(files->report, sizeof(files->report), "%s/report.json", results);
+    options->report = json_is_true(json_object_get(moved, "report")) ? files->report : NULL;
+    json_unpack(moved, "{s?s, s?s}", "user", &options->user, "directory", &options->directory);
+    for (size_t i = 0; i < json_array_size(outputs) && !r; i++) {
+        snprintf(path, sizeof(path), "%s/out%zu", results, i + 1);
+        r = run_files_add(&files->outputs, json_string_value(json_array_get(outputs, i)) ?: "",
+                          err);
+        if (!r)
+            r = copy_helper_open_target(&files->outputs.helpers[i], path, NULL, config, err);
+    }
+    return r;
 }
 
 void run_files_close(struct run_files *files)

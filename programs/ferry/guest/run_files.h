@@ -17,7 +17,7 @@ struct run_file_list {
 struct run_files { // initially zero
     struct run_file_list inputs, outputs;
     int report_directory;
-    char report[NAME_MAX + 32];
+    char report[PATH_MAX + 32], results[PATH_MAX]; // `results` is set by run_files_import()
 };
 
 // `type` is the struct with the command's values, and `member` its struct run_files.
@@ -38,6 +38,13 @@ void run_files_add_program(struct run_files *files, const struct command_options
 // It may replace options->report. `config` has the machine's shared folders.
 int run_files_open(struct run_files *files, struct command_options *options,
                    const struct machine_config *config, struct error *err);
+// Returns --out and --report as JSON for another host, or NULL on failure. The caller frees it.
+char *run_files_export(const struct run_files *files, const struct command_options *options);
+// Replaces run_files_open() on that host, and borrows the strings in `moved`. They are untrusted,
+// so all results go to fixed names in a new directory.
+int run_files_import(struct run_files *files, struct command_options *options, json_t *moved,
+                     const char *runtime_dir, const struct machine_config *config,
+                     struct error *err);
 // Copies the files of --in into the guest, and creates the directories of --out there.
 int run_files_copy_inputs(struct run_files *files, struct guest_client *client,
                           const struct command_options *options, struct error *err);

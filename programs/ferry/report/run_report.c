@@ -147,7 +147,7 @@ void run_report_add_sample(struct run_report *report, json_t *stats)
         json_pack("{s:o, s:f}", "time", report_date(now_us), "elapsed_s", report_elapsed_s(report));
     json_object_update_new(sample, report_counters(stats, report->zero));
     json_object_set_new(sample, "host", conditions_of_load());
-    if (json_array_size(report->samples) == SAMPLES_LIMIT)
+    if (json_array_size(report->samples) >= SAMPLES_LIMIT)
         report_thin_samples(report);
     json_array_append_new(report->samples, sample);
     json_decref(report->stats);
@@ -224,6 +224,22 @@ int run_report_open_named(struct run_report *report, const char *path, const cha
     control_client_close(client);
     runtime_dir_close(&dir);
     return run_report_open(report, path, r ? NULL : &config, err);
+}
+
+json_t *run_report_export(const struct run_report *report)
+{
+    return json_pack("{s:O, s:O, s:O*, s:I, s:I}", "document", report->document, "samples",
+                     report->samples, "zero", report->zero, "interval_ns", report->interval_ns,
+                     "elapsed_ns", clock_monotonic_ns() - report->begin_ns);
+}
+
+void run_report_import(struct run_report *report, const json_t *untrusted)
+{
+    json_object_update(report->document, json_object_get(untrusted, "document"));
+    json_array_extend(report->samples, json_object_get(untrusted, "samples"));
+    report->zero = json_incref(json_object_get(untrusted, "zero"));
+    report->interval_ns = json_field_number(untrusted, "interval_ns") ?: report->interval_ns;
+    report->begin_ns -= json_field_number(untrusted, "elapsed_ns");
 }
 
 int run_report_write(struct run_report *report, bool is_complete, struct error *err)

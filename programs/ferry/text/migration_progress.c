@@ -71,6 +71,7 @@ static const char *progress_describe_phase(const char *phase)
         {"frozen", "the guest is paused while the rest is copied"},
         {"asking", "waiting for the cluster to confirm the new host"},
         {"committing", "the target is starting the machine"},
+        {"handover", "handing over the command and its log: keep this host running"},
         {"completed", "the migration is complete"},
         {"failed", "the migration has failed"},
         {"in-doubt", "the target may or may not have started the machine"},

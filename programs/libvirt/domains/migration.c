@@ -302,6 +302,7 @@ static int transfer_start(struct libvirt_call *call, const struct domain *domain
 
 static int transfer_await(struct libvirt_call *call, const struct domain *domain)
 {
+    auto_close int command = command_record_open(call->dir, domain->machine);
     for (;;) {
         json_auto_t *event = NULL;
         if (control_client_next_event(domain->client, -1, &event, call->err))
@@ -312,6 +313,8 @@ static int transfer_await(struct libvirt_call *call, const struct domain *domain
         if (strcmp(json_field_text(status, "phase"), "completed") != 0)
             return error_set(call->err, EIO, "%s", json_field_text(status, "error"));
         machine_client_await_end(call->dir, domain->machine, END_MS);
+        if (json_object_get(status, "moves_command"))
+            command_record_await_change(command, COMMAND_MOVES, NULL);
         return 0;
     }
 }

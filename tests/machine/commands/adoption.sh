@@ -43,11 +43,16 @@ kill -CONT "$source"
 check "the machine leaves" await is_at a cut ended
 : >"$guest_home/linked"
 check "the source still records its output" await has_log a cut linked
+check "--status reports the handover" [ "$(ferry migrate cut --status --format json | jq -r .phase)" = handover ]
+says "ferry ps warns about it" 0 "*cut*still needs this host*" ferry ps
+says "a shutdown waits for it" 124 "" timeout 1 ferry stop --at-shutdown
 check "the link breaks" kill -KILL "$(helpers a ferry-commands)"
+check "which lets the shutdown finish" ferry stop --at-shutdown
 kill -CONT "$keeper"
 
-require "a quiet job runs" env FERRY_FAILURE_POINT=source-started:stop ferry run $command_image -d --name quiet -- sh -c '
-    echo early; until [ -e go ]; do sleep 0.1; done; echo late; exit 5'
+require "a quiet job runs" env FERRY_FAILURE_POINT=source-started:stop ferry run $command_image -d --name quiet \
+    --out "$work/result" --report "$work/report" -- sh -c '
+    echo early; until [ -e go ]; do sleep 0.1; done; echo late | tee result; exit 5'
 require "and prints a line" await has_log a quiet early
 source=$(ferry ps --format json | jq '.[] | select(.name == "quiet") | .pid')
 ferry migrate quiet b --disks copy --downtime 30s >"$work/output" 2>&1 &
@@ -58,8 +63,10 @@ check "a source that reappears lets go of the command" await is_idle a
 require "an adopted command moves again" at b ferry migrate quiet c --disks copy --downtime 30s
 
 : >"$guest_home/go"
-says "the quiet job has its exit status" 5 "quiet: exited 5" at c ferry wait quiet
-says "and its later output" 0 "warning:*output*late" at c ferry logs quiet
+says "the quiet job has its exit status" 5 "quiet: exited 5*" at c ferry wait quiet
+says "and its later output" 0 "*warning:*output*late*" at c ferry logs quiet
+says "and its results" 0 late cat "$work"/c/.results/quiet.*/out1
+says "and its report" 0 5 jq .exit_status "$work"/c/.results/quiet.*/report.json
 says "the job whose link broke has its exit status" 6 "cut: exited 6" at c ferry wait cut
 says "the busy job has its exit status" 7 "busy: exited 7" at b ferry wait busy
 at b ferry logs busy | sed 1d >"$work/log"

@@ -90,11 +90,31 @@ for file in command ssh_key known_hosts; do
 done
 ferry kill service >/dev/null
 
-require "a job has an output file" ferry run $command_image -d --name tied --out "$work/result" -- sh -c "$await_go; echo 42 >result"
-says "the plan says that its command can't move" 0 "*depends on this host*" ferry migrate tied b --disks copy --dry-run
-says "so does the migration" 0 "*depends on this host*" move tied a b
-says "and ferry rm" 0 "*depends on this host*" ferry rm tied
+results() { echo "$work/$1/.results/$2".*; } # HOST NAME
+require "a job has results and a report" ferry run $command_image -d --name tied --report "$work/report" -w /root/job \
+    --out "$work/result" --out "$work/tree/" -- sh -c "$await_go; echo 42 >result; echo 43 >tree/leaf; exit 3"
+says "the plan says where they go" 0 "*--out*results/NAME*" ferry migrate tied b --disks copy --dry-run
+says "so does the migration" 0 "*--out*results/NAME*" move tied a b
+check "no process remains on the source" await is_idle a
+require "the job is paused" on b ferry pause tied
+require "it migrates again" move tied b c
+check "no process remains on the host in between" await is_idle b
+check "nor a results directory" [ ! -e "$(results b tied)" ]
+require "the job resumes" on c ferry resume tied
+: >"$guest_home/job/go"
+kept=$(results c tied)
+says "ferry wait prints the status and the directory" 3 "tied: exited 3*$kept" on c ferry wait tied
+says "ferry logs prints it too" 0 "*$kept*" on c ferry logs tied
+require "the machine is removed" on c ferry rm tied
+says "its results remain" 0 "42?43" cat "$kept/out1" "$kept/out2/leaf"
+check "the report covers all three hosts" jq -e '.complete and .exit_status == 3 and .command[0] == "sh" and
+    .samples[0].migrations == 0 and .totals.migrations == 2' "$kept/report.json"
+check "the source's path isn't written" [ ! -e "$work/result" ]
+
+ferry rm tied >/dev/null
+require "a temporary job reuses the name" ferry run $command_image -d --rm --name tied --out "$work/result" -- sh -c "$await_go; echo 44 >result"
+require "it migrates" move tied a c
 : >"$guest_home/go"
-check "the file arrives on the first host" await grep -qs 42 "$work/result"
-says "the target says where the exit status is" 125 "*earlier host*" on b ferry wait tied
+check "it's removed when its command exits" nothing_left c tied
+says "both jobs' results are kept" 0 "42?44" sort "$work"/c/.results/tied.*/out1
 finish

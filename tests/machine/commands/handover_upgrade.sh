@@ -17,8 +17,11 @@ says "so does the migration" 0 "$warning" ferry migrate old b --disks copy --dow
 says "and ferry rm" 0 "$warning" ferry rm old
 next_host_warns() { at b ferry migrate old c --disks copy --dry-run 2>&1 | grep -q "depends on this host"; }
 check "and the plan on the next host" await next_host_warns
+says "and its migration" 0 "$warning" at b ferry migrate old c --disks copy --downtime 30s
+says "and its ferry rm" 0 "$warning" at b ferry rm old
 : >"$guest_home/go"
-check "the machine still stops when its command exits" await is_at b old ended
+check "the machine still stops when its command exits" await is_at c old ended
+says "its last host says where the exit status is" 125 "*earlier host*" at c ferry wait old
 
 require "this release starts a command" ferry run $command_image -d --name new -- sh -c "$job"
 says "the plan warns about an old target" 0 "$warning" ferry migrate new b --ferry-path "$old/ferry" --disks copy --dry-run
