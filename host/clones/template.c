@@ -258,7 +258,9 @@ static int template_fill(struct clone_template *t, const struct snapshot_source 
         r = clone_identity_check(config, err);
     if (!r && t->has_memory)
         r = template_note_pending(t, source, config, next, err);
-    char image[IMAGE_NAME_SIZE];
+    char image[IMAGE_NAME_SIZE], digest[IMAGE_DIGEST_SIZE];
+    if (!r && *image_name_find_digest(t->runtime_dir, &source->then, digest))
+        json_object_set_new(t->facts, "digest", json_string(digest));
     if (!r && *image_name_find(t->runtime_dir, config, image))
         json_object_set_new(t->facts, "image", json_string(image));
     for (unsigned i = config->disk_count; !r && i-- > 0;) {

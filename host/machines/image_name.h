@@ -11,3 +11,6 @@ int image_name_record(const char *runtime_dir, const char *machine, const char *
 // migration, the result is the base image's current name or its abbreviated digest.
 const char *image_name_find(const char *runtime_dir, const struct machine_config *config,
                             char out[IMAGE_NAME_SIZE]);
+// Returns `out`, with the digest of the image behind disk0's base or template, or "" if unknown.
+const char *image_name_find_digest(const char *runtime_dir, const struct machine_config *config,
+                                   char out[IMAGE_DIGEST_SIZE]);

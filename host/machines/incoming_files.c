@@ -79,20 +79,19 @@ static int incoming_files_use_shared(struct disk_config *disk, struct claim clai
 
 // Searches this host's store for the image that a disk was made from. The local image is safe to
 // use as the base, because the source compares the contents. The overlay's map must use the same
-// block size as the migration.
-static bool find_image(struct claim base, uint64_t size, struct image *image)
+// block size as the migration. `digest` is optional, and finds the image behind a template.
+static bool find_image(struct claim base, const char *digest, uint64_t size, struct image *image)
 {
     struct image_store store;
     if (!base.unchecked || block_map_choose_block_size(size) != DIRTY_BLOCK_SIZE ||
         image_store_open(&store, NULL, NULL) != 0)
         return false;
-    bool found = image_store_find_path(&store, base.unchecked, image, NULL) == 0;
+    bool found = image_store_find_path(&store, base.unchecked, image, NULL) == 0 ||
+                 (digest && image_store_find(&store, digest, image, NULL) == 0);
     image_store_close(&store);
-    if (found && image->size <= size)
-        return true;
     if (found)
         image_release(image);
-    return false;
+    return found && image->size <= size;
 }
 
 // Chooses the path of a new disk. The file name must not come from the source, because the
@@ -112,11 +111,11 @@ static int choose_path(const struct incoming_files *incoming, const char *runtim
 
 // Whether the disk can be made from its base here too. The base needn't be the same file as the
 // source's, because the source compares the contents.
-static bool incoming_files_has_base(const struct disk_config *disk, uint64_t size)
+static bool incoming_files_has_base(const char *path, uint64_t size)
 {
     struct stat base;
-    return disk->base && block_map_choose_block_size(size) == DIRTY_BLOCK_SIZE &&
-           stat(disk->base, &base) == 0 && S_ISREG(base.st_mode) && (uint64_t)base.st_size <= size;
+    return path && block_map_choose_block_size(size) == DIRTY_BLOCK_SIZE &&
+           stat(path, &base) == 0 && S_ISREG(base.st_mode) && (uint64_t)base.st_size <= size;
 }
 
 // The arguments of incoming_files_choose(), and what this host knows of the machine.
@@ -161,12 +160,10 @@ static int incoming_files_choose_base(const struct choice *c, unsigned index, co
     bool is_allowed = c->incoming->may_use_images && !disk->is_qcow2 &&
                       c->incoming->disks.ways[index] != INCOMING_IN_PLACE &&
                       (lstat(path, &st) != 0 || !S_ISLNK(st.st_mode));
-    if (is_allowed && find_image(c->description->offer.disks[index].base, size, &image)) {
-        image_release(&image);
+    const char *digest = disk->number == 0 ? c->incoming->image : NULL;
+    if (is_allowed && find_image(c->description->offer.disks[index].base, digest, size, &image))
         return machine_config_set_text(&disk->base, image.path, err);
-    }
-    if (is_allowed && copy &&
-        incoming_files_has_base(&(struct disk_config){.base = copy->base}, size))
+    if (is_allowed && copy && incoming_files_has_base(copy->base, size))
         return machine_config_set_text(&disk->base, copy->base, err);
     return 0;
 }
@@ -682,7 +679,7 @@ static int incoming_files_create_pool_disk(struct incoming_files *incoming,
     const bool is_in_place = incoming->disks.ways[index] == INCOMING_IN_PLACE;
     if (!r)
         r = !is_in_place &&
-                    incoming_files_has_base(disk, migration_target_disk(target, index)->size)
+                    incoming_files_has_base(disk->base, migration_target_disk(target, index)->size)
                 ? incoming_files_create_disk(target, index, path, false, err)
                 : incoming_files_create_whole(incoming, target, index, path, err);
     if (!r)

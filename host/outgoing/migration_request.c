@@ -16,6 +16,7 @@
 #include "devices/block/block_nbd.h"
 #include "host/backups/backup_schedules.h"
 #include "host/guest/command_record.h"
+#include "host/machines/image_name.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_client.h"
@@ -350,7 +351,7 @@ static json_t *request_to_json(const struct machine_config *config)
 
 int migration_request_build(struct migration_request *q, struct error *err)
 {
-    char directory[PATH_MAX];
+    char directory[PATH_MAX], image[IMAGE_DIGEST_SIZE];
     int r = saved_machine_path(q->runtime_dir, q->name, NULL, directory, err);
     if (!r)
         r = migration_request_describe(q, err);
@@ -366,6 +367,8 @@ int migration_request_build(struct migration_request *q, struct error *err)
                            "next_start", request_to_json(&q->saved), "devices",
                            request_list_devices(q), "new_disks", q->new_disks);
     json_object_set_new(q->details, "removed_disks", json_integer(request_review_next_start(q)));
+    if (*image_name_find_digest(q->runtime_dir, &q->config, image))
+        json_object_set_new(q->details, "image", json_string(image));
     json_object_set_new(q->details, "login", login_export(directory));
     json_object_set_new(q->details, "removed_snapshots",
                         snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));

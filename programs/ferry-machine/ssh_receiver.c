@@ -162,9 +162,11 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
     receiver->tls_key = o->paths[1];
     receiver->tls_ca = o->paths[2];
     int status = r ? STATUS_FAILED : receiver_open(receiver, err);
-    if (!receiver->is_for_peer)
-        receiver->request.incoming_files.removed_disks =
-            json_field_number(request, "removed_disks");
+    if (!receiver->is_for_peer) {
+        struct incoming_files *files = &receiver->request.incoming_files;
+        files->removed_disks = json_field_number(request, "removed_disks");
+        files->image = json_string_value(json_object_get(request, "image"));
+    }
     receiver->listen = receiver->tls_certificate = receiver->tls_key = receiver->tls_ca = NULL;
     // The machine's process must not have the key.
     json_object_del(request, "key");
