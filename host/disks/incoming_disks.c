@@ -357,6 +357,23 @@ void incoming_disks_abort(const struct incoming_disks *incoming, const char *roo
         inventory_save(&inventory, machine, NULL);
 }
 
+// Updates a file that was shared when the machine left, but that the machine returned without.
+static int incoming_disks_unshare(struct inventory_disk *file, const struct machine_config *config,
+                                  struct error *err)
+{
+    bool was_copied = false;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (disk_identity_compare(&file->identity, &config->disks[i].identity) == DISK_SAME)
+            return 0; // the machine may reach the same file through another mount
+        was_copied |= disk_identity_same_disk(&file->identity, &config->disks[i].identity);
+    }
+    file->stamp = disk_stamp_read(file->path);
+    const enum disk_state outdated = file->made_by_ferry ? DISK_STATE_UNKNOWN : DISK_STATE_OLD;
+    file->state = was_copied && !file->read_only ? outdated : DISK_STATE_DETACHED;
+    // The file may have changed since it was copied, so fork its history to prevent a replacement.
+    return was_copied ? disk_identity_advance(&file->identity, 0, err) : 0;
+}
+
 int incoming_disks_end(const struct incoming_disks *incoming, const char *root,
                        const struct machine_config *config, bool are_old, struct error *err)
 {
@@ -373,5 +390,8 @@ int incoming_disks_end(const struct incoming_disks *incoming, const char *root,
         copy->state = DISK_STATE_OLD;
         copy->stamp = disk_stamp_read(copy->path);
     }
-    return inventory_save(&inventory, machine, err);
+    for (size_t i = 0; !are_old && i < machine->disk_count && !r; i++)
+        if (machine->disks[i].state == DISK_STATE_SHARED && machine->disks[i].number < 0)
+            r = incoming_disks_unshare(&machine->disks[i], config, err);
+    return r ? r : inventory_save(&inventory, machine, err);
 }

@@ -142,8 +142,9 @@ static void preview_open_cards(const struct preview *p)
                              net->number, net->interface));
         if (!net || preview_open_card(p, i, net, &why) == 0)
             continue;
-        const char *kind = net->kind == NET_NAMED ? net->interface : "user";
-        error_set(&err, why.code, "net%u: %s (to change the card: --net net%u=%s%s)", net->number,
+        const char *network = why.code == EADDRINUSE ? net->interface : "NETWORK";
+        const char *kind = net->kind == NET_NAMED ? network : "user";
+        error_set(&err, why.code, "net%u: %s (to change the NIC: --net net%u=%s%s)", net->number,
                   why.message, net->number, net->forwards ? kind : "KIND",
                   net->forwards ? ",tcp=PORT:GUESTPORT" : "");
         incoming_check_append(p->obstacles, &err);

@@ -21,6 +21,16 @@ static void location_set_host(struct machine_location *location, const char *hos
     printable_make(location->host, strlen(location->host), false);
 }
 
+json_t *machine_location_split(json_t *object, const char *key)
+{
+    const char *label = json_field_text(object, key), *as = strstr(label, LOCATION_AS);
+    if (as) {
+        json_object_set_new(object, "new_name", json_string(as + strlen(LOCATION_AS)));
+        json_object_set_new(object, key, json_stringn(label, (size_t)(as - label)));
+    }
+    return object;
+}
+
 static bool location_field_is(const json_t *object, const char *key, const char *value)
 {
     return strcmp(json_field_text(object, key), value) == 0;

@@ -27,6 +27,11 @@ struct machine_location {
     bool is_offline;  // the process exists only to migrate a stopped machine
 };
 
+// After `ferry migrate --name`, the target is labeled "HOST as NAME". For JSON output, this reduces
+// object[key] to the host, and adds the name as "new_name". Returns `object`.
+json_t *machine_location_split(json_t *object, const char *key);
+#define LOCATION_AS " as "
+
 // What a command requires of a machine's location. The strictest requirement is the default.
 enum machine_need {
     NEED_CHANGE,       // the machine is here and isn't being migrated

@@ -477,15 +477,15 @@ static void supervisor_run(int socket, const void *opaque)
         syslog(LOG_DAEMON | LOG_ERR, "cannot take over a command: %s", err.message);
     if (has_replaced && report == SUPERVISOR_NOT_STARTED)
         supervisor_end_incoming(&task, true);
-    if (report == SUPERVISOR_STARTED && task.incoming_files && !task.incoming_files->lease &&
-        task.new_disks)
-        supervisor_end_incoming(&task, false);
     if (report != SUPERVISOR_STARTED) {
         if (!has_replaced && (report || !may_have_run || task.is_next))
             undo_start(&task);
         return;
     }
-    if (task.incoming_files && !task.incoming_files->lease)
+    const bool has_arrived = task.incoming_files && !task.incoming_files->lease;
+    if (has_arrived && (task.new_disks || has_replaced))
+        supervisor_end_incoming(&task, false);
+    if (has_arrived)
         saved_machine_note_files(task.runtime_dir, task.config->name);
     auto_config struct machine_config saved = {0};
     if (task.incoming_files && task.incoming_files->removed_disks &&

@@ -119,6 +119,7 @@ static void ps_add_location(json_t *machine, const struct machine_location *loca
         return;
     if (*location->host && location->state != LOCATION_ARRIVING)
         json_object_set_new(machine, "other_host", json_string(location->host));
+    machine_location_split(machine, "other_host");
     if (!location->has_process)
         json_array_clear(json_object_get(machine, "ports")); // they moved with the machine
     if (location->state == LOCATION_MIGRATED) {
@@ -445,11 +446,14 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
 
 const char *ps_format_state(const json_t *machine, char out[PS_STATE_SIZE])
 {
-    char text[112];
+    char text[112], host[100];
     const char *state = output_text_of(machine, "state");
     const char *reason = explain_state(machine, text, sizeof(text));
     const char *location = output_text_of(machine, "location");
-    const char *host = json_string_value(json_object_get(machine, "other_host")) ?: "another host";
+    const char *other = output_text_of(machine, "other_host");
+    const char *new_name = output_text_of(machine, "new_name");
+    snprintf(host, sizeof(host), "%s%s%s", *other ? other : "another host",
+             *new_name ? LOCATION_AS : "", new_name);
     if (strcmp(state, "ended") == 0 || json_object_get(machine, "offline"))
         state = json_object_get(machine, "cluster_name") ? "stopped here" : "stopped";
     if (strcmp(location, "sending") == 0)

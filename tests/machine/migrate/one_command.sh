@@ -92,6 +92,8 @@ require "host b uses its name and ports" on b ferry run "$GUEST" --name web -d -
 says "all obstacles are reported at once" 1 \
     "*no net7*named 'web'*free space*tap 't1'*network named 'other'*TCP port 8081*UDP port 8082*10.1.1.1*vsock*" \
     move web b --new-disks "$work/local" --net net7=lan
+says "the advice for a missing network doesn't suggest that network" 1 "*named 'lost'*--net net2=NETWORK,tcp=*" \
+    move web b --net net2=lost,tcp=9081:80
 says "before a migration has begun" 1 "*has not been migrated*" ferry migrate web --status
 says "a dry run fails, too" 1 '*"target_obstacles"*no directory*' ferry migrate web b --dry-run --format json --new-disks /nowhere
 on b truncate -s 3M "$work/local/large"

@@ -31,7 +31,12 @@ check "after its cancellation, the new name is free" nothing_left a shop
 says "the old copy has its name and configuration" 0 "web 1 $work/initrd" saved a web '"\(.name) \(.cpus) \(.initrd)"'
 check "and no staged files" [ -z "$(find "$work/a/.machines" -name '*.next')" ]
 
-require "the machine returns under another name" move b web a --name shop
+says "the machine returns under another name" 0 "*web migrated to a as shop: *" move b web a --name shop
+says "which the old host lists" 0 "*migrated to a as shop*" at b ferry ps -a
+says "and mentions in its advice" 1 "*migrated to a as shop, so start it there*" at b ferry start web
+destination() { at b ferry "$@" --format json | jq -r '.. | select(.new_name?) | "\(.other_host // .target)/\(.new_name)"' | sort -u; }
+says "JSON has separate fields for the host and the name" 0 a/shop destination ps -a
+says "in the migration's status too" 0 a/shop destination migrate web --status
 check "which replaces the old one" await lists_only a shop
 check "it takes back its disk" cmp "$work/disk" "$work/b/.machines/web/disk"
 says "and the snapshot that stayed behind" 0 kept snapshot_names a shop
@@ -55,4 +60,33 @@ end_machine b store
 says "--name doesn't bypass a copy that has run since" 1 "*'store'*may be newer*" move a last b --name other
 receive b other --token secret
 says "nor does ferry receive" 1 "*'store'*may be newer*" move a last "$place" --token secret
+
+# ---- shared files that the machine stopped using while it was away ----
+is_listed() { # FILE STATE: and no machine uses it
+    at a ferry disk ls --format json |
+        jq -e --arg path "$work/$1" --arg state "$2" '.[] | select(.path == $path) | .state == $state and .used_by == []' >/dev/null
+}
+require "a machine has two disks" at a run db idle --disk "$work/db.img,size=1M" --disk "$work/spare.img,size=1M"
+end_machine a db
+at a ferry snapshot db first >/dev/null # which makes the inventory record both files
+require "the next host shares them" at a ferry migrate db b --offline --disks shared
+require "and removes one" at b ferry set db --remove disk1
+require "the machine returns" at b ferry migrate db a --offline --disks shared
+check "so that file is detached" await is_listed spare.img detached
+
+require "it leaves again" at a ferry migrate db b --offline --disks shared
+require "a third host copies its disk" at b ferry migrate db c --offline --disks copy
+scribble "$work/db.img" 1 1
+cp "$work/db.img" "$work/expected"
+at c ferry start db >/dev/null
+require "it returns from there" move c db a
+check "the formerly shared file is an old copy" await is_listed db.img old
+says "which no machine uses by accident" 1 "*old copy*" at a run other idle --disk "$work/db.img"
+require "the machine leaves once more" move a db c
+require "its newer copy is deleted" at a ferry disk rm "$work/a/.machines/db/disk"
+says "a return needs consent to overwrite the file" 1 "*ferry disk outdate*" move c db a
+check "because someone else may have changed it" cmp "$work/db.img" "$work/expected"
+at a ferry disk outdate "$work/db.img" >/dev/null
+require "with that consent, it returns" move c db a
+says "to its original file" 0 "$work/db.img" first_disk a db
 finish
