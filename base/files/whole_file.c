@@ -26,7 +26,7 @@ static void remove_unfinished(int number)
                    // this returns
 }
 
-void whole_file_remove_at_signal(int directory, const char *name)
+static void whole_file_remove_at_signal(int directory, const char *name)
 {
     static const int numbers[] = {SIGINT, SIGTERM, SIGHUP};
     struct sigaction action = {.sa_handler = remove_unfinished, .sa_flags = SA_RESETHAND}, before;

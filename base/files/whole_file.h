@@ -28,6 +28,3 @@ int whole_file_check_kind(const char *path, const char *magic, const char *kind,
 // Ends the file. If `error` is 0, the file gets its name; returns 0, or -errno with a message.
 // Otherwise removes the partial file and returns `error`.
 int whole_file_end(struct whole_file *file, int error, struct error *err);
-// For a partial file that the caller writes itself: removes it if a signal other than SIGKILL ends
-// the process. Only the latest name counts, and "" stands for none. `directory` must stay open.
-void whole_file_remove_at_signal(int directory, const char *name);

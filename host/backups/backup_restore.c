@@ -121,7 +121,8 @@ static int restoring_export(void *opaque, int raw, struct error *err)
 int backup_restore_to_file(struct backup *backup, const char *file, const char *path,
                            struct error *err)
 {
-    return disk_export_written(restoring_export, &(struct restoring_file){backup, file}, path, err);
+    return disk_export_as(path, restoring_export, &(struct restoring_file){backup, file}, path,
+                          err);
 }
 
 enum restoring_step { RESTORING_BEGUN, RESTORING_COMPLETE, RESTORING_FAILED };

@@ -63,7 +63,7 @@ int disk_rescue_export(struct control_client *machine, const char *runtime_dir, 
     const struct snapshot_home home = {.runtime_dir = runtime_dir, .machine = name};
     r = backup_source_open(&rescue.source, &home, &config, machine, err);
     if (!r)
-        r = disk_export_written(disk_rescue_write, &rescue, file, err);
+        r = disk_export_as(file, disk_rescue_write, &rescue, file, err);
     backup_source_close(&rescue.source);
     return r;
 }

@@ -9,7 +9,6 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
-#include "base/files/whole_file.h"
 #include "base/ids.h"
 #include "base/log.h"
 #include "base/process/janitor.h"
@@ -18,6 +17,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/rbd_address.h"
+#include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/machines/machine_files.h"
 #include "host/snapshots/snapshot_source.h"
@@ -41,91 +41,18 @@ static const struct export_format *disk_export_format_of(const char *file)
     return NULL;
 }
 
-// A new file that has no name until it is complete, so that an interrupted command leaves nothing.
-struct unnamed_file {
-    int fd, directory, janitor;
-    char partial[PATH_MAX + NAME_MAX]; // its temporary path, if the file system needs one; or ""
-};
-
-// Chooses a name beside `path`, which a signal removes. Returns 0 or -errno.
-static int unnamed_file_choose_name(struct unnamed_file *file, const char *path)
+// Creates a temporary file next to `file`, and returns its descriptor. The path `partial` only
+// exists from the start on file systems that don't support unnamed files, such as NFS.
+static int disk_export_create(const char *file, char partial[PATH_MAX], struct error *err)
 {
-    const char *name = basename(path);
+    const char *name = basename(file);
     uint32_t number;
-    if (random_bytes(&number, sizeof(number)))
-        return -EIO;
-    snprintf(file->partial, sizeof(file->partial), "%.*s%.200s.partial-%08x", (int)(name - path),
-             path, name, number);
-    whole_file_remove_at_signal(file->directory, basename(file->partial));
-    return 0;
-}
-
-static int unnamed_file_clean(const void *path)
-{
-    return path_remove(path);
-}
-
-// Returns 0 or -errno. NFS and most FUSE file systems lack O_TMPFILE.
-static int unnamed_file_open(struct unnamed_file *file, int directory, const char *path)
-{
-    *file = (struct unnamed_file){
-        .fd = openat(directory, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600), .directory = directory};
-    if (file->fd >= 0 || errno != EOPNOTSUPP)
-        return file->fd < 0 ? -errno : 0;
-    const int r = unnamed_file_choose_name(file, path);
-    if (r)
-        return r;
-    file->janitor = janitor_start(unnamed_file_clean, file->partial);
-    file->fd =
-        openat(directory, basename(file->partial), O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    return file->fd < 0 ? -errno : 0;
-}
-
-static void unnamed_file_drop_name(struct unnamed_file *file)
-{
-    if (!file->partial[0])
-        return;
-    unlinkat(file->directory, basename(file->partial), 0);
-    whole_file_remove_at_signal(file->directory, "");
-    janitor_dismiss(&file->janitor);
-    file->partial[0] = 0;
-}
-
-static void unnamed_file_close(struct unnamed_file *file)
-{
-    if (file->fd < 0)
-        return;
-    close(file->fd);
-    unnamed_file_drop_name(file);
-}
-
-// `path` is in the file's directory.
-static int unnamed_file_publish(const struct unnamed_file *file, const char *path,
-                                struct error *err)
-{
-    int r = fsync(file->fd) == 0 ? 0 : -errno;
-    if (!r)
-        r = file->partial[0] ? path_move(file->partial, path) : path_link_unnamed(file->fd, path);
-    if (!r)
-        r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "exporting to '%s'", path) : 0;
-}
-
-// Like unnamed_file_publish(), but replaces an existing file in one step.
-static int unnamed_file_replace(struct unnamed_file *file, const char *path, struct error *err)
-{
-    int r = fsync(file->fd) == 0 ? 0 : -errno;
-    if (!r && !file->partial[0]) {
-        r = unnamed_file_choose_name(file, path);
-        if (!r)
-            r = path_link_unnamed(file->fd, file->partial);
-    }
-    if (!r &&
-        renameat(file->directory, basename(file->partial), file->directory, basename(path)) != 0)
-        r = -errno;
-    if (!r)
-        r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "exporting to '%s'", path) : 0;
+    int r = random_bytes(&number, sizeof(number));
+    if (!r && snprintf(partial, PATH_MAX, "%.*s%.200s.partial-%08x", (int)(name - file), file, name,
+                       number) >= PATH_MAX)
+        r = -ENAMETOOLONG;
+    const int fd = r ? r : disk_files_create_unnamed(partial);
+    return fd < 0 ? error_set_errno(err, -fd, "exporting to '%s'", file) : fd;
 }
 
 static int disk_export_convert(const struct export_format *format, int raw, int converted,
@@ -137,59 +64,62 @@ static int disk_export_convert(const struct export_format *format, int raw, int 
     return run_program_on_files(arguments, "qemu-utils", raw, converted, err);
 }
 
-int disk_export_written(disk_export_writer *write_raw, void *opaque, const char *file,
-                        struct error *err)
-{
-    return disk_export_as(file, write_raw, opaque, file, err);
-}
-
-// Fills `result`, a new file in the directory of `file`. The caller closes it also after a failure.
+// Fills `result`, a new file in the same directory as `file`.
 static int disk_export_produce(const char *extension, disk_export_writer *write_raw, void *opaque,
-                               int directory, const char *file, struct unnamed_file *result,
-                               struct error *err)
+                               const char *file, int result, struct error *err)
 {
     const struct export_format *format = disk_export_format_of(extension);
-    struct unnamed_file spare = {.fd = -1}, *raw = format ? &spare : result;
-    int r = directory < 0 ? directory : unnamed_file_open(raw, directory, file);
-    if (!r && format) {
-        unnamed_file_drop_name(raw);
-        r = unnamed_file_open(result, directory, file);
+    char partial[PATH_MAX];
+    if (!format) {
+        const int r = write_raw(opaque, result, err);
+        return r == -ENOSPC ? error_prefix(err, "writing '%s'", file) : r;
     }
-    r = r ? error_set_errno(err, -r, "exporting to '%s'", file) : write_raw(opaque, raw->fd, err);
-    if (r == -ENOSPC && raw->fd >= 0)
-        error_prefix(err, "writing '%s'", file);
-    if (!r && format)
-        r = disk_export_convert(format, raw->fd, result->fd, err);
-    unnamed_file_close(&spare);
-    return r;
+    auto_close int raw = disk_export_create(file, partial, err);
+    if (raw < 0)
+        return raw;
+    path_remove(partial);
+    const int r = disk_export_produce("", write_raw, opaque, file, raw, err);
+    return r ? r : disk_export_convert(format, raw, result, err);
+}
+
+static int disk_export_remove_partial(const void *partial)
+{
+    return path_remove(partial);
+}
+
+// `file` only appears once it's complete, so an interrupted command leaves nothing behind.
+static int disk_export_publish(const char *extension, disk_export_writer *write_raw, void *opaque,
+                               const char *file, bool replaces, struct error *err)
+{
+    char partial[PATH_MAX];
+    const int fd = disk_export_create(file, partial, err);
+    if (fd < 0)
+        return fd;
+    int janitor = janitor_start(disk_export_remove_partial, partial);
+    const int write_error = disk_export_produce(extension, write_raw, opaque, file, fd, err);
+    int r = write_error ? write_error : disk_files_link(fd, partial);
+    if (!r)
+        r = replaces ? path_rename(partial, file) : path_move(partial, file);
+    if (!r)
+        r = sync_directory_of(file);
+    close(fd);
+    path_remove(partial);
+    janitor_dismiss(&janitor);
+    return r && !write_error ? error_set_errno(err, -r, "exporting to '%s'", file) : r;
 }
 
 int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
                    const char *file, struct error *err)
 {
-    const char *name;
     if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return error_set(err, EEXIST, "'%s' exists: remove it, or choose another name", file);
-    auto_close int directory = path_open_parent(file, &name);
-    struct unnamed_file result = {.fd = -1};
-    int r = disk_export_produce(extension, write_raw, opaque, directory, file, &result, err);
-    if (!r)
-        r = unnamed_file_publish(&result, file, err);
-    unnamed_file_close(&result);
-    return r;
+    return disk_export_publish(extension, write_raw, opaque, file, false, err);
 }
 
 int disk_export_replacing(disk_export_writer *write, void *opaque, const char *file,
                           struct error *err)
 {
-    const char *name;
-    auto_close int directory = path_open_parent(file, &name);
-    struct unnamed_file result = {.fd = -1};
-    int r = disk_export_produce("", write, opaque, directory, file, &result, err);
-    if (!r)
-        r = unnamed_file_replace(&result, file, err);
-    unnamed_file_close(&result);
-    return r;
+    return disk_export_publish("", write, opaque, file, true, err);
 }
 
 static int disk_export_write_layers(void *layers, int raw, struct error *err)
@@ -200,24 +130,22 @@ static int disk_export_write_layers(void *layers, int raw, struct error *err)
 int disk_export_unnamed(const char *extension, const struct block_reader *disk, const char *beside,
                         struct error *err)
 {
-    const char *name;
-    auto_close int directory = path_open_parent(beside, &name);
-    struct unnamed_file result = {.fd = -1};
+    char partial[PATH_MAX];
+    const int fd = disk_export_create(beside, partial, err);
+    if (fd < 0)
+        return fd;
+    path_remove(partial);
     const int r = disk_export_produce(extension, disk_export_write_layers,
-                                      &(struct snapshot_layers){.reader = *disk}, directory, beside,
-                                      &result, err);
-    if (r) {
-        unnamed_file_close(&result);
-        return r;
-    }
-    unnamed_file_drop_name(&result);
-    return result.fd;
+                                      &(struct snapshot_layers){.reader = *disk}, beside, fd, err);
+    if (r)
+        close(fd);
+    return r ? r : fd;
 }
 
 static int disk_export_to_file(void *file, struct block_reader *disk, struct error *err)
 {
-    return disk_export_written(disk_export_write_layers, &(struct snapshot_layers){.reader = *disk},
-                               file, err);
+    return disk_export_as(file, disk_export_write_layers,
+                          &(struct snapshot_layers){.reader = *disk}, file, err);
 }
 
 int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink, void *opaque,

@@ -30,13 +30,9 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
 // Like disk_export_open(), for a disk that no process is writing to.
 int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink, void *opaque,
                            struct error *err);
-// Creates `file` from the raw image that `write_raw` writes to the empty file `raw`, which stays
-// open.
+// Writes a raw image to the empty file `raw`, and leaves that open.
 typedef int disk_export_writer(void *opaque, int raw, struct error *err);
-int disk_export_written(disk_export_writer *write_raw, void *opaque, const char *file,
-                        struct error *err);
-// The same in the format of `extension`, such as ".qcow2". With "", the file stays as it is
-// written.
+// Creates `file` from that image, in the format that the end of `extension` selects ("" for raw).
 int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
                    const char *file, struct error *err);
 // Like disk_export_as() with "", but replaces an existing file, which the caller has checked.

@@ -122,7 +122,7 @@ int vm_snapshots_export_disk(const struct common_options *common, const char *ma
                                 json_pack("{s:s, s:s*}", "id", id, "snapshot", snapshot), NULL, 0,
                                 CHECK_MS, NULL, err);
     if (!r)
-        r = disk_export_written(vm_snapshots_receive_disk, client, file, err);
+        r = disk_export_as(file, vm_snapshots_receive_disk, client, file, err);
     control_client_close(client);
     vm_stream_close(&stream);
     return r;

@@ -192,7 +192,7 @@ await has_begun
 # Its command gets the signal to end: it leaves nothing but a whole file.
 kill -TERM $snapshot
 wait $snapshot
-check "a snapshot's command that was ended leaves nothing half-written" not ls "$work"/shot.partial*
+check "a snapshot's command that was ended leaves nothing half-written" await eval 'not ls "$work"/shot.partial*'
 await ferry snapshot shot "$work/settled" # the machine may still be at the first one
 ferry snapshot shot "$work/shot" >/dev/null 2>&1 &
 snapshot=$!
@@ -239,7 +239,7 @@ await grep -q "blk loop" "$FERRY_RUNTIME_DIR/first/console.log"
 pid=$(ferry ps --format json | jq .[0].pid)
 kill -9 "$pid"
 while kill -0 "$pid" 2>/dev/null; do :; done
-says "kill -9: the disk can be used again" 0 "second" busy second
+says "kill -9: the disk can be used again" 0 "*second" busy second
 says "but not while it is in use" 1 "*busy.img' is in use by process *(ferry)*" busy third
 check "its end" ferry kill second
 ferry rm --all >/dev/null
