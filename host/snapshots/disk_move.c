@@ -28,7 +28,7 @@ struct move {
     struct inventory_machine *machine;
     struct inventory_disk *disk;
     const char *to;
-    bool is_there;  // the user has moved the file
+    bool is_there;  // the file is already at `to`, usually because the user moved it
     bool is_copied; // to another file system
 };
 
@@ -267,6 +267,21 @@ static bool disk_move_undo(const struct move *move)
            disk_files_delete_moved(move->to, move->is_copied, NULL) == 0;
 }
 
+// Deletes the copied original if that frees space for the records, and returns whether it did.
+static bool disk_move_free_space(struct move *move, int *original)
+{
+    struct stat file, directory;
+    if (fstat(*original, &file) != 0 || stat(move->machine->directory, &directory) != 0 ||
+        file.st_dev != directory.st_dev || file.st_nlink > 1 || !file.st_blocks)
+        return false;
+    move->is_there = true; // from here on, the copy must survive every failure
+    move->is_copied = false;
+    const int r = disk_files_delete_moved(move->disk->path, true, NULL);
+    close(*original); // an open file keeps its blocks
+    *original = -1;
+    return r == 0;
+}
+
 static int disk_move_locked(struct move *move, struct error *err)
 {
     const struct snapshot_home *home = SNAPSHOTS_OF(move->runtime_dir, move->machine->name);
@@ -293,10 +308,12 @@ static int disk_move_locked(struct move *move, struct error *err)
     if (r)
         return r;
     r = disk_move_record(move, err);
+    if ((r == -ENOSPC || r == -EDQUOT) && move->is_copied && disk_move_free_space(move, &fd))
+        r = disk_move_record(move, err);
     if (r && disk_move_undo(move))
         return error_prefix(err, "the disk stays where it was");
     if (r || snapshot_identify_disk(home, disk->path, &disk->identity, move->to, err) != 0)
-        return error_prefix(err, "the file is at '%s' now, but ferry can't record that", move->to);
+        return error_prefix(err, "the file is now at '%s', so fix this error and retry", move->to);
     return disk_files_delete_moved(disk->path, move->is_copied, err);
 }
 

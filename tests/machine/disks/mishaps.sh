@@ -128,4 +128,9 @@ head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
 says "a move that can't be recorded fails" 1 "*stays where it was*No space*" ferry disk move full/disk0 "$work/moved"
 says "also to another file system" 1 "*stays where it was*" ferry disk move full/disk0 "$other"
 check "and leaves the disk in its place" test -e "$work/full" -a ! -e "$work/moved" -a ! -e "$other/full"
+rm "$work/small/filler"
+require "an image-based machine has its disk there" from_image inside
+head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
+says "moving that disk away frees enough space" 0 "$work/outside" ferry disk move inside/disk0 "$work/outside"
+check "and keeps its data" sh -c "ferry disk export inside/disk0 $work/inside.raw && cmp -n 1048576 $work/inside.raw $work/image"
 finish
