@@ -175,7 +175,10 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
     if (change->put_count == CHANGE_PUTS || !slot->machine.committing_release)
         return;
     const bool offline = entry->owner.offline;
-    bool failed = slot->report.view.end == END_FAILED && !slot->asked_to_end;
+    // Restoring only the disks starts no process, so the last exit belongs to an earlier run.
+    const bool only_restored =
+        entry->machine.restore_mode == RESTORE_AND_STOP && !slot->report.view.unprepared;
+    bool failed = slot->report.view.end == END_FAILED && !slot->asked_to_end && !only_restored;
     const char *text = failed && !offline ? "failed" : "stopped";
     struct state_record *state = &change_put(change, RECORD_STATE, first->key.name)->state;
     fill_state(state, slot, text, "");
@@ -185,7 +188,7 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
         state->reason[0] = 0;
         return;
     }
-    if (offline && first->value.owner.migration.stage != MIGRATION_ABORTED)
+    if (only_restored || (offline && first->value.owner.migration.stage != MIGRATION_ABORTED))
         state->reason[0] = 0;
     else if (offline && !failed)
         migration_describe_failure(&first->value.owner.migration, state->reason,

@@ -132,6 +132,8 @@ const struct api_method_entry api_methods[] = {
          {"power_cut", API_BOOLEAN, "the machine is off, and its last guest didn't shut down",
           OPTIONAL},
          {"placement", API_OBJECT, "the machine's placement requirements", OPTIONAL},
+         {"growing_disks", API_OBJECT,
+          "the current size in bytes, by ID, of each disk that grows at the next start", OPTIONAL},
          {"origins", API_OBJECT,
           "the path access policy, which says who added each host path (unless an operator did): "
           "`{\"read /boot/vmlinuz\": \"local\"}`",

@@ -339,6 +339,11 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
     cluster_description_identify(&next, json_field_text(machine, "uuid"));
     if (now.config.disk_count && !now.config.disks[0].size)
         now.config.disks[0].size = json_field_number(now.image, "disk_size");
+    const json_t *growing = json_object_get(machine, "growing_disks");
+    for (unsigned i = 0; i < now.config.disk_count; i++) {
+        struct disk_config *disk = &now.config.disks[i];
+        disk->size = json_field_number(growing, DISK_ID(disk->number)) ?: disk->size;
+    }
     if (text_list_has("running paused", ' ', json_field_text(machine, "state")) &&
         daemon_call(common, "vm.device.list", json_incref(params), &live, &why) != 0)
         fprintf(stderr, "warning: cannot reach '%s', so its saved devices are shown: %s\n", name,

@@ -120,8 +120,15 @@ quiet on 1 clone web --name later --no-start 2>/dev/null
 says "a clone that hasn't started keeps its original" 1 "*'later' gets its disks from 'web'*" on 1 rm --force --yes web
 says "ferry vm is another spelling" 0 "web: killed" on 1 vm stop web --timeout 100ms
 says "ps only speaks for this host" 0 "*web *stopped here*" on 1 ps --all
+says "vm ls -q prints only names" 0 "later?web" eval 'on 1 vm ls -q | sort'
+require "a killed machine's disks are restored" quiet on 1 restore web s --yes --disks-only
+says "which leaves it stopped" 0 stopped machine_field web state
 require "a stopped machine's disk gets a mistyped size" quiet on 1 set web --disk-size 2T
 says "which can be corrected" 0 "web: disk0 size 2 MiB*" on 1 set web --disk-size 2M
+says "and is pending" 0 "*disk0 * 1 MiB*grow disk0: 2 MiB*" on 1 info web
+require "the machine is cloned" quiet on 1 clone web --name grown
+says "and the clone's disk has the new size" 0 2097152 stat -c %s "$work"/web/grown-*/disk
+quiet on 1 rm --force --yes grown 2>/dev/null
 name=rival
 require "another machine runs" create disks vm create rival --wait
 says "it can't take that disk" 1 "*another machine*" on 1 set rival --disk "$work/web/disk.img,size=8M"
@@ -137,4 +144,5 @@ says "the suggested command shows the reason" 1 "*too large*" on 1 set web --dis
 says "and the growth remains pending" 0 "*grow disk0: 2 GiB*" on 1 info web
 says "a local machine with the same name gets a warning" 0 "warning: the cluster also has*" on 1 create "$guest" --name web
 says "every command that the ambiguity error suggests exists" 1 "*can't be renamed*" on 1 vm rename web other
+check "including disk export" on 1 vm disk export web/disk0 "$work/web.raw" --snapshot s
 finish

@@ -144,9 +144,10 @@ static int api_clone_plan_disk(const struct cloning *cloning, struct copy_plan *
     if (!source)
         return error_set(err, ENOTSUP,
                          "the machine has got %s since the snapshot: clone a newer snapshot", file);
-    return copy_plan_add_disk(plan, disk,
-                              json_field_number(json_object_get(cloning->template, "files"), file),
-                              source, err);
+    uint64_t size = json_field_number(json_object_get(cloning->template, "files"), file);
+    if (size < disk->size && !api_text(cloning->call, "snapshot"))
+        size = disk->size; // the clone inherits the pending growth
+    return copy_plan_add_disk(plan, disk, size, source, err);
 }
 
 static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const char *name,

@@ -18,6 +18,7 @@
 #include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
+#include "cluster/records/usage.h"
 #include "cluster/worker/cluster_copy.h"
 #include "vmm/config/cluster_description.h"
 
@@ -344,6 +345,22 @@ static json_t *readable_description(const char *text)
     return cluster_description_to_json(&description);
 }
 
+// Returns the last measured size, by ID, of each disk that will grow at the next start.
+static json_t *api_vm_list_growing(const struct machine_entry *entry)
+{
+    auto_description struct cluster_description now = {0};
+    json_t *sizes = json_object();
+    cluster_description_parse(&now, entry->machine.description, NULL);
+    for (unsigned i = 0; i < now.config.disk_count; i++) {
+        const struct disk_config *disk = &now.config.disks[i];
+        const uint64_t size = usage_size_of(&now.config, entry->owner.usage.disks, disk->path)
+                              << 20;
+        if (size && size < disk->size)
+            json_object_set_new(sizes, DISK_ID(disk->number), json_integer((json_int_t)size));
+    }
+    return sizes;
+}
+
 int api_vm_show(struct api_call *call)
 {
     int r = api_read_machine(call);
@@ -378,6 +395,9 @@ int api_vm_show(struct api_call *call)
         json_object_set_new(call->result, "next", readable_description(entry->machine.next));
     if (!owner_is_for_guest(&entry->owner) && entry->owner.last_end == GUEST_POWER_CUT)
         json_object_set_new(call->result, "power_cut", json_true());
+    json_auto_t *growing = owner_is_for_guest(&entry->owner) ? NULL : api_vm_list_growing(entry);
+    if (json_object_size(growing))
+        json_object_set(call->result, "growing_disks", growing);
     json_object_set_new(call->result, "has_run", json_boolean(entry->owner.ran));
     json_object_set_new(call->result, "cards", networks_cards(entry, true));
     json_object_set_new(call->result, "revision", json_integer((json_int_t)entry->machine.mod));

@@ -15,6 +15,7 @@
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/snapshots/disk_export.h"
 #include "programs/ferry/text/migration_progress.h"
 #include "programs/ferry/text/output.h"
 
@@ -25,6 +26,8 @@ enum { PAGE = 1000 }; // machines in one answer
 static const struct option_spec list_options[] = {
     FLAG_OPTION("all", struct vm_options, all,
                 "include deleted machines that a lost host hasn't cleaned up yet", .letter = 'a'),
+    FLAG_OPTION("quiet", struct vm_options, quiet, "Print only the machines' names", .letter = 'q',
+                .excludes = "format"),
     OPTIONS_WIDE,
     OPTIONS_COMMON,
     {0},
@@ -55,12 +58,14 @@ enum {
     ROW_WHY
 };
 
+// Prints only the name if `table` is NULL.
 static void vm_add_row(struct table *table, const char *own_tenant, const char *const *fields)
 {
-    if (strcmp(fields[ROW_TENANT], own_tenant) == 0)
-        table_add(table, "%s", fields[ROW_NAME]);
-    else
-        table_add(table, "%s/%s", fields[ROW_TENANT], fields[ROW_NAME]);
+    const char *tenant = strcmp(fields[ROW_TENANT], own_tenant) == 0 ? "" : fields[ROW_TENANT];
+    json_auto_t *name = json_sprintf("%s%s%s", tenant, *tenant ? "/" : "", fields[ROW_NAME]);
+    if (!table)
+        puts(output_text(name));
+    table_add(table, "%s", output_text(name));
     for (int i = ROW_DESIRED; i <= ROW_CPUS; i++)
         table_add(table, "%s", fields[i]);
     table_add_size(table, strtoull(fields[ROW_MEMORY], NULL, 10));
@@ -86,7 +91,7 @@ static void vm_add_rows(void *table, json_t *answer)
 // Each page is freed before the next one comes. That is quicker than keeping thousands of objects.
 static int vm_print_table(const struct vm_options *o, json_t *params, struct error *err)
 {
-    struct table *table = table_create(columns, o->common.wide);
+    struct table *table = o->quiet ? NULL : table_create(columns, o->common.wide);
     json_t *for_rows = json_copy(params);
     json_object_set_new(for_rows, "rows", json_string(o->common.wide ? "wide" : "short"));
     int r = daemon_visit_pages(&o->common, "vm.list", for_rows, vm_add_rows, table, err);
@@ -342,28 +347,29 @@ static const struct subcommand vm_explain = {
     .calls = &(const struct method_command){"vm.explain", .print = vm_print_explanation},
 };
 
+static const struct subcommand vm_disk = {
+    .name = "vm disk",
+    .arguments = "COMMAND ...",
+    .summary = "Export a cluster machine's disk",
+    .group = (const struct subcommand *const[]){&disk_export_command, NULL},
+};
+
 // Most commands are shared with local machines. Under `ferry vm`, they only find machines of the
 // cluster.
 static const struct subcommand *const subcommands[] = {
-    &vm_create,        &vm_ls,
-    &vm_explain,       &vm_declare_dead,
-    &vm_show,          &command_start,
-    &command_stop,     &command_restart,
-    &command_kill,     &command_rm,
-    &vm_delete,        &vm_migrate_command,
-    &command_events,   &command_wait,
-    &command_logs,     &command_console,
-    &command_screen,   &command_screenshot,
-    &command_type,     &command_exec,
-    &command_ssh,      &command_restore,
-    &command_cp,       &command_pause,
-    &command_port,     &command_resume,
-    &command_reset,    &command_set,
-    &command_info,     &command_balloon,
-    &command_stats,    &command_why,
-    &command_snapshot, &command_clone,
-    &command_backup,   &command_commit,
-    &command_rename,   NULL,
+    &vm_create,       &vm_ls,           &vm_explain,
+    &vm_declare_dead, &vm_show,         &command_start,
+    &command_stop,    &command_restart, &command_kill,
+    &command_rm,      &vm_delete,       &vm_migrate_command,
+    &command_events,  &command_wait,    &command_logs,
+    &command_console, &command_screen,  &command_screenshot,
+    &command_type,    &command_exec,    &command_ssh,
+    &command_restore, &command_cp,      &command_pause,
+    &command_port,    &command_resume,  &command_reset,
+    &command_set,     &command_info,    &command_balloon,
+    &command_stats,   &command_why,     &command_snapshot,
+    &command_clone,   &command_backup,  &command_commit,
+    &command_rename,  &vm_disk,         NULL,
 };
 
 const struct subcommand command_vm = {

@@ -10,7 +10,7 @@
 struct vm_options {
     struct common_options common;
     const char *host;
-    bool wait, no_wait, cancel, all, keep_disks, all_disks, force, offline;
+    bool wait, no_wait, cancel, all, keep_disks, all_disks, force, offline, quiet;
     bool no_trial;    // a restart goes on if the host for its start can't be asked
     bool use_room;    // a start may use the room that the cluster keeps for a failure
     uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: the default
