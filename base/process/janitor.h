@@ -1,4 +1,4 @@
-// Frees a command's large temporary files if the command is killed. The janitor is a copy of the
+// Cleans up after a killed command, such as its large temporary files. The janitor is a copy of the
 // process that waits in its own session, so that Ctrl-C and signals to the process group miss it.
 #pragma once
 

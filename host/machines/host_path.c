@@ -426,6 +426,27 @@ int host_path_check_socket(const char *path, const char *runtime_dir, struct err
     return r;
 }
 
+void host_path_warn_of_disks(const struct machine_config *config, const char *runtime_dir)
+{
+    auto_inventory struct inventory all = {0};
+    if (config->disk_count)
+        saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING | INVENTORY_ONLY_PATHS,
+                                &all, NULL);
+    for (size_t m = 0; m < all.machine_count; m++) {
+        const struct inventory_machine *other = &all.machines[m];
+        if (strcmp(other->name, config->name) == 0 || !migration_record_is_here(other->migration))
+            continue;
+        for (unsigned i = 0; i < config->disk_count; i++) {
+            const struct inventory_disk *disk = inventory_find_file(other, config->disks[i].path);
+            if (disk && disk->number >= 0 && !config->disks[i].read_only)
+                fprintf(
+                    stderr,
+                    "warning: '%s' is also a disk of '%s'. To get a copy, use: ferry clone %s\n",
+                    disk->path, other->name, other->name);
+        }
+    }
+}
+
 void host_path_warn_of_shares(const struct machine_config *config, const char *runtime_dir)
 {
     char machines[PATH_MAX] = "", data[PATH_MAX] = "", resolved[PATH_MAX];

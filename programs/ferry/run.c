@@ -415,10 +415,11 @@ static int run_complete_config(struct run_options *o, struct error *err)
     if (!r)
         r = image_check_disks(config, err);
     // ferryd's descriptions are complete.
-    if (!r && !o->lease.epoch)
+    if (!r && !o->lease.epoch) {
+        host_path_warn_of_disks(config, o->common.runtime_dir);
         image_check_sizes(config);
-    if (!r && !o->lease.epoch)
         r = machine_option_complete_append(config, err);
+    }
     if (r)
         return r;
     if ((o->new_machine.from_image || o->only_creates) && !*config->name)

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/process/janitor.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/inventory.h"
@@ -46,12 +47,13 @@ struct change {
     struct machine_offer live;
     struct machine_config live_config; // empty if the machine is stopped
     bool is_unnamed;           // there is no saved configuration, so `before` is the live one
-    const char *unreleased;    // a device that the guest didn't release in time, or NULL
+    const char *unreleased;    // a device that the guest hasn't released yet, or NULL
     unsigned edited;           // how many of `edits` were sent to the running machine
     unsigned kept_disks;       // one bit for each of `added` that the running machine has already
     unsigned removed, plugged; // devices removed from and added to the running machine so far
     unsigned new_disks;        // one bit for each of `added` whose image was created
     uint64_t old_sizes[MACHINE_DISKS_LIMIT]; // for disks that get enlarged; else 0
+    int janitors[SET_REMOVALS_LIMIT];        // each saves one removal if this process is killed
     json_t *report;
     const char *name;
 };
@@ -295,6 +297,21 @@ static void set_keep_slots(struct change *change)
     }
 }
 
+static int set_edit_unreleased(struct machine_config *config, void *opaque, struct error *err)
+{
+    const struct change *change = opaque;
+    return set_options_remove_device(change->unreleased, &change->live_config, config, err);
+}
+
+// An eject request can't be withdrawn, so it's saved even if the command times out or is killed.
+static int set_save_unreleased(const void *opaque)
+{
+    const struct change *change = opaque;
+    auto_config struct machine_config saved = {0};
+    return saved_machine_edit(change->set->common.runtime_dir, change->name, &saved,
+                              set_edit_unreleased, (void *)change, &(struct error){0});
+}
+
 static int set_change_devices(struct change *change, struct error *err)
 {
     const struct set_options *o = change->set;
@@ -308,9 +325,11 @@ static int set_change_devices(struct change *change, struct error *err)
         const char *id = o->removals[change->removed];
         if (!set_is_plugged(change, id))
             continue;
+        change->unreleased = id;
+        change->janitors[change->removed] = janitor_start(set_save_unreleased, change);
         int r = device_call_remove(change->client, id, o->forces_removal, o->timeout_ns, err);
-        if (r == -ETIMEDOUT)
-            change->unreleased = id;
+        if (r != -ETIMEDOUT)
+            change->unreleased = NULL;
         if (r)
             return r;
     }
@@ -394,6 +413,9 @@ static void set_report_devices(const struct change *change)
                                     &change->config, position++);
         else
             set_report_add(change->report, effect, device.id, "added");
+        if (device.is_disk && change->new_disks >> i & 1)
+            json_object_set_new(json_array_get(change->report, json_array_size(change->report) - 1),
+                                "created_file", json_string(o->added.disks[i].path));
     }
 }
 
@@ -653,15 +675,13 @@ static int set_save(struct change *change, struct error *err)
                                   change, err);
 }
 
-static int set_edit_unreleased(struct machine_config *config, void *opaque, struct error *err)
-{
-    const struct change *change = opaque;
-    return set_options_remove_device(change->unreleased, &change->live_config, config, err);
-}
-
 static int set_change_machine(struct change *change, struct error *err)
 {
-    if (set_save(change, err) == 0)
+    const int r = set_save(change, err);
+    const bool is_pending = change->unreleased && set_save_unreleased(change) == 0;
+    for (unsigned i = 0; i < change->set->removal_count; i++)
+        janitor_dismiss(&change->janitors[i]);
+    if (!r)
         return set_apply(change, err);
     const bool is_undone = set_undo_devices(change);
     machine_files_undo_disks(&change->set->added, change->new_disks);
@@ -671,11 +691,7 @@ static int set_change_machine(struct change *change, struct error *err)
             stderr,
             "warning: some device changes remain until the machine stops (see `ferry info %s`)\n",
             change->name);
-    // An eject request can't be withdrawn, so that removal is saved, as it is in a cluster.
-    auto_config struct machine_config saved = {0};
-    if (change->unreleased &&
-        saved_machine_edit(change->set->common.runtime_dir, change->name, &saved,
-                           set_edit_unreleased, change, &(struct error){0}) == 0)
+    if (is_pending)
         return error_prefix(err, DEVICE_REMOVAL_PENDING ", and nothing else was changed",
                             change->unreleased, change->name);
     return error_prefix(err, "cannot change '%s'", change->name);
@@ -721,6 +737,8 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         json_decref(change.report);
         if (!r) {
             set_note_mounts(&change);
+            host_path_warn_of_disks(&o->added, o->common.runtime_dir);
+            set_options_warn_of_removals(o, set_running(&change) ?: &change.before);
             set_options_note_nics(o, &change.config);
         }
         if (!r && !change.is_unnamed)

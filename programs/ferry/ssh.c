@@ -362,21 +362,11 @@ const struct subcommand command_cp = {
 
 // ---- ssh-config ----
 
-// Adds the address that a machine without a forwarded port has in a network.
-static void print_address(const struct common_options *common, const char *name)
-{
-    auto_config struct machine_config config = {0};
-    struct sockaddr_in server;
-    char address[INET_ADDRSTRLEN];
-    if (saved_machine_read(common->runtime_dir, name, &config, NULL) == 0 &&
-        !login_find_port(&config) && ssh_server_find(&config, &server))
-        printf("    HostName %s\n", inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address)));
-}
-
 static int print_config(const struct common_options *common, const char *name, struct error *err)
 {
-    char path[PATH_MAX], block[4096];
-    size_t n;
+    auto_config struct machine_config config = {0};
+    char path[PATH_MAX], line[4096], address[INET_ADDRSTRLEN];
+    struct sockaddr_in server;
     int r = find_config(common, name, path, err);
     if (r)
         return r;
@@ -384,10 +374,15 @@ static int print_config(const struct common_options *common, const char *name, s
     FILE *file = fd < 0 ? NULL : fdopen(fd, "r");
     if (!file)
         return error_set_errno(err, fd < 0 ? -fd : ENOMEM, "reading '%s'", path);
-    while ((n = fread(block, 1, sizeof(block), file)) > 0)
-        fwrite(block, 1, n, stdout);
+    // The file keeps a removed NIC's forwarded port until the next start.
+    const bool has_no_port = saved_machine_read(common->runtime_dir, name, &config, NULL) == 0 &&
+                             !login_find_port(&config);
+    while (fgets(line, sizeof(line), file))
+        if (!has_no_port || !(strstr(line, "    HostName ") || strstr(line, "    Port ")))
+            fputs(line, stdout);
     fclose(file);
-    print_address(common, name);
+    if (has_no_port && ssh_server_find(&config, &server))
+        printf("    HostName %s\n", inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address)));
     return 0;
 }
 

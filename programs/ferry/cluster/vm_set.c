@@ -324,6 +324,8 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
         r = vm_set_cpu_time(change, err);
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         r = vm_set_device(change, &change->rest.edits[i], err);
+    if (!r)
+        set_options_warn_of_removals(o, change->running ?: &change->next.config);
     if (!r && change->running)
         r = vm_set_hot_plug(change, err);
     if (!r && !set_options_are_empty(&change->rest))

@@ -7,9 +7,12 @@
 #include "base/bytes.h"
 #include "base/crc32c.h"
 #include "host/disks/inventory.h"
+#include "host/machines/login.h"
+#include "programs/ferry/port.h"
 #include "programs/ferry/report/set_report.h"
 #include "vmm/config/card_changes.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/helpers/port_forward.h"
 
 #define MEMBER(m) offsetof(struct machine_config, m), sizeof(((struct machine_config *)0)->m)
 
@@ -439,4 +442,22 @@ void set_options_note_nics(const struct set_options *o, const struct machine_con
     if (machine_config_card_count(&o->added) && set_options_has_seed(config))
         fprintf(stderr, "note: cloud-init only configures the NICs that exist at the first boot, "
                         "so you may need to set up the new NIC in the guest\n");
+}
+
+void set_options_warn_of_removals(const struct set_options *o, const struct machine_config *config)
+{
+    for (unsigned i = 0; i < o->removal_count; i++) {
+        const char *id = o->removals[i];
+        const struct net_config *net = machine_config_find_net_id(config, id);
+        if (!net)
+            continue;
+        char text[1024];
+        json_auto_t *ports = json_array();
+        port_list_add(ports, net->forwards);
+        if (*port_list_format(ports, false, text, sizeof(text)))
+            fprintf(stderr, "warning: removing %s also unpublishes its ports: %s\n", id, text);
+        if (login_find_port(config) ? port_forwards_find_ssh(net->forwards)
+                                    : net == config->nets && set_options_has_seed(config))
+            fprintf(stderr, "warning: removing %s disconnects `ferry ssh`, which uses it\n", id);
+    }
 }

@@ -78,6 +78,8 @@ static void set_report_print_entry(const json_t *entry, const char *name)
     printf("%s: %s: %s%s\n", name, output_text_of(entry, "change"),
            is_now ? "now" : "at the next start",
            json_is_true(json_object_get(entry, "saved")) ? "" : " (not saved)");
+    if (json_object_get(entry, "created_file"))
+        printf("%s: created %s for %s\n", name, output_text_of(entry, "created_file"), id);
     if (json_object_get(entry, "guest_path"))
         printf("%s: the guest sees %s as %s\n", name, id, output_text_of(entry, "guest_path"));
     fflush(stdout);

@@ -24,7 +24,7 @@ if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
     says "settings that the machine refuses" 1 "*'web': *none of the CPUs 255*" ferry set web --cpus 3 --cpu-affinity 255
     check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
 fi
-says "a disk" 0 "web: disk1 added: now*/dev/disk/by-id/virtio-disk1" ferry set web --disk "$work/second,size=2M"
+says "a disk" 0 "web: disk1 added: now*created $work/second for disk1*/dev/disk/by-id/virtio-disk1" ferry set web --disk "$work/second,size=2M"
 check "is there" has web '.disks[1].id == "disk1"'
 says "a disk that doesn't exist" 1 "*nowhere*No such file*" ferry set web --disk "$work/nowhere"
 check "changes nothing" has web '.disks | length == 2'
@@ -80,7 +80,7 @@ check "its ports stay if the option has none" ferry set web --net net0=user
 check "all of them" has web '.nets[0].forward == ["tcp=127.0.0.1/20001:22", "tcp=9090:90"]'
 says "a card that would lose them is refused" 1 "*tcp=9090:90*--unpublish*" ferry set web --net "net0=socket=$work/wire"
 says "a card that isn't there" 1 "*no device 'net3'*" ferry set web --net net3=user
-check "the card is removed" ferry set web --remove net0
+says "removing the NIC warns about its ports" 0 "*warning: *9090->90/tcp*warning: *ferry ssh*" ferry set web --remove net0
 
 says "a device that isn't there" 1 "*'web': it has no device 'disk7', only disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
 check "changes nothing" [ ! -e "$work/third" ]

@@ -84,4 +84,16 @@ check "but the removal is saved" sh -c 'ferry inspect late --next | jq -e ".disk
 says "asked again, it gives it up" 0 "*: disk0 removed: now*" ferry set late --remove disk0
 ferry wait late >/dev/null 2>&1
 check "and passes" says_console late "test=hotplug rounds=1 result=pass"
+
+for signal in 15 9; do
+    require "another slow guest" run slow$signal "hotplug late=1"
+    await says_console slow$signal "hotplug ready"
+    ferry set slow$signal --disk "$work/$signal.img,size=1M" >/dev/null
+    await says_console slow$signal "hotplug inserted"
+    ferry set slow$signal --remove disk0 --timeout 1h &
+    check "is asked to release a disk" await says_console slow$signal "hotplug asked=1"
+    kill -$signal $!
+    check "the removal is saved after signal $signal" await sh -c "ferry inspect slow$signal --next | jq -e '.disks == []'"
+    ferry kill slow$signal >/dev/null
+done
 finish
