@@ -20,7 +20,7 @@ enum { FIFO_POLL_MS = 50, OPEN_DIRECTORIES = 16 };
 
 struct tree_receiver {
     struct guest_channel *channel;
-    bool is_untrusted;
+    bool is_untrusted, is_durable;
     bool is_stream;                 // the target is a pipe or the like
     bool has_searched, has_way_out; // see tree_has_way_out()
     char top[PATH_MAX];
@@ -131,6 +131,8 @@ static int tree_receive_file(struct tree_receiver *t, int dir, const struct tree
         fchmod(fd, mode);
     int r = tree_receive_contents(t, fd, entry);
     futimens(fd, entry->times);
+    if (!r && t->is_durable && fsync(fd) != 0)
+        r = tree_fail(t, errno, entry);
     if (close(fd) != 0 && !r)
         r = tree_fail(t, errno, entry);
     return tree_publish(t, dir, entry, r);
@@ -195,6 +197,13 @@ static int tree_receive_other(struct tree_receiver *t, int dir, const struct tre
 
 // ---- directories ----
 
+// A directory that isn't readable can't be synced, and neither can those of some file systems.
+static int tree_sync_directory(struct tree_receiver *t, int dir, const struct tree_entry *entry)
+{
+    auto_close int fd = t->is_durable ? openat(dir, ".", O_RDONLY | O_CLOEXEC) : -1;
+    return fd >= 0 && fsync(fd) != 0 && errno != EINVAL ? tree_fail(t, errno, entry) : 0;
+}
+
 static int tree_receive_directory(struct tree_receiver *t, int dir, const struct tree_entry *entry,
                                   unsigned depth)
 {
@@ -214,7 +223,7 @@ static int tree_receive_directory(struct tree_receiver *t, int dir, const struct
             r = tree_name_is_plain(child.name) ? tree_receive_entry(t, fd, &child, depth + 1)
                                                : guest_message_refuse(t->err);
     }
-    return r;
+    return r ? r : tree_sync_directory(t, fd, entry);
 }
 
 static int tree_receive_entry(struct tree_receiver *t, int dir, const struct tree_entry *entry,
@@ -334,7 +343,8 @@ static int tree_receive_resolved(struct tree_receiver *t, const struct file_tree
     if (target->needs_directory && !S_ISDIR(entry->mode))
         return error_set(t->err, ENOTDIR, "there is no directory '%s'", target->path);
     tree_limit_space(t, is_directory ? t->top : ".");
-    return tree_receive_entry(t, AT_FDCWD, entry, 0);
+    t->is_durable = target->is_durable;
+    return tree_receive_entry(t, AT_FDCWD, entry, 0) ?: tree_sync_directory(t, AT_FDCWD, entry);
 }
 
 static int tree_begin(struct tree_receiver *t, struct guest_channel *channel,

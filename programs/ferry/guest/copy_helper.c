@@ -18,7 +18,7 @@ enum { UNDO_S = 5 }; // for an interrupted helper, which removes its unfinished 
 
 struct copy_job {
     struct host_path place; // the helper has the anchor, or the stream, as its first descriptor
-    bool is_out, creates_parents, needs_directory;
+    bool is_out, creates_parents, needs_directory, is_durable;
     bool is_stream; // an open pipe, terminal or the like
     bool is_fifo;   // a named pipe that has no reader yet
 };
@@ -52,7 +52,8 @@ static int copy_helper_transfer(struct copy_job *job, struct guest_channel *sess
     const struct file_tree_target target = {.path = name,
                                             .is_untrusted = true,
                                             .is_resolved = !job->is_fifo,
-                                            .needs_directory = job->needs_directory};
+                                            .needs_directory = job->needs_directory,
+                                            .is_durable = job->is_durable};
     return job->is_out ? file_tree_receive(session, &target, err)
                        : file_tree_send(session, name, false, err);
 }
@@ -198,7 +199,7 @@ static int copy_helper_open_exact(struct copy_helper *helper, struct copy_job *j
 int copy_helper_open_target(struct copy_helper *helper, const char *path, const char *source,
                             const struct machine_config *config, struct error *err)
 {
-    struct copy_job job = {.is_out = true, .creates_parents = !source};
+    struct copy_job job = {.is_out = true, .creates_parents = !source, .is_durable = !source};
     const bool has_slash = *path && path[strlen(path) - 1] == '/';
     char whole[2 * PATH_MAX], trimmed[PATH_MAX];
     struct stat st;

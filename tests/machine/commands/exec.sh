@@ -40,6 +40,10 @@ check "a command ends with its client" await not is_locked
 says "the timeout beats a stalled reader and ignored signals" 124 "*timeout has expired" \
     sh -c "ferry exec --timeout 500ms web sh -c 'trap \"\" TERM; flock lock yes' 1<>stalled"
 check "and ends the command" await not is_locked
+list_syncs() { # LeakSanitizer fails under strace
+    ASAN_OPTIONS=$ASAN_OPTIONS:detect_leaks=0 strace -fy -e trace=fsync ferry exec --out kept/ web sh -c "echo 1 >kept/a"
+}
+says "--out syncs its results, because the machine may be removed next" 0 "*/kept/.ferry-copy*/kept>*" list_syncs
 ferry exec --timeout 1h --out partial web sh -c 'echo half >partial; sleep 1000' 2>/dev/null &
 await test -s "$guest_home/partial"
 kill -ALRM $! # the timeout
