@@ -1,5 +1,6 @@
-// Cleans up after a killed command, such as its large temporary files. The janitor is a copy of the
-// process that waits in its own session, so that Ctrl-C and signals to the process group miss it.
+// Cleans up after a killed command, for example by deleting its large temporary files. The janitor
+// is a copy of the process that waits in its own session, so that Ctrl-C and signals to the process
+// group miss it.
 #pragma once
 
 // Allows this program to start janitors. Services don't, because they clean up after their workers.

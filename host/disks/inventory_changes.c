@@ -492,7 +492,7 @@ int inventory_check_removal(const struct inventory *inventory,
         const struct disk_facts facts = inventory_facts_of_removal(disk);
         if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
             r = error_set(err, EBUSY,
-                          "'%s' still uses the file '%s' from whichever host has it now, and that "
+                          "'%s' may be on another host, but still uses the file '%s', which "
                           "is the disk's only copy. Move the disk on that host first (ferry disk "
                           "move). If the machine no longer exists anywhere, run: ferry disk rm %s",
                           machine->name, disk->path, inventory_name_disk(machine, disk, name));

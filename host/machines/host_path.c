@@ -439,10 +439,10 @@ void host_path_warn_of_disks(const struct machine_config *config, const char *ru
         for (unsigned i = 0; i < config->disk_count; i++) {
             const struct inventory_disk *disk = inventory_find_file(other, config->disks[i].path);
             if (disk && disk->number >= 0 && !config->disks[i].read_only)
-                fprintf(
-                    stderr,
-                    "warning: '%s' is also a disk of '%s'. To get a copy, use: ferry clone %s\n",
-                    disk->path, other->name, other->name);
+                fprintf(stderr,
+                        "warning: '%s' is also attached to '%s'. For an independent copy, run: "
+                        "ferry clone %s\n",
+                        disk->path, other->name, other->name);
         }
     }
 }

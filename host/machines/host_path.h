@@ -49,7 +49,8 @@ int host_path_check_description(const char *path, const struct machine_config *c
 int host_path_check_socket(const char *path, const char *runtime_dir, struct error *err);
 // Warns of shared folders that contain one of ferry's own directories.
 void host_path_warn_of_shares(const struct machine_config *config, const char *runtime_dir);
-// Warns about each writable disk that another machine has too. It's allowed, to repair a guest.
+// Warns about writable disks that are also attached to another machine. This is allowed so that
+// one guest can repair another's disk.
 void host_path_warn_of_disks(const struct machine_config *config, const char *runtime_dir);
 
 // ---- copies to and from a guest ----

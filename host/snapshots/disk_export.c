@@ -97,10 +97,11 @@ static int disk_export_publish(const char *extension, disk_export_writer *write_
         return fd;
     int janitor = janitor_start(disk_export_remove_partial, partial);
     const int write_error = disk_export_produce(extension, write_raw, opaque, file, fd, err);
-    int r = write_error ? write_error : disk_files_link(fd, partial);
-    if (!r)
+    const bool needs_rename = replaces || (fcntl(fd, F_GETFL) & O_TMPFILE) != O_TMPFILE;
+    int r = write_error ? write_error : disk_files_link(fd, needs_rename ? partial : file);
+    if (!r && needs_rename)
         r = replaces ? path_rename(partial, file) : path_move(partial, file);
-    if (!r)
+    if (!r && needs_rename)
         r = sync_directory_of(file);
     close(fd);
     path_remove(partial);

@@ -32,7 +32,7 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
                            struct error *err);
 // Writes a raw image to the empty file `raw`, and leaves that open.
 typedef int disk_export_writer(void *opaque, int raw, struct error *err);
-// Creates `file` from that image, in the format that the end of `extension` selects ("" for raw).
+// Creates `file` from that image, in the format given by the file extension ("" for raw).
 int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
                    const char *file, struct error *err);
 // Like disk_export_as() with "", but replaces an existing file, which the caller has checked.

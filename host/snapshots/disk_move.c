@@ -268,11 +268,13 @@ static bool disk_move_undo(const struct move *move)
 }
 
 // Deletes the copied original if that frees space for the records, and returns whether it did.
+// Repeating the command completes the move, but ferry would forget a missing detached disk.
 static bool disk_move_free_space(struct move *move, int *original)
 {
     struct stat file, directory;
-    if (fstat(*original, &file) != 0 || stat(move->machine->directory, &directory) != 0 ||
-        file.st_dev != directory.st_dev || file.st_nlink > 1 || !file.st_blocks)
+    if (move->disk->number < 0 || fstat(*original, &file) != 0 ||
+        stat(move->machine->directory, &directory) != 0 || file.st_dev != directory.st_dev ||
+        file.st_nlink > 1 || !file.st_blocks)
         return false;
     move->is_there = true; // from here on, the copy must survive every failure
     move->is_copied = false;
@@ -313,7 +315,10 @@ static int disk_move_locked(struct move *move, struct error *err)
     if (r && disk_move_undo(move))
         return error_prefix(err, "the disk stays where it was");
     if (r || snapshot_identify_disk(home, disk->path, &disk->identity, move->to, err) != 0)
-        return error_prefix(err, "the file is now at '%s', so fix this error and retry", move->to);
+        return error_prefix(err,
+                            "moved the disk to '%s', but cannot update its records (repeat the "
+                            "command if `ferry disk ls` still shows the old path)",
+                            move->to);
     return disk_files_delete_moved(disk->path, move->is_copied, err);
 }
 

@@ -11,6 +11,7 @@
 #include "base/files/regular_file.h"
 #include "host/machines/host_path.h"
 #include "host/machines/login.h"
+#include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/ssh_server.h"
 #include "programs/ferry/access/machine_access.h"
@@ -47,6 +48,20 @@ static int find_config(const struct common_options *common, const char *name, ch
         "cannot log in to '%s': this host has no key for it. Only image-based machines have one, "
         "and a migration to `ferry receive` leaves it on the source",
         name);
+}
+
+// Reads the configuration that is in effect, because pending changes only apply at the next start.
+static int ssh_read_machine(const struct common_options *common, const char *name,
+                            struct machine_config *config, struct error *err)
+{
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, common->runtime_dir, err);
+    if (r)
+        return r;
+    if (!run_record_describe_running(&dir, name, config))
+        r = saved_machine_read(common->runtime_dir, name, config, err);
+    runtime_dir_close(&dir);
+    return r;
 }
 
 int ssh_way_add(struct ssh_way *way, struct error *err, const char *format, ...)
@@ -100,7 +115,7 @@ static int find_local_way(const struct common_options *common, const char *name,
         r = ssh_way_add(way, err, "-oUser=%s", user);
     if (r)
         return r;
-    r = saved_machine_read(common->runtime_dir, name, &config, err);
+    r = ssh_read_machine(common, name, &config, err);
     if (!r)
         r = runtime_dir_open(&dir, common->runtime_dir, err);
     if (!r) {
@@ -375,8 +390,8 @@ static int print_config(const struct common_options *common, const char *name, s
     if (!file)
         return error_set_errno(err, fd < 0 ? -fd : ENOMEM, "reading '%s'", path);
     // The file keeps a removed NIC's forwarded port until the next start.
-    const bool has_no_port = saved_machine_read(common->runtime_dir, name, &config, NULL) == 0 &&
-                             !login_find_port(&config);
+    const bool has_no_port =
+        ssh_read_machine(common, name, &config, NULL) == 0 && !login_find_port(&config);
     while (fgets(line, sizeof(line), file))
         if (!has_no_port || !(strstr(line, "    HostName ") || strstr(line, "    Port ")))
             fputs(line, stdout);

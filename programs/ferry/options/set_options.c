@@ -458,6 +458,7 @@ void set_options_warn_of_removals(const struct set_options *o, const struct mach
             fprintf(stderr, "warning: removing %s also unpublishes its ports: %s\n", id, text);
         if (login_find_port(config) ? port_forwards_find_ssh(net->forwards)
                                     : net == config->nets && set_options_has_seed(config))
-            fprintf(stderr, "warning: removing %s disconnects `ferry ssh`, which uses it\n", id);
+            fprintf(stderr, "warning: `ferry ssh` connects through %s, so it will stop working\n",
+                    id);
     }
 }

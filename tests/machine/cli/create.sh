@@ -41,10 +41,12 @@ says "a name in the command's place gets a hint" 0 "*note: 'shop' *--name*" crea
 says "a new NIC may need setup in the guest" 0 "*note: cloud-init only*" ferry set copy --net user
 ferry pause copy >/dev/null
 says "starting a paused machine points to resume" 0 "*ferry resume copy*" ferry start copy
+require "a change of network is pending" ferry set copy --net net0=socket="$work/wire",listen --remove net1 --force
+says "which doesn't affect SSH yet" 0 "* Port *" ferry ssh-config copy
 says "removing the login's NIC gets a warning" 0 "*warning: *ferry ssh*" ferry set copy --remove net0 --force
 check "and ssh-config omits its port" sh -c 'ferry ssh-config copy | grep User && ! ferry ssh-config copy | grep " Port "'
 ferry inspect vm >"$work/vm.json"
-says "a copied configuration's disks get a warning" 0 "*also a disk of 'vm'*ferry clone vm*" ferry create --config "$work/vm.json" --name twin
+says "a copied configuration's disks get a warning" 0 "*also attached to 'vm'*ferry clone vm*" ferry create --config "$work/vm.json" --name twin
 says "as they do with set" 0 "*ferry clone vm*" ferry set far --disk "$work/new"
 says "and with run" 0 "*ferry clone vm*" run third idle --disk "$work/new"
 finish

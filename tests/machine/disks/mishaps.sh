@@ -133,4 +133,13 @@ require "an image-based machine has its disk there" from_image inside
 head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
 says "moving that disk away frees enough space" 0 "$work/outside" ferry disk move inside/disk0 "$work/outside"
 check "and keeps its data" sh -c "ferry disk export inside/disk0 $work/inside.raw && cmp -n 1048576 $work/inside.raw $work/image"
+rm "$work/small/filler"
+require "another disk is there" from_image held
+exec 8<"$(ferry inspect held | jq -r '.disks[0].path')" 9<"$(ferry inspect held | jq -r '.disks[0].path').map"
+head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
+says "a move that frees no space reports where the disk is" 1 "*moved the disk to*repeat*" ferry disk move held/disk0 "$work/later"
+exec 8<&- 9<&-
+rm "$work/small/filler"
+check "repeating it completes the move" ferry disk move held/disk0 "$work/later"
+check "without losing data" sh -c "ferry disk export held/disk0 $work/later.raw && cmp -n 1048576 $work/later.raw $work/image"
 finish
