@@ -26,6 +26,7 @@ struct file_tree_target {
     bool is_resolved;
     bool needs_directory; // with `is_resolved`: a single file is refused
     bool is_durable; // with `is_resolved`: sync the copy, because the original may be deleted next
+    uint64_t size_limit; // bytes; 0 for no limit
 };
 // Changes nothing outside the copy, whatever arrives. A file replaces another one only when it is
 // complete. Devices, sockets and refused links are skipped, and make the call fail at the end.

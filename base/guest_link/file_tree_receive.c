@@ -61,7 +61,8 @@ static bool tree_name_is_plain(const char *name)
 static int tree_charge(struct tree_receiver *t, uint64_t bytes, uint64_t entries)
 {
     if (bytes > t->bytes_left || entries > t->entries_left)
-        return error_set(t->err, ENOSPC, "the copy would fill the file system");
+        return error_set(t->err, ENOSPC,
+                         "the copy would fill the file system or exceed its size limit");
     t->bytes_left -= bytes;
     t->entries_left -= entries;
     return 0;
@@ -286,7 +287,7 @@ static void tree_limit_space(struct tree_receiver *t, const char *path)
     const int r = free_space_measure(-1, path, &space);
     if (r && r != -ENODATA)
         return;
-    t->bytes_left = r ? UINT64_MAX : space.available / 10 * 9;
+    t->bytes_left = MIN(t->bytes_left, r ? UINT64_MAX : space.available / 10 * 9);
     // Some FUSE file systems never report free inodes. One that really has none refuses by itself.
     t->entries_left = space.files_available ? space.files_available / 10 * 9 : UINT64_MAX;
 }
@@ -364,6 +365,7 @@ int file_tree_receive(struct guest_channel *channel, const struct file_tree_targ
     struct tree_receiver t;
     struct tree_entry entry;
     int r = tree_begin(&t, channel, &entry, err);
+    t.bytes_left = target->size_limit ?: UINT64_MAX;
     t.is_untrusted = target->is_untrusted;
     if (!r && target->is_resolved)
         r = tree_receive_resolved(&t, target, &entry);

@@ -37,6 +37,7 @@ enum guest_frame_type {
     GUEST_FRAME_HANDOVER = 42,  // the bytes are the next part of the old client's state
     GUEST_FRAME_RELEASE = 43,   // the old client gives up the session and the machine
     GUEST_FRAME_TAKEN = 44,
+    GUEST_FRAME_NO_SUCCESSOR = 45, // from the machine: its new host runs 0.4.0
 };
 
 enum {

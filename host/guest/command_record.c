@@ -8,13 +8,12 @@
 #include "base/files/bounded_read.h"
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
-#include "base/json_fields.h"
 #include "base/retry.h"
 #include "vmm/control/console_hub.h"
 
 #define DROPPED_BYTES "dropped_bytes"
 enum { LOG_LIMIT = CONSOLE_LOG_LIMIT + (1 << 20) }; // the last write can exceed the usual limit
-enum { RECORD_LIMIT = 16 << 20, END_SIZE = 64, START_MS = 30000, MOVE_MS = 600000, POLL_MS = 10 };
+enum { RECORD_LIMIT = 16 << 20, END_SIZE = 64, POLL_MS = 10 };
 
 // The machine's process can write to this directory, so only a new file is safe.
 static int command_record_create_file(const struct runtime_dir *dir, const char *name,
@@ -176,8 +175,6 @@ bool command_record_describe(int fd, json_t *machine)
     json_auto_t *document = command_record_read(fd);
     json_t *status = json_object_get(document, "exit_status");
     json_object_set(machine, "command", json_object_get(document, "command"));
-    if (access(json_field_text(document, "results"), F_OK) == 0)
-        json_object_set(machine, "results", json_object_get(document, "results"));
     if (!json_is_integer(status))
         return false;
     json_object_set(machine, "exit_status", status);
@@ -197,9 +194,10 @@ enum command_mobility command_record_mobility(int fd)
 }
 
 enum command_mobility command_record_await_change(int fd, enum command_mobility from,
+                                                  unsigned timeout_ms,
                                                   const volatile sig_atomic_t *canceled)
 {
-    struct retry retry = retry_begin(from == COMMAND_MOVES ? MOVE_MS : START_MS, POLL_MS);
+    struct retry retry = retry_begin(timeout_ms, POLL_MS);
     while (command_record_mobility(fd) == from && !(canceled && *canceled) && retry_pause(&retry))
         continue;
     return command_record_mobility(fd);

@@ -2,11 +2,12 @@
 // log, both files become those of the previous run when the machine starts again.
 //
 //   command.json   {"command": [WORD...], "has_started": BOOL, "dropped_bytes": N,
-//                   "moves": OPTIONS, "results": DIRECTORY, "has_exited": BOOL, "exit_status": N}
+//                   "moves": OPTIONS, "results": SUFFIX, "has_exited": BOOL, "exit_status": N}
 //   command.log    the newest 2 to 4 MiB of the command's output and errors
 //
 // `ferry run` locks both files until it has stopped the machine or handed the command over. For a
-// command that can move, it also holds a shared flock() on the runtime directory, despite --rm.
+// command that can move, it also holds a shared flock() on the runtime directory, which still
+// exists after --rm removes the machine. "results" is false if they remained on the previous host.
 #pragma once
 
 #include <jansson.h>
@@ -46,18 +47,21 @@ int command_record_open_previous(const struct runtime_dir *dir, const char *name
 json_t *command_record_read(int fd);
 // Whether `ferry run` is still at work.
 bool command_record_is_busy(int fd);
-// Adds "command" and "results" to a machine's summary. If the command has ended, it replaces
+// Adds "command" to a machine's summary. If the command has ended, it replaces
 // "exit_status", and after the command's own exit also "reason". Returns whether it has ended.
 bool command_record_describe(int fd, json_t *machine);
 
 // What a migration does with the command that this host is recording.
 enum command_mobility { COMMAND_NONE, COMMAND_STAYS, COMMAND_STARTING, COMMAND_MOVES };
 enum command_mobility command_record_mobility(int fd);
-// Waits for a value other than `from`, and returns the current one. Gives up after 30 seconds (10
-// minutes for COMMAND_MOVES), or once `*canceled` is set; that pointer may be NULL.
+// Waits for a value other than `from`, and returns the current one. Gives up after `timeout_ms`, or
+// once `*canceled` is set; that pointer may be NULL.
 enum command_mobility command_record_await_change(int fd, enum command_mobility from,
+                                                  unsigned timeout_ms,
                                                   const volatile sig_atomic_t *canceled);
+enum { COMMAND_START_MS = 30000, COMMAND_NOTE_MS = 2000, COMMAND_MOVE_MS = 600000 };
+#define COMMAND_MOVING_TEXT "its command is still moving, so keep the source host running"
 #define COMMAND_STAYS_TEXT                                                                         \
-    "until it exits, the machine's command depends on this host, so shutting this host down "      \
-    "will kill the machine. A command can't move if it runs in the foreground or was "             \
+    "the machine depends on this host until its command exits, so shutting this host down "        \
+    "will kill it. A command can't move if it runs in the foreground or was "                      \
     "started by ferry 0.4.0, or if this or an earlier target runs 0.4.0"

@@ -2,6 +2,7 @@
 
 #include <signal.h>
 #include <sys/eventfd.h>
+#include <sys/file.h>
 #include <sys/param.h>
 #include <sys/socket.h>
 
@@ -23,7 +24,8 @@ enum {
     QUEUE_LIMIT = 1 << 20,
     HANDOVER_LIMIT = 12 << 20,
     HANDOVER_MS = 600000,
-    ADOPT_MS = 20000,    // of silence from the old host; well below GUEST_RECONNECT_MS
+    ADOPT_MS = 20000, // of silence from the old host; well below GUEST_RECONNECT_MS
+    KEEPALIVE_MS = 1000,
     MOVABLE_SESSION = 1, // a fixed ID, so that a new host can find the session unaided
 };
 
@@ -44,7 +46,8 @@ struct guest_client {
     bool has_state, is_switching, is_closing;
     bool owns_machine, kills_machine, has_succeeded; // repeated for each new process of the machine
     struct guest_stream *stream;                     // of the session, or NULL
-    uint64_t patience_ms;
+    int shutdown_lock;                               // see guest_client_own_machine()
+    uint64_t patience_ms, keepalive_ns;
     // The request is sent only after the program has accepted the session, and OPEN never again. So
     // a program that has forgotten the session can't run a command twice.
     bool is_accepted;
@@ -147,7 +150,10 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
         c->state.has_migrated = true;
         break;
     case GUEST_FRAME_SUCCESSOR:
-        c->has_successor = true;
+    case GUEST_FRAME_NO_SUCCESSOR:
+        c->has_successor |= frame->type == GUEST_FRAME_SUCCESSOR;
+        if (c->shutdown_lock > 0)
+            flock(c->shutdown_lock, c->has_successor ? LOCK_SH | LOCK_NB : LOCK_UN);
         break;
     case GUEST_FRAME_HANDOVER:
         c->has_progress = true;
@@ -166,8 +172,6 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
     default:
         if (!c->stream || frame->session != c->stream->session || c->is_over)
             break;
-        if (c->has_successor && !c->may_move && c->owns_machine) // it must wait for --out to finish
-            client_send(c, GUEST_FRAME_HANDOVER, 0);
         c->is_accepted = true;
         c->is_over = frame->type == GUEST_FRAME_CLOSE;
         if (c->is_resumed && frame->number <= INT64_MAX)
@@ -235,16 +239,20 @@ static void *client_thread(void *opaque)
     struct guest_client *c = opaque;
     pthread_mutex_lock(&c->lock);
     while (!c->is_closing) {
-        eventfd_t count;
+        const bool delays_successor = c->has_successor && !c->may_move && c->owns_machine;
+        if (delays_successor && clock_monotonic_ns() >= c->keepalive_ns) { // while copying --out
+            client_send(c, GUEST_FRAME_HANDOVER, 0);
+            c->keepalive_ns = clock_monotonic_ns() + KEEPALIVE_MS * NSEC_PER_MSEC;
+        }
         struct pollfd fds[] = {{.fd = c->wake_fd, .events = POLLIN},
                                {.fd = c->socket.fd, .events = user_stream_events(&c->socket, true)},
                                {.fd = -1}};
         if (c->stream)
             fds[2] = guest_stream_poll(c->stream);
         pthread_mutex_unlock(&c->lock);
-        poll(fds, 3, -1);
+        poll(fds, 3, delays_successor ? KEEPALIVE_MS : -1);
         if (fds[0].revents)
-            eventfd_read(c->wake_fd, &count);
+            eventfd_read(c->wake_fd, &(eventfd_t){0});
         pthread_mutex_lock(&c->lock);
         // A failed write would break the stream before the machine's last frames are read.
         if (!(fds[1].revents & POLLHUP))
@@ -594,10 +602,11 @@ json_t *guest_client_stats(struct guest_client *c, int timeout_ms)
     return stats;
 }
 
-void guest_client_own_machine(struct guest_client *c)
+void guest_client_own_machine(struct guest_client *c, int shutdown_lock)
 {
     pthread_mutex_lock(&c->lock);
     c->owns_machine = true;
+    c->shutdown_lock = shutdown_lock;
     client_send(c, GUEST_FRAME_OWN, 0);
     pthread_mutex_unlock(&c->lock);
 }

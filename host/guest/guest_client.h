@@ -77,7 +77,8 @@ struct guest_channel *guest_client_resume(struct guest_client *client, struct by
 json_t *guest_client_stats(struct guest_client *client, int timeout_ms);
 // Makes the machine end with this connection, also if this process is killed. Machines of a cluster
 // ignore this call and the next one.
-void guest_client_own_machine(struct guest_client *client);
+// Borrows `shutdown_lock` (command_record.h, or -1), and unlocks it while the command can't move.
+void guest_client_own_machine(struct guest_client *client, int shutdown_lock);
 // Kills the machine. With `has_succeeded`, its restart policy sees no failure. Returns whether the
 // machine has reported its end in time.
 bool guest_client_kill_machine(struct guest_client *client, bool has_succeeded, int timeout_ms);

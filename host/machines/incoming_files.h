@@ -19,6 +19,7 @@ struct incoming_files {
     const char *image;       // digest of the image that disk0 derives from; NULL: unknown
     const char *directory;   // for new disks; NULL: the machine's data directory
     uint64_t size_limit;     // for all new disks together; 0: no limit
+    uint64_t extras_limit;   // bytes for boot files, and again for a command's results; 0: no limit
     uint64_t snapshot_limit; // with `lease`: bytes that snapshots may store; 0: no limit
     const json_t *login;     // how ferry logs in (login_export()); NULL: unknown
     // The machine's removed snapshots (snapshot_transfer_list_removed()), which a migration by SSH

@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
+#include "base/files/data_dir.h"
 #include "base/files/regular_file.h"
 #include "base/files/whole_file.h"
 #include "base/process/own_program.h"
@@ -181,13 +182,28 @@ int saved_command_import(const char *runtime_dir, const char *name, const json_t
 
 // ---- a run ----
 
-int saved_command_spawn(const char *runtime_dir, const char *name, const char *moved,
-                        struct error *err)
+int saved_command_results(const char *runtime_dir, const char *name, const char *suffix, char *out,
+                          struct error *err)
 {
-    char program[PATH_MAX];
+    char top[PATH_MAX];
+    if (saved_machine_sibling(runtime_dir, "results", top, err) != 0)
+        return -err->code;
+    if (!name_is_valid(name) || (suffix && strchr(suffix, '/')) ||
+        snprintf(out, PATH_MAX, "%s/%s.%.6s", top, name, suffix ?: "XXXXXX") >= PATH_MAX)
+        return error_set(err, EINVAL, "invalid name for a results directory");
+    if (!suffix && (data_dir_create(top) != 0 || !mkdtemp(out)))
+        return error_set_errno(err, errno, "creating a directory in '%s'", top);
+    return 0;
+}
+
+int saved_command_spawn(const char *runtime_dir, const char *name, const char *moved,
+                        uint64_t limit, struct error *err)
+{
+    char program[PATH_MAX], bytes[24];
+    snprintf(bytes, sizeof(bytes), "%" PRIu64, limit);
     // "" is the default runtime directory. A path instead would choose another data directory.
-    const char *const arguments[] = {program, COMMAND_PROGRAM, runtime_dir ?: "",
-                                     name,    moved,           NULL};
+    const char *const arguments[] = {
+        program, COMMAND_PROGRAM, runtime_dir ?: "", name, moved, bytes, NULL};
     int r = own_program_find("ferry", "runs commands in machines", program, err);
     return r ? r : run_program(arguments, "ferry", err);
 }
@@ -195,7 +211,7 @@ int saved_command_spawn(const char *runtime_dir, const char *name, const char *m
 int saved_command_start(const char *runtime_dir, const char *name, struct error *err)
 {
     struct runtime_dir dir;
-    if (saved_command_spawn(runtime_dir, name, NULL, err) == 0)
+    if (saved_command_spawn(runtime_dir, name, NULL, 0, err) == 0)
         return 0;
     if (runtime_dir_open(&dir, runtime_dir, NULL) == 0) {
         kill_machine(&dir, name, &(struct error){0});

@@ -19,7 +19,7 @@
 #define SAVED_COMMAND_FILE "command"
 // `ferry COMMAND_PROGRAM RUNTIME_DIR NAME` runs the saved command in a machine that has just
 // started. The program ends when a process in the background has connected to the machine.
-// With a third argument, "moves" in command_record.h, it takes over a command that migrated here.
+// An optional third argument (the record's `moves` value) makes it take over a migrated command.
 #define COMMAND_PROGRAM "__command"
 
 struct saved_command {
@@ -53,9 +53,13 @@ json_t *saved_command_export(const char *runtime_dir, const char *name);
 int saved_command_import(const char *runtime_dir, const char *name, const json_t *exported,
                          bool is_staged, struct error *err);
 
-// Runs COMMAND_PROGRAM. `moved` is its third argument, or NULL.
+// Writes the path of a moved command's results to `out`, which has PATH_MAX bytes. The suffix is
+// untrusted. If it's NULL, this creates a new directory.
+int saved_command_results(const char *runtime_dir, const char *name, const char *suffix, char *out,
+                          struct error *err);
+// Runs COMMAND_PROGRAM. `moved` (or NULL) is followed by `limit`, the bytes for --out (0: any).
 int saved_command_spawn(const char *runtime_dir, const char *name, const char *moved,
-                        struct error *err);
+                        uint64_t limit, struct error *err);
 // Starts COMMAND_PROGRAM for a machine that has started with `awaits_client`. Kills the machine if
 // that fails.
 int saved_command_start(const char *runtime_dir, const char *name, struct error *err);

@@ -527,6 +527,9 @@ bool saved_machine_is_disposable(const char *runtime_dir, const char *name)
 {
     auto_inventory struct inventory inventory = {0};
     const enum saved_migration migration = saved_migration_read(runtime_dir, name);
+    auto_config struct machine_config saved = {0};
+    if (saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) == 0 && !saved.temporary)
+        return false; // it holds results that this host failed to store
     if (migration != SAVED_MIGRATED)
         return migration_record_is_here(migration);
     if (saved_machine_inventory(runtime_dir, name, INVENTORY_EVERYTHING, &inventory, NULL) != 0)

@@ -473,7 +473,8 @@ static void supervisor_run(int socket, const void *opaque)
         report = supervisor_receive(socket);
     struct error err = {0};
     if (report == SUPERVISOR_STARTED && task.takes_command &&
-        saved_command_spawn(task.runtime_dir, task.config->name, task.takes_command, &err) != 0)
+        saved_command_spawn(task.runtime_dir, task.config->name, task.takes_command,
+                            task.incoming_files->extras_limit, &err) != 0)
         syslog(LOG_DAEMON | LOG_ERR, "cannot take over a command: %s", err.message);
     if (has_replaced && report == SUPERVISOR_NOT_STARTED)
         supervisor_end_incoming(&task, true);

@@ -181,11 +181,7 @@ void migration_request_note_remains(const struct migration_request *q)
             !machine_config_find_path(&q->config, disk->path))
             request_report(q->notes, "its detached disk '%s' stays on this host", disk->path);
     }
-    json_auto_t *result = json_object(), *record = command_record_read(q->command);
-    if (q->client && *json_field_text(record, "moves"))
-        request_report(q->notes,
-                       "once its command moves, --out and --report write to results/NAME.* in the "
-                       "target's data directory (`ferry wait` there prints the path)");
+    json_auto_t *result = json_object();
     if (!q->client && command_record_describe(q->command, result))
         request_report(q->notes,
                        "its command finished with status %u, and the output stays on this host "

@@ -102,7 +102,8 @@ int migration_start_call(struct control_client *client, const struct migration_s
                                   migration_connector_start_process, fds, &fd_count, err);
     const enum command_mobility command =
         r ? COMMAND_NONE
-          : command_record_await_change(start->command, COMMAND_STARTING, start->canceled);
+          : command_record_await_change(start->command, COMMAND_STARTING, COMMAND_START_MS,
+                                        start->canceled);
     if (r == 0 && start->canceled && *start->canceled)
         r = error_set(err, ECANCELED, "cancelled");
     if (r == 0 && command == COMMAND_STARTING)

@@ -27,6 +27,7 @@
 #include "host/machines/login.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/run_record.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/supervisor.h"
 #include "host/machines/trial_files.h"
 #include "host/machines/tuning.h"
@@ -292,6 +293,11 @@ static int start_supervisor(struct process *p, unsigned new_disks, struct error 
                              ? migration_target_description(request->incoming)->moves_command
                              : NULL,
         .sandbox_off = request->sandbox_off};
+    char trial[PATH_MAX] = ""; // fail now rather than after the switchover
+    if (task.takes_command && *task.takes_command &&
+        saved_command_results(request->runtime_dir, p->config->name, NULL, trial, err) != 0)
+        return error_prefix(err, "cannot store the command's results (check the data directory)");
+    rmdir(trial);
     return supervisor_start(&task, &p->supervisor, err);
 }
 

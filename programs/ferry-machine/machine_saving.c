@@ -66,11 +66,9 @@ static int take_secrets(const struct machine_saving *saving, struct error *err)
 // The images have a limit of their own, which is as large as that of the disks.
 static int machine_saving_check_images(const struct machine_saving *saving, struct error *err)
 {
-    enum { LIMIT_WITHOUT_DISKS = 128 << 20 };
     const struct start_request *request = saving->request;
-    const struct incoming_files *files = &request->incoming_files;
     const uint64_t *sizes = migration_target_description(request->incoming)->image_size;
-    const uint64_t limit = files->may_bring_disks ? files->size_limit : LIMIT_WITHOUT_DISKS;
+    const uint64_t limit = request->incoming_files.extras_limit;
     char text[32];
     if (request->own_images || !saving->config->kernel || !limit || sizes[0] + sizes[1] <= limit)
         return 0;

@@ -87,11 +87,15 @@ static struct incoming_files plan_incoming_pool_disks(const struct receiver *rec
 // this host's disks.
 static struct incoming_files receiver_plan_files(const struct receiver *receiver)
 {
+    enum { LIMIT_WITHOUT_DISKS = 128 << 20 };
     const char *directory = receiver->new_disks;
     if (receiver->request.lease)
         return plan_incoming_pool_disks(receiver);
     bool off = directory ? strcmp(directory, "off") == 0 : receiver->insecure;
-    return (struct incoming_files){.may_bring_disks = !off && !receiver->request.grants->config,
+    const bool on = !off && !receiver->request.grants->config;
+    return (struct incoming_files){.may_bring_disks = on,
+                                   .extras_limit =
+                                       on ? receiver->new_disks_size : LIMIT_WITHOUT_DISKS,
                                    .may_use_images = receiver->allow_images,
                                    .directory = off ? NULL : directory,
                                    .size_limit = receiver->new_disks_size,

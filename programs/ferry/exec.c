@@ -276,7 +276,7 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
     }
     const bool kills = !r && o->kill;
     if (kills)
-        guest_client_own_machine(access.client);
+        guest_client_own_machine(access.client, -1);
     if (o->started_fd)
         close((int)o->started_fd);
     if (!r)

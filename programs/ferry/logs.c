@@ -12,6 +12,7 @@
 #include "programs/ferry/cluster/vm_follow.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/guest/run_files.h"
 #include "programs/ferry/text/guest_text.h"
 #include "programs/ferry/text/output.h"
 
@@ -91,8 +92,8 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
     guest_text_end(&o->text, stdout);
     if (!r && has_command && o->tail == UINT64_MAX)
         logs_warn_of_gap(o, command, log);
-    if (!r && access(output_text_of(record, "results"), F_OK) == 0)
-        fprintf(stderr, "note: results of '%s': %s\n", name, output_text_of(record, "results"));
+    if (r || has_command)
+        run_files_note_results(o->common.runtime_dir, name, command);
     if (!r && (o->follow || !runtime_dir_may_run(dir, name)) && !o->common.in_cluster &&
         machine_client_has_migrated(dir, name, &note))
         fprintf(stderr, "note: %s\n", note.message);

@@ -175,8 +175,8 @@ static int main_run_command(int argc, char **argv)
         return help(argv + 2, all);
     if (strcmp(name, "__complete") == 0)
         return complete(commands, argc - 2, argv + 2);
-    if (strcmp(name, COMMAND_PROGRAM) == 0 && (argc == 4 || argc == 5))
-        return run_command_repeat(*argv[2] ? argv[2] : NULL, argv[3], argv[4]);
+    if (strcmp(name, COMMAND_PROGRAM) == 0 && (argc == 4 || argc == 6))
+        return run_command_repeat(*argv[2] ? argv[2] : NULL, argv[3], argv + 4);
     if (strcmp(name, "--version") == 0 || strcmp(name, "-v") == 0)
         name = "version";
     const struct subcommand *command = command_group_find(commands, name);

@@ -362,6 +362,15 @@ static bool migrate_command_stays(int record, struct control_client *client, con
     return json_is_true(json_object_get(summary, "has_owner"));
 }
 
+static const char *migrate_results_note(int command)
+{
+    json_auto_t *record = command_record_read(command);
+    return *output_text_of(record, "moves")
+               ? "if its command moves, --out and --report write to results/NAME.* in the "
+                 "target's data directory (`ferry wait` there prints the path)"
+               : NULL;
+}
+
 // Starts a target by SSH, and reports what either host has against the migration.
 static int migrate_log_in(const struct migrate_options *o, const char *name,
                           struct control_client *client, struct ssh_target *target,
@@ -390,6 +399,8 @@ static int migrate_log_in(const struct migrate_options *o, const char *name,
         return r;
     if (o->dry_run && migrate_command_stays(o->command, client, target->answer))
         json_array_append_new(request.notes, json_string(COMMAND_STAYS_TEXT));
+    else if (o->dry_run && client)
+        json_array_append_new(request.notes, json_string(migrate_results_note(o->command)));
     const struct migration_answer answer = {.host = o->to,
                                             .new_name = o->new_name,
                                             .through_ssh = !target->is_direct,
@@ -444,14 +455,14 @@ static int migrate_report_death(const char *name, int record, const struct commo
     return 0;
 }
 
-static void migrate_await_handover(int record, const char *name, const json_t *end)
+static void migrate_await_handover(int record, const char *name, json_t *end)
 {
     const bool moves = json_is_true(json_object_get(end, "moves_command"));
-    if (moves && command_record_await_change(record, COMMAND_MOVES, &interrupted) != COMMAND_NONE)
-        fprintf(stderr,
-                "warning: %s: its command is still moving, so keep this host running until `ferry "
-                "wait` returns here\n",
-                name);
+    if (moves && command_record_await_change(record, COMMAND_MOVES, COMMAND_NOTE_MS, &interrupted))
+        fprintf(stderr, "%s: handing over the command and its log: keep this host running\n", name);
+    if (moves && command_record_await_change(record, COMMAND_MOVES, COMMAND_MOVE_MS, &interrupted))
+        json_object_update_new(end, json_pack("{s:s, s:s}", "phase", "handover", "error",
+                                              "the machine migrated, but " COMMAND_MOVING_TEXT));
     else if (!moves && command_record_is_busy(record)) // `ferry receive` 0.4.0
         fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
 }
@@ -560,6 +571,8 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
     const bool command_stays = r == 0 && migrate_command_stays(o->command, *client, target.answer);
     if (command_stays)
         fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
+    else if (r == 0 && *client && migrate_results_note(o->command))
+        fprintf(stderr, "note: %s: %s\n", name, migrate_results_note(o->command));
     json_auto_t *command = saved_command_export(o->vm.common.runtime_dir, name);
     if (r == 0 && !command && saved_command_exists(o->vm.common.runtime_dir, name))
         fprintf(stderr,

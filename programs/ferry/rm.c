@@ -238,7 +238,8 @@ static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o,
                    ?: error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name,
                                 name);
     auto_close int command = command_record_open(dir, name);
-    json_auto_t *end = command < 0 ? runtime_dir_read_exit(dir, name) : NULL; // it may relay one
+    // This host may be relaying an earlier host's command.
+    json_auto_t *end = command < 0 ? runtime_dir_read_exit(dir, name) : NULL;
     if ((command_record_is_busy(command) || json_object_get(end, "has_owner")) &&
         machine_client_has_migrated(dir, name, &why))
         fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);

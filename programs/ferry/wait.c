@@ -13,6 +13,7 @@
 #include "programs/ferry/commands.h"
 #include "programs/ferry/guest/guest_access.h"
 #include "programs/ferry/guest/guest_boot.h"
+#include "programs/ferry/guest/run_files.h"
 #include "programs/ferry/guest/stop_signals.h"
 #include "programs/ferry/report/machine_report.h"
 #include "programs/ferry/text/output.h"
@@ -154,8 +155,7 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     else if (!has_migrated)
         printf("%s: %s\n", name, reason[0] ? reason : "?");
     fflush(stdout);
-    if (json_object_get(status, "results"))
-        fprintf(stderr, "note: results of '%s': %s\n", name, output_text_of(status, "results"));
+    run_files_note_results(o->common.runtime_dir, name, command);
     if (!has_migrated && command < 0 && json_object_get(status, "has_owner")) {
         o->has_lost_command = true;
         return error_set(err, EREMOTE,
@@ -169,9 +169,11 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
 static int wait_one(const struct runtime_dir *dir, const char *name, void *opaque,
                     struct error *err)
 {
-    if (!name_is_valid(name) || runtime_dir_is_alive(dir, name) < 0)
-        return machine_client_refuse_absent(dir, name, err);
     struct wait_options *o = opaque;
+    if (!name_is_valid(name) || runtime_dir_is_alive(dir, name) < 0) {
+        run_files_note_results(o->common.runtime_dir, name, -1);
+        return machine_client_refuse_absent(dir, name, err);
+    }
     if (o->ready)
         return wait_until_ready(dir, name, o, err);
     auto_close int command = command_record_open(dir, name);

@@ -183,6 +183,7 @@ REMOVES_FILES = {
     "base/control/local_socket.c": "dead sockets",
     "base/files/": "what the caller names",
     "base/guest_link/file_tree_receive.c": "unfinished copies, and the files that a user copies over",
+    "programs/ferry/guest/run_files.c": "the results directory that it created",
     "programs/ferry/screen.c": "a socket",
     "host/machines/forwarding.c": "the sockets of killed helpers",
     "cluster/worker/cluster_templates.c": "templates, on which no disk depends",

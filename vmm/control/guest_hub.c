@@ -309,8 +309,8 @@ static void hub_relay_handover(struct guest_hub *hub, struct hub_peer *client,
         struct hub_peer *other = hub->clients[i];
         if (other != client)
             guest_hub_put(&other->stream, frame);
-        if (frame->type == GUEST_FRAME_RELEASE) // a late TAKEN may have locked out the successor
-            other->lost_session = 0;
+        if (other != client && frame->type == GUEST_FRAME_RELEASE)
+            other->lost_session = 0; // a late TAKEN may have locked out the successor
         if (other != client && frame->type == GUEST_FRAME_TAKEN) {
             other->socket.ends_machine = false;
             other->lost_session = frame->session;

@@ -21,6 +21,7 @@ struct copy_job {
     bool is_out, creates_parents, needs_directory, is_durable;
     bool is_stream; // an open pipe, terminal or the like
     bool is_fifo;   // a named pipe that has no reader yet
+    uint64_t size_limit;
 };
 
 struct copy_result {
@@ -51,6 +52,7 @@ static int copy_helper_transfer(struct copy_job *job, struct guest_channel *sess
         return error_set_errno(err, errno, "'%s'", job->place.rest);
     const struct file_tree_target target = {.path = name,
                                             .is_untrusted = true,
+                                            .size_limit = job->size_limit,
                                             .is_resolved = !job->is_fifo,
                                             .needs_directory = job->needs_directory,
                                             .is_durable = job->is_durable};
@@ -200,6 +202,7 @@ int copy_helper_open_target(struct copy_helper *helper, const char *path, const 
                             const struct machine_config *config, struct error *err)
 {
     struct copy_job job = {.is_out = true, .creates_parents = !source, .is_durable = !source};
+    job.size_limit = helper->size_limit;
     const bool has_slash = *path && path[strlen(path) - 1] == '/';
     char whole[2 * PATH_MAX], trimmed[PATH_MAX];
     struct stat st;

@@ -11,7 +11,8 @@
 struct copy_helper { // initially zero
     int socket;
     bool is_out;
-    bool is_directory; // a source was one when it was opened
+    bool is_directory;   // a source was one when it was opened
+    uint64_t size_limit; // bytes, or 0 for no limit; set it before opening a target
 };
 
 // For the file or directory `path`, which goes into the guest. `config` has the shared folders.

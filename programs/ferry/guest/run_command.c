@@ -144,6 +144,12 @@ static void run_end_machine(struct guest_client *client, int process, const stru
 
 // ---- the whole run ----
 
+static int run_keep_machine(struct machine_config *saved, void *opaque, struct error *err)
+{
+    saved->temporary = false;
+    return 0;
+}
+
 // Saves what the command has written, also if it has failed. Returns the final exit status.
 static int run_save_results(struct guest_client *client, struct run_command *command,
                             const struct machine_config *config, bool has_run, int status)
@@ -156,7 +162,13 @@ static int run_save_results(struct guest_client *client, struct run_command *com
     bool is_saved = !has_run || run_files_copy_outputs(&command->files, client, &command->options,
                                                        &command_run);
     command_session_continue(client);
-    if (run_keeps_data(config))
+    auto_config struct machine_config saved = {0};
+    if (command->options.is_in_background && command->files.is_unstored && !state.has_migrated &&
+        !saved_machine_edit(command->runtime_dir, config->name, &saved, run_keep_machine, NULL,
+                            &(struct error){0}))
+        fprintf(stderr,
+                "note: to recover the files, use `ferry start --no-command` and `ferry cp`\n");
+    if (run_keeps_data(config) || command->files.is_unstored)
         is_saved &= run_flush_disks(client);
     return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;
 }
@@ -242,7 +254,7 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     options.is_of_run = true;
     options.started = command->no_wait ? NULL : run_leave_user;
     options.opaque = &departure;
-    guest_client_own_machine(client);
+    guest_client_own_machine(client, dir->fd);
     guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
     if (command->no_wait)
         run_leave_user(&departure);
@@ -268,8 +280,11 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     int status = has_exited ? end.status : command_session_fail(&command_run, client, &err);
     if (has_run && r && status == STATUS_GUEST_CRASHED && !guest_client_state(client).has_migrated)
         start_phases_print_crash(console);
+    command->has_succeeded = status == STATUS_OK; // a failed --out must not trigger a restart
     status = run_save_results(client, command, config, has_run, status);
     status = command_report_end(&command->report, &command_run, status);
+    if (run_files_publish(&command->files, &err) != 0)
+        status = command_session_fail(&command_run, NULL, &err);
     command_record_end(record, status, has_exited);
     return status;
 }
@@ -306,7 +321,11 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     command_record_import(record, &reader);
     run_report_import(&command->report.file, json_object_get(record->document, "report"));
     json_object_del(record->document, "report");
-    json_object_set_new(record->document, "results", json_string(command->files.results));
+    const json_t *status = json_object_get(record->document, "exit_status");
+    const char *dot = strrchr(command->files.results, '.');
+    if (dot)
+        json_object_set_new(record->document, "results",
+                            status ? json_false() : json_string(dot + 1));
     command_record_start(record);
     if (reader.failed)
         fprintf(stderr,
@@ -317,7 +336,6 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     byte_writer_free(&state);
     if (!command->options.resumed)
         return STATUS_FERRY_FAILED;
-    const json_t *status = json_object_get(record->document, "exit_status");
     return status ? (uint8_t)json_integer_value(status)
                   : run_in_guest(client, command, record, &(struct boot_cache){0}, dir, config);
 }
@@ -353,8 +371,9 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
         machine_client_call(&dir, config->name, "kill", NULL, &err);
     const bool owns_machine = !command->takes_over || options->resumed;
     if (owns_machine && !(options->moves && run_hand_over(client, command, &record)))
-        run_end_machine(client, process, &dir, config, status == STATUS_OK);
+        run_end_machine(client, process, &dir, config, !status || command->has_succeeded);
     rmdir(command->files.results); // succeeds only if there are no results on this host
+    rmdir(command->files.pending);
     run_report_free(&command->report.file);
     command_record_close(&record);
     guest_client_close(client);
@@ -421,8 +440,9 @@ static int run_again_in_background(struct run_again *again, struct error *err)
     return r ? r : run_command_finish(command, &(struct boot_cache){0}, &again->config);
 }
 
-int run_command_repeat(const char *runtime_dir, const char *name, const char *moved)
+int run_command_repeat(const char *runtime_dir, const char *name, char *const *optional)
 {
+    const char *moved = optional[0];
     struct error err = {0};
     // An incoming machine may have nothing saved on this host, and only its name is needed.
     struct run_again again = {.command = {.runtime_dir = runtime_dir, .takes_over = moved != NULL}};
@@ -433,8 +453,8 @@ int run_command_repeat(const char *runtime_dir, const char *name, const char *mo
     int r = moved ? 0 : run_again_load(&again, runtime_dir, name, &err);
     json_auto_t *results = json_loads(moved ?: "", 0, NULL);
     if (results)
-        r = run_files_import(&again.command.files, &again.command.options, results, runtime_dir,
-                             &again.config, &err);
+        r = run_files_import(&again.command.files, &again.command.options, results,
+                             strtoull(optional[1], NULL, 10), runtime_dir, &again.config, &err);
     if (!r)
         r = run_again_in_background(&again, &err);
     run_again_free(&again);

@@ -16,7 +16,7 @@ struct run_command {
     struct run_files files;
     struct command_report report;
     const char *setup[RUN_SETUP_LIMIT + 1]; // scripts; ends with NULL
-    bool no_cache;
+    bool no_cache, has_succeeded;
     enum start_phase first_phase;
     // With options.is_in_background:
     int ready;       // from background_begin()
@@ -50,7 +50,7 @@ int run_command_save(struct run_command *command, const struct machine_config *c
 int run_command_finish(struct run_command *command, struct boot_cache *cache,
                        const struct machine_config *config);
 // COMMAND_PROGRAM (saved_command.h). Prints errors and returns the exit status.
-int run_command_repeat(const char *runtime_dir, const char *name, const char *moved);
+int run_command_repeat(const char *runtime_dir, const char *name, char *const *optional);
 // Starts a saved machine in the background, and runs its saved command with this process's streams.
 // Changes `request`. Prints errors, and returns the exit status.
 int run_command_attach(const char *name, struct start_request *request);

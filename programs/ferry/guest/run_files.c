@@ -1,6 +1,7 @@
 #include "programs/ferry/guest/run_files.h"
 
 #include <fcntl.h>
+#include <glob.h>
 #include <libgen.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -9,7 +10,9 @@
 #include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/files/path_links.h"
+#include "base/files/sync_directory.h"
 #include "host/machines/host_path.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/report/run_report.h"
 
@@ -189,29 +192,56 @@ char *run_files_export(const struct run_files *files, const struct command_optio
 }
 
 int run_files_import(struct run_files *files, struct command_options *options, json_t *moved,
-                     const char *runtime_dir, const struct machine_config *config,
+                     uint64_t limit, const char *runtime_dir, const struct machine_config *config,
                      struct error *err)
 {
     const json_t *outputs = json_object_get(moved, "out");
-    char path[sizeof(files->report)], *results = files->results;
-    int r = saved_machine_sibling(runtime_dir, "results", results, err);
+    char path[sizeof(files->report)], *pending = files->pending;
+    int r = saved_command_results(runtime_dir, config->name, NULL, files->results, err);
     if (r)
         return r;
-    data_dir_create(results); // mkdtemp() reports a failure
-    snprintf(results + strlen(results), NAME_MAX, "/%s.XXXXXX", config->name);
-    if (!mkdtemp(results))
-        return error_set_errno(err, errno, "cannot create '%s'", results);
-    snprintf(files->report, sizeof(files->report), "%s/report.json", results);
+    // Users clean up results/, so work outside it unless it's on a different file system.
+    snprintf(path, sizeof(path), "running-%s", basename(files->results));
+    if (saved_machine_sibling(runtime_dir, path, pending, NULL) || rename(files->results, pending))
+        strcpy(pending, files->results);
+    snprintf(files->report, sizeof(files->report), "%s/report.json", pending);
     options->report = json_is_true(json_object_get(moved, "report")) ? files->report : NULL;
     json_unpack(moved, "{s?s, s?s}", "user", &options->user, "directory", &options->directory);
     for (size_t i = 0; i < json_array_size(outputs) && !r; i++) {
-        snprintf(path, sizeof(path), "%s/out%zu", results, i + 1);
+        snprintf(path, sizeof(path), "%s/out%zu", pending, i + 1);
+        files->outputs.helpers[i].size_limit = limit ? limit / json_array_size(outputs) + 1 : 0;
         r = run_files_add(&files->outputs, json_string_value(json_array_get(outputs, i)) ?: "",
                           err);
         if (!r)
             r = copy_helper_open_target(&files->outputs.helpers[i], path, NULL, config, err);
     }
     return r;
+}
+
+int run_files_publish(const struct run_files *files, struct error *err)
+{
+    char top[PATH_MAX];
+    if (strcmp(files->pending, files->results) == 0)
+        return 0;
+    data_dir_create(dirname(strcpy(top, files->results))); // rename() reports a failure
+    const int r =
+        rename(files->pending, files->results) ? -errno : sync_directory_of(files->results);
+    return r ? error_set_errno(err, -r, "cannot move '%s' to '%s'", files->pending, top) : 0;
+}
+
+void run_files_note_results(const char *runtime_dir, const char *name, int command)
+{
+    char pattern[PATH_MAX];
+    glob_t found = {0};
+    json_auto_t *record = command_record_read(command);
+    const char *suffix = record ? json_string_value(json_object_get(record, "results")) : "??????";
+    if (json_is_false(json_object_get(record, "results")))
+        fprintf(stderr, "note: the results of '%s' are on the previous host\n", name);
+    if (suffix && !saved_command_results(runtime_dir, name, suffix, pattern, &(struct error){0}))
+        glob(pattern, 0, NULL, &found);
+    for (size_t i = 0; i < found.gl_pathc; i++)
+        fprintf(stderr, "note: the results of '%s' are in %s\n", name, found.gl_pathv[i]);
+    globfree(&found);
 }
 
 void run_files_close(struct run_files *files)
@@ -273,7 +303,9 @@ bool run_files_copy_outputs(struct run_files *files, struct guest_client *client
         const struct guest_copy copy = {.user = options->user, .guest_path = file.guest};
         if (copy_helper_copy(&files->outputs.helpers[i], client, &copy, &err) == 0)
             continue;
-        error_prefix(&err, "--out %s", files->outputs.texts[i]);
+        files->is_unstored |= err.code == ENOSPC || err.code == EDQUOT || err.code == ENOENT ||
+                              err.code == ESTALE || err.code == EROFS || err.code == EIO;
+        error_prefix(&err, "--out %s", *files->results ? file.guest : files->outputs.texts[i]);
         command_fail(caller, &err);
         is_complete = false;
     }

@@ -17,7 +17,9 @@ struct run_file_list {
 struct run_files { // initially zero
     struct run_file_list inputs, outputs;
     int report_directory;
-    char report[PATH_MAX + 32], results[PATH_MAX]; // `results` is set by run_files_import()
+    bool is_unstored; // this host failed to store an output
+    char report[PATH_MAX + 32];
+    char results[PATH_MAX], pending[PATH_MAX]; // set by run_files_import()
 };
 
 // `type` is the struct with the command's values, and `member` its struct run_files.
@@ -41,10 +43,14 @@ int run_files_open(struct run_files *files, struct command_options *options,
 // Returns --out and --report as JSON for another host, or NULL on failure. The caller frees it.
 char *run_files_export(const struct run_files *files, const struct command_options *options);
 // Replaces run_files_open() on that host, and borrows the strings in `moved`. They are untrusted,
-// so all results go to fixed names in a new directory.
+// so all results go to fixed names in a new directory. The outputs share `limit` bytes (0: any).
 int run_files_import(struct run_files *files, struct command_options *options, json_t *moved,
-                     const char *runtime_dir, const struct machine_config *config,
+                     uint64_t limit, const char *runtime_dir, const struct machine_config *config,
                      struct error *err);
+// Moves an imported command's finished results into place. Does nothing for other commands.
+int run_files_publish(const struct run_files *files, struct error *err);
+// Prints where a moved command's results are. Without a record (-1), lists all under that name.
+void run_files_note_results(const char *runtime_dir, const char *name, int command);
 // Copies the files of --in into the guest, and creates the directories of --out there.
 int run_files_copy_inputs(struct run_files *files, struct guest_client *client,
                           const struct command_options *options, struct error *err);

@@ -235,6 +235,10 @@ json_t *run_report_export(const struct run_report *report)
 
 void run_report_import(struct run_report *report, const json_t *untrusted)
 {
+    enum { SIZE_LIMIT = 32 << 20 }; // as written to the file, where indentation can inflate it
+    if (json_array_size(json_object_get(untrusted, "samples")) > SAMPLES_LIMIT ||
+        json_dumpb(untrusted, NULL, 0, JSON_INDENT(1) | JSON_ENSURE_ASCII) > SIZE_LIMIT)
+        return;
     json_object_update(report->document, json_object_get(untrusted, "document"));
     json_array_extend(report->samples, json_object_get(untrusted, "samples"));
     report->zero = json_incref(json_object_get(untrusted, "zero"));

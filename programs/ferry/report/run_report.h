@@ -43,7 +43,7 @@ void run_report_add_sample(struct run_report *report, json_t *stats);
 void run_report_add_event(struct run_report *report, const json_t *event);
 // Sets a member of the document. Takes ownership of `value`.
 void run_report_set(struct run_report *report, const char *key, json_t *value);
-// Returns a new reference (or NULL) from which another host's newly begun report continues.
+// Exports the unfinished report so that another host can continue it. The caller owns the result.
 json_t *run_report_export(const struct run_report *report);
 void run_report_import(struct run_report *report, const json_t *untrusted);
 // Writes the file. `is_complete`: the last sample was taken at the end of the run.

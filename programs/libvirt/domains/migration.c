@@ -300,7 +300,7 @@ static int transfer_start(struct libvirt_call *call, const struct domain *domain
                   : error_set(call->err, ENOMEM, "out of memory");
 }
 
-static int transfer_await(struct libvirt_call *call, const struct domain *domain)
+static int transfer_await(struct libvirt_call *call, const struct domain *domain, bool *is_moving)
 {
     auto_close int command = command_record_open(call->dir, domain->machine);
     for (;;) {
@@ -313,8 +313,8 @@ static int transfer_await(struct libvirt_call *call, const struct domain *domain
         if (strcmp(json_field_text(status, "phase"), "completed") != 0)
             return error_set(call->err, EIO, "%s", json_field_text(status, "error"));
         machine_client_await_end(call->dir, domain->machine, END_MS);
-        if (json_object_get(status, "moves_command"))
-            command_record_await_change(command, COMMAND_MOVES, NULL);
+        *is_moving = json_is_true(json_object_get(status, "moves_command")) &&
+                     command_record_await_change(command, COMMAND_MOVES, COMMAND_MOVE_MS, NULL);
         return 0;
     }
 }
@@ -347,15 +347,17 @@ static int transfer_perform(struct libvirt_call *call, struct domain *domain)
     // Planning adds an obstacle if the machine has changed since Begin.
     json_decref(migration_request_plan(&migration->request,
                                        &(struct migration_answer){.host = host, .answer = cookie}));
+    bool is_moving = false;
     if (transfer_check_obstacles(call, migration->request.obstacles, "source") ||
         domain_call(call, domain, "events.subscribe", NULL, NULL) ||
-        transfer_start(call, domain, migration, host, port) || transfer_await(call, domain))
+        transfer_start(call, domain, migration, host, port) ||
+        transfer_await(call, domain, &is_moving))
         return -EIO;
     // An error of this call would tell the target that the migration has failed, and clients ignore
     // errors of Confirm. So Finish reports a domain that stays.
     const bool stays = transfer_remove_source(call, domain) && call->flags & MOVE_UNDEFINE_SOURCE;
-    json_auto_t *outcome =
-        json_pack("{s:o*}", "stays", stays ? json_string(call->err->message) : NULL);
+    json_auto_t *outcome = json_pack("{s:b, s:o*}", "moving", is_moving, "stays",
+                                     stays ? json_string(call->err->message) : NULL);
     return transfer_put_cookie(call, outcome);
 }
 
@@ -597,6 +599,8 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
         return error_prefix(call->err, "the machine has migrated, but then");
     vnc_port_provide(call, &domain);
     json_auto_t *outcome = json_loads(call->arguments[1].text, 0, NULL);
+    if (json_is_true(json_object_get(outcome, "moving")))
+        return error_set(call->err, EBUSY, "the domain migrated, but " COMMAND_MOVING_TEXT);
     if (json_object_get(outcome, "stays"))
         return error_set(call->err, EBUSY,
                          "the domain has migrated, but stays defined on the source: %s",

@@ -99,9 +99,11 @@ check "no process remains on the source" await is_idle a
 require "the job is paused" on b ferry pause tied
 require "it migrates again" move tied b c
 check "no process remains on the host in between" await is_idle b
-check "nor a results directory" [ ! -e "$(results b tied)" ]
+check "nor a results directory" [ -z "$(find "$work/b" -name "*tied.??????")" ]
 require "the job resumes" on c ferry resume tied
+rm -r "$work/c/.results" # a cleanup must not affect a running job
 : >"$guest_home/job/go"
+on c ferry wait tied >/dev/null 2>&1
 kept=$(results c tied)
 says "ferry wait prints the status and the directory" 3 "tied: exited 3*$kept" on c ferry wait tied
 says "ferry logs prints it too" 0 "*$kept*" on c ferry logs tied

@@ -23,9 +23,11 @@ says "and its ferry rm" 0 "$warning" at b ferry rm old
 check "the machine still stops when its command exits" await is_at c old ended
 says "its last host says where the exit status is" 125 "*earlier host*" at c ferry wait old
 
-require "this release starts a command" ferry run $command_image -d --name new -- sh -c "$job"
+require "this release starts a command" ferry run $command_image -d --name new --report "$work/report" -- sh -c "$job"
 says "the plan warns about an old target" 0 "$warning" ferry migrate new b --ferry-path "$old/ferry" --disks copy --dry-run
 says "so does the migration" 0 "$warning" ferry migrate new b --ferry-path "$old/ferry" --disks copy --downtime 30s
+check "without promising results on the target" [ "${says_output#*results/}" = "$says_output" ]
+check "a shutdown doesn't wait for a handover" ferry stop --at-shutdown
 : >"$guest_home/go"
 says "the first host has the exit status" 5 "new: exited 5" ferry wait new
 says "and the output" 0 "early?late*" ferry logs new
