@@ -96,6 +96,7 @@ static int read_params(const json_t *object, struct migration_params *params, st
     const char *host = json_string_value(json_object_get(object, "host"));
     if (host)
         snprintf(params->target.text, sizeof(params->target.text), "%s", host);
+    snprintf(params->new_name, sizeof(params->new_name), "%s", json_field_text(object, "new_name"));
     return rc;
 }
 

@@ -172,7 +172,7 @@ static void source_record(const struct migration_source *s, enum migration_outco
 {
     const struct migration_recorder *recorder = &s->listener.recorder;
     if (recorder->settled)
-        recorder->settled(recorder->opaque, s->params.target.text, outcome);
+        recorder->settled(recorder->opaque, &s->params, outcome);
 }
 
 // Main thread. The machine resumes here after a failure, stops for good after a success, or stays

@@ -35,6 +35,7 @@ extern const char *const migrate_disks_names[]; // by value; ends with NULL
 
 struct migration_params {
     struct channel_address target;
+    char new_name[NAME_LIMIT + 1];  // the machine's name on the target, for messages; may be ""
     char token[MIGRATE_TOKEN_SIZE]; // "" for none
     uint64_t downtime_aim_ns;       // see convergence.h
     uint64_t downtime_limit_ns;     // no switch begins that is expected to take longer
@@ -63,16 +64,17 @@ enum migration_outcome {
     MIGRATION_OUTCOME_UNKNOWN,
 };
 
-// Keeps the durable record of where the machine is. `target` is the host's name for messages.
-// Either function may be NULL.
+// Keeps the durable record of where the machine is. Either function may be NULL.
 struct migration_recorder {
     // Called on the migration's thread before the final pause, while the guest is still running. An
     // error, with a message, fails the migration. `copied_disks` has a bit for each disk that the
     // target doesn't share.
-    int (*switching)(void *opaque, const char *target, unsigned copied_disks, struct error *err);
+    int (*switching)(void *opaque, const struct migration_params *params, unsigned copied_disks,
+                     struct error *err);
     // Called exactly once on the main thread, before any client can act on the outcome, and even if
     // the machine was killed in the meantime.
-    void (*settled)(void *opaque, const char *target, enum migration_outcome outcome);
+    void (*settled)(void *opaque, const struct migration_params *params,
+                    enum migration_outcome outcome);
     void *opaque;
 };
 

@@ -376,8 +376,7 @@ static int source_announce_switch(struct migration_source *s, struct error *err)
 {
     const struct migration_recorder *recorder = &s->listener.recorder;
     const uint64_t start = clock_monotonic_ns();
-    int rc = recorder->switching(recorder->opaque, s->params.target.text,
-                                 s->new_disks | s->equal_disks, err);
+    int rc = recorder->switching(recorder->opaque, &s->params, s->new_disks | s->equal_disks, err);
     if (rc < 0 || clock_monotonic_ns() - start <= s->params.downtime_aim_ns)
         return rc;
     rc = dirty_log_read(&s->log, &s->pages, err);

@@ -134,6 +134,8 @@ json_t *migration_source_status(struct migration_source *s)
     uint64_t end = s->ended_ns ? s->ended_ns : clock_monotonic_ns();
     json_t *status = json_pack("{s:s, s:s}", "phase", source_phase_names[s->phase], "target",
                                s->params.target.text);
+    if (*s->params.new_name)
+        json_object_set_new(status, "new_name", json_string(s->params.new_name));
     if (s->params.has_id) {
         struct uuid id;
         char text[UUID_TEXT_SIZE];

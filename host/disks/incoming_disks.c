@@ -370,8 +370,8 @@ static int incoming_disks_unshare(struct inventory_disk *file, const struct mach
     file->stamp = disk_stamp_read(file->path);
     const enum disk_state outdated = file->made_by_ferry ? DISK_STATE_UNKNOWN : DISK_STATE_OLD;
     file->state = was_copied && !file->read_only ? outdated : DISK_STATE_DETACHED;
-    // The file may have changed since it was copied, so fork its history to prevent a replacement.
-    return was_copied ? disk_identity_advance(&file->identity, 0, err) : 0;
+    // A return overwrites old copies, but this one may have changed, so fork its history.
+    return file->state == DISK_STATE_OLD ? disk_identity_advance(&file->identity, 0, err) : 0;
 }
 
 int incoming_disks_end(const struct incoming_disks *incoming, const char *root,

@@ -5,6 +5,7 @@
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
+#include "base/json_fields.h"
 #include "base/json_record.h"
 
 enum { STATE_SIZE = 10, RECORD_LIMIT = 8192, FORMAT_VERSION = 1 };
@@ -54,10 +55,11 @@ int migration_record_next(enum saved_migration state, enum migration_event event
 }
 
 struct outgoing_record outgoing_record_of(const struct machine_config *config, const char *target,
-                                          unsigned copied_disks)
+                                          const char *new_name, unsigned copied_disks)
 {
     struct outgoing_record outgoing = {.disk_count = config->disk_count};
     snprintf(outgoing.target, sizeof(outgoing.target), "%s", target);
+    snprintf(outgoing.new_name, sizeof(outgoing.new_name), "%s", new_name);
     for (unsigned i = 0; i < config->disk_count; i++) {
         outgoing.disks[i].identity = config->disks[i].identity;
         outgoing.disks[i].is_copied = copied_disks & 1u << i;
@@ -76,8 +78,9 @@ static char *migration_record_print(const struct outgoing_record *outgoing)
                 ?: json_array_append(copies, copy);
         disk_identity_to_json(&outgoing->disks[i].identity, copy);
     }
-    json_auto_t *object = json_pack("{s:i, s:s, s:O}", "version", FORMAT_VERSION, "target",
-                                    outgoing->target, "copies", copies);
+    json_auto_t *object =
+        json_pack("{s:i, s:s, s:s, s:O}", "version", FORMAT_VERSION, "target", outgoing->target,
+                  "new_name", outgoing->new_name, "copies", copies);
     return r ? NULL : json_dumps(object, JSON_COMPACT);
 }
 
@@ -118,6 +121,8 @@ static bool migration_record_parse(const json_t *object, struct outgoing_record 
         !json_is_array(copies) || json_array_size(copies) > MACHINE_DISKS_LIMIT)
         return false;
     snprintf(outgoing->target, sizeof(outgoing->target), "%s", target);
+    snprintf(outgoing->new_name, sizeof(outgoing->new_name), "%s",
+             json_field_text(object, "new_name"));
     outgoing->disk_count = (unsigned)json_array_size(copies);
     for (unsigned i = 0; i < outgoing->disk_count; i++)
         if (json_record_read(outgoing_disk_fields, json_array_get(copies, i), &outgoing->disks[i],
@@ -127,7 +132,7 @@ static bool migration_record_parse(const json_t *object, struct outgoing_record 
     return true;
 }
 
-static struct outgoing_record *migration_record_read_outgoing(int fd)
+struct outgoing_record *migration_record_read_outgoing(int fd)
 {
     auto_free char *text = malloc(RECORD_LIMIT);
     ssize_t n = text ? file_range_read(fd, text, RECORD_LIMIT, STATE_SIZE) : 0;

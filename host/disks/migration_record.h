@@ -8,7 +8,7 @@
 // JSON object with the target and the disks that the machine had when it left. It identifies disks
 // by UUID rather than by path, so a compromised process can't make claims about other files:
 //
-//   {"version", "target", "copies": [{"uuid", "history", "copied", "size", "mtime_ns", ...}]}
+//   {"version", "target", "new_name", "copies": [{"uuid", "history", "copied", "size", ...}]}
 #pragma once
 
 #include <stdbool.h>
@@ -52,7 +52,8 @@ static inline bool migration_record_is_here(int migration)
 }
 
 struct outgoing_record {
-    char target[300]; // for messages
+    char target[300];              // for messages
+    char new_name[NAME_LIMIT + 1]; // likewise; "" unless the migration renamed the machine
     struct outgoing_disk {
         struct disk_identity identity;
         struct disk_stamp stamp;
@@ -63,7 +64,7 @@ struct outgoing_record {
 
 // Returns the details of a migration, without the stamps. `copied_disks` has one bit for each disk.
 struct outgoing_record outgoing_record_of(const struct machine_config *config, const char *target,
-                                          unsigned copied_disks);
+                                          const char *new_name, unsigned copied_disks);
 // Returns the enum saved_migration that follows `state`, or -1 if the event doesn't apply to it.
 int migration_record_next(enum saved_migration state, enum migration_event event);
 // Applies an event to the record at `fd`, which comes from saved_migration_open(). An event that
@@ -76,5 +77,7 @@ int migration_record_apply(int fd, enum migration_event event,
 // receives the details, which the caller frees, or NULL if there are none.
 enum saved_migration migration_record_read(int dir, const char *path,
                                            struct outgoing_record **outgoing);
+// Reads only the details, from an open record. The caller frees them. Returns NULL if it has none.
+struct outgoing_record *migration_record_read_outgoing(int fd);
 // Reads only the state, from an open record. Returns SAVED_DAMAGED if `fd` is invalid.
 enum saved_migration migration_record_read_state(int fd);

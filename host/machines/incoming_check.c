@@ -255,9 +255,10 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
 {
     char each[NAME_LIMIT + 1] = "";
     auto_config struct machine_config old = {0};
+    struct error why = {0};
     int r = 0;
     *name = 0;
-    while (!r && saved_machine_find_copy(runtime_dir, &config->uuid, each, &old, NULL) > 0) {
+    while (!r && saved_machine_find_copy(runtime_dir, &config->uuid, each, &old, &why) > 0) {
         strcpy(each, old.name);
         const enum saved_migration migration = saved_migration_read(runtime_dir, each);
         r = incoming_check_return(each, migration, err);
@@ -269,6 +270,8 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
         if (!*name || strcmp(each, config->name) == 0) // version 0.4.0 kept a copy for each name
             strcpy(name, old.name);
     }
+    if (why.code && why.code != ENOENT) // a user without a data directory has no machines
+        return error_set(err, why.code, "cannot list the target's machines: %s", why.message);
     return r;
 }
 

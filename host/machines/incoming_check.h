@@ -18,7 +18,7 @@ int incoming_check_ports(const char *runtime_dir, const struct machine_config *c
 // saved_migration).
 int incoming_check_return(const char *name, int migration, struct error *err);
 // Finds this host's old copy of an incoming machine by its UUID, and writes the copy's name, or "".
-// Fails if any machine with that UUID hasn't left this host.
+// Fails if any machine with that UUID hasn't left this host, or if the machines can't be listed.
 int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_dir,
                              const struct machine_config *config, char name[NAME_LIMIT + 1],
                              struct error *err);

@@ -23,7 +23,7 @@
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
-#include "host/images/image_store.h"
+#include "host/images/store_internal.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
@@ -87,7 +87,8 @@ static bool find_image(struct claim base, const char *digest, uint64_t size, str
         image_store_open(&store, NULL, NULL) != 0)
         return false;
     bool found = image_store_find_path(&store, base.unchecked, image, NULL) == 0 ||
-                 (digest && image_store_find(&store, digest, image, NULL) == 0);
+                 (digest && image_digest_is_valid(digest) &&
+                  image_store_find(&store, digest, image, NULL) == 0);
     image_store_close(&store);
     if (found)
         image_release(image);
@@ -160,11 +161,12 @@ static int incoming_files_choose_base(const struct choice *c, unsigned index, co
     bool is_allowed = c->incoming->may_use_images && !disk->is_qcow2 &&
                       c->incoming->disks.ways[index] != INCOMING_IN_PLACE &&
                       (lstat(path, &st) != 0 || !S_ISLNK(st.st_mode));
+    // A returning clone has more in common with its template than with the template's image.
+    if (is_allowed && copy && incoming_files_has_base(copy->base, size))
+        return machine_config_set_text(&disk->base, copy->base, err);
     const char *digest = disk->number == 0 ? c->incoming->image : NULL;
     if (is_allowed && find_image(c->description->offer.disks[index].base, digest, size, &image))
         return machine_config_set_text(&disk->base, image.path, err);
-    if (is_allowed && copy && incoming_files_has_base(copy->base, size))
-        return machine_config_set_text(&disk->base, copy->base, err);
     return 0;
 }
 

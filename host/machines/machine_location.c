@@ -15,20 +15,12 @@ enum { GUEST_LOOKUP_MS = 500 };
 const char *const location_state_names[] = {"here", "sending", "in-doubt", "migrated", "arriving"};
 
 // The text comes from the machine's process, which isn't trusted.
-static void location_set_host(struct machine_location *location, const char *host)
+static void location_set_host(struct machine_location *location, const char *host,
+                              const char *new_name)
 {
     snprintf(location->host, sizeof(location->host), "%.*s", (int)sizeof(location->host) - 1, host);
     printable_make(location->host, strlen(location->host), false);
-}
-
-json_t *machine_location_split(json_t *object, const char *key)
-{
-    const char *label = json_field_text(object, key), *as = strstr(label, LOCATION_AS);
-    if (as) {
-        json_object_set_new(object, "new_name", json_string(as + strlen(LOCATION_AS)));
-        json_object_set_new(object, key, json_stringn(label, (size_t)(as - label)));
-    }
-    return object;
+    strcpy(location->new_name, name_is_valid(new_name) ? new_name : "");
 }
 
 static bool location_field_is(const json_t *object, const char *key, const char *value)
@@ -43,7 +35,8 @@ struct machine_location machine_location_at_exit(const json_t *end)
     // The exit reason would mislead, because a process can be killed during the switchover.
     if (location_field_is(migration, "phase", "completed")) {
         location.state = LOCATION_MIGRATED;
-        location_set_host(&location, json_field_text(migration, "target"));
+        location_set_host(&location, json_field_text(migration, "target"),
+                          json_field_text(migration, "new_name"));
     }
     return location;
 }
@@ -63,7 +56,7 @@ struct machine_location machine_location_read(const struct runtime_dir *dir,
     struct machine_location location = {
         .state = states[saved_migration_read_details(runtime_dir, name, &outgoing)]};
     if (outgoing)
-        location_set_host(&location, outgoing->target);
+        location_set_host(&location, outgoing->target, outgoing->new_name);
     return location;
 }
 
@@ -97,14 +90,17 @@ int machine_location_ask(struct machine_location *location, struct control_clien
     else if (!location_field_is(summary, "state", "stopped"))
         location->state = LOCATION_HERE; // the record is written just after the guest starts
     if (status)
-        location_set_host(location, json_field_text(status, "target"));
+        location_set_host(location, json_field_text(status, "target"),
+                          json_field_text(status, "new_name"));
     return 0;
 }
 
 int machine_location_admit(const struct machine_location *location, const char *name,
                            enum machine_need need, struct error *err)
 {
-    const char *host = *location->host ? location->host : "another host";
+    char host[sizeof(location->host) + sizeof(" as ") + NAME_LIMIT];
+    snprintf(host, sizeof(host), "%s%s%s", *location->host ? location->host : "another host",
+             *location->new_name ? " as " : "", location->new_name);
     const enum location_state state = location->state;
     if (state == LOCATION_HERE || need == NEED_NOTHING)
         return 0;

@@ -22,15 +22,11 @@ extern const char *const location_state_names[];
 
 struct machine_location {
     enum location_state state;
-    char host[100];   // the migration's target as the user specified it, or "" if unknown
-    bool has_process; // on this host
-    bool is_offline;  // the process exists only to migrate a stopped machine
+    char host[100];                // the migration's target as the user specified it, or ""
+    char new_name[NAME_LIMIT + 1]; // from `ferry migrate --name`, or ""
+    bool has_process;              // on this host
+    bool is_offline;               // the process exists only to migrate a stopped machine
 };
-
-// After `ferry migrate --name`, the target is labeled "HOST as NAME". For JSON output, this reduces
-// object[key] to the host, and adds the name as "new_name". Returns `object`.
-json_t *machine_location_split(json_t *object, const char *key);
-#define LOCATION_AS " as "
 
 // What a command requires of a machine's location. The strictest requirement is the default.
 enum machine_need {

@@ -289,7 +289,7 @@ int saved_machine_use_next(const char *runtime_dir, const char *name, struct err
     auto_close int dir = r ? -1 : open(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
     for (const struct staged_file *file = staged_files; file->staged && !r; file++)
         if (renameat(dir, file->staged, dir, file->final) != 0 &&
-            (errno != ENOENT || !file[1].staged))
+            (errno != ENOENT || strcmp(file->staged, NEXT_DESCRIPTION) == 0))
             r = error_set_errno(err, errno, "replacing '%s/%s'", path, file->final);
     return r;
 }

@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/log.h"
@@ -149,19 +150,20 @@ static void on_device_event(void *opaque, const char *event, const char *id, con
         control_device_event(p->control, event, id, reason);
 }
 
-static int on_migration_switching(void *opaque, const char *target, unsigned copied_disks,
-                                  struct error *err)
+static int on_migration_switching(void *opaque, const struct migration_params *params,
+                                  unsigned copied_disks, struct error *err)
 {
     const struct process *p = opaque;
-    const struct outgoing_record outgoing =
-        outgoing_record_of(machine_config(p->machine), target, copied_disks);
+    const struct outgoing_record outgoing = outgoing_record_of(
+        machine_config(p->machine), params->target.text, params->new_name, copied_disks);
     return machine_saving_record(&p->saving, MIGRATION_EVENT_SWITCHING, &outgoing, err);
 }
 
-static void on_migration_settled(void *opaque, const char *target, enum migration_outcome outcome)
+static void on_migration_settled(void *opaque, const struct migration_params *params,
+                                 enum migration_outcome outcome)
 {
     struct process *p = opaque;
-    machine_saving_record_outcome(&p->saving, p->machine, target, outcome);
+    machine_saving_record_outcome(&p->saving, p->machine, params, outcome);
     // `ferry migrate` waits for this process. The target's log has the output that waits here.
     if (outcome == MIGRATION_OUTCOME_LEFT)
         process_limit_reader(p);
@@ -194,11 +196,14 @@ static int on_incoming_loaded(void *opaque, struct error *err)
 }
 
 // The record has to keep listing the shared disks, so that removing this copy doesn't delete them.
+// It also keeps the machine's last known location, in case the return fails.
 static int process_record_incoming(const struct process *p, enum migration_event event,
                                    struct error *err)
 {
+    auto_free struct outgoing_record *last = migration_record_read_outgoing(p->saving.migration_fd);
     const struct outgoing_record disks =
-        outgoing_record_of(p->config, "", p->request->incoming_files.new_disks);
+        outgoing_record_of(p->config, last ? last->target : "", last ? last->new_name : "",
+                           p->request->incoming_files.new_disks);
     return machine_saving_record(&p->saving, event, &disks, err);
 }
 

@@ -347,7 +347,8 @@ void machine_saving_record_resume(struct machine_saving *saving)
 }
 
 void machine_saving_record_outcome(struct machine_saving *saving, struct machine *machine,
-                                   const char *target, enum migration_outcome outcome)
+                                   const struct migration_params *params,
+                                   enum migration_outcome outcome)
 {
     const struct machine_config *config = machine_config(machine);
     struct error err = {0};
@@ -357,7 +358,8 @@ void machine_saving_record_outcome(struct machine_saving *saving, struct machine
                                                              : MIGRATION_EVENT_ABORTED);
     if (outcome != MIGRATION_OUTCOME_LEFT || saving->migration_fd < 0)
         return;
-    struct outgoing_record outgoing = outgoing_record_of(config, target, 0);
+    struct outgoing_record outgoing =
+        outgoing_record_of(config, params->target.text, params->new_name, 0);
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct stat st;
         outgoing.disks[i].is_copied = machine_disk_is_disowned(machine, i, &st);

@@ -37,6 +37,7 @@ int machine_saving_record(const struct machine_saving *saving, enum migration_ev
 void machine_saving_try_record(const struct machine_saving *saving, enum migration_event event);
 // Records that the guest resumed, which resolves any doubt about the last migration.
 void machine_saving_record_resume(struct machine_saving *saving);
-// Records the outcome of a migration to `target`, including the disks that the machine left behind.
+// Records the outcome of a migration, including the disks that the machine left behind.
 void machine_saving_record_outcome(struct machine_saving *saving, struct machine *machine,
-                                   const char *target, enum migration_outcome outcome);
+                                   const struct migration_params *params,
+                                   enum migration_outcome outcome);

@@ -164,11 +164,11 @@ static bool has_phase(const json_t *status, const char *phase)
     return strcmp(output_text_of(status, "phase"), phase) == 0;
 }
 
-static int print_end(const char *name, json_t *status, int format)
+static int print_end(const char *name, const json_t *status, int format)
 {
     bool completed = has_phase(status, "completed");
     if (format == OUTPUT_JSON) {
-        output_json_line(machine_location_split(status, "target"));
+        output_json_line(status);
     } else if (completed) {
         migration_progress_print_result(stdout, name, status);
     }
@@ -266,10 +266,8 @@ static int migrate_send_start(struct control_client *client, const char *name,
     json_object_update_new(params, migrate_limits(o));
     if (o->streams)
         json_object_set_new(params, "streams", json_integer((json_int_t)o->streams));
-    char label[sizeof(way->to)];
-    const int n = snprintf(label, sizeof(label), "%s" LOCATION_AS "%s", o->to, o->new_name ?: "");
-    const char *host = o->new_name && n < (int)sizeof(label) ? label : way->host;
-    json_object_set_new(params, "host", json_string(host)); // omitted if NULL
+    json_object_set_new(params, "host", json_string(way->host)); // both are omitted if NULL
+    json_object_set_new(params, "new_name", json_string(o->new_name));
     const struct migration_start start = {.runtime_dir = o->vm.common.runtime_dir,
                                           .name = name,
                                           .through = way->through,
@@ -610,13 +608,13 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
 }
 
 // Prints the progress, or the result of the last migration.
-static void migrate_print_status(const char *name, json_t *status, int format)
+static void migrate_print_status(const char *name, const json_t *status, int format)
 {
     const char *phase = output_text_of(status, "phase"), *fault = output_text_of(status, "error");
     char line[256];
     migration_progress_format(status, 0, line, sizeof(line));
     if (format == OUTPUT_JSON)
-        output_json(machine_location_split(status, "target"));
+        output_json(status);
     else if (has_phase(status, "completed"))
         migration_progress_print_result(stdout, name, status);
     else if (fault[0])

@@ -114,12 +114,14 @@ static void ps_add_local_config(json_t *machine, const char *runtime_dir, const 
 static void ps_add_location(json_t *machine, const struct machine_location *location)
 {
     json_object_set_new(machine, "location", json_string(location_state_names[location->state]));
-    json_object_del(machine, "other_host"); // a machine could claim this
+    json_object_del(machine, "other_host"); // a machine could claim these
+    json_object_del(machine, "new_name");
     if (location->state == LOCATION_HERE)
         return;
     if (*location->host && location->state != LOCATION_ARRIVING)
         json_object_set_new(machine, "other_host", json_string(location->host));
-    machine_location_split(machine, "other_host");
+    if (*location->new_name && location->state != LOCATION_ARRIVING)
+        json_object_set_new(machine, "new_name", json_string(location->new_name));
     if (!location->has_process)
         json_array_clear(json_object_get(machine, "ports")); // they moved with the machine
     if (location->state == LOCATION_MIGRATED) {
@@ -452,8 +454,8 @@ const char *ps_format_state(const json_t *machine, char out[PS_STATE_SIZE])
     const char *location = output_text_of(machine, "location");
     const char *other = output_text_of(machine, "other_host");
     const char *new_name = output_text_of(machine, "new_name");
-    snprintf(host, sizeof(host), "%s%s%s", *other ? other : "another host",
-             *new_name ? LOCATION_AS : "", new_name);
+    snprintf(host, sizeof(host), "%s%s%s", *other ? other : "another host", *new_name ? " as " : "",
+             new_name);
     if (strcmp(state, "ended") == 0 || json_object_get(machine, "offline"))
         state = json_object_get(machine, "cluster_name") ? "stopped here" : "stopped";
     if (strcmp(location, "sending") == 0)

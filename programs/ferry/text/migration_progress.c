@@ -241,12 +241,14 @@ void migration_progress_print_result(FILE *out, const char *name, const json_t *
     const uint64_t snapshots = output_number_of(status, "snapshot_bytes");
     const uint64_t throttle = output_number_of(status, "throttle");
     const char *target = output_text_of(status, "target");
+    const char *new_name = output_text_of(status, "new_name");
     char text[TEXT_SIZE];
-    fprintf(
-        out, "%s migrated to %s: %s in %.3f s, downtime %.3f ms, %" PRIu64 " rounds", name,
-        target[0] ? target : "this host", units_format_size(bytes + snapshots, text, sizeof(text)),
-        (double)output_number_of(status, "elapsed_ms") / 1000,
-        (double)output_number_of(status, "downtime_us") / 1000, output_number_of(status, "round"));
+    fprintf(out, "%s migrated to %s%s%s: %s in %.3f s, downtime %.3f ms, %" PRIu64 " rounds", name,
+            target[0] ? target : "this host", *new_name ? " as " : "", new_name,
+            units_format_size(bytes + snapshots, text, sizeof(text)),
+            (double)output_number_of(status, "elapsed_ms") / 1000,
+            (double)output_number_of(status, "downtime_us") / 1000,
+            output_number_of(status, "round"));
     if (plain > bytes + bytes / 10)
         fprintf(out, ", compressed from %s",
                 units_format_size(plain + snapshots, text, sizeof(text)));

@@ -104,6 +104,8 @@ class Impostor:
         for key, kind in ("hello", "hello"), ("result", methods.get(message.get("id"))), ("data", message.get("event")):
             if key in message:
                 message[key] = self.teller.tell(kind, message[key])
+                if kind == "query" and isinstance(message[key], dict):  # members that only ferry ps may add
+                    message[key] = message[key] | {"other_host": "invented", "new_name": "invented"}
         return json.dumps(message).encode() + b"\n"
 
     def close(self):
@@ -117,6 +119,8 @@ def check_output(hosts, command, output):
     if command == "inspect web" and output:
         hosts.note(json.loads(output))
     for machine in json.loads(output) if command == "ps --format json" else ():
+        if "invented" in machine.values():
+            raise Wrong(f"ferry ps repeats the location that the machine claims: {machine}")
         shown = {"name": machine.get("name"), "pid": machine.get("pid"), "UUID": machine.get("uuid"),
                  "in its cluster": machine.get("lease", {}).get("name")}
         hosts.note({key: value for key, value in shown.items() if value is not None})

@@ -37,6 +37,8 @@ says "and mentions in its advice" 1 "*migrated to a as shop, so start it there*"
 destination() { at b ferry "$@" --format json | jq -r '.. | select(.new_name?) | "\(.other_host // .target)/\(.new_name)"' | sort -u; }
 says "JSON has separate fields for the host and the name" 0 a/shop destination ps -a
 says "in the migration's status too" 0 a/shop destination migrate web --status
+says "and in the exit status" 0 "*a/shop*" destination wait web
+says "the old disk names only the host" 0 '*"moved_to": "a"*' at b ferry disk inspect web/disk0
 check "which replaces the old one" await lists_only a shop
 check "it takes back its disk" cmp "$work/disk" "$work/b/.machines/web/disk"
 says "and the snapshot that stayed behind" 0 kept snapshot_names a shop
@@ -62,9 +64,9 @@ receive b other --token secret
 says "nor does ferry receive" 1 "*'store'*may be newer*" move a last "$place" --token secret
 
 # ---- shared files that the machine stopped using while it was away ----
-is_listed() { # FILE STATE: and no machine uses it
-    at a ferry disk ls --format json |
-        jq -e --arg path "$work/$1" --arg state "$2" '.[] | select(.path == $path) | .state == $state and .used_by == []' >/dev/null
+is_listed() { # HOST FILE STATE: and no machine uses it
+    at "$1" ferry disk ls --format json |
+        jq -e --arg path "$work/$2" --arg state "$3" '.[] | select(.path == $path) | .state == $state and .used_by == []' >/dev/null
 }
 require "a machine has two disks" at a run db idle --disk "$work/db.img,size=1M" --disk "$work/spare.img,size=1M"
 end_machine a db
@@ -72,7 +74,7 @@ at a ferry snapshot db first >/dev/null # which makes the inventory record both 
 require "the next host shares them" at a ferry migrate db b --offline --disks shared
 require "and removes one" at b ferry set db --remove disk1
 require "the machine returns" at b ferry migrate db a --offline --disks shared
-check "so that file is detached" await is_listed spare.img detached
+check "so that file is detached" await is_listed a spare.img detached
 
 require "it leaves again" at a ferry migrate db b --offline --disks shared
 require "a third host copies its disk" at b ferry migrate db c --offline --disks copy
@@ -80,7 +82,7 @@ scribble "$work/db.img" 1 1
 cp "$work/db.img" "$work/expected"
 at c ferry start db >/dev/null
 require "it returns from there" move c db a
-check "the formerly shared file is an old copy" await is_listed db.img old
+check "the formerly shared file is an old copy" await is_listed a db.img old
 says "which no machine uses by accident" 1 "*old copy*" at a run other idle --disk "$work/db.img"
 require "the machine leaves once more" move a db c
 require "its newer copy is deleted" at a ferry disk rm "$work/a/.machines/db/disk"
@@ -89,4 +91,33 @@ check "because someone else may have changed it" cmp "$work/db.img" "$work/expec
 at a ferry disk outdate "$work/db.img" >/dev/null
 require "with that consent, it returns" move c db a
 says "to its original file" 0 "$work/db.img" first_disk a db
+
+# ---- a shared file that ferry created ----
+mkdir "$work/nfs"
+require "the disk is copied to shared storage" move a db d --new-disks "$work/nfs"
+require "the next host shares it" at d ferry migrate db e --disks shared --downtime 10s
+require "another one copies it" move e db f
+require "the machine returns with that copy" move f db d
+check "so the shared file's state is unknown" await is_listed d nfs/db-disk.img unknown
+require "the machine leaves again" move d db f
+require "its newer copy is deleted" at d ferry disk rm "$work/d/.machines/db/disk"
+check "the shared file doesn't block the next return" move f db d
+check "and is kept" [ -s "$work/nfs/db-disk.img" ]
+
+# ---- a return that fails at its last step ----
+failing() (export PATH="$DEFECTS:$PATH" FERRY_FAILURE_POINT=target-starts-guest:cut && "$@")
+require "a machine has a disk" at a run mail idle --disk "$work/mail.img,size=1M"
+require "it leaves under a new name" move a mail b --name post
+says "its guest fails to start on its return" 1 "*injected failure*" failing move b post a --name mail
+require "the target's process exits" await is_at a mail ended
+says "the old host still knows where it is" 0 "*migrated to b as post*" at a ferry ps -a
+
+# ---- a target that can't list its machines ----
+require "a machine has no disks" at a run twin idle
+require "it migrates" move a twin g
+require "its old copy is forced to start" at a ferry start --force twin
+receive g second
+chmod g+w "$work/g/.machines"
+says "the target doesn't assume that it has no copy" 1 "*data directory*" move a twin "$place"
+chmod g-w "$work/g/.machines"
 finish

@@ -38,7 +38,8 @@ check "and has the same contents" has_contents b cached
 require "a guest overwrites its disk" run writer "blk mode=loop size=256K seconds=1" --disk "$work/own,base=$(echo "$FERRY_IMAGE_DIR"/images/*/disk)"
 require "and stops" await is_at a writer ended
 ferry set writer --append test=idle >/dev/null
-require "it has two clones" ferry clone writer -n 2
+require "it has three clones" ferry clone writer -n 3
+template=$(base_of a writer-1)
 rm "$work/expected"
 ferry disk export writer/disk0 "$work/expected" >/dev/null
 require "whose template differs from the image" not cmp -s "$work/expected" "$work/tiny.raw"
@@ -49,13 +50,19 @@ check_base writer-1
 check "it has the template's contents" has_contents b writer-1
 require "it returns" on b ferry migrate writer-1 a --offline
 check "with those contents" has_contents a writer-1
+says "and is based on its template again" 0 "$template" base_of a writer-1
 require "it leaves again" ferry migrate writer-1 b --offline
 require "its snapshot can be restored there" on b ferry restore writer-1 before --yes
 end_machine b writer-1 2>/dev/null
 check "with the same contents" has_contents b writer-1
 
-require "the other one migrates to a host without the image" ferry migrate writer-2 c --downtime 10s
+require "the second one migrates to a host without the image" ferry migrate writer-2 c --downtime 10s
 end_machine c writer-2
 says "as a full copy" 0 null base_of c writer-2
 check "with the same contents" has_contents c writer-2
+
+# ---- a source that doesn't know the image's digest ----
+find "$work/a" -path '*templates/*' -name '*.json' -exec sed -i 's/"digest": *"[0-9a-f]*"/"digest": "tiny"/' {} +
+require "the third one refers to the image by name" ferry migrate writer-3 b --downtime 10s
+says "which gives it no access to that image" 0 null base_of b writer-3
 finish
