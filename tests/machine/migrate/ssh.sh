@@ -197,7 +197,7 @@ bsdtar -xOf "$files/disk15-ro" meta-data | jq -r '."public-keys"[]' >"$work/allo
     jq -r '.[0].content | fromjson | .ssh_keys.ed25519_private' >"$work/guest_key")
 serve guest "$work/guest_key" "$work/allowed" GUEST=shop
 old=$(sed -n 's/ *Port //p' "$files/ssh_config")
-sed -i "s/\b$old\b/$port/" "$files/ssh_config" "$files/description.json"
+sed -i "s/\b$old\b/$port/" "$files/ssh_config" "$files/description.json" "$work/b/.run-shop"
 # shellcheck disable=SC2016 # for the guest
 says "ferry ssh knows it there" 0 "*shop" at b ferry ssh shop 'echo $GUEST'
 kill "${servers##* }" # the port is the machine's again
