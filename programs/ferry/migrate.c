@@ -14,6 +14,7 @@
 #include "base/units.h"
 #include "cluster/records/records.h"
 #include "host/guest/command_record.h"
+#include "host/machines/machine_kill.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
@@ -489,13 +490,29 @@ static int migrate_finish(struct control_client *client, const char *name, int p
     return status == STATUS_OK ? 0 : -ECANCELED;
 }
 
+// Whether a process without a migration was started for --offline by a command that then died.
+static bool migrate_is_abandoned(struct control_client *client)
+{
+    struct machine_location location = {0};
+    struct error ignored = {0};
+    json_auto_t *summary = NULL;
+    if (!control_client_call(client, "query", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &summary, &ignored))
+        machine_location_ask(&location, client, summary, ACCESS_TIMEOUT_MS, &ignored);
+    return location.is_offline && location.state == LOCATION_SENDING;
+}
+
 // Returns when the migration has ended, so that the next one can begin.
-static int migrate_cancel(struct control_client *client, struct error *err)
+static int migrate_cancel(const struct runtime_dir *dir, const char *name,
+                          struct control_client *client, struct error *err)
 {
     enum { POLL_MS = 10 };
     struct retry retry = retry_begin(ACCESS_TIMEOUT_MS, POLL_MS);
     int r =
         control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
+    if (r && error_is(err, "no-migration") && migrate_is_abandoned(client)) {
+        *err = (struct error){0};
+        return kill_machine(dir, name, err);
+    }
     while (!r) {
         json_auto_t *status = NULL;
         r = control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
@@ -693,7 +710,7 @@ static int migrate_here(const struct runtime_dir *dir, const char *name, void *o
     if (r)
         return r;
     if (o->vm.cancel)
-        r = migrate_cancel(client, err);
+        r = migrate_cancel(dir, name, client, err);
     else if (host_is_cluster(o->to) && ssh_target_is_meant(o->to))
         r = error_set(err, EINVAL,
                       "'%s' means another cluster, but '%s' is a machine of this host: name a host "

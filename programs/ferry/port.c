@@ -88,7 +88,8 @@ static int port_print(const struct common_options *common, const json_t *machine
                          common->arguments[1], name, name);
     if (common->format == OUTPUT_JSON)
         output_json(found);
-    if (json_object_get(machine, "forwarding"))
+    if (json_object_get(machine, "forwarding") &&
+        strcmp(json_field_text(machine, "location"), "here") != 0)
         fprintf(stderr, "note: '%s' migrated away, and this host forwards its traffic\n", name);
     else if (strcmp(json_field_text(machine, "state"), "running") != 0)
         fprintf(stderr, "note: '%s' is %s\n", name, ps_format_state(machine, state));

@@ -290,7 +290,7 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
 }
 
 // Returns whether the machine's new host took over the command, or its result if it just exited.
-static bool run_hand_over(struct guest_client *client, const struct run_command *command,
+static bool run_hand_over(struct guest_client *client, struct run_command *command,
                           const struct command_record *record)
 {
     struct byte_writer state = {0};
@@ -299,6 +299,11 @@ static bool run_hand_over(struct guest_client *client, const struct run_command 
     byte_writer_u64(&state, stop_signals_time_left());
     json_object_set_new(record->document, "report", run_report_export(&command->report.file));
     command_record_export(record, &state);
+    // Otherwise an earlier run's report would remain at the user's path, and look like this one's.
+    if (command->report.file.document && !command->takes_over) {
+        run_report_set(&command->report.file, "outcome", json_string("migrated"));
+        run_report_write(&command->report.file, false, &(struct error){0});
+    }
     const bool is_taken = guest_client_hand_over(client, &state);
     byte_writer_free(&state);
     return is_taken;

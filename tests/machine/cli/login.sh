@@ -91,7 +91,7 @@ seed meta-data | jq -r '."public-keys"[]' >"$work/allowed"
 # The relay has the machine's own port. The server gets another one, and the machine's files name it.
 port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
 old=$(sed -n 's/ *Port //p' "$web/ssh_config")
-sed -i "s/\b$old\b/$port/" "$web/ssh_config" "$web/description.json"
+sed -i "s/\b$old\b/$port/" "$web/ssh_config" "$web/description.json" "$FERRY_RUNTIME_DIR/.run-web"
 
 serve "$work/host"
 # While a server on a busy host hasn't answered, ferry says so on standard error.

@@ -109,6 +109,7 @@ says "ferry wait prints the status and the directory" 3 "tied: exited 3*$kept" o
 says "ferry logs prints it too" 0 "*$kept*" on c ferry logs tied
 require "the machine is removed" on c ferry rm tied
 says "its results remain" 0 "42?43" cat "$kept/out1" "$kept/out2/leaf"
+check "the report at the original path says that the job moved" jq -e '.outcome == "migrated" and (.complete | not)' "$work/report"
 check "the report covers all three hosts" jq -e '.complete and .exit_status == 3 and .command[0] == "sh" and
     .samples[0].migrations == 0 and .totals.migrations == 2' "$kept/report.json"
 check "the source's path isn't written" [ ! -e "$work/result" ]

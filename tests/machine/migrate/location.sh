@@ -46,6 +46,10 @@ says "its guest can't be forced to boot" 1 "*'web' is migrating to b*" ferry res
 ferry migrate web --cancel
 await is_at a web ended
 require "the target cleans up" await is_located b web ""
+ASAN_OPTIONS=$ASAN_OPTIONS:detect_leaks=0 strace -o /dev/null -e inject=pidfd_open:signal=KILL ferry migrate web b --offline --disks copy
+require "an offline migration's command dies before the copy starts" is_located a web sending
+check "it can still be canceled" ferry migrate web --cancel
+check "which frees the machine" await is_located a web here
 says "a canceled migration keeps the user's stop" 0 "" ferry start --at-boot
 
 # ---- migrated ----
