@@ -7,7 +7,8 @@
 //
 // `ferry run` locks both files until it has stopped the machine or handed the command over. For a
 // command that can move, it also holds a shared flock() on the runtime directory, which still
-// exists after --rm removes the machine. "results" is false if they remained on the previous host.
+// exists after --rm removes the machine. "results" is false if the previous host has the results.
+// It sets "unstored" if it failed to store some of them.
 #pragma once
 
 #include <jansson.h>
@@ -63,5 +64,5 @@ enum { COMMAND_START_MS = 30000, COMMAND_NOTE_MS = 2000, COMMAND_MOVE_MS = 60000
 #define COMMAND_MOVING_TEXT "its command is still moving, so keep the source host running"
 #define COMMAND_STAYS_TEXT                                                                         \
     "the machine depends on this host until its command exits, so shutting this host down "        \
-    "will kill it. A command can't move if it runs in the foreground or was "                      \
+    "will kill the machine. A command can't move if it runs in the foreground or was "             \
     "started by ferry 0.4.0, or if this or an earlier target runs 0.4.0"

@@ -19,7 +19,7 @@
 #define SAVED_COMMAND_FILE "command"
 // `ferry COMMAND_PROGRAM RUNTIME_DIR NAME` runs the saved command in a machine that has just
 // started. The program ends when a process in the background has connected to the machine.
-// An optional third argument (the record's `moves` value) makes it take over a migrated command.
+// Two optional arguments, `moves` and a size limit, make it take over a migrated command.
 #define COMMAND_PROGRAM "__command"
 
 struct saved_command {
@@ -57,7 +57,7 @@ int saved_command_import(const char *runtime_dir, const char *name, const json_t
 // untrusted. If it's NULL, this creates a new directory.
 int saved_command_results(const char *runtime_dir, const char *name, const char *suffix, char *out,
                           struct error *err);
-// Runs COMMAND_PROGRAM. `moved` (or NULL) is followed by `limit`, the bytes for --out (0: any).
+// Runs COMMAND_PROGRAM. `limit` caps a moved command's --out files in bytes (0 for no limit).
 int saved_command_spawn(const char *runtime_dir, const char *name, const char *moved,
                         uint64_t limit, struct error *err);
 // Starts COMMAND_PROGRAM for a machine that has started with `awaits_client`. Kills the machine if

@@ -268,7 +268,7 @@ static bool disk_move_undo(const struct move *move)
 }
 
 // Deletes the copied original if that frees space for the records, and returns whether it did.
-// Repeating the command completes the move, but ferry would forget a missing detached disk.
+// Detached disks are skipped, because the inventory drops one whose file is missing.
 static bool disk_move_free_space(struct move *move, int *original)
 {
     struct stat file, directory;

@@ -61,6 +61,8 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
     return receiver_start_key(receiver, err);
 }
 
+enum { LIMIT_WITHOUT_DISKS = 128 << 20 };
+
 // The cluster says which disks only the source has. Read-only ones may be here already: then their
 // contents are compared. The seed in a machine's own directory is replaced, because it may be
 // incomplete.
@@ -72,6 +74,7 @@ static struct incoming_files plan_incoming_pool_disks(const struct receiver *rec
                                             .lease = request->lease,
                                             .expected = request->expected,
                                             .size_limit = receiver->new_disks_size,
+                                            .extras_limit = LIMIT_WITHOUT_DISKS,
                                             .snapshot_limit = receiver->snapshots_size};
     for (unsigned i = 0; i < devices->disk_count; i++) {
         const struct disk_config *disk = &devices->disks[i];
@@ -87,7 +90,6 @@ static struct incoming_files plan_incoming_pool_disks(const struct receiver *rec
 // this host's disks.
 static struct incoming_files receiver_plan_files(const struct receiver *receiver)
 {
-    enum { LIMIT_WITHOUT_DISKS = 128 << 20 };
     const char *directory = receiver->new_disks;
     if (receiver->request.lease)
         return plan_incoming_pool_disks(receiver);

@@ -144,10 +144,22 @@ static void run_end_machine(struct guest_client *client, int process, const stru
 
 // ---- the whole run ----
 
-static int run_keep_machine(struct machine_config *saved, void *opaque, struct error *err)
+static int run_edit_permanent(struct machine_config *saved, void *opaque, struct error *err)
 {
     saved->temporary = false;
     return 0;
+}
+
+// Overrides --rm, because the machine's disk has the only copy of some results.
+static void run_keep_machine(const struct run_command *command, const char *name)
+{
+    auto_config struct machine_config saved = {0};
+    struct error err = {0};
+    if (saved_machine_edit(command->runtime_dir, name, &saved, run_edit_permanent, NULL, &err) != 0)
+        fprintf(stderr, "warning: cannot exempt '%s' from --rm: %s\n", name, err.message);
+    else
+        fprintf(stderr,
+                "note: to recover the files, use `ferry start --no-command` and `ferry cp`\n");
 }
 
 // Saves what the command has written, also if it has failed. Returns the final exit status.
@@ -162,12 +174,9 @@ static int run_save_results(struct guest_client *client, struct run_command *com
     bool is_saved = !has_run || run_files_copy_outputs(&command->files, client, &command->options,
                                                        &command_run);
     command_session_continue(client);
-    auto_config struct machine_config saved = {0};
-    if (command->options.is_in_background && command->files.is_unstored && !state.has_migrated &&
-        !saved_machine_edit(command->runtime_dir, config->name, &saved, run_keep_machine, NULL,
-                            &(struct error){0}))
-        fprintf(stderr,
-                "note: to recover the files, use `ferry start --no-command` and `ferry cp`\n");
+    if (command->options.is_in_background && command->files.is_unstored &&
+        !guest_client_state(client).has_migrated)
+        run_keep_machine(command, config->name);
     if (run_keeps_data(config) || command->files.is_unstored)
         is_saved &= run_flush_disks(client);
     return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;
@@ -298,6 +307,7 @@ static bool run_hand_over(struct guest_client *client, struct run_command *comma
         return false;
     byte_writer_u64(&state, stop_signals_time_left());
     json_object_set_new(record->document, "report", run_report_export(&command->report.file));
+    json_object_set_new(record->document, "unstored", json_boolean(command->files.is_unstored));
     command_record_export(record, &state);
     // Otherwise an earlier run's report would remain at the user's path, and look like this one's.
     if (command->report.file.document && !command->takes_over) {
@@ -328,6 +338,7 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     json_object_del(record->document, "report");
     const json_t *status = json_object_get(record->document, "exit_status");
     const char *dot = strrchr(command->files.results, '.');
+    json_object_del(record->document, "results");
     if (dot)
         json_object_set_new(record->document, "results",
                             status ? json_false() : json_string(dot + 1));
@@ -341,6 +352,8 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     byte_writer_free(&state);
     if (!command->options.resumed)
         return STATUS_FERRY_FAILED;
+    if (json_is_true(json_object_get(record->document, "unstored")))
+        run_keep_machine(command, config->name);
     return status ? (uint8_t)json_integer_value(status)
                   : run_in_guest(client, command, record, &(struct boot_cache){0}, dir, config);
 }

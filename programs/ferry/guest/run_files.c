@@ -237,6 +237,8 @@ void run_files_note_results(const char *runtime_dir, const char *name, int comma
     const char *suffix = record ? json_string_value(json_object_get(record, "results")) : "??????";
     if (json_is_false(json_object_get(record, "results")))
         fprintf(stderr, "note: the results of '%s' are on the previous host\n", name);
+    if (record && suffix && strpbrk(suffix, "*?[")) // the machine can write to its record
+        return;
     if (suffix && !saved_command_results(runtime_dir, name, suffix, pattern, &(struct error){0}))
         glob(pattern, 0, NULL, &found);
     for (size_t i = 0; i < found.gl_pathc; i++)
@@ -303,8 +305,9 @@ bool run_files_copy_outputs(struct run_files *files, struct guest_client *client
         const struct guest_copy copy = {.user = options->user, .guest_path = file.guest};
         if (copy_helper_copy(&files->outputs.helpers[i], client, &copy, &err) == 0)
             continue;
-        files->is_unstored |= err.code == ENOSPC || err.code == EDQUOT || err.code == ENOENT ||
-                              err.code == ESTALE || err.code == EROFS || err.code == EIO;
+        // Errors in the guest, skipped entries and interruptions aren't this host's fault.
+        files->is_unstored |= err.code != EREMOTEIO && err.code != EPERM && err.code != EINTR &&
+                              err.code != ETIMEDOUT && err.code != ECONNRESET;
         error_prefix(&err, "--out %s", *files->results ? file.guest : files->outputs.texts[i]);
         command_fail(caller, &err);
         is_complete = false;

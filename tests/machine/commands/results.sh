@@ -12,8 +12,10 @@ is_idle() { [ -z "$(ferry_processes b)" ]; }
 
 # A pipe without a reader holds up the second --out, and with it the handover.
 mkfifo "$work/pipe"
-require "a job exits" ferry run $command_image -d --name slow --out "$work/first" --out "$work/pipe" -- sh -c 'echo 1 >first; echo 2 >pipe; exit 4'
+require "a job exits" ferry run $command_image -d --rm --name slow --out "$work/first" --out "$work/pipe" --out "$work/lost/" -- \
+    sh -c 'echo 1 >first; echo 3 >lost/file; echo 2 >pipe; exit 4'
 require "and starts to copy its results" await test -e "$work/first"
+require "the third one has nowhere to go" rmdir "$work/lost"
 require "its guest is paused" ferry pause slow
 ferry migrate slow c --disks copy --downtime 30s >"$work/migration" 2>&1 &
 migration=$!
@@ -63,6 +65,7 @@ says "ferry wait still finds its results" 1 "*are in $work/b/.results/once.*" at
 
 wait $silence
 require "the paused guest resumes" at c ferry resume slow
-says "its last result arrives" 0 2 timeout "$await_seconds" cat "$work/pipe"
+says "its second result arrives" 0 2 timeout "$await_seconds" cat "$work/pipe"
 says "the target has its status, and says where the results are" 4 "slow: exited 4*previous host*" at c ferry wait slow
+check "it keeps the machine, which has the missing result" await at c ferry start slow --no-command
 finish
