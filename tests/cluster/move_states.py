@@ -105,7 +105,7 @@ class Lane:
         with self.lock:
             self.made += 1
             name = f"m{self.made}"
-        image = f"{self.hosts.work}/{name}.img"
+        image = f"{self.hosts.shared}/{name}.img"
         with open(image, "wb") as file:
             file.truncate(1 << 20)
         uuid = self.hosts.create(name, "test=blk mode=loop size=1M seconds=0", "--disk", image, "--stopped")

@@ -60,7 +60,7 @@ class Stage:
         names = ("lease", "deadline", "renew")
         words = " ".join(f"--{name} {int(1000 * time)}ms" for name, time in zip(names, times))
         self.hosts = Hosts(HOSTS, lease=f"--stop 300ms {words}", environment=environment)
-        image = f"{self.hosts.work}/disk1.img"
+        image = f"{self.hosts.shared}/disk1.img"
         with open(image, "wb") as file:
             file.truncate(8 << 20)
         self.uuids = {"disk1": self.hosts.create("disk1", "test=blk mode=loop seconds=0", "--disk", image),

@@ -22,7 +22,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "lib"))
 # pylint: disable=wrong-import-position
 import model
 from disk_guest import Guest, summary
-from hosts import BUILD, LIMIT, HostError, Hosts, Skipped, send_signal
+from hosts import LIMIT, HostError, Hosts, Skipped, send_signal
 from model import Inapplicable, Wrong, operation
 
 SIZE = 256 << 10
@@ -161,7 +161,7 @@ class World:
     @operation(4, essential=True)
     def create(self, dice):
         machine = Machine(dice.pick(set(MACHINES) - set(map(str, self.machines))))
-        self.ferry("vm", "create", machine, "--kernel", f"{BUILD}/guest/testguest.elf", "--append", "test=disks",
+        self.ferry("vm", "create", machine, "--kernel", self.hosts.guest, "--append", "test=disks",
                    "--memory", "32M", "--restart", "always", "--disk", f"own:{SIZE >> 10}K")
         self.machines.append(machine)
         self.await_boot(machine)
@@ -278,7 +278,7 @@ class World:
         name = dice.pick(name for name, disk in machine.disks.items() if disk.path not in FILES)
         disk = machine.disks[name]
         file = self.file_of(disk.path, machine.host)
-        self.ferry("vm", "create", "reader", "--stopped", "--kernel", f"{BUILD}/guest/testguest.elf", "--disk", f"{file},ro,format=raw")
+        self.ferry("vm", "create", "reader", "--stopped", "--kernel", self.hosts.guest, "--disk", f"{file},ro,format=raw")
         self.erase(machine)
         wait_until("the hosts have cleaned up", lambda: machine.uuid not in self.hosts.ferry(1, "vm", "ls", "--all", "--wide"))
         self.ferry("vm", "delete", "reader", "--wait")
@@ -469,7 +469,7 @@ class World:
             self.boot(machine)  # so that the backup knows how each migration has ended
             self.halt(machine)
         late = Machine("late")
-        self.ferry("vm", "create", late, "--kernel", f"{BUILD}/guest/testguest.elf", "--append", "test=disks",
+        self.ferry("vm", "create", late, "--kernel", self.hosts.guest, "--append", "test=disks",
                    "--memory", "32M", "--disk", f"own:{SIZE >> 10}K", "--stopped", "--host", "h1")
         self.ferry("cluster", "backup", backup)
         self.ferry("vm", "set", late, "--host", "h2")

@@ -57,7 +57,7 @@ class Operator:
         name = f"m{self.number}"
         words = []
         if self.draw.random() < 0.5:
-            image = f"{self.hosts.work}/{name}.img"
+            image = f"{self.hosts.shared}/{name}.img"
             with open(image, "wb") as file:
                 file.truncate(1 << 20)
             words = ["--disk", image]

@@ -180,7 +180,7 @@ def make_machines(hosts):
     for name in MACHINES:
         with_disk, words = name.startswith("disk"), ["--no-ha"] if name.startswith("bare") else []
         if with_disk:
-            image = f"{hosts.work}/{name}.img"
+            image = f"{hosts.shared}/{name}.img"
             with open(image, "wb") as file:
                 file.truncate(8 << 20)
             words = ["--disk", image]

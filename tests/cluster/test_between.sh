@@ -8,8 +8,8 @@ security=
 ferryd=${FERRYD:-$build/defects/ferryd}
 lease_times="--lease 50s --deadline 45s --stop 1s --renew 1s" # nothing here waits for the end of a lease
 mkdir "$work/pool1" "$work/pool2"
-facts 1 --host-pool "near=$work/pool1,local" --host-dir "operator=$build/guest,ro"
-facts 2 --host-pool "far=$work/pool2,local" --host-dir "operator=$build/guest,ro"
+facts 1 --host-pool "near=$work/pool1,local" --host-dir "operator=$shared,ro"
+facts 2 --host-pool "far=$work/pool2,local" --host-dir "operator=$shared,ro"
 paris_starts() {
     network_add 2
     members=2
@@ -52,7 +52,7 @@ introduce() { # TARGET-CLUSTER ITS-NAME SOURCE-CLUSTER ITS-NAME
     on "$1" cluster tenant set "$4" >/dev/null &&
         on "$1" cluster client-certificate "$4" --tenant "$4" --read-only --out "$work/data$3/clusters/$2" >/dev/null
 }
-agree() { on "$1" cluster tenant set "$2" --accept-from "$2" --accept-pool "$3" --accept-kernels "$build/guest" >/dev/null; }
+agree() { on "$1" cluster tenant set "$2" --accept-from "$2" --accept-pool "$3" --accept-kernels "$shared" >/dev/null; }
 in_berlin() { ip netns exec "$net-1" "$ferry" "$@" --cluster "$work/data1/clusters/paris"; }
 
 # ---- agreements ----

@@ -6,7 +6,7 @@ security=
 . tests/lib/hosts.sh
 lease_times="--lease 5s --deadline 4s --stop 500ms --renew 1s"
 
-facts 4 --host-dir "operator=$build/guest,ro"
+facts 4 --host-dir "operator=$shared,ro"
 require "two hosts form a cluster" hosts_start 2 1
 members=5
 for i in 3 4 5; do
@@ -29,7 +29,7 @@ require "a backup is made" on 1 cluster backup "$work/saved"
 host_boot 3 --role learner --join "$(token)"
 require "a machine migrates to a new host" await on 1 vm migrate late --to h3 --wait
 mkdir "$work/data1/clusters"
-on 4 cluster tenant set berlin --accept-from berlin --accept-kernels "$build/guest" >/dev/null
+on 4 cluster tenant set berlin --accept-from berlin --accept-kernels "$shared" >/dev/null
 on 4 cluster client-certificate berlin --tenant berlin --read-only --out "$work/data1/clusters/paris" >/dev/null
 require "and one to the other cluster" await on 1 vm migrate shop --to paris: --wait
 

@@ -8,6 +8,7 @@ lease_times= # limited links delay renewals
 
 web=$work/web
 mkdir -p "$work/pool" "$web" "$work/config/ferry/images.d" "$work/images4"
+use_own_pool "$work/pool"
 chmod 755 "$work" # downloads run as a user of their own
 mount -t tmpfs -o size=20m,mode=700 small "$work/images4" || skip_all "the whole script" "no right to mount"
 server=

@@ -64,11 +64,11 @@ check "a client that may only read changes nothing" refuses "may not do this" fa
 check "impossible sizes are refused" refuses "16 MiB" on "$there" vm set web --memory 1M
 check "its devices are listed" answers "virtio" on "$there" info web
 
-check "the API can add a disk for the next start" add_next_disk web "path: \"$work/extra.img\", size: 16777216"
+check "the API can add a disk for the next start" add_next_disk web "path: \"$shared/extra.img\", size: 16777216"
 check "a path of this host alone is refused" refuses "absolute paths" on "$there" vm set web --disk extra.img
 
 # ---- devices while it runs ----
-disk=$work/hot.img
+disk=$shared/hot.img
 check "a disk is added at once" answers "^web: disk1 added: now" on "$there" set web --disk "$disk,size=16M"
 check "and the running machine has it" answers "^disk1 .*hot.img" on "$there" info web
 check "for its epoch" test -s "$disk.epoch"
@@ -86,8 +86,8 @@ other=$(on 1 vm create other --file "$work/other.json" --host "h$there" --wait)
 check "another machine doesn't get it" refuses "hot.img" on "$there" vm set other --disk "$disk"
 check "nor in its record" test "$(machine_field other next)" = null
 check "nor does a program of that host" refuses "a cluster manages this machine" \
-    on "$there" set "$other" --disk "$work/third.img,size=1M"
-check "a client that may only read adds nothing" refuses "may not do this" far bob vm set web --disk "$work/third.img,size=1M"
+    on "$there" set "$other" --disk "$shared/third.img,size=1M"
+check "a client that may only read adds nothing" refuses "may not do this" far bob vm set web --disk "$shared/third.img,size=1M"
 check "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" cluster api vm.balloon name=other size=33554432
 check "with the rights of the caller" refuses "may not do this" far bob cluster api vm.balloon name=other size=1
 check "who may see the size all the same" answers "^other: .*wanted: 32 MiB" far bob balloon other
@@ -159,9 +159,9 @@ check "it stops and starts by one command" answers "^web$" on 1 vm restart web -
 check "with its next start it has its new size" test "$(sizes "$there")" = "96 0"
 check "and still its weight" test "$(weight "$there")" = 300
 check "and its disk" answers "^disk0 .*extra.img" on "$there" info web
-check "which a machine of the cluster has now" test -s "$work/extra.img.epoch"
+check "which a machine of the cluster has now" test -s "$shared/extra.img.epoch"
 on "$there" vm stop web --wait >/dev/null
-rm "$work/extra.img.epoch"
+rm "$shared/extra.img.epoch"
 on "$there" vm start --no-wait web >/dev/null
 refuses_disk() {
     on "$there" vm explain web | grep -q "epoch"

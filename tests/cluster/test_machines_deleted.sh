@@ -68,7 +68,7 @@ on "$ask" vm delete d --wait >/dev/null
 # Its disk is free for another machine, and its logs stay until then.
 create_with_disk() {
     on "$ask" vm create "$1" --wait --timeout 30s --kernel "$guest" --append "test=idle" --memory 64M --restart always \
-        --disk "$work/disk.img,size=1M" >/dev/null
+        --disk "$shared/disk.img,size=1M" >/dev/null
 }
 check "a machine has a disk" create_with_disk f
 find_home f "$ask"

@@ -6,6 +6,7 @@ security=
 
 web=$work/web
 mkdir -p "$work/pool" "$web" "$work/config/ferry/images.d" "$work/home/.ssh"
+use_own_pool "$work/pool"
 chmod 755 "$work" # downloads run as a user of their own
 for i in 1 2 3; do
     mkdir "$work/near$i"

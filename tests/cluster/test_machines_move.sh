@@ -11,9 +11,9 @@ awk '/^```nft/ { inside = 1; next } /^```/ { inside = 0 } inside' docs/reference
 for i in 1 2 3; do
     check "host $i has its firewall" ip netns exec "$net-$i" nft -f "$work/nftables.conf"
 done
-truncate -s 8M "$work/disk.img"
+truncate -s 8M "$shared/disk.img"
 uuid=$(on 1 vm create disk --kernel "$guest" --append "test=blk mode=loop seconds=0" --memory 64M \
-    --disk "$work/disk.img" --restart always --wait)
+    --disk "$shared/disk.img" --restart always --wait)
 on 1 vm create idle --kernel "$guest" --append "test=idle" --memory 64M --restart always --wait >/dev/null
 check "two machines run" test -n "$uuid"
 

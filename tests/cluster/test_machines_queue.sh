@@ -28,9 +28,9 @@ signal() { # SIGNAL PID
     nsenter --target "$(cat "$work/init1")" --pid kill "-$1" "$2"
 }
 
-truncate -s 8M "$work/shared.img"
-create holder --disk "$work/shared.img"
-on 1 vm create second --kernel "$guest" --append "test=idle" --memory 32M --disk "$work/shared.img" >/dev/null
+truncate -s 8M "$shared/shared.img"
+create holder --disk "$shared/shared.img"
+on 1 vm create second --kernel "$guest" --append "test=idle" --memory 32M --disk "$shared/shared.img" >/dev/null
 says_why() { # COMMAND...
     on 1 "$@" | grep -q "shared.img' is in use"
 }

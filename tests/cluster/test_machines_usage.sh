@@ -22,10 +22,10 @@ all_are_summed_up() {
 
 # ---- a machine that is migrated, loses its host, and is deleted ----
 
-truncate -s 1G "$work/disk.img"
+truncate -s 1G "$shared/disk.img"
 began=$(now)
 uuid=$(on 1 vm create web --kernel "$guest" --append "test=blk mode=loop seconds=0" --memory 64M --cpus 2 \
-    --disk "$work/disk.img" --restart always --wait)
+    --disk "$shared/disk.img" --restart always --wait)
 home=$(machine_field web host)
 to=h$((${home#h} % 3 + 1))
 on 1 vm migrate web --to "$to" --wait >/dev/null

@@ -5,6 +5,7 @@ security=
 . tests/lib/cluster_networks.sh
 
 mkdir "$work/pool"
+use_own_pool "$work/pool"
 truncate -s 1M "$work/raw"
 facts 1 --host-pool "disks=$work/pool"
 quiet "$ferry" image import "$work/raw" --name own --image-dir "$work/images1" --quiet

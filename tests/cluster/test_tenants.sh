@@ -5,6 +5,7 @@ security=
 . tests/lib/hosts.sh
 
 mkdir "$work/pool"
+use_own_pool "$work/pool"
 truncate -s 16M "$work/raw"
 for i in 1 2; do
     facts "$i" --host-pool "disks=$work/pool" --listen-web "10.77.0.$i:8443"

@@ -6,6 +6,7 @@ security=
 . tests/lib/hosts.sh
 
 mkdir "$work/pool"
+use_own_pool "$work/pool"
 truncate -s 16M "$work/raw"
 facts 1 --host-pool "disks=$work/pool" --listen-web 10.77.0.1:8443
 "$ferry" image import "$work/raw" --name own --image-dir "$work/images1" --quiet >/dev/null

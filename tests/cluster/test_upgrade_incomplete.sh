@@ -8,6 +8,7 @@ security=
 advice="with 0.3.0 until the image has arrived"
 
 mkdir "$work/pool"
+use_own_pool "$work/pool"
 for i in 1 2; do
     facts "$i" --host-pool "disks=$work/pool" --host-dir "operator=$(dirname "$guest")"
 done

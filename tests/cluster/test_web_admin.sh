@@ -6,6 +6,7 @@ security=
 . tests/lib/hosts.sh
 
 mkdir "$work/pool"
+use_own_pool "$work/pool"
 facts 1 --listen-web 10.77.0.1:8443 --host-pool "disks=$work/pool"
 facts 2 --listen-web 10.77.0.2:8443 --host-pool "disks=$work/pool" --admins-add-hosts
 check "two hosts form a cluster" hosts_start 2 1

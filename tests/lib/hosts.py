@@ -58,6 +58,8 @@ class Hosts:
                                       stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
                                       env=dict(os.environ, **(environment or {})))
         self.work, self.net = self._answer()[1].split()[1:3]
+        self.shared = f"{self.work}/shared"  # a pool that all hosts have
+        self.guest = f"{self.shared}/testguest.elf"
         self.off = set()  # hosts without power
         self.sh(f'lease_times="{lease}" election_times="{ELECTION}"')
         for host in range(1, count + 1):
@@ -218,7 +220,7 @@ class Hosts:
         return done.stdout.strip()
 
     def create(self, name, append, *words, host=1, memory="64M"):
-        return self.ferry(host, "vm", "create", name, "--kernel", f"{BUILD}/guest/testguest.elf", "--append", append,
+        return self.ferry(host, "vm", "create", name, "--kernel", self.guest, "--append", append,
                           "--memory", memory, "--restart", "always", *words)
 
     def machines(self, avoid=()):

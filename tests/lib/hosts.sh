@@ -9,6 +9,8 @@
 #   daemons_kill I, daemons_stop I, daemons_continue I   ferryd and the heartbeat: the host is silent; heartbeat_pid I
 #   on I COMMAND...      `ferry COMMAND` with host I's ferryd
 #   facts I OPTION...   options that describe host I to its ferryd at each start
+#   $shared              the directory of the pool "shared", which all hosts have. It holds $guest, and disks that must fail over
+#   use_own_pool DIR     omits that pool and moves $guest to DIR, for tests that need their own pool to be the default
 #   FERRY_TEST_STORE=etcd  the cluster keeps its data in three members of etcd, at the hub (etcd_start, etcd_kill I,
 #                        etcd_signal NAME I); etcd_leader is the number of the leading one
 #   FERRY_TEST_ETCD=SUITE  they are of the version in this suite of Debian, instead of the installed one
@@ -18,7 +20,19 @@
 
 . tests/lib/members.sh
 [ -z "$failure_points" ] || ferryd=${FERRYD:-$build/defects/ferryd}
-guest=$build/guest/testguest.elf
+
+# Files outside of pools pin a machine to its host. The guest is a copy, so that no pool's marker ends up in the build directory.
+shared=$work/shared
+shared_pool=shared=$shared
+guest=$shared/testguest.elf
+mkdir "$shared" && cp "$build/guest/testguest.elf" "$guest"
+
+use_own_pool() { # DIRECTORY
+    shared_pool=
+    shared=$1
+    mv "$guest" "$shared"
+    guest=$shared/testguest.elf
+}
 
 # A computer that stalls for longer than the deadline stops all machines. So only tests that wait for the end of a lease
 # have a short one. They say "leases" in their head, and fewer of them run at once.
@@ -125,7 +139,7 @@ ferryd_start() {
         --listen-peer "$subnet.$one:7000" --listen-client "$(member_address "$one")" ${security---insecure} \
         $election_times --host-cpus 4 --host-memory 512M \
         --boot-id "boot-$one-$(cat "$work/boot$one")" --execution-trace "$work/traces" \
-        --stop-timeout 2s "$@" >>"$work/log$one" 2>&1 &
+        --stop-timeout 2s ${shared_pool:+--host-pool "$shared_pool"} "$@" >>"$work/log$one" 2>&1 &
     echo $! >"$work/nsenter$one"
 }
 

@@ -37,8 +37,9 @@ says "the check passes there, too" 0 "*1500 bytes pass*(3)" on 1 net check offic
 quiet on 1 vm delete desk --wait
 
 # ---- Linux ----
+cp "$build/linux/vmlinuz" "$build/linux/initramfs.cpio.gz" "$shared"
 linux() { # NAME NETWORK SCRIPT
-    on 1 vm create "$1" --kernel "$build/linux/vmlinuz" --initrd "$build/linux/initramfs.cpio.gz" --memory 160M --net "$2" \
+    on 1 vm create "$1" --kernel "$shared/vmlinuz" --initrd "$shared/initramfs.cpio.gz" --memory 160M --net "$2" \
         --restart never --append "console=ttyS0 quiet ferry.ip=dhcp ferry.mode=cmd64=$(echo "$3" | base64 | tr -d '\n')" --wait
 }
 require "Linux as a server" linux web shop,open=tcp:7 'echo "mtu $(cat /sys/class/net/eth0/mtu)"; nc -l -p 7 -e cat'

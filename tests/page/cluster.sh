@@ -8,6 +8,7 @@ security= # with certificates
 # An image that the page offers. The machine's kernel is the test guest, so the disk may be empty.
 web=$work/web
 mkdir -p "$work/pool" "$web" "$work/config/ferry/images.d"
+use_own_pool "$work/pool"
 chmod 755 "$work" # downloads run as a user of their own
 truncate -s 16M "$work/raw"
 qemu-img convert -q -f raw -O qcow2 "$work/raw" "$web/test.qcow2"
