@@ -423,7 +423,7 @@ static bool inventory_is_own_name(const char *name)
         "@(description.@(json|next|rename)|" MIGRATION_RECORD "|" INVENTORY_FILE "|restoring|"
         "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_@(key|credential)|ssh_"
         "config|" CHANGE_FILE_NAME "|"
-        "command|description.@(libvirt|image)|memory?(.json)|"
+        "command|hold|description.@(libvirt|image)|memory?(.json)|"
         "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|image-+([0-9a-f])|.nfs*|.fuse_hidden*)"
         "*(.map|.pub|.new|.next|.ferry-new|.partial|.restored*([0-9])|"
         ".@(incoming|partial)-+([0-9a-f]))";

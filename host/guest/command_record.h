@@ -48,8 +48,8 @@ int command_record_open_previous(const struct runtime_dir *dir, const char *name
 json_t *command_record_read(int fd);
 // Whether `ferry run` is still at work.
 bool command_record_is_busy(int fd);
-// Adds "command" to a machine's summary. If the command has ended, it replaces
-// "exit_status", and after the command's own exit also "reason". Returns whether it has ended.
+// Adds "command" to a machine's summary. If the command finished, it replaces
+// "exit_status", and after the command's own exit also "reason". Returns whether it finished.
 bool command_record_describe(int fd, json_t *machine);
 
 // What a migration does with the command that this host is recording.

@@ -28,6 +28,7 @@
 #include "vmm/disks/disk_epoch.h"
 
 #define NEXT_DESCRIPTION "description.next"
+#define HOLD_FILE        "hold"
 #define LINKS_RECORDED   ".resolved" // after the name of the directory of all machines
 
 // ---- places ----
@@ -360,6 +361,28 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
     return whole_file_end(&file, r, err);
 }
 
+// The file's length is the flag, because it can change even when the file system is full.
+int saved_machine_hold(const char *runtime_dir, const char *name, bool is_held, struct error *err)
+{
+    char path[PATH_MAX];
+    if (saved_machine_path(runtime_dir, name, HOLD_FILE, path, err) != 0)
+        return -err->code;
+    auto_close int fd = open(path, O_WRONLY | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    if (fd < 0 && errno == ENOENT)
+        return 0; // the machine has no data on this host
+    if (fd < 0 || ftruncate(fd, is_held) != 0 || (is_held && fsync(fd) != 0))
+        return error_set_errno(err, errno, "cannot update '%s'", path);
+    return 0;
+}
+
+static bool saved_machine_is_held(const char *runtime_dir, const char *name)
+{
+    char path[PATH_MAX];
+    struct stat st;
+    return saved_machine_path(runtime_dir, name, HOLD_FILE, path, NULL) == 0 &&
+           stat(path, &st) == 0 && st.st_size > 0;
+}
+
 static int saved_machine_load(const char *runtime_dir, const char *name,
                               struct machine_config *config, struct error *err)
 {
@@ -384,6 +407,7 @@ static int saved_machine_load(const char *runtime_dir, const char *name,
     if (r)
         error_prefix(err, "%s", path);
     machine_slots_assign(config); // a saved description may have none
+    config->temporary = config->temporary && !saved_machine_is_held(runtime_dir, name);
     // Somebody has renamed or copied the directory. Starting this machine would overwrite the files
     // of the machine that its description names.
     if (!r && strcmp(config->name, name) != 0)
@@ -405,7 +429,7 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
 static bool saved_machine_is_own_file(const char *file)
 {
     static const char *const others[] = {MIGRATION_RECORD, INVENTORY_FILE, CHANGE_FILE_NAME,
-                                         "kernel", "initrd"};
+                                         HOLD_FILE,        "kernel",       "initrd"};
     for (size_t i = 0; i < sizeof(others) / sizeof(others[0]); i++)
         if (strcmp(file, others[i]) == 0)
             return false;
@@ -527,11 +551,8 @@ bool saved_machine_is_disposable(const char *runtime_dir, const char *name)
 {
     auto_inventory struct inventory inventory = {0};
     const enum saved_migration migration = saved_migration_read(runtime_dir, name);
-    auto_config struct machine_config saved = {0};
-    if (saved_machine_read(runtime_dir, name, &saved, &(struct error){0}) == 0 && !saved.temporary)
-        return false; // it holds results that this host failed to store
     if (migration != SAVED_MIGRATED)
-        return migration_record_is_here(migration);
+        return migration_record_is_here(migration) && !saved_machine_is_held(runtime_dir, name);
     if (saved_machine_inventory(runtime_dir, name, INVENTORY_EVERYTHING, &inventory, NULL) != 0)
         return false;
     const struct inventory_machine *machine = inventory_find_machine(&inventory, name);

@@ -461,7 +461,8 @@ static void migrate_await_handover(int record, const char *name, json_t *end)
         fprintf(stderr, "%s: handing over the command and its log: keep this host running\n", name);
     if (moves && command_record_await_change(record, COMMAND_MOVES, COMMAND_MOVE_MS, &interrupted))
         json_object_update_new(end, json_pack("{s:s, s:s}", "phase", "handover", "error",
-                                              "the machine migrated, but " COMMAND_MOVING_TEXT));
+                                              "the machine migrated, but " COMMAND_MOVING_TEXT
+                                              ". If this persists, check the target's system log"));
     else if (!moves && command_record_is_busy(record)) // `ferry receive` 0.4.0
         fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
 }

@@ -142,7 +142,7 @@ static bool backups_confirm_dead(const struct backup_options *o, const json_t *s
     fprintf(stderr,
             "Any of them that migrated away after the host's last backup could then run twice.\n"
             "To exclude those, first back up your surviving hosts to the same repository.\n");
-    return o->yes || !isatty(STDIN_FILENO) || terminal_confirm();
+    return o->yes || (isatty(STDIN_FILENO) && terminal_confirm());
 }
 
 static int backups_restore_all(const struct subcommand *command, const struct backup_options *o,
@@ -156,7 +156,9 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     backup_display_end(&display);
     if (o->restore.is_original_dead && json_array_size(summaries) &&
         !backups_confirm_dead(o, summaries))
-        return error_set(err, ECANCELED, "nothing was restored");
+        return error_set(err, ECANCELED,
+                         "cannot restore without confirmation: pass --yes if none of these "
+                         "machines runs elsewhere");
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))
             status = command_fail(command, err);

@@ -144,22 +144,13 @@ static void run_end_machine(struct guest_client *client, int process, const stru
 
 // ---- the whole run ----
 
-static int run_edit_permanent(struct machine_config *saved, void *opaque, struct error *err)
+// Suspends --rm while the machine's disk may have the only copy of a background command's results.
+static void run_hold_machine(const struct run_command *command, const char *name, bool is_held)
 {
-    saved->temporary = false;
-    return 0;
-}
-
-// Overrides --rm, because the machine's disk has the only copy of some results.
-static void run_keep_machine(const struct run_command *command, const char *name)
-{
-    auto_config struct machine_config saved = {0};
     struct error err = {0};
-    if (saved_machine_edit(command->runtime_dir, name, &saved, run_edit_permanent, NULL, &err) != 0)
-        fprintf(stderr, "warning: cannot exempt '%s' from --rm: %s\n", name, err.message);
-    else
-        fprintf(stderr,
-                "note: to recover the files, use `ferry start --no-command` and `ferry cp`\n");
+    if (command->options.is_in_background && command->files.outputs.count &&
+        saved_machine_hold(command->runtime_dir, name, is_held, &err) != 0)
+        fprintf(stderr, "warning: %s\n", err.message);
 }
 
 // Saves what the command has written, also if it has failed. Returns the final exit status.
@@ -171,12 +162,14 @@ static int run_save_results(struct guest_client *client, struct run_command *com
         return status;
     stop_signals_delay_timeout(COMMAND_AFTER_TIMEOUT_S);
     command_session_continue(client);
+    run_hold_machine(command, config->name, has_run);
     bool is_saved = !has_run || run_files_copy_outputs(&command->files, client, &command->options,
                                                        &command_run);
     command_session_continue(client);
-    if (command->options.is_in_background && command->files.is_unstored &&
-        !guest_client_state(client).has_migrated)
-        run_keep_machine(command, config->name);
+    run_hold_machine(command, config->name, command->files.is_unstored);
+    if (command->options.is_in_background && command->files.is_unstored)
+        fprintf(stderr,
+                "note: to recover the files, use `ferry start --no-command` and `ferry cp`\n");
     if (run_keeps_data(config) || command->files.is_unstored)
         is_saved &= run_flush_disks(client);
     return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;
@@ -263,6 +256,7 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     options.is_of_run = true;
     options.started = command->no_wait ? NULL : run_leave_user;
     options.opaque = &departure;
+    run_hold_machine(command, config->name, false); // the disk may be full later
     guest_client_own_machine(client, dir->fd);
     guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
     if (command->no_wait)
@@ -328,6 +322,7 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     struct byte_reader reader;
     struct error err = {0};
     run_leave_user(&(struct run_departure){command, config->name, record->log});
+    run_hold_machine(command, config->name, true); // the previous host may be copying the results
     if (guest_access_confine(&(struct common_options){0}, CALLS_FILES | CALLS_SOCKETS, &err) == 0)
         guest_client_take_over(client, &state);
     byte_reader_init(&reader, state.data, state.length);
@@ -352,8 +347,8 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     byte_writer_free(&state);
     if (!command->options.resumed)
         return STATUS_FERRY_FAILED;
-    if (json_is_true(json_object_get(record->document, "unstored")))
-        run_keep_machine(command, config->name);
+    run_hold_machine(command, config->name,
+                     json_is_true(json_object_get(record->document, "unstored")));
     return status ? (uint8_t)json_integer_value(status)
                   : run_in_guest(client, command, record, &(struct boot_cache){0}, dir, config);
 }

@@ -200,10 +200,15 @@ int run_files_import(struct run_files *files, struct command_options *options, j
     int r = saved_command_results(runtime_dir, config->name, NULL, files->results, err);
     if (r)
         return r;
-    // Users clean up results/, so work outside it unless it's on a different file system.
-    snprintf(path, sizeof(path), "running-%s", basename(files->results));
-    if (saved_machine_sibling(runtime_dir, path, pending, NULL) || rename(files->results, pending))
-        strcpy(pending, files->results);
+    // Users clean up results/, so work outside it, or under a hidden name if it's a separate mount.
+    const char *leaf = strrchr(files->results, '/') + 1;
+    snprintf(path, sizeof(path), "running-%s", leaf);
+    if (saved_machine_sibling(runtime_dir, path, pending, NULL) ||
+        rename(files->results, pending)) {
+        snprintf(pending, PATH_MAX, "%.*s.%s", (int)(leaf - files->results), files->results, leaf);
+        if (rename(files->results, pending) != 0)
+            return error_set_errno(err, errno, "cannot rename '%s'", files->results);
+    }
     snprintf(files->report, sizeof(files->report), "%s/report.json", pending);
     options->report = json_is_true(json_object_get(moved, "report")) ? files->report : NULL;
     json_unpack(moved, "{s?s, s?s}", "user", &options->user, "directory", &options->directory);
@@ -221,7 +226,7 @@ int run_files_import(struct run_files *files, struct command_options *options, j
 int run_files_publish(const struct run_files *files, struct error *err)
 {
     char top[PATH_MAX];
-    if (strcmp(files->pending, files->results) == 0)
+    if (!files->pending[0])
         return 0;
     data_dir_create(dirname(strcpy(top, files->results))); // rename() reports a failure
     const int r =
@@ -305,9 +310,8 @@ bool run_files_copy_outputs(struct run_files *files, struct guest_client *client
         const struct guest_copy copy = {.user = options->user, .guest_path = file.guest};
         if (copy_helper_copy(&files->outputs.helpers[i], client, &copy, &err) == 0)
             continue;
-        // Errors in the guest, skipped entries and interruptions aren't this host's fault.
-        files->is_unstored |= err.code != EREMOTEIO && err.code != EPERM && err.code != EINTR &&
-                              err.code != ETIMEDOUT && err.code != ECONNRESET;
+        // Another attempt wouldn't help with files that the guest lacks, or that were skipped.
+        files->is_unstored |= err.code != EREMOTEIO && err.code != EPERM;
         error_prefix(&err, "--out %s", *files->results ? file.guest : files->outputs.texts[i]);
         command_fail(caller, &err);
         is_complete = false;

@@ -17,7 +17,7 @@ struct run_file_list {
 struct run_files { // initially zero
     struct run_file_list inputs, outputs;
     int report_directory;
-    bool is_unstored; // this host failed to store an output
+    bool is_unstored; // an output exists only in the guest
     char report[PATH_MAX + 32];
     char results[PATH_MAX], pending[PATH_MAX]; // set by run_files_import()
 };

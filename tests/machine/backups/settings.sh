@@ -40,11 +40,12 @@ find "$work/data" -mindepth 1 -maxdepth 1 ! -name networks -exec rm -r {} + # th
 says "the settings can be seen before a restore" 0 "*disk0.raw*--accept-settings: --net net0=user,*--share $work/folder:/srv,ro*--hugepages*" \
     new backup inspect full --from "$repository"
 says "all machines of the host are restored, except a removed one" 0 "*'gone'*no longer had*" \
-    restore --all --declare-dead --accept-settings --disk-dir "$work/disks"
+    restore --all --declare-dead --yes --accept-settings --disk-dir "$work/disks"
 check "the first is as it was" is_same full
 check "so is the second" is_same firmware
 check "the disks are in the chosen directory" cmp "$work/one" "$work/disks"/full-disk0-*
-says "the command can be repeated" 0 "*'full' is on this host already*" restore --all --declare-dead
+says "the command can be repeated" 0 "*'full' is on this host already*" restore --all --declare-dead --yes
+says "a script has to confirm it" 1 "*could then run twice*pass --yes*" restore --all --declare-dead </dev/null
 new rm --yes full firmware >/dev/null 2>&1
 check "the disks go with their machines" rmdir "$work/disks"
 
@@ -76,7 +77,7 @@ await sh -c "[ \$(date +%s) -gt $before ]"
 stopped late idle >/dev/null && stopped own idle >/dev/null
 mkdir -m 700 "$work/other" "$work/other/.machines" && mv "$machines/moves" "$machines/own" "$work/other/.machines"
 decline() { echo n | script -qec "ferry backup restore --all --declare-dead --start --from $repository --runtime-dir $work/new" /dev/null; }
-says "machines are listed before they're declared dead" 1 "*  moves*could then run twice*nothing was restored*" decline
+says "machines are listed before they're declared dead" 1 "*  moves*could then run twice*without confirmation*" decline
 check "and declining restores none" has_restored '[]'
 require "another host gets one, and backs up only its own" other backup own --to "$repository"
 says "a machine that has moved isn't restored with its former host" 0 "*'moves'*has moved*also had 'unsaved'*" \

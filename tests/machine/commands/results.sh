@@ -50,6 +50,15 @@ says "so it fails" 125 "kept: exited 125*" at b ferry wait kept
 check "the machine is kept despite --rm" at b ferry start kept --no-command
 at b ferry kill kept >/dev/null
 
+mkfifo "$work/blocked"
+require "another temporary job exits" ferry run $command_image -d --rm --name cut --out "$work/copied" --out "$work/blocked" -- \
+    sh -c 'echo 1 >copied; echo 2 >blocked'
+require "and starts to copy its results" await test -e "$work/copied"
+require "its machine is killed" ferry kill cut
+timeout 1 cat "$work/blocked" >/dev/null
+check "but not removed" await ferry start cut --no-command
+ferry kill cut >/dev/null
+
 require "a job with a restart policy runs" ferry run $command_image -d --name once --restart on-failure \
     --out "$work/runs" --out "$work/missing" -- sh -c "echo run >>runs; $await_go"
 require "it migrates" ferry migrate once b --disks copy --downtime 30s
