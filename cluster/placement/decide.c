@@ -74,9 +74,7 @@ static void apply_host_rules(struct placement *p, const struct known_machine *m)
             continue;
         for (unsigned j = 0; j < p->host_count; j++) {
             struct known_host *h = p->hosts[j];
-            bool named = rule->scope == PLACEMENT_HOST ? h->word == rule->value
-                                                       : words_have(&h->labels, rule->value);
-            if (!named)
+            if (!rule_names_host(rule, h))
                 continue;
             if (!rule->strict)
                 h->rule_score += rule->away ? -(int64_t)rule->weight : (int64_t)rule->weight;
@@ -122,7 +120,7 @@ static struct question decide_apply_rules(struct placement *p, const struct know
 
 // ---- filters ----
 
-static bool have_all(const struct words *wanted, const struct words *there, word *lacking)
+bool words_have_all(const struct words *wanted, const struct words *there, word *lacking)
 {
     for (unsigned i = 0; i < wanted->count; i++) {
         if (words_have(there, wanted->list[i]))
@@ -172,7 +170,7 @@ bool placement_has_storage(const struct known_host *h, const struct known_machin
 {
     word lacking;
     for (unsigned i = 0; i < 2; i++)
-        if (m->proofs[i].count && have_all(&m->proofs[i], &h->proofs, &lacking))
+        if (m->proofs[i].count && words_have_all(&m->proofs[i], &h->proofs, &lacking))
             return true;
     return !m->storage_on || m->storage_on == h->word;
 }
@@ -233,11 +231,11 @@ static enum placement_reason decide_check_host(const struct known_host *h, const
         return PLACEMENT_DRAINING;
     if (m->only_on && m->only_on != h->word)
         return PLACEMENT_OTHER_HOST;
-    if (!have_all(&m->host_labels, &h->labels, lacking))
+    if (!words_have_all(&m->host_labels, &h->labels, lacking))
         return PLACEMENT_LABELS;
-    if (!have_all(&m->pools, &h->pools, lacking))
+    if (!words_have_all(&m->pools, &h->pools, lacking))
         return PLACEMENT_POOLS;
-    if (!have_all(&m->nets, &h->nets, lacking))
+    if (!words_have_all(&m->nets, &h->nets, lacking))
         return PLACEMENT_NETS;
     if (!q->needs_no_proofs && !placement_has_storage(h, m))
         return PLACEMENT_STORAGE;

@@ -303,23 +303,60 @@ unsigned placement_gather(struct placement *p, uint64_t now_ms, struct placement
     return g.count;
 }
 
-bool placement_find_split_group(struct placement *p, const char *names[2])
+// ---- violated rules ----
+
+// Returns the name of the machine, host or host label with which a strict rule conflicts, or 0.
+static word group_find_conflict(struct placement *p, struct known_machine *m,
+                                const struct known_rule *rule)
 {
-    if (!placement_influential(p))
-        return false;
-    placement_link_machines(p);
-    for (struct known_machine *m = placement_influential(p); m; m = m->next_influential) {
-        for (unsigned i = 0; m->traits.should_run && i < m->rule_count; i++) {
-            struct known_machine *partner = group_find_absent(p, m, &m->rules[i]);
-            if (!partner || !host_is_usable(m->at) || !host_is_usable(partner->at) ||
-                group_choose_host(p, m) || group_choose_host(p, partner))
-                continue;
-            names[0] = placement_word_text(p, m->name);
-            names[1] = placement_word_text(p, partner->name);
-            return true;
-        }
+    if (rule->scope >= PLACEMENT_HOST)
+        return rule_names_host(rule, m->at) == rule->away ? rule->value : 0;
+    for (const struct known_machine *other = m->at->first_machine; other && rule->away;
+         other = other->next_on_host)
+        if (group_may_pair(m, rule, other))
+            return other->name;
+    struct known_machine *partner = group_find_absent(p, m, rule);
+    if (!partner || !host_is_usable(partner->at))
+        return 0;
+    const bool has_failed = m->traits.failed_request_ms || partner->traits.failed_request_ms;
+    const bool can_gather = group_choose_host(p, m) || group_choose_host(p, partner);
+    return can_gather && !has_failed ? 0 : partner->name;
+}
+
+// Returns the object of the first requirement that the machine violates on its host, or 0.
+static word group_find_violation(struct placement *p, struct known_machine *m,
+                                 const char **relation)
+{
+    word object = 0;
+    *relation = "on";
+    if (m->only_on && m->only_on != m->at->word)
+        return m->only_on;
+    *relation = "on a host with";
+    if (!words_have_all(&m->host_labels, &m->at->labels, &object) ||
+        !words_have_all(&m->pools, &m->at->pools, &object) ||
+        !words_have_all(&m->nets, &m->at->nets, &object))
+        return object;
+    for (unsigned i = 0; i < m->rule_count && !object; i++) {
+        *relation = m->rules[i].away ? "away from" : "with";
+        object = m->rules[i].strict ? group_find_conflict(p, m, &m->rules[i]) : 0;
     }
-    return false;
+    return object;
+}
+
+void placement_visit_violations(struct placement *p, placement_violation_visitor *visit,
+                                void *opaque)
+{
+    placement_link_machines(p);
+    for (unsigned i = 0; i < p->machine_count; i++) {
+        struct known_machine *m = p->machines[i];
+        const char *relation;
+        if (!m->traits.should_run || !host_is_usable(m->at))
+            continue;
+        const word object = group_find_violation(p, m, &relation);
+        if (object)
+            visit(opaque, placement_word_text(p, m->name), relation,
+                  placement_word_text(p, object));
+    }
 }
 
 // ---- members that wait for their turn to migrate ----

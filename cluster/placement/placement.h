@@ -212,9 +212,12 @@ struct placement_request {
 // without a host.
 unsigned placement_gather(struct placement *placement, uint64_t now_ms,
                           struct placement_request *requests, unsigned limit);
-// Whether two machines that must be together are on different hosts, and no host takes their whole
-// group. `names` then returns their names, which belong to the placement.
-bool placement_find_split_group(struct placement *placement, const char *names[2]);
+// Visits each machine that violates a strict rule, unless placement_gather() is about to repair
+// that. The texts, such as "dns2", "away from" and "dns1", belong to the placement.
+typedef void placement_violation_visitor(void *opaque, const char *name, const char *relation,
+                                         const char *object);
+void placement_visit_violations(struct placement *placement, placement_violation_visitor *visit,
+                                void *opaque);
 // Writes a summary such as "no host fits: 3 are draining, 5 lack memory". Returns `out`.
 char *placement_summary(const struct placement_decision *decision, char *out, size_t size);
 

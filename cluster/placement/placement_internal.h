@@ -114,6 +114,7 @@ struct known_machine *placement_influential(struct placement *p);
 struct known_machine *placement_link_machines(struct placement *p);
 const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);
+bool words_have_all(const struct words *wanted, const struct words *there, word *lacking);
 struct known_space *spaces_find(const struct spaces *spaces, word pool); // NULL: none
 struct known_host *placement_find_host_named(const struct placement *p, const char *name);
 unsigned placement_host_index(const struct placement *p, const struct known_host *h);
@@ -135,6 +136,12 @@ static inline bool rule_names_machine(const struct known_rule *rule, const struc
     if (rule->scope == PLACEMENT_MACHINE)
         return rule->value == m->word;
     return rule->scope == PLACEMENT_LABEL && words_have(&m->labels, rule->value);
+}
+
+static inline bool rule_names_host(const struct known_rule *rule, const struct known_host *h)
+{
+    return rule->scope == PLACEMENT_HOST ? h->word == rule->value
+                                         : words_have(&h->labels, rule->value);
 }
 
 // Links the machine's companions to it by `next_in_group`, until the next call or decision. The

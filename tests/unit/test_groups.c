@@ -420,17 +420,42 @@ static void put_running(const char *name, const char *host, bool is_bound, char 
     put_owner(record_view_machine(&view, name), owner);
 }
 
-START_TEST(test_a_group_that_no_host_takes_is_found)
+enum { VIOLATIONS_SIZE = 200 };
+
+// The machine "db" is bound to host "a". Each case adds the machine "app".
+static const struct {
+    const char *host, *placement, *expected;
+    bool is_bound;
+} violations[] = {
+    {"b", "{\"rules\":[{\"with\":\"machine:db\"}]}", "", false}, // the manager repairs this one
+    {"b", "{\"rules\":[{\"with\":\"machine:db\"}]}", "app with db", true},
+    {"a", "{\"rules\":[{\"away\":\"machine:db\"}]}", "app away from db", false},
+    {"b", "{\"rules\":[{\"away\":\"machine:db\"}]}", "", false},
+    {"a", "{\"rules\":[{\"away\":\"machine:db\",\"strict\":false}]}", "", false},
+    {"a", "{\"rules\":[{\"away\":\"label:sql\"}]}", "app away from db", false},
+    {"b", "{\"labels\":[\"sql\"],\"rules\":[{\"away\":\"label:sql\"}]}", "", false},
+    {"a", "{\"rules\":[{\"away\":\"host:a\"}]}", "app away from a", false},
+    {"a", "{\"rules\":[{\"with\":\"host:b\"}]}", "app with b", false},
+    {"b", "{\"rules\":[{\"with\":\"host:b\"}]}", "", false},
+    {"a", "{\"host_labels\":[\"gpu\"]}", "app on a host with gpu", false},
+    {"a", "{\"nets\":[\"lan\"]}", "app on a host with lan", false},
+};
+
+static void add_violation(void *text, const char *name, const char *relation, const char *object)
 {
-    char rules[] = "{\"rules\":[{\"with\":\"machine:db\"}]}";
-    const char *names[2] = {0};
+    text_list_add(text, VIOLATIONS_SIZE, ", ", "%s %s %s", name, relation, object);
+}
+
+START_TEST(test_violated_rules_are_found)
+{
+    char labels[] = "{\"labels\":[\"sql\"]}", rules[200], found[VIOLATIONS_SIZE] = "";
+    strcpy(rules, violations[_i].placement);
     create_cluster();
-    put_running("db", "a", true, NULL);
-    put_running("app", "b", _i, rules);
+    put_running("db", "a", true, labels);
+    put_running("app", violations[_i].host, violations[_i].is_bound, rules);
     ck_assert(placer_update(placement, &view));
-    ck_assert_int_eq(placement_find_split_group(placement, names), _i);
-    ck_assert_pstr_eq(names[0], _i ? "app" : NULL);
-    ck_assert_pstr_eq(names[1], _i ? "db" : NULL);
+    placement_visit_violations(placement, add_violation, found);
+    ck_assert_str_eq(found, violations[_i].expected);
     destroy_cluster();
 }
 END_TEST
@@ -442,7 +467,8 @@ int main(void)
     tcase_set_timeout(tc, 300);
     tcase_add_loop_test(tc, test_rules_hold_in_a_settled_cluster, 0, 2);
     tcase_add_test(tc, test_a_new_drain_tries_again);
-    tcase_add_loop_test(tc, test_a_group_that_no_host_takes_is_found, 0, 2);
+    tcase_add_loop_test(tc, test_violated_rules_are_found, 0,
+                        sizeof(violations) / sizeof(violations[0]));
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -17,6 +17,7 @@
 enum {
     NAMES_PER_HOST = 20, // of the machines that would stay down, so that an answer fits into a line
     NAMES_IN_ALL = 500,
+    WARNINGS_LIMIT = 20,
 };
 
 // What is kept of the view.
@@ -304,14 +305,24 @@ int api_cluster_balance(struct api_call *call)
 
 // ---- the status ----
 
-static json_t *survey_warn_of_split_group(struct survey *survey)
+static void survey_add_violation(void *warnings, const char *name, const char *relation,
+                                 const char *object)
 {
-    const char *names[2];
-    if (!placement_find_split_group(survey->placement, names))
-        return NULL;
-    return json_sprintf("'%s' must be with '%s', but no host takes their whole group (`ferry vm "
-                        "explain %s`): make room, or change their rules",
-                        names[0], names[1], names[0]);
+    json_array_append_new(warnings,
+                          json_sprintf("'%s' violates a placement rule: it must run %s '%s'. "
+                                       "Change the rule, or run: ferry migrate %s",
+                                       name, relation, object, name));
+}
+
+// Shortens a list of warnings about machines, so that the status remains readable.
+static void survey_limit_warnings(json_t *warnings)
+{
+    size_t omitted = 0;
+    while (json_array_remove(warnings, WARNINGS_LIMIT) == 0)
+        omitted++;
+    if (omitted)
+        json_array_append_new(warnings,
+                              json_sprintf("%zu more machines have similar problems", omitted));
 }
 
 static json_t *survey_compute(struct api_call *call)
@@ -320,13 +331,15 @@ static json_t *survey_compute(struct api_call *call)
     auto_free struct balance_plan *plan = calloc(1, sizeof(*plan));
     if (survey_begin(&survey, call))
         return NULL;
-    json_t *warning = survey_warn_of_split_group(&survey);
+    json_t *warnings = json_array();
+    placement_visit_violations(survey.placement, survey_add_violation, warnings);
     json_t *room = survey_room(&survey);
+    survey_limit_warnings(warnings);
     // The status matters most when the store is in trouble, so it does without the loads then.
     if (plan && !call->records.stale && survey_plan(&survey, NULL, plan))
         plan->move_count = plan->overload_count = 0;
     call->err = (struct error){0};
-    json_t *result = json_pack("{s:o*, s:o, s:o}", "warning", warning, "room", room, "balance",
+    json_t *result = json_pack("{s:o, s:o, s:o}", "warnings", warnings, "room", room, "balance",
                                plan ? survey_describe_plan(&survey, plan) : NULL);
     if (!result)
         survey_no_memory(call);

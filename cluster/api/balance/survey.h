@@ -6,8 +6,7 @@
 
 #include "cluster/api/api.h"
 
-// Returns an object with "room" and "balance", as cluster.status has them, and perhaps a
-// "warning". Returns NULL with an error.
+// Returns an object with "room", "balance" and "warnings" for cluster.status, or NULL on error.
 // call->view must have all records. If it is the shared view, it is empty afterwards.
 json_t *survey_cluster(struct api_call *call);
 // Adds the warning of a cluster that should keep room for a failure, but has none.

@@ -459,10 +459,9 @@ static int api_cluster_add_survey(struct api_call *call, const json_t *needed_me
     api_cluster_mark_needed(json_object_get(survey, "room"), needed_members);
     if (keeps_room)
         survey_add_warning(survey, json_object_get(call->result, "warnings"));
-    json_array_append(json_object_get(call->result, "warnings"),
-                      json_object_get(survey, "warning"));
-    json_object_update(call->result, survey);
-    json_object_del(call->result, "warning");
+    json_array_extend(json_object_get(call->result, "warnings"),
+                      json_object_get(survey, "warnings"));
+    json_object_update_missing(call->result, survey);
     return 0;
 }
 
