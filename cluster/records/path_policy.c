@@ -448,7 +448,7 @@ static int path_policy_add_named(const struct resolution *resolution, enum use u
         return 0;
     if (!made || !strip_directory(path, made))
         return path_rules_add(resolution->rules, path, 0);
-    // The user has only named the directory above, by `--pool /DIRECTORY`.
+    // The user only named the parent directory, with version 0.4.0's `--pool /DIRECTORY`.
     auto_free char *pool = strndup(made, (size_t)(basename(made) - made));
     return pool ? path_rules_add(resolution->rules, pool, 0) : -ENOMEM;
 }

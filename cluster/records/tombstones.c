@@ -20,10 +20,33 @@ static void add_location(char out[RECORD_FILES_SIZE], const char *path, size_t l
                  path);
 }
 
-// Finds what cluster_disk_make() has made: the directory of a machine from an image, and volumes in
-// pools. Disks elsewhere aren't the cluster's. A machine that has arrived from
-// another cluster has such a directory, too.
-static void find_own_files(const char *text, bool has_arrived, char out[RECORD_FILES_SIZE])
+// Whether the first `length` bytes of `path` end in a name that the cluster generated for the
+// machine `name`, such as "web-1f2e3d4c".
+static bool tombstone_ends_in_name(const char *path, size_t length, const char *name)
+{
+    char text[PATH_MAX];
+    const size_t start = pool_name_length(path) + 1; // after "POOL:" or the leading slash
+    snprintf(text, sizeof(text), "%.*s", (int)(length - start), path + start);
+    const char *volume = basename(text);
+    return pool_volume_is_generated(volume) && strncmp(volume, name, strlen(name)) == 0 &&
+           strrchr(volume, '-') == volume + strlen(name);
+}
+
+bool tombstone_is_named_for(const char *path, const char *name)
+{
+    return pool_name_length(path) && tombstone_ends_in_name(path, strcspn(path, "/"), name);
+}
+
+bool tombstone_deletes_disk(const char *path, const char *name)
+{
+    const char *key = pool_volume_key(path);
+    const bool has_directory = key != path && key == basename(path); // as in "web-1f2e3d4c/disk"
+    return key && tombstone_ends_in_name(
+                      path, has_directory ? (size_t)(key - 1 - path) : strlen(path), name);
+}
+
+// Lists the directories and pools that contain the files which the cluster created for a machine.
+static void find_own_files(const char *text, const char *name, char out[RECORD_FILES_SIZE])
 {
     auto_description struct cluster_description description = {0};
     cluster_description_parse(&description, text, NULL);
@@ -31,12 +54,15 @@ static void find_own_files(const char *text, bool has_arrived, char out[RECORD_F
     if (directory[0])
         add_location(out, directory, strlen(directory));
     for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const char *path = description.config.disks[i].path, *last = strrchr(path, '/');
-        size_t pool = pool_name_length(path);
-        if ((description.image || has_arrived) && last && strcmp(last, "/disk") == 0)
-            add_location(out, path, (size_t)(last - path));
-        else if (pool && pool_volume_is_generated(path + pool + 1))
-            add_location(out, path, pool + 1);
+        const char *path = description.config.disks[i].path;
+        if (!tombstone_deletes_disk(path, name))
+            continue;
+        if (!pool_volume_is_generated(basename(path)))
+            add_location(out, path, (size_t)(basename(path) - 1 - path));
+        else if (pool_name_length(path))
+            add_location(out, path, pool_name_length(path) + 1);
+        else
+            add_location(out, TOMBSTONE_ALL_POOLS, strlen(TOMBSTONE_ALL_POOLS));
     }
 }
 
@@ -62,10 +88,10 @@ static void tombstone_list_volumes(struct tombstone_record *tombstone, const cha
     cluster_description_parse(&description, text, NULL);
     strcpy(tombstone->volumes, "none"); // no volume has this key
     for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const char *key = pool_volume_key(description.config.disks[i].path);
-        if (key && used < sizeof(tombstone->volumes))
+        const char *path = description.config.disks[i].path;
+        if (tombstone_deletes_disk(path, tombstone->name) && used < sizeof(tombstone->volumes))
             used += (size_t)snprintf(tombstone->volumes + used, sizeof(tombstone->volumes) - used,
-                                     "%s%s", used ? " " : "", key);
+                                     "%s%s", used ? " " : "", pool_volume_key(path));
     }
 }
 
@@ -92,25 +118,14 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     if (which != DELETE_NO_DISKS && !may_have_arrived) {
         if (which == DELETE_ALL_DISKS)
             strcpy(tombstone->files, TOMBSTONE_ALL_POOLS);
-        find_own_files(entry->machine.description, entry->machine.ticket[0], tombstone->files);
-        find_own_files(entry->machine.next, entry->machine.ticket[0], tombstone->files);
+        find_own_files(entry->machine.description, machine->name, tombstone->files);
+        find_own_files(entry->machine.next, machine->name, tombstone->files);
     }
     find_disks(entry->machine.description, tombstone->files);
     find_disks(entry->machine.next, tombstone->files);
     if (entry->owner.mod) // stop counting the machine's usage
         change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
     return tombstone;
-}
-
-bool tombstone_is_named_for(const char *path, const char *name)
-{
-    char volume[NAME_MAX + 1];
-    size_t pool = pool_name_length(path), length = strcspn(path, "/");
-    if (!pool)
-        return false;
-    snprintf(volume, sizeof(volume), "%.*s", (int)(length - pool - 1), path + pool + 1);
-    return pool_volume_is_generated(volume) && strncmp(volume, name, strlen(name)) == 0 &&
-           strrchr(volume, '-') == volume + strlen(name);
 }
 
 // Whether the description `text` uses a file that would be removed with `deleted`. This goes by the

@@ -28,5 +28,8 @@ bool tombstone_deletes_disk_of(const struct machine_entry *entry,
 // Whether the path is "POOL:NAME-1f2e3d4c" or lies below it. The cluster generates such paths for
 // the machine called `name`.
 bool tombstone_is_named_for(const char *path, const char *name);
+// Whether an attached disk is deleted with the machine `name`. This decides both what the tombstone
+// lists and what `ferry rm` prints.
+bool tombstone_deletes_disk(const char *path, const char *name);
 // Whether the hosts are about to delete the volume at `path`, or have done so.
 bool tombstone_deletes_path(const struct tombstone_record *tombstone, const char *path);

@@ -157,34 +157,39 @@ static int find_pool(const struct cluster_machine *machine, char *name, struct e
                   count, shared ? "shared" : "local");
     else
         error_set(err, EINVAL,
-                  "no host has a pool for the disk: start ferryd with --host-pool "
-                  "NAME=/DIRECTORY[,local], or give --pool /DIRECTORY, which all hosts must have");
+                  "no host has a pool for the disk: add `host-pool = NAME=/DIRECTORY[,local]` to "
+                  "ferryd.conf, and reload ferryd");
     json_decref(names);
     return -err->code;
+}
+
+int cluster_machine_check_pool(const char *pool, struct error *err)
+{
+    if (!pool || name_is_valid(pool))
+        return 0;
+    const char *name = name_is_valid(basename(pool)) ? basename(pool) : "data";
+    return error_set(err, EINVAL,
+                     "cannot use '%s' for --pool, which takes a pool's name. Add `host-pool = "
+                     "%s=%s` to ferryd.conf on each host (append `,local` unless they share the "
+                     "directory), reload ferryd, and pass --pool %s. Remote operators can access "
+                     "all files in a pool",
+                     pool, name, *pool == '/' ? pool : "/DIRECTORY", name);
 }
 
 int cluster_machine_choose_directory(const struct cluster_machine *machine, char out[PATH_MAX],
                                      struct error *err)
 {
-    char pool[NAME_LIMIT + 1] = "";
+    char pool[NAME_LIMIT + 1];
     uint32_t number;
-    const char *where = machine->pool;
     int r = random_bytes(&number, sizeof(number));
     if (r)
         return error_set_errno(err, -r, "random bytes");
-    if (where && *where != '/' && !name_is_valid(where))
-        return error_set(err, EINVAL,
-                         "--pool: '%s' is neither a pool nor the absolute path of a directory",
-                         where);
-    if (!where || *where != '/')
-        r = find_pool(machine, pool, err);
-    if (r)
-        return r;
-    where = *pool ? pool : where;
-    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): without `where`, a pool was found
-    int n = snprintf(out, PATH_MAX, "%s%s%s-%08x", where, *where == '/' ? "/" : ":",
-                     machine->config.name, (unsigned)number);
-    return n < PATH_MAX - 32 ? 0 : error_set(err, ENAMETOOLONG, "--pool: the path is too long");
+    const bool is_path = machine->pool && *machine->pool == '/';
+    if (!is_path && find_pool(machine, pool, err))
+        return -err->code;
+    int n = snprintf(out, PATH_MAX, "%s%s%s-%08x", is_path ? machine->pool : pool,
+                     is_path ? "/" : ":", machine->config.name, (unsigned)number);
+    return n < PATH_MAX - 32 ? 0 : error_set(err, ENAMETOOLONG, "the disk's path is too long");
 }
 
 // ---- the seed ----
@@ -263,7 +268,9 @@ static int describe_image(struct cluster_machine *machine, json_t **image, struc
     struct image_version version;
     char directory[PATH_MAX];
     json_t *seed = NULL;
-    int r = cluster_machine_choose_directory(machine, directory, err);
+    int r = cluster_machine_check_pool(machine->pool, err);
+    if (!r)
+        r = cluster_machine_choose_directory(machine, directory, err);
     if (!r)
         r = cluster_machine_find_version(machine->image, machine->images, &machine->transfer,
                                          &version, err);

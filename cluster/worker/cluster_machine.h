@@ -23,7 +23,7 @@ struct cluster_machine {
     struct machine_config config; // without `memory`, the machine gets the usual size
     struct new_machine_options options;
     const char *image;    // "debian:12"; NULL: the machine starts from no image
-    const char *pool;     // where its disk will be: a pool, or a directory; NULL: the only pool
+    const char *pool;     // for its disk (a clone's may be a directory); NULL: the only pool
     const json_t *hosts;  // with an image: the hosts and their pools, from cluster.hosts
     const json_t *images; // the cluster's images, from image.copies; may be NULL
     struct image_pull_options transfer; // reports the progress of the image lookup
@@ -39,6 +39,8 @@ int cluster_machine_read(struct cluster_machine *machine, const json_t *descript
 // Completes and checks the machine. Returns its description for vm.create, or NULL with a message.
 json_t *cluster_machine_describe(struct cluster_machine *machine, const char *name,
                                  struct error *err);
+// Returns -EINVAL with a message unless the value of --pool is a valid name or NULL.
+int cluster_machine_check_pool(const char *pool, struct error *err);
 // Chooses a new directory, "POOL:web-1f2e3d4c", by the machine's name, `pool` and `hosts`. It has a
 // random part, because a deleted machine with the same name may have left its files.
 int cluster_machine_choose_directory(const struct cluster_machine *machine, char out[PATH_MAX],

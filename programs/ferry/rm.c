@@ -16,7 +16,6 @@
 #include "host/machines/machine_kill.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/supervisor.h"
-#include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/backups/backups.h"
@@ -285,7 +284,7 @@ static json_t *rm_list_volumes(const struct machine_config *config, const char *
     json_t *volumes = json_array();
     for (unsigned i = 0; i < config->disk_count; i++) {
         const char *path = config->disks[i].path;
-        if (pool_volume_key(path) && tombstone_is_named_for(path, own_name))
+        if (tombstone_deletes_disk(path, own_name))
             json_array_append_new(volumes, json_string(path));
     }
     return volumes;

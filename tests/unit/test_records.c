@@ -480,7 +480,7 @@ START_TEST(test_an_offer_from_a_backup_keeps_its_disks)
     char description[] = "{\"disks\":[{\"path\":\"far:shop-0123abcd/disk\"}]}";
     struct machine_entry entry = {
         .uuid = "u",
-        .machine = {.mod = 1, .ticket = "t", .description = description},
+        .machine = {.mod = 1, .name = "shop", .ticket = "t", .description = description},
         .owner = {.mod = 1, .host = "berlin:", .migration.stage = MIGRATION_INCOMING}};
     struct change change;
     change_clear(&change);
@@ -490,6 +490,19 @@ START_TEST(test_an_offer_from_a_backup_keeps_its_disks)
     change_clear(&change);
     ck_assert_str_eq(change_add_tombstone(&change, &entry, DELETE_PRESENT_DISKS)->files,
                      TOMBSTONE_DISK "far:shop-0123abcd/disk");
+}
+END_TEST
+
+// Version 0.4.0 created machines in plain directories, with `--pool /DIRECTORY`.
+START_TEST(test_only_generated_disks_are_deleted)
+{
+    ck_assert(tombstone_deletes_disk("/srv/mail-0123abcd/disk", "mail"));
+    ck_assert(tombstone_deletes_disk("all:mail-0123abcd/disk1", "mail"));
+    ck_assert(tombstone_deletes_disk("all:mail-0123abcd", "mail"));
+    ck_assert(!tombstone_deletes_disk("all:mail-0123abcd/mine.img", "mail"));
+    ck_assert(!tombstone_deletes_disk("all:web-0123abcd/disk", "mail"));
+    ck_assert(!tombstone_deletes_disk("/srv/disk", "mail"));
+    ck_assert(!tombstone_deletes_disk("/disk", "mail"));
 }
 END_TEST
 
@@ -521,6 +534,7 @@ int main(void)
     tcase_add_test(tc, test_a_machine_that_is_handed_over_needs_its_host);
     tcase_add_test(tc, test_view);
     tcase_add_test(tc, test_tombstone_of_before);
+    tcase_add_test(tc, test_only_generated_disks_are_deleted);
     tcase_add_test(tc, test_pending_cleanup);
     tcase_add_test(tc, test_a_text_that_was_cut_within_a_character);
     suite_add_tcase(suite, tc);

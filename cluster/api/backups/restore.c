@@ -714,13 +714,12 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
 
 int api_backup_restore(struct api_call *call)
 {
-    const char *pool = api_text(call, "pool");
     if (call->caller->tenant[0] &&
-        (restore_is_declared_dead(call) || restore_accepts_settings(call) ||
-         (pool && !name_is_valid(pool))))
+        (restore_is_declared_dead(call) || restore_accepts_settings(call)))
         return error_set(&call->err, EPERM,
-                         "a tenant restores into a pool of the cluster, and can't declare a "
-                         "machine dead, nor accept settings");
+                         "a tenant can't declare a machine dead, nor accept settings");
+    if (cluster_machine_check_pool(api_text(call, "pool"), &call->err))
+        return -call->err.code;
     json_auto_t *hosts = NULL, *notes = json_array(),
                 *cards = config_members_pick(call->params, CONFIG_NETS);
     auto_config struct machine_config asked = {0};

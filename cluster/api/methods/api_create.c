@@ -61,7 +61,6 @@ static int api_create_read_request(struct api_call *call,
 // A tenant's machines begin from an image in a pool. Any other disk could belong to another tenant.
 static int check_tenant_request(struct api_call *call)
 {
-    const char *pool = api_text(call, "pool");
     const json_t *placement = json_object_get(call->params, "placement");
     if (!call->caller->tenant[0])
         return 0;
@@ -69,7 +68,7 @@ static int check_tenant_request(struct api_call *call)
         return error_set(&call->err, EPERM,
                          "a tenant can't raise a machine's priority, or exclude it from balancing: "
                          "ask an operator of the cluster");
-    if (api_text(call, "image") && (!pool || name_is_valid(pool)))
+    if (api_text(call, "image"))
         return config_origin_check(ORIGIN_TENANT, json_object_get(call->params, "description"),
                                    &call->err);
     return error_set(&call->err, EPERM,

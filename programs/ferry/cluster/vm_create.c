@@ -154,8 +154,8 @@ static const struct option_spec create_options[] = {
     TEXT_OPTION("image", "IMAGE", struct create_options, machine.image,
                 "start from this image, such as debian:12: the machine gets a disk of its own, and "
                 "hosts download the image when they need it"),
-    TEXT_OPTION("pool", "POOL|/DIRECTORY", struct create_options, machine.pool,
-                "with an image: the pool for the machine's disk (the only shared or local pool)"),
+    TEXT_OPTION("pool", "POOL", struct create_options, machine.pool,
+                "Pool for the image's disk (default: the only shared or local pool)"),
     OPTIONS_MACHINE(struct create_options, machine.config),
     OPTIONS_NEW_MACHINE(struct create_options, machine.config, machine.options),
     OPTIONS_PLACEMENT(struct create_options, placement),
@@ -203,7 +203,7 @@ const struct subcommand vm_create = {
         "Options override the file's settings, and replace its disks and networks.\n"
         "With an image, --wait waits up to 15 minutes.",
     .examples = "ferry vm create web --image debian --memory 2G --wait\n"
-                "ferry vm create db --image debian --pool /srv --host host2\n",
+                "ferry vm create db --image debian --pool data --host host2\n",
     .options = create_options,
     .hints = hints,
     .more_hints = other_machine_options,
@@ -217,8 +217,8 @@ static json_t *vm_create_describe(struct create_options *o, const char *name, st
     struct image_progress_display display;
     json_auto_t *hosts = NULL, *copies = NULL;
     // Without an answer, the creation fails later, unless the pool must be chosen now.
-    if (machine->image && !(machine->pool && *machine->pool == '/') &&
-        daemon_call(&o->vm.common, "cluster.hosts", NULL, &hosts, err) && !machine->pool)
+    if (machine->image && daemon_call(&o->vm.common, "cluster.hosts", NULL, &hosts, err) &&
+        !machine->pool)
         return NULL;
     // Without an answer, only the catalogue and the images of this host are known.
     if (machine->image && !o->dry_run)

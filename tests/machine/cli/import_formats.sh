@@ -101,7 +101,8 @@ box '"disks": [{"path": "box.img"}, {"path": "secret"}]'
 check "with a second disk of any content" gives a.box
 says "which is kept" 0 1 sh -c 'ferry image inspect it | jq ".machine.disks | length"'
 says "and can't be removed alone" 1 "*imported machine 'it'*" ferry image rm "$(ferry image inspect it | jq -r '.machine.disks[0]')"
-says "a cluster would lose the second disk" 1 "*further disks*" ferry vm create it --image it --pool /srv --dry-run
+says "a cluster would lose the second disk" 1 "*further disks*" ferry vm create it --image it --pool data --dry-run
+says "--pool takes no directory" 1 "*host-pool = srv=/srv*--pool srv*" ferry vm create it --image it --pool /srv --dry-run
 part=$(ferry image inspect it | jq -r '.machine.disks[0]')
 ferry image rm it >/dev/null && ferry prune images --yes >/dev/null
 check "pruning removes the disks of a removed machine" [ ! -e "$FERRY_IMAGE_DIR/images/$part" ]
