@@ -81,7 +81,7 @@ static void storage_count(json_t *object, const char *name, uint64_t number)
     json_object_set_new(object, name, json_integer((json_int_t)(sum % (UINT64_C(1) << 52))));
 }
 
-static uint64_t storage_hash(uint64_t hash, const char *text)
+uint64_t storage_hash(uint64_t hash, const char *text)
 {
     for (; *text; text++)
         hash = (hash ^ (unsigned char)*text) * UINT64_C(0x100000001b3);
@@ -218,7 +218,7 @@ const char *storage_last_host(const struct owner_record *owner)
     return owner->disks.last_host[0] ? owner->disks.last_host : own_disks_holder(owner);
 }
 
-static json_t *storage_split(const char *proofs)
+json_t *storage_split(const char *proofs)
 {
     json_t *list = json_array();
     while (*proofs) {
@@ -296,12 +296,12 @@ void storage_needs_free(struct storage_needs *needs)
     *needs = (struct storage_needs){0};
 }
 
-static bool storage_has_all(const json_t *proofs, const json_t *needed)
+bool storage_has_all(const json_t *proofs, const json_t *needed)
 {
     for (size_t i = 0; i < json_array_size(needed); i++)
         if (!json_list_has_value(proofs, json_array_get(needed, i)))
             return false;
-    return needed != NULL;
+    return json_array_size(needed);
 }
 
 // Whether the storage on which a machine has run is on another living host, and not on this one,

@@ -35,6 +35,11 @@ bool storage_entry_holds(const json_t *entry);
 bool storage_key_of(const json_t *directories, const char *path, char key[PATH_MAX]);
 // Returns a new list of the proofs that a host has.
 json_t *storage_proofs_of_host(const struct host_entry *host);
+// Returns a new list of the proofs in a record, which are separated by spaces.
+json_t *storage_split(const char *proofs);
+// Whether `needed` isn't empty, and `proofs` has all of its elements.
+bool storage_has_all(const json_t *proofs, const json_t *needed);
+uint64_t storage_hash(uint64_t hash, const char *text);
 
 // Returns a new object that sums up the entries of all hosts, by key:
 //

@@ -55,11 +55,13 @@ json_t *disk_record_to_json(const struct disk_record *record)
     for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT && record->known_until[i]; i++)
         if (json_array_append_new(known, json_integer((json_int_t)record->known_until[i])) != 0)
             return NULL;
-    return json_pack("{s:I, s:I, s:O*, s:b, s:O, s:s*, s:s*}", "epoch", (json_int_t)record->epoch,
-                     "forgotten_from", (json_int_t)record->forgotten_from, "known_until", known,
-                     "forced", record->is_forced, "list", list, "last_host",
+    return json_pack("{s:I, s:I, s:O*, s:b, s:O, s:s*, s:s*, s:o*}", "epoch",
+                     (json_int_t)record->epoch, "forgotten_from",
+                     (json_int_t)record->forgotten_from, "known_until", known, "forced",
+                     record->is_forced, "list", list, "last_host",
                      record->last_host[0] ? record->last_host : NULL, "proofs",
-                     record->proofs[0] ? record->proofs : NULL);
+                     record->proofs[0] ? record->proofs : NULL, "protection",
+                     record->protection ? json_integer(record->protection) : NULL);
 }
 
 void disk_record_from_json(struct disk_record *record, const json_t *object)
@@ -69,6 +71,7 @@ void disk_record_from_json(struct disk_record *record, const json_t *object)
     const json_t *known = json_object_get(object, "known_until");
     for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT; i++)
         record->known_until[i] = (uint64_t)json_integer_value(json_array_get(known, i));
+    record->protection = (uint32_t)json_field_number(object, "protection");
     record->is_forced = json_is_true(json_object_get(object, "forced"));
     snprintf(record->last_host, sizeof(record->last_host), "%s",
              json_field_text(object, "last_host"));

@@ -8,7 +8,7 @@
 
 #include "base/ids.h"
 
-enum { DISK_RECORD_LIMIT = 16, DISK_RECORD_RESTORES_LIMIT = 7 };
+enum { DISK_RECORD_LIMIT = 16, DISK_RECORD_RESTORES_LIMIT = 7, DISK_NEVER_PROTECTED = 1 };
 // The size of a string with the IDs of 32 removed snapshots, newest first, separated by spaces.
 enum { REMOVED_SNAPSHOTS_SIZE = 32 * 20 + 1 };
 
@@ -43,6 +43,8 @@ struct disk_record {
     // host's proofs for the directories, separated by spaces. "" from older versions.
     char last_host[NAME_LIMIT + 1];
     char proofs[DISK_PROOFS_SIZE];
+    // A hash of the files and NICs with which the machine was able to fail over. 0: unknown.
+    uint32_t protection;
 };
 
 // Returns NULL if the record doesn't list the disk.

@@ -250,6 +250,7 @@ OTHER_FORMATS = {
     "cluster/manager/placer.c": "nets",
     "cluster/records/constraints.c": "nets",
     "cluster/records/record_values.c": "disks",
+    "cluster/records/whereabouts.c": "nets",
     "cluster/worker/cluster_disk.c": "disks",
     "cluster/worker/cluster_inventory.c": "disks",
     "host/backups/backup_make.c": "disks",

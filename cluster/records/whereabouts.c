@@ -1,0 +1,428 @@
+#include "cluster/records/whereabouts.h"
+
+#include <stdio.h>
+
+#include "base/json_fields.h"
+#include "base/text/text_list.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/networks.h"
+#include "cluster/records/own_disks.h"
+#include "cluster/records/storage_proofs.h"
+#include "host/pools/pools.h"
+
+// ---- hosts ----
+
+const json_t *whereabouts_pool_of(const json_t *facts, const char *path)
+{
+    const json_t *found = facts_find_pool(facts, path), *pool;
+    char whole[PATH_MAX];
+    size_t i;
+    if (!path || facts_resolve(facts, path, whole, &(struct error){0}) || strstr(whole, "/../"))
+        return found;
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
+        const char *directory = json_field_text(pool, "path");
+        size_t length = strlen(directory);
+        while (length && directory[length - 1] == '/')
+            length--;
+        if (strncmp(whole, directory, length) == 0 && whole[length] == '/' &&
+            (!found || length > strlen(json_field_text(found, "path"))))
+            found = pool;
+    }
+    return found;
+}
+
+static json_t *whereabouts_pool_word(const json_t *pool)
+{
+    return json_sprintf("%s=%s", json_field_text(pool, "name"), json_field_text(pool, "path"));
+}
+
+struct host_offer whereabouts_offer(const struct host_entry *host)
+{
+    struct host_offer offer = {.facts = networks_facts_of(host),
+                               .pools = json_array(),
+                               .proofs = storage_proofs_of_host(host)};
+    const json_t *pool;
+    size_t i;
+    offer.nets = json_object_get(offer.facts, "nets");
+    json_array_foreach (json_object_get(offer.facts, "pools"), i, pool) {
+        json_array_append(offer.pools, json_object_get(pool, "name"));
+        json_array_append_new(offer.pools, whereabouts_pool_word(pool));
+    }
+    return offer;
+}
+
+void whereabouts_free_offer(struct host_offer *offer)
+{
+    json_decref(offer->facts);
+    json_decref(offer->pools);
+    json_decref(offer->proofs);
+}
+
+// ---- classes ----
+
+// Takes ownership of a JSON string. If out of memory, returns a word that no host offers.
+static const char *whereabouts_keep(struct whereabouts *where, json_t *text)
+{
+    return json_array_append_new(where->texts, text) ? DISK_NO_PROOF : json_string_value(text);
+}
+
+static void whereabouts_add(struct whereabouts *where, enum resource_kind kind, const char *name,
+                            int disk)
+{
+    if (name && name[0])
+        where->resources[where->count++] = (struct resource){
+            .kind = kind, .class = RESOURCE_PINNED, .name = name, .disk = disk, .pool = ""};
+}
+
+static void whereabouts_list(struct whereabouts *where)
+{
+    const struct machine_config *config = &where->description.config;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        const enum resource_kind writable = disk->no_backup ? RESOURCE_SCRATCH : RESOURCE_DISK;
+        whereabouts_add(where, disk->read_only ? RESOURCE_ISO : writable, disk->path, (int)i);
+        whereabouts_add(where, RESOURCE_BASE, disk->base, (int)i);
+    }
+    whereabouts_add(where, RESOURCE_VARIABLES, config->firmware_vars, -1);
+    whereabouts_add(where, RESOURCE_KERNEL, config->kernel, -1);
+    whereabouts_add(where, RESOURCE_KERNEL, config->initrd, -1);
+    whereabouts_add(where, RESOURCE_SOCKET, config->vsock.socket, -1);
+    for (unsigned i = 0; i < config->share_count; i++)
+        whereabouts_add(where, RESOURCE_FOLDER, config->shares[i].path, -1);
+    for (const struct net_config *net = config->nets; net < config->nets + config->net_count;
+         net++) {
+        if (net->kind == NET_USER || net->kind == NET_NONE || !net->interface)
+            continue;
+        const bool is_declared =
+            net->kind == NET_NAMED ||
+            json_list_has(json_object_get(where->facts, "nets"), net->interface);
+        where->resources[where->count++] =
+            (struct resource){.kind = net->kind == NET_SOCKET ? RESOURCE_SOCKET : RESOURCE_NIC,
+                              .class = is_declared ? RESOURCE_SHARED : RESOURCE_PINNED,
+                              .name = net->interface,
+                              .disk = -1,
+                              .pool = "",
+                              .need = is_declared ? net->interface : NULL};
+    }
+}
+
+static void whereabouts_classify_file(struct whereabouts *where, struct resource *file,
+                                      const struct owner_record *owner, const json_t *directories)
+{
+    const json_t *pool = whereabouts_pool_of(where->facts, file->name);
+    const size_t prefix = pool_name_length(file->name);
+    const bool is_nbd =
+        strncmp(file->name, "nbd://", 6) == 0 || strncmp(file->name, "nbds://", 7) == 0;
+    if (prefix)
+        file->pool = file->need = whereabouts_keep(where, json_stringn(file->name, prefix));
+    else if (pool)
+        file->need = whereabouts_keep(where, whereabouts_pool_word(pool));
+    if (pool)
+        file->pool = json_field_text(pool, "name");
+    // If the host has lost the pool, the record still shows whether the files were only there.
+    const bool was_shared = prefix && !pool && !owner->holder.host[0] && !owner->copied;
+    where->lacks_pool |= prefix && !pool && !was_shared;
+    if (facts_pool_has_copies(pool) && file->kind != RESOURCE_FOLDER)
+        file->class = RESOURCE_LOCAL;
+    else if (was_shared || json_is_true(json_object_get(pool, "shared")) ||
+             (is_nbd && !(file->kind & RESOURCES_DATA)))
+        file->class = RESOURCE_SHARED;
+    // Volumes have identities of their own, whereas a directory could be a copy.
+    if (file->class == RESOURCE_LOCAL || !(file->kind & RESOURCES_DATA) ||
+        json_object_get(pool, "type") || (prefix && !pool && !owner->disks.proofs[0]))
+        return;
+    char key[PATH_MAX];
+    const bool has_key =
+        file->class == RESOURCE_SHARED && storage_key_of(directories, file->name, key);
+    const json_t *storage = has_key ? json_object_get(directories, key) : NULL;
+    json_t *proof = json_object_get(storage, "proof");
+    const bool is_pending = json_is_true(json_object_get(storage, "pending"));
+    if (!proof && file->kind == RESOURCE_VARIABLES)
+        return; // a pool only receives its marker with its first disk
+    where->is_pending |= is_pending || (!proof && file->class == RESOURCE_SHARED);
+    file->proof = json_is_string(proof) && !is_pending ? whereabouts_keep(where, json_incref(proof))
+                                                       : DISK_NO_PROOF;
+    if (!text_list_has(where->proofs, ' ', file->proof))
+        text_list_add(where->proofs, sizeof(where->proofs), " ", "%s", file->proof);
+}
+
+const char *whereabouts_holder(const struct owner_record *owner)
+{
+    if (owner->holder.host[0] || !owner->ran)
+        return owner->holder.host;
+    return owner->disks.last_host[0] ? owner->disks.last_host : owner_last_host(owner);
+}
+
+// Finds a stand-in for a holder that was removed or isn't chosen yet: the machine's next host, or
+// else a host that mentions the pool of its first disk.
+static const struct host_entry *whereabouts_find_stand_in(const struct record_view *view,
+                                                          const struct machine_entry *entry,
+                                                          const char *disk)
+{
+    const struct host_entry *host =
+        record_view_host(view, entry->owner.host) ?: record_view_host(view, entry->machine.host);
+    if (host && host->host.facts)
+        return host;
+    char word[NAME_LIMIT + 3] = "\"pools\"";
+    if (pool_name_length(disk))
+        snprintf(word, sizeof(word), "\"%.*s\"", (int)pool_name_length(disk), disk);
+    for (size_t i = 0; i < view->host_count; i++)
+        if (strstr(view->hosts[i].host.facts ?: "", word))
+            return &view->hosts[i];
+    return NULL;
+}
+
+const struct host_entry *whereabouts_declared(struct whereabouts *where,
+                                              const struct record_view *view,
+                                              const struct machine_entry *entry, const char *text,
+                                              const char *name)
+{
+    const struct owner_record *owner = &entry->owner;
+    whereabouts_free(where);
+    *where =
+        (struct whereabouts){.texts = json_array(), .recorded = storage_split(owner->disks.proofs)};
+    cluster_description_parse(&where->description, text, NULL);
+    name = name ?: whereabouts_holder(owner);
+    if (!name[0] && !owner->ran) // a new clone's files come from its template
+        name = json_field_text(cluster_copy_of(&where->description), "host");
+    snprintf(where->holder, sizeof(where->holder), "%s", name);
+    const struct host_entry *holder = record_view_host(view, name), *declarer = holder;
+    if (!holder || !holder->host.facts)
+        declarer = whereabouts_find_stand_in(view, entry,
+                                             machine_config_first_disk(&where->description.config));
+    where->facts = declarer ? networks_facts_of(declarer) : NULL;
+    const bool is_gone = !holder || !holder->status.mod || holder->status.declared_dead ||
+                         owner->restored || own_disks_holder_is_replaced(view, owner);
+    json_auto_t *directories = storage_directories_of(name[0] ? holder : declarer);
+    const uint32_t new_disks = text && text == entry->machine.next
+                                   ? machine_record_new_disks(&entry->machine, owner->new_disks)
+                                   : owner->new_disks;
+    if (entry->machine.host[0])
+        where->waived =
+            is_gone || owner->disks.is_forced ? RESOURCES_ALL : RESOURCES_ALL & ~RESOURCES_DATA;
+    whereabouts_list(where);
+    for (struct resource *one = where->resources; one < where->resources + where->count; one++) {
+        one->is_new = !owner->ran || (one->disk >= 0 && new_disks >> one->disk & 1);
+        if (!(one->kind & (RESOURCE_NIC | RESOURCE_SOCKET)))
+            whereabouts_classify_file(where, one, owner, directories);
+        if (one->class == RESOURCE_LOCAL && !is_gone)
+            where->waived &= ~(unsigned)one->kind; // a migration has to bring it along
+    }
+    return name[0] ? holder : declarer;
+}
+
+void whereabouts_free(struct whereabouts *where)
+{
+    cluster_description_free(&where->description);
+    json_decref(where->recorded);
+    json_decref(where->facts);
+    json_decref(where->texts);
+}
+
+// ---- other hosts ----
+
+static bool whereabouts_is_offered(const struct whereabouts *where, const struct resource *one,
+                                   const struct host_offer *offer, bool needs_proof)
+{
+    if (one->need &&
+        !json_list_has(one->kind == RESOURCE_NIC ? offer->nets : offer->pools, one->need))
+        return false;
+    return !needs_proof || !one->proof || json_list_has(offer->proofs, one->proof) ||
+           storage_has_all(offer->proofs, where->recorded);
+}
+
+enum whereabouts_answer whereabouts_judge(const struct whereabouts *where,
+                                          const struct host_entry *host, unsigned purpose,
+                                          const struct resource **obstacle)
+{
+    struct host_offer offer = whereabouts_offer(host);
+    const bool is_holder = !where->holder[0] || strcmp(where->holder, host->name) == 0;
+    enum whereabouts_answer worst = WHEREABOUTS_HAS;
+    for (unsigned i = 0; i < where->count; i++) {
+        const struct resource *one = &where->resources[i];
+        const bool is_offered =
+            whereabouts_is_offered(where, one, &offer, !is_holder && !one->is_new);
+        enum whereabouts_answer answer = WHEREABOUTS_NO;
+        if (is_offered && (is_holder || one->class == RESOURCE_SHARED || one->is_alone))
+            answer = WHEREABOUTS_HAS;
+        else if (is_offered && one->class == RESOURCE_LOCAL &&
+                 facts_pool_has_copies(whereabouts_pool_of(offer.facts, one->name)))
+            answer = WHEREABOUTS_CAN_COPY;
+        if (!(one->kind & purpose) || answer <= worst)
+            continue;
+        worst = answer;
+        if (obstacle)
+            *obstacle = one;
+    }
+    whereabouts_free_offer(&offer);
+    return worst;
+}
+
+// Returns the bits of `wanted` for the resources that the host doesn't have. To keep large clusters
+// fast, the host's record is only parsed if its text suggests fewer than `limit` of them.
+static uint64_t whereabouts_find_missing(const struct whereabouts *where, uint64_t wanted,
+                                         const struct host_entry *host, int limit)
+{
+    const char *storage = host->host.storage ?: "";
+    const char *recorded = json_string_value(json_array_get(where->recorded, 0));
+    uint64_t missing = 0;
+    for (unsigned i = 0; i < where->count; i++) {
+        const struct resource *one = &where->resources[i];
+        if (!strstr(host->host.facts ?: "", one->kind == RESOURCE_NIC ? one->name : one->pool) ||
+            (one->proof && !strstr(storage, one->proof) &&
+             !strstr(storage, recorded ?: one->proof)))
+            missing |= wanted & UINT64_C(1) << i;
+    }
+    if (__builtin_popcountll(missing) >= limit)
+        return missing;
+    struct host_offer offer = whereabouts_offer(host);
+    for (unsigned i = 0; i < where->count; i++)
+        if (!whereabouts_is_offered(where, &where->resources[i], &offer, true))
+            missing |= wanted & UINT64_C(1) << i;
+    whereabouts_free_offer(&offer);
+    return missing;
+}
+
+// Pins the shared resources that even the best other host is missing. Dead hosts count, because a
+// lack of live hosts must not lift a deadline. Returns false if there is no other host.
+static bool whereabouts_compare(struct whereabouts *where, const struct record_view *view,
+                                const struct host_entry *own)
+{
+    const bool may_settle = where->is_pending && own && !own->status.fenced;
+    uint64_t wanted = 0, fewest = UINT64_MAX;
+    for (unsigned i = 0; i < where->count; i++)
+        if (where->resources[i].class == RESOURCE_SHARED &&
+            !(may_settle && where->resources[i].proof))
+            wanted |= UINT64_C(1) << i;
+    for (size_t i = 0; i < view->host_count && fewest; i++) {
+        if (&view->hosts[i] == own || !view->hosts[i].host.mod)
+            continue;
+        const int limit = __builtin_popcountll(fewest);
+        const uint64_t missing = whereabouts_find_missing(where, wanted, &view->hosts[i], limit);
+        if (__builtin_popcountll(missing) < limit)
+            fewest = missing;
+    }
+    for (unsigned i = 0; i < where->count && fewest != UINT64_MAX; i++) {
+        where->resources[i].is_alone = fewest >> i & 1;
+        if (where->resources[i].is_alone)
+            where->resources[i].class = RESOURCE_PINNED;
+    }
+    return fewest != UINT64_MAX;
+}
+
+// Version 0.4.0 didn't record protection. It protected every machine without local disks whose
+// proofs another host had.
+static bool whereabouts_was_protected(const struct whereabouts *where,
+                                      const struct record_view *view,
+                                      const struct owner_record *owner)
+{
+    bool has_all = false;
+    if (!owner->ran || owner->holder.host[0] || strstr(owner->disks.proofs, DISK_NO_PROOF))
+        return false;
+    for (size_t i = 0; i < view->host_count && !has_all; i++) {
+        has_all = strcmp(view->hosts[i].name, where->holder) != 0;
+        for (size_t k = 0; k < json_array_size(where->recorded) && has_all; k++)
+            has_all = strstr(view->hosts[i].host.storage ?: "",
+                             json_string_value(json_array_get(where->recorded, k)));
+    }
+    return has_all;
+}
+
+static void whereabouts_assess(struct whereabouts *where, const struct record_view *view,
+                               const struct machine_entry *entry, const char *text)
+{
+    const struct disk_record *record = &entry->owner.disks;
+    const bool has_peer =
+        whereabouts_compare(where, view, whereabouts_declared(where, view, entry, text, NULL));
+    uint64_t hash = 1;
+    for (unsigned i = 0; i < where->count; i++)
+        hash = storage_hash(hash, where->resources[i].name);
+    const uint32_t names = (uint32_t)(hash >> 16) | 2; // neither 0 nor DISK_NEVER_PROTECTED
+    const struct resource *tie = whereabouts_tie(where, RESOURCES_ALL);
+    const bool was_protected = record->protection
+                                   ? record->protection == names
+                                   : whereabouts_was_protected(where, view, &entry->owner);
+    const bool is_protected = has_peer && !tie && !where->is_pending &&
+                              (!entry->owner.ran || strcmp(record->proofs, where->proofs) == 0);
+    where->is_lost = tie && tie->class == RESOURCE_PINNED && was_protected &&
+                     !entry->machine.host[0] && !entry->machine.no_ha;
+    where->protection = was_protected || is_protected ? names : DISK_NEVER_PROTECTED;
+}
+
+void whereabouts_of(struct whereabouts *where, const struct record_view *view,
+                    const struct machine_entry *entry)
+{
+    whereabouts_assess(where, view, entry, entry->machine.description);
+}
+
+void whereabouts_of_next(struct whereabouts *where, const struct record_view *view,
+                         const struct machine_entry *entry)
+{
+    whereabouts_assess(where, view, entry, entry->machine.next ?: entry->machine.description);
+}
+
+// ---- answers ----
+
+const struct resource *whereabouts_tie(const struct whereabouts *where, unsigned purpose)
+{
+    for (unsigned i = 0; i < where->count; i++)
+        if (where->resources[i].kind & purpose && where->resources[i].class != RESOURCE_SHARED)
+            return &where->resources[i];
+    return NULL;
+}
+
+uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
+                           enum resource_class class)
+{
+    uint32_t disks = 0;
+    for (const struct resource *one = where->resources; one < where->resources + where->count;
+         one++)
+        if (one->disk >= 0 && one->kind & kinds && one->class == class)
+            disks |= UINT32_C(1) << one->disk;
+    return disks;
+}
+
+static void whereabouts_propose_pool(const struct whereabouts *where, const char *path,
+                                     struct tie_text *text)
+{
+    char directory[256], name[NAME_LIMIT + 2];
+    snprintf(directory, sizeof(directory), "%.*s", (int)pool_storage_length(path), path);
+    const char *stem = name_is_valid(basename(directory)) ? basename(directory) : "files";
+    for (unsigned number = 0; !number || facts_find_pool(where->facts, name); number++)
+        snprintf(name, sizeof(name), "%.20s%.0u:", stem, number);
+    snprintf(text->fix, sizeof(text->fix),
+             "add `host-pool = %.*s=%s` to each host's ferryd.conf, with `,local` appended unless "
+             "they share that directory, and reload ferryd. This lets remote operators use every "
+             "file in the directory, and can change the default pool for new machines",
+             (int)strlen(name) - 1, name, directory);
+}
+
+struct tie_text whereabouts_explain(const struct whereabouts *where, const struct resource *tie)
+{
+    struct tie_text text = {.fix = "move it to a shared pool, or remove it from the machine"};
+    const char *why = tie->pool[0] ? "is in a local pool" : "isn't in a pool";
+    char name[120];
+    if (tie->kind == RESOURCE_NIC) {
+        why = tie->is_alone ? "is a network that no other host has"
+                            : "is an undeclared network interface";
+        snprintf(text.fix, sizeof(text.fix),
+                 "use a cluster network, or add `host-net = %s` to the ferryd.conf of each host "
+                 "that has it",
+                 tie->name);
+    } else if (tie->kind == RESOURCE_SOCKET) {
+        why = "is a socket on its host";
+        strcpy(text.fix, "remove the device that uses it");
+    } else if (tie->is_alone || (tie->pool[0] && !whereabouts_pool_of(where->facts, tie->name))) {
+        why = tie->is_alone ? "is in a pool that no other host has proved to share"
+                            : "is in a pool that its host no longer declares";
+        snprintf(text.fix, sizeof(text.fix),
+                 "mount and declare the pool '%s' on each host, and check `ferry cluster storage`",
+                 tie->pool);
+    } else if (!tie->pool[0] && tie->name[0] == '/' && pool_storage_length(tie->name) &&
+               strncmp(tie->name, "/dev/", 5) != 0) {
+        whereabouts_propose_pool(where, tie->name, &text);
+    }
+    record_text_fit(name, sizeof(name), tie->name);
+    snprintf(text.why, sizeof(text.why), "'%s' %s", name, why);
+    return text;
+}

@@ -1,0 +1,106 @@
+// The one answer to "where can this machine run, and which host has its files?". Every file and NIC
+// of a machine is a resource, and whatever the hosts haven't declared pins the machine to its host
+// (docs/internals/placement.md, "Where a machine can run").
+//
+// This code is pure. It never permits a takeover: only the committed deadline and epoch do that.
+#pragma once
+
+#include "cluster/records/view.h"
+#include "vmm/config/cluster_description.h"
+
+// A purpose is a set of these bits: the kinds of resources that an operation uses.
+enum resource_kind {
+    RESOURCE_DISK = 1,    // a writable disk that backups include
+    RESOURCE_SCRATCH = 2, // a writable disk that backups omit
+    RESOURCE_VARIABLES = 4,
+    RESOURCE_ISO = 8, // any read-only disk
+    RESOURCE_BASE = 16,
+    RESOURCE_KERNEL = 32, // or an initrd
+    RESOURCE_FOLDER = 64,
+    RESOURCE_SOCKET = 128, // of vsock or a NIC
+    RESOURCE_NIC = 256,
+    RESOURCES_DISKS = RESOURCE_DISK | RESOURCE_SCRATCH,
+    RESOURCES_DATA = RESOURCES_DISKS | RESOURCE_VARIABLES, // copies of these go stale
+    RESOURCES_ALL = 511,
+};
+
+enum resource_class { RESOURCE_SHARED, RESOURCE_LOCAL, RESOURCE_PINNED };
+
+struct resource {
+    enum resource_kind kind;
+    enum resource_class class;
+    const char *name; // as in the configuration
+    int disk;         // the index of the disk that it belongs to, or -1
+    const char *pool; // or ""
+    // What another host must offer (struct host_offer): a pool or network, and a proof. NULL: none.
+    const char *need, *proof;
+    bool is_new;   // the machine hasn't used it yet, so it needs no proof
+    bool is_alone; // it's declared as shared, but pinned because no other host has it
+};
+
+enum { RESOURCES_LIMIT = 2 * MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT + MACHINE_SHARES_LIMIT + 4 };
+
+// Initialize with {0}. It owns all of its strings, so it may outlive the view.
+struct whereabouts {
+    struct resource resources[RESOURCES_LIMIT];
+    unsigned count;
+    char holder[NAME_LIMIT + 1]; // has the local and pinned resources; "": any host may create them
+    unsigned waived;     // kinds that an operator vouches for, by binding the machine to a host
+    bool lacks_pool;     // the holder no longer declares the pool of a local or pinned file
+    bool is_pending;     // a proof isn't settled yet
+    bool is_lost;        // it's tied to its host, but used to be protected with the same resources
+    uint32_t protection; // the next value for the field in struct disk_record
+    char proofs[DISK_PROOFS_SIZE]; // likewise
+    json_t *recorded; // a host with all of these proofs had the disks when the machine last ran
+    struct cluster_description description;
+    json_t *facts, *texts; // `facts` are those of the host that determined the classes, or NULL
+};
+
+// Classifies the machine's current configuration. The view needs the records of all hosts, although
+// usually only two of them are parsed.
+void whereabouts_of(struct whereabouts *where, const struct record_view *view,
+                    const struct machine_entry *entry);
+// Does the same with the pending changes, which a failover would apply.
+void whereabouts_of_next(struct whereabouts *where, const struct record_view *view,
+                         const struct machine_entry *entry);
+// Classifies the configuration `text` only by what the host `name` declares (NULL: the holder).
+// That's enough for whereabouts_judge(), but doesn't set `is_alone`, `is_lost` and `protection`.
+// Returns that host, a stand-in if the machine has none yet, or NULL.
+const struct host_entry *whereabouts_declared(struct whereabouts *where,
+                                              const struct record_view *view,
+                                              const struct machine_entry *entry, const char *text,
+                                              const char *name);
+void whereabouts_free(struct whereabouts *where);
+#define auto_whereabouts __attribute__((cleanup(whereabouts_free)))
+
+// Returns the host with the machine's local and pinned resources, or "". It parses nothing.
+const char *whereabouts_holder(const struct owner_record *owner);
+// Returns the first resource for this purpose that only the holder has, or NULL.
+const struct resource *whereabouts_tie(const struct whereabouts *where, unsigned purpose);
+// Returns one bit for each disk of these kinds and this class.
+uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
+                           enum resource_class class);
+
+enum whereabouts_answer { WHEREABOUTS_HAS, WHEREABOUTS_CAN_COPY, WHEREABOUTS_NO };
+// Determines whether a host, dead or alive, has the current resources for this purpose. If not,
+// *obstacle is set to the reason, unless `obstacle` is NULL.
+enum whereabouts_answer whereabouts_judge(const struct whereabouts *where,
+                                          const struct host_entry *host, unsigned purpose,
+                                          const struct resource **obstacle);
+
+// Why a resource ties its machine, and how to fix that. Both can contain host paths, so show
+// tenants only `why`, after record_text_hide_names().
+struct tie_text {
+    char why[RECORD_TEXT_SIZE], fix[VERDICT_REASON_SIZE];
+};
+struct tie_text whereabouts_explain(const struct whereabouts *where, const struct resource *tie);
+
+// What a host has, as arrays of words. Each pool is listed as "NAME" and as "NAME=DIRECTORY".
+struct host_offer {
+    json_t *facts, *pools, *nets, *proofs;
+};
+struct host_offer whereabouts_offer(const struct host_entry *host);
+void whereabouts_free_offer(struct host_offer *offer);
+
+// Returns the innermost pool in a host's facts that contains "POOL:FILE" or a plain path, or NULL.
+const json_t *whereabouts_pool_of(const json_t *facts, const char *path);
