@@ -302,8 +302,7 @@ static bool agent_starts_keep_failing(const struct step *s)
 static enum agent_action commit_failed_starts(struct step *s)
 {
     const enum agent_action action = commit_release(s, false);
-    failed_starts_record(s->self, s->view, s->entry, s->local, s->machine,
-                         &s->change->puts[0].value.owner, s->change);
+    failed_starts_record(s->self, s->view, s->entry, s->machine, &s->change->puts[0].value.owner);
     return action;
 }
 

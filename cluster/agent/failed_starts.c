@@ -63,15 +63,6 @@ bool failed_starts_are_enough(const struct agent_self *self, const struct record
            failed_starts_have_other_host(self, view);
 }
 
-// A full list keeps its entries: those machines were released first, so they get other hosts first.
-static bool failed_starts_have_room(const struct failed_starts *failed, const char *uuid)
-{
-    for (unsigned i = 0; i < failed->count; i++)
-        if (strcmp(failed->list[i].uuid, uuid) == 0)
-            return false;
-    return failed->count < FAILED_STARTS_LIMIT;
-}
-
 // All hosts have had their turn, except the new ones. So only these are left for placement.
 static void failed_starts_list_old_hosts(const struct record_view *view,
                                          const struct agent_machine *machine,
@@ -87,11 +78,9 @@ static void failed_starts_list_old_hosts(const struct record_view *view,
 }
 
 void failed_starts_record(const struct agent_self *self, const struct record_view *view,
-                          const struct machine_entry *entry, const struct local_view *local,
-                          const struct agent_machine *machine, struct owner_record *released,
-                          struct change *change)
+                          const struct machine_entry *entry, const struct agent_machine *machine,
+                          struct owner_record *released)
 {
-    const struct host_entry *host = record_view_host(view, self->host);
     const bool ends_round = failed_starts_end_round(self, &entry->owner);
     released->fails_everywhere = entry->owner.fails_everywhere || ends_round;
     const bool has_new_host =
@@ -101,17 +90,4 @@ void failed_starts_record(const struct agent_self *self, const struct record_vie
     text_list_add(released->failed_hosts, sizeof(released->failed_hosts), " ", "%s", self->host);
     if (has_new_host)
         failed_starts_list_old_hosts(view, machine, released->failed_hosts);
-    if (released->fails_everywhere || !host || !host->host.mod ||
-        !failed_starts_have_room(&host->host.failed_starts, entry->uuid))
-        return;
-    change_compare(change, RECORD_HOST, self->host, host->host.mod);
-    struct host_record *about = &change_put(change, RECORD_HOST, self->host)->host;
-    *about = host->host;
-    struct failed_start *failed = &about->failed_starts.list[about->failed_starts.count++];
-    *failed = (struct failed_start){.incarnation = self->incarnation,
-                                    .time_ms = view->time_ms,
-                                    .machine_mod = entry->machine.mod};
-    memcpy(failed->uuid, entry->uuid, sizeof(failed->uuid));
-    memcpy(failed->name, entry->machine.name, sizeof(failed->name));
-    memcpy(failed->reason, local->failure, sizeof(failed->reason));
 }

@@ -68,7 +68,6 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
         host->stops_with_cluster = entry->host.stops_with_cluster;
         memcpy(host->stop_boot_id, entry->host.stop_boot_id, sizeof(host->stop_boot_id));
         host->disk_full = entry->host.disk_full;
-        host->failed_starts = entry->host.failed_starts;
     }
     if (stays_stopped)
         host->drain_incarnation = host->stop_incarnation = self->incarnation;

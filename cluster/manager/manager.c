@@ -292,8 +292,7 @@ static void manager_follow_health(struct manager *manager, const struct record_v
         const struct host_entry *host = &view->hosts[i];
         struct host_record next;
         if (!host->host.mod || manager_fences(manager, view, host, now) ||
-            !host_health_follow(view, host, manager_misses_renewals(manager, view, host, now),
-                                &next))
+            !host_health_follow(host, manager_misses_renewals(manager, view, host, now), &next))
             continue;
         struct change *change = next_change(changes, view);
         change_compare(change, RECORD_HOST, host->name, host->host.mod);

@@ -15,7 +15,7 @@
 // From the best to the worst.
 enum host_condition {
     HOST_HEALTHY,
-    HOST_DEGRADED,  // it works, but a pool fails, its disk is full, or a machine didn't start there
+    HOST_DEGRADED,  // it works, but a pool is failing or its disk is full
     HOST_UNMANAGED, // it renews its lease, but ferryd is dead or hangs
     HOST_SILENT,    // it hasn't renewed its lease in time, but isn't fenced
     HOST_DEAD,      // it is fenced
@@ -32,11 +32,9 @@ struct host_health {
     const char *failed_pools;
 };
 
-enum { HOST_PROBLEM_SIZE = 1024, FAILED_START_MINUTES = 60 };
+enum { HOST_PROBLEM_SIZE = 1024 };
 
 struct host_health host_health_of(const struct host_entry *host);
-// Returns a start that has failed on the host and then succeeded on another one, or NULL.
-const struct failed_start *host_health_failed_start(const struct host_record *about);
 // Returns "healthy", "degraded", "unmanaged", "silent", "dead" or "unknown".
 const char *host_condition_name(enum host_condition condition);
 // Writes what is wrong with a degraded, unmanaged or silent host, and otherwise "". Returns `text`.
@@ -44,10 +42,5 @@ const char *host_health_describe(const struct host_entry *host, char text[HOST_P
 
 // The manager's part. Sets *next to the host's record with up-to-date signs, and returns whether it
 // differs. *next borrows the record's strings. `is_silent`: the manager has seen no renewal of the
-// host for the length of a lease. The view needs its machines, and `time_ms`.
-//
-// A failed start counts against a host only once the machine runs on another host. It counts for
-// FAILED_START_MINUTES, or until the host boots, the machine is deleted, or an operator undrains
-// the host.
-bool host_health_follow(const struct record_view *view, const struct host_entry *host,
-                        bool is_silent, struct host_record *next);
+// host for the length of a lease.
+bool host_health_follow(const struct host_entry *host, bool is_silent, struct host_record *next);

@@ -557,17 +557,6 @@ static const struct field audit_fields[] = {
     {0},
 };
 
-static const struct field failed_start_fields[] = {
-    FIELD("uuid", failed_start, uuid, FIELD_TEXT, false),
-    FIELD("name", failed_start, name, FIELD_TEXT, false),
-    FIELD("reason", failed_start, reason, FIELD_TEXT, false),
-    FIELD("incarnation", failed_start, incarnation, FIELD_NUMBER, false),
-    FIELD("time_ms", failed_start, time_ms, FIELD_NUMBER, false),
-    FIELD("machine_mod", failed_start, machine_mod, FIELD_NUMBER, true),
-    FIELD("confirmed", failed_start, is_confirmed, FIELD_BOOL, false),
-    {0},
-};
-
 static const struct field cleanup_host_fields[] = {
     FIELD("host", cleanup_host, host, FIELD_TEXT, false),
     FIELD("incarnation", cleanup_host, incarnation, FIELD_NUMBER, false),
@@ -765,54 +754,37 @@ static struct usage *usage_of(enum record_kind kind, union record_value *value)
                                   : NULL;
 }
 
-// A field that is a list of objects. It is left out if it is empty.
-struct list_field {
-    const char *name; // NULL: the record has no list
-    const struct field *fields;
-    void *items;
-    size_t item_size;
-    unsigned *count, limit;
-};
-
-static struct list_field list_field_of(enum record_kind kind, union record_value *value)
+static struct cleanup_hosts *cleanup_of(enum record_kind kind, union record_value *value)
 {
-    struct failed_starts *failed = &value->host.failed_starts;
-    if (kind == RECORD_HOST)
-        return (struct list_field){"failed_starts", failed_start_fields,
-                                   failed->list,    sizeof(failed->list[0]),
-                                   &failed->count,  FAILED_STARTS_LIMIT};
-    if (kind != RECORD_OWNER && kind != RECORD_TOMBSTONE)
-        return (struct list_field){0};
-    struct cleanup_hosts *left =
-        kind == RECORD_OWNER ? &value->owner.pending_cleanup : &value->tombstone.pending_cleanup;
-    return (struct list_field){"left",       cleanup_host_fields,
-                               left->hosts,  sizeof(left->hosts[0]),
-                               &left->count, CLEANUP_HOSTS_LIMIT};
+    return kind == RECORD_OWNER       ? &value->owner.pending_cleanup
+           : kind == RECORD_TOMBSTONE ? &value->tombstone.pending_cleanup
+                                      : NULL;
 }
 
-static int encode_list(struct list_field list, json_t *object)
+static int encode_cleanup(const struct cleanup_hosts *left, json_t *object)
 {
-    if (!list.name || !*list.count)
+    if (!left || !left->count)
         return 0;
     json_auto_t *array = json_array();
     int r = 0;
-    for (unsigned i = 0; i < *list.count && !r; i++)
-        r = json_array_append_new(
-            array, encode_fields(list.fields, (char *)list.items + i * list.item_size));
-    return r ? r : json_object_set(object, list.name, array);
+    for (unsigned i = 0; i < left->count && !r; i++)
+        r = json_array_append_new(array, encode_fields(cleanup_host_fields, &left->hosts[i]));
+    return r ? r : json_object_set(object, "left", array);
 }
 
-static int decode_list(struct list_field list, const json_t *object, struct error *err)
+static int decode_cleanup(struct cleanup_hosts *left, const json_t *object, struct error *err)
 {
-    const json_t *array = list.name ? json_object_get(object, list.name) : NULL, *one;
+    const json_t *array = json_object_get(object, "left"), *one;
     size_t i;
-    if (array && (!json_is_array(array) || json_array_size(array) > list.limit))
-        return error_set(err, EBADMSG, "the field '%s' is invalid", list.name);
+    if (!left || !array)
+        return 0;
+    if (!json_is_array(array) || json_array_size(array) > CLEANUP_HOSTS_LIMIT)
+        return error_set(err, EBADMSG, "the field 'left' is invalid");
     json_array_foreach (array, i, one) {
-        int r = decode_fields(list.fields, one, (char *)list.items + i * list.item_size, err);
+        int r = decode_fields(cleanup_host_fields, one, &left->hosts[i], err);
         if (r)
             return r;
-        ++*list.count;
+        left->count++;
     }
     return 0;
 }
@@ -830,7 +802,7 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
     if (!r && disks && !disk_record_is_empty(disks))
         r = json_object_set_new(object, "disks", disk_record_to_json(disks));
     if (!r)
-        r = encode_list(list_field_of(kind, (union record_value *)(uintptr_t)value), object);
+        r = encode_cleanup(cleanup_of(kind, (union record_value *)(uintptr_t)value), object);
     const struct usage *usage = usage_of(kind, (union record_value *)(uintptr_t)value);
     if (!r && usage && usage->since_ms)
         r = json_object_set_new(object, "usage", encode_fields(usage_fields, usage));
@@ -845,7 +817,7 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
 static int decode_rest(enum record_kind kind, const json_t *object, union record_value *value,
                        struct error *err)
 {
-    int r = decode_list(list_field_of(kind, value), object, err);
+    int r = decode_cleanup(cleanup_of(kind, value), object, err);
     const json_t *part = json_object_get(object, "migration");
     if (!r && kind == RECORD_OWNER && part)
         r = decode_fields(migration_fields, part, &value->owner.migration, err);

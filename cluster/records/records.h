@@ -133,25 +133,6 @@ struct manager_record {
 
 enum { HEARTBEAT_KEY_SIZE = 64, HOST_LOCK_ID_SIZE = 34 };
 
-// A machine that a host has given up because its starts failed there. The host's agent writes this,
-// and the manager confirms or removes it (host_health.h).
-struct failed_start {
-    char uuid[UUID_TEXT_SIZE];
-    char name[NAME_LIMIT + 1];
-    char reason[RECORD_TEXT_SIZE];
-    uint64_t incarnation; // of the host
-    uint64_t time_ms;     // the common time (common_clock.h)
-    uint64_t machine_mod; // the revision of the machine's record that has failed
-    bool is_confirmed;    // the machine has started on another host, so the fault is this host's
-};
-
-// Some machines fail by their own fault, or find no other host. They must not hide the others.
-enum { FAILED_STARTS_LIMIT = 4 };
-struct failed_starts {
-    unsigned count;
-    struct failed_start list[FAILED_STARTS_LIMIT];
-};
-
 struct host_record {
     uint64_t mod;
     char address[RECORD_ADDRESS_SIZE]; // where clients connect
@@ -186,7 +167,6 @@ struct host_record {
     bool unattended, stalled, disk_full; // as in struct renewal_record
     bool silent;                         // no renewal has arrived for the length of a lease
     char failed_pools[RECORD_TEXT_SIZE]; // names of pools that don't work, separated by spaces
-    struct failed_starts failed_starts;
     // The HMAC key for confirmation requests to the host's heartbeat: "INCARNATION:RANDOM". "" from
     // older versions.
     char heartbeat_key[HEARTBEAT_KEY_SIZE];

@@ -24,6 +24,7 @@ truncate --size=-256K "$work/data3/filler"
 quiet on 1 cluster drain h3 # which wakes its agent
 quiet on 1 cluster undrain h3
 check "a full data directory degrades its host" await status_warns "h3.*degraded.*data directory is full"
+check "the metrics report that too" await metric_is 'ferry_host_degraded{host="h3"} 1'
 rm "$work/data3/filler"
 check "until there is space again" await health_is 3 healthy
 
@@ -37,14 +38,7 @@ quiet on 1 vm stop web --wait
 quiet on 1 vm set web --any-host
 quiet on 1 vm start --no-wait web
 check "a machine that doesn't start on the emptiest host runs on another" await machine_runs_off web h3 1
-check "so that host is degraded" await health_is 3 degraded
-check "and the status says why" status_warns "h3.*degraded.*'web' started on another host.*unmounted"
-check "like the metrics" metric_is 'ferry_host_degraded{host="h3"} 1'
-quiet create new
-check "new machines avoid it" machine_runs_off new h3 1
-quiet on 1 vm delete new --wait
-quiet on 1 cluster undrain h3
-check "until an operator has repaired it" health_is 3 healthy
+check "one machine's failed start doesn't degrade the host" health_is 3 healthy
 quiet on 1 cluster drain h3
 
 # ---- the path to the leader is broken ----

@@ -22,7 +22,6 @@ kill -STOP "$server"
 quiet on 1 vm start --no-wait web
 check "the machine is given to the emptier host" await eval '[ "$(machine_field web host)" = h2 ]'
 check "and runs on the other one" await machine_runs_off web h2 1
-check "the status says why" await status_warns "h2.*degraded.*its start hung"
 kill -CONT "$server"
 check "no machine ran twice" check_traces
 finish

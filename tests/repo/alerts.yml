@@ -71,7 +71,7 @@ tests:
             exp_annotations:
               summary: Host h3 is degraded
               description: >-
-                A pool fails there, its disk is full, or a machine didn't start. ferry cluster hosts
+                A pool fails there, or its disk is full. ferry cluster hosts
                 shows the problem.
 
   - name: room and CPUs are short for a moment, and later for good

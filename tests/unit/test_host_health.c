@@ -5,7 +5,6 @@
 
 #include "base/clock.h"
 #include "cluster/agent/agent.h"
-#include "cluster/agent/failed_starts.h"
 #include "cluster/heartbeat/renewal.h"
 #include "cluster/manager/manager.h"
 #include "cluster/manager/placer.h"
@@ -252,18 +251,13 @@ END_TEST
 
 START_TEST(test_a_machine_leaves_hosts_on_which_it_does_not_start)
 {
-    char problem[HOST_PROBLEM_SIZE];
     cluster.hosts[0].fails = cluster.hosts[1].fails = true;
     create_machine(NULL);
     run_for(20);
     check_runs_on(2);
     ck_assert_str_eq(machine()->owner.failed_hosts, "");
-    ck_assert_int_eq(condition_of(0), HOST_DEGRADED);
-    ck_assert_int_eq(condition_of(1), HOST_DEGRADED);
-    ck_assert_int_eq(condition_of(2), HOST_HEALTHY);
-    ck_assert_ptr_nonnull(strstr(host_health_describe(host_of(0), problem), "no such file"));
-    run_for(FAILED_START_MINUTES * 60);
-    ck_assert_int_eq(condition_of(0), HOST_HEALTHY);
+    for (unsigned i = 0; i < HOSTS; i++)
+        ck_assert_int_eq(condition_of(i), HOST_HEALTHY);
 }
 END_TEST
 
@@ -277,49 +271,6 @@ START_TEST(test_a_machine_leaves_for_the_host_to_which_it_is_bound_later)
     put(RECORD_MACHINE, UUID, value);
     run_for(20);
     check_runs_on(2);
-}
-END_TEST
-
-START_TEST(test_a_machine_that_starts_after_a_change_says_nothing_about_a_host)
-{
-    cluster.hosts[0].fails = true;
-    create_machine(NULL);
-    while (!machine()->owner.failed_hosts[0])
-        run_for(1);
-    put(RECORD_MACHINE, UUID, (union record_value){.machine = machine()->machine});
-    run_for(20);
-    ck_assert_int_eq(machine()->owner.stage, OWNER_STARTED);
-    ck_assert_int_eq(condition_of(0), HOST_HEALTHY);
-}
-END_TEST
-
-// Further machines fail on "a" just after the first one, and are never seen to run elsewhere.
-START_TEST(test_later_failures_do_not_hide_a_sick_host)
-{
-    const struct agent_self self = {.host = "a", .incarnation = 1};
-    struct machine_entry other = {0};
-    struct change change;
-    union record_value stored;
-    cluster.hosts[0].fails = true;
-    create_machine(NULL);
-    while (!machine()->owner.failed_hosts[0])
-        run_for(1);
-    for (unsigned i = 0; i < 2 * FAILED_STARTS_LIMIT; i++) {
-        snprintf(other.uuid, sizeof(other.uuid), "other-%u", i);
-        change_clear(&change);
-        failed_starts_record(&self, &cluster.view, &other, &cluster.hosts[0].local,
-                             &cluster.hosts[0].machine, &(struct owner_record){0}, &change);
-        commit(&change);
-    }
-    char *text = record_encode(RECORD_HOST, &(union record_value){.host = host_of(0)->host}, 0);
-    const struct store_bytes bytes = {(const uint8_t *)text, strlen(text)};
-    ck_assert_int_eq(record_decode(RECORD_HOST, bytes, &stored, NULL), 0);
-    free(text);
-    ck_assert_uint_eq(stored.host.failed_starts.count, FAILED_STARTS_LIMIT);
-    put(RECORD_HOST, "a", stored);
-    run_for(20);
-    ck_assert_int_eq(condition_of(0), HOST_DEGRADED);
-    ck_assert_str_eq(host_health_failed_start(&host_of(0)->host)->name, "web");
 }
 END_TEST
 
@@ -475,8 +426,6 @@ int main(void)
     tcase_add_loop_test(tc, test_a_failed_pool_makes_a_host_the_last_resort, 0, 3);
     tcase_add_test(tc, test_a_machine_leaves_hosts_on_which_it_does_not_start);
     tcase_add_test(tc, test_a_machine_leaves_for_the_host_to_which_it_is_bound_later);
-    tcase_add_test(tc, test_a_machine_that_starts_after_a_change_says_nothing_about_a_host);
-    tcase_add_test(tc, test_later_failures_do_not_hide_a_sick_host);
     tcase_add_loop_test(tc, test_a_machine_that_fails_everywhere_makes_no_host_sick, 0, HOSTS);
     tcase_add_loop_test(tc, test_a_host_that_comes_back_gets_a_machine_that_fails_everywhere, 1, 9);
     tcase_add_test(tc, test_a_guest_that_crashes_stays_on_its_host);

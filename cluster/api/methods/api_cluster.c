@@ -627,8 +627,7 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     uint64_t forward_ns = draining ? host->host.drain_forward_ns : 0;
     if (json_object_get(call->params, "forward_ns")) // in the record, 0 means the default
         forward_ns = MAX(json_field_number(call->params, "forward_ns"), 1);
-    const bool is_forgiven = !draining && host->host.failed_starts.count;
-    if (!draining && !is_forgiven && !host->host.draining)
+    if (!draining && !host->host.draining)
         return 1;
     change_compare(change, RECORD_HOST, name, host->host.mod);
     struct host_record *new = &change_put(change, RECORD_HOST, name)->host;
@@ -641,8 +640,6 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     new->stops_with_cluster = stays_stopped;
     if (!stopping)
         new->stop_boot_id[0] = 0;
-    if (is_forgiven)
-        new->failed_starts.count = 0;
     json_decref(call->result);
     call->result =
         draining ? json_pack("{s:I}", "disk_bytes",

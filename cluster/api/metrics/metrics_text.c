@@ -73,8 +73,7 @@ static void put_hosts(FILE *out, const struct record_view *view)
     } series[] = {
         {"ferry_host_up", "Whether the host renews its lease."},
         {"ferry_host_draining", "Whether the host is drained."},
-        {"ferry_host_degraded",
-         "Whether the host has a failed pool, a full disk or failed starts."},
+        {"ferry_host_degraded", "Whether the host has a failed pool or a full disk."},
         {"ferry_host_unmanaged", "Whether the host is alive, but its ferryd is dead or hangs."},
         {"ferry_host_silent", "Whether the host doesn't renew its lease, but isn't fenced."},
         {"ferry_host_incarnation", "How many times the host has registered."},

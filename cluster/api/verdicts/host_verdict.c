@@ -114,11 +114,6 @@ static struct verdict host_verdict_of_health(const struct record_view *view,
                             "it is dead: start the host and its ferryd, or `ferry cluster remove "
                             "%s`",
                             host->name);
-    if (condition == HOST_DEGRADED && host_health_failed_start(&host->host))
-        return verdict_make(VERDICT_STUCK,
-                            "it is degraded, so other hosts are preferred: %s. After the repair: "
-                            "`ferry cluster undrain %s`",
-                            problem, host->name);
     if (condition == HOST_DEGRADED)
         return verdict_make(VERDICT_STUCK, "it is degraded, so other hosts are preferred: %s",
                             problem);
