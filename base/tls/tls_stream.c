@@ -111,29 +111,6 @@ int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
     return r;
 }
 
-int tls_stream_accept(struct tls_stream **out, int fd, const struct tls_credentials *credentials,
-                      const char *protocol, uint64_t deadline_ns)
-{
-    struct tls_stream *stream = calloc(1, sizeof(*stream));
-    if (!stream) {
-        close(fd);
-        return -ENOMEM;
-    }
-    tls_stream_take_socket(stream, fd);
-    int r = tls_stream_begin(stream, credentials, true, NULL);
-    if (r == 0) {
-        tls_session_offer(stream->session, &protocol, 1);
-        r = tls_stream_handshake(stream, deadline_ns);
-    }
-    if (r == 0 && !tls_session_speaks(stream->session, protocol))
-        r = -EPROTO;
-    if (r)
-        tls_stream_close(stream);
-    else
-        *out = stream;
-    return r;
-}
-
 void tls_stream_pump(struct tls_stream *stream, int plain, int stop)
 {
     const struct byte_pump_end ends[2] = {

@@ -33,11 +33,7 @@ int tls_stream_handshake(struct tls_stream *stream, uint64_t deadline_ns);
 int tls_stream_dial(struct tls_stream **stream, const char *host, const char *port,
                     const struct tls_credentials *credentials, const char *protocol,
                     uint64_t deadline_ns, struct error *err);
-// Takes over a connection that doesn't block, as the server. The client needs a certificate of a
-// host, and must have selected `protocol`. Returns 0 or -errno; then `fd` is closed.
-int tls_stream_accept(struct tls_stream **stream, int fd, const struct tls_credentials *credentials,
-                      const char *protocol, uint64_t deadline_ns);
-// Frees a stream from tls_stream_dial() or tls_stream_accept(). NULL is allowed.
+// Frees a stream from tls_stream_dial(). NULL is allowed.
 void tls_stream_close(struct tls_stream *stream);
 // Ends the session and closes the socket of a stream that belongs to the caller.
 void tls_stream_end(struct tls_stream *stream);

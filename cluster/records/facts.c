@@ -251,10 +251,7 @@ int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], str
         json_string_value(json_object_get(facts_find_pool(facts, path), "path"));
     if (!directory)
         return error_set(err, ENOENT, "'%s': this host has no pool of that name", path);
-    // The query string of a server's URL stays at the end.
-    size_t end = strstr(directory, "://") ? strcspn(directory, "?") : strlen(directory);
-    n = snprintf(out, PATH_MAX, "%.*s/%s%s", (int)end, directory, path + length + 1,
-                 directory + end);
+    n = snprintf(out, PATH_MAX, "%s/%s", directory, path + length + 1);
     return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s' is too long", path);
 }
 

@@ -72,9 +72,7 @@ static void nbd_lose(struct block_nbd *n, const char *why)
         nbd_set_timer(n, n->delay.ns);
     if ((n->delay.limited && n->delay.ns == 0) || !n->control_watch)
         n->given_up = true;
-    // The server of a fenced disk ends connections whenever the owner changes. If the next one
-    // fails, the helper reports that.
-    if ((n->endpoint.fenced && was_ready) || !connection_state_set(&n->connection, why))
+    if (!connection_state_set(&n->connection, why))
         return;
     if (n->given_up)
         log_warning("disk '%s': %s; requests fail until the server is back", n->address, why);
@@ -108,8 +106,7 @@ static const char *check_export(struct block_nbd *n, bool first)
     int64_t size = nbd_library.nbd_get_size(n->handle);
     if (size < NBD_SECTOR)
         return "the server's disk is empty";
-    n->only_reads = nbd_library.nbd_is_read_only(n->handle) > 0 && !n->backend.read_only;
-    if (n->only_reads && !n->endpoint.fenced)
+    if (nbd_library.nbd_is_read_only(n->handle) > 0 && !n->backend.read_only)
         return "the server offers the disk read-only (add ',ro')";
     uint64_t whole = (uint64_t)size - (uint64_t)size % n->backend.logical_block_size;
     if (!first && whole < n->backend.size)
@@ -118,8 +115,8 @@ static const char *check_export(struct block_nbd *n, bool first)
     n->can_flush = nbd_library.nbd_can_flush(n->handle) > 0;
     if (first) { // the guest keeps seeing the first values
         n->backend.size = whole;
-        n->backend.can_discard = n->only_reads || nbd_library.nbd_can_trim(n->handle) > 0;
-        n->backend.can_write_zeroes = n->only_reads || nbd_library.nbd_can_zero(n->handle) > 0;
+        n->backend.can_discard = nbd_library.nbd_can_trim(n->handle) > 0;
+        n->backend.can_write_zeroes = nbd_library.nbd_can_zero(n->handle) > 0;
     }
     return NULL;
 }
@@ -317,7 +314,7 @@ static bool nbd_is_busy(const struct block_nbd *n)
 {
     if (n->in_flight || n->flushing || n->unflushed.being_repeated)
         return true;
-    return nbd_may_send_next(n) || (nbd_may_send(n) && n->unflushed.first && !n->only_reads);
+    return nbd_may_send_next(n) || (nbd_may_send(n) && n->unflushed.first);
 }
 
 static void nbd_drain(struct block_backend *backend)

@@ -29,10 +29,7 @@ struct block_nbd_endpoint {
     struct host_port server; // or
     char path[108];          // of a Unix socket; "" for none
     char export_name[256];
-    // A disk of `ferry serve-disks` (ferry://, devices/block/disk_right.h). Until this machine has
-    // claimed the disk, its connections can only read, and writes wait for the next one.
-    bool fenced;
-    // With TLS (nbds:// and ferry://), the absolute paths of its files, as libnbd calls them.
+    // With TLS (nbds://), the absolute paths of its files, as libnbd calls them.
     bool tls;
     char user[128];
     char certificates[1024]; // a directory; "" for the CAs of this host

@@ -53,7 +53,6 @@ struct block_nbd {
     int socket;                // a duplicate of the handle's, which libnbd closes whenever it likes
     bool ending;               // the connection is unusable: to be closed outside of libnbd
     bool can_flush;
-    bool only_reads; // this connection can't write, but another one may (block_nbd_endpoint.fenced)
     uint64_t size_there; // from the last handshake; used after refresh
 
     struct nbd_request requests[NBD_IN_FLIGHT_LIMIT];

@@ -3,14 +3,12 @@
 #include <string.h>
 
 #include "devices/block/block_nbd.h"
-#include "devices/block/disk_right.h"
 #include "devices/block/rbd_address.h"
 
 bool block_nbd_is_address(const char *path)
 {
     return strncmp(path, "nbd://", 6) == 0 || strncmp(path, "nbd+unix://", 11) == 0 ||
-           strncmp(path, "nbds://", 7) == 0 || strncmp(path, "ferry://", 8) == 0 ||
-           rbd_address_is(path);
+           strncmp(path, "nbds://", 7) == 0 || rbd_address_is(path);
 }
 
 static bool nbd_address_copy(char *to, size_t size, const char *from, size_t length)
@@ -73,21 +71,6 @@ static bool parse_tls(const char *rest, struct block_nbd_endpoint *endpoint)
     return nbd_address_copy(address, sizeof(address), rest, length) && parse_tcp(address, endpoint);
 }
 
-static int parse_fenced(const char *address, struct block_nbd_endpoint *endpoint, struct error *err)
-{
-    endpoint->fenced = parse_tls(address + 8, endpoint) && !*endpoint->psk_file &&
-                       *endpoint->export_name && !strpbrk(endpoint->export_name, "/%?");
-    if (!*endpoint->certificates)
-        strcpy(endpoint->certificates, DISK_RIGHT_CERTIFICATES);
-    if (!strchr(address + 8, ':'))
-        strcpy(endpoint->server.port, DISK_RIGHT_PORT);
-    return endpoint->fenced ? 0
-                            : error_set(err, EINVAL,
-                                        "disk '%s': not a valid address for `ferry serve-disks` "
-                                        "(ferry://HOST[:PORT]/DISK[?tls-certificates=/DIRECTORY])",
-                                        address);
-}
-
 int block_nbd_parse(const char *address, struct block_nbd_endpoint *endpoint, struct error *err)
 {
     struct rbd_address image;
@@ -95,8 +78,6 @@ int block_nbd_parse(const char *address, struct block_nbd_endpoint *endpoint, st
     if (rbd_address_is(address))
         return rbd_address_parse(address, &image, err);
     bool tls = strncmp(address, "nbds://", 7) == 0;
-    if (strncmp(address, "ferry://", 8) == 0)
-        return parse_fenced(address, endpoint, err);
     bool fits = tls                                  ? parse_tls(address + 7, endpoint)
                 : strncmp(address, "nbd://", 6) == 0 ? parse_tcp(address + 6, endpoint)
                                                      : parse_unix(address + 11, endpoint);

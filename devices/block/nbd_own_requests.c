@@ -167,7 +167,7 @@ static void own_sync_advance(void *opaque)
     sync->last = sync->last ?: n->unflushed.answered;
     sync->result = n->flush_error;
     if (n->flush_error || !n->unflushed.first || n->unflushed.first->number > sync->last ||
-        !nbd_may_send(n) || n->only_reads)
+        !nbd_may_send(n))
         return;
     nbd_requests_flush(n);
     nbd_watch_connection(n);

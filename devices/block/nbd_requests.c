@@ -260,7 +260,7 @@ static struct nbd_request *dequeue(struct block_nbd *n)
 void nbd_requests_flush(struct block_nbd *n)
 {
     const nbd_completion_callback callback = {.callback = own_flush_ended, .user_data = n};
-    if (n->flushing || !n->unflushed.first || !nbd_may_send(n) || n->only_reads)
+    if (n->flushing || !n->unflushed.first || !nbd_may_send(n))
         return;
     if (!n->can_flush) { // the new server has no flush, so its answered writes are durable
         unflushed_drop(&n->unflushed, n->unflushed.answered);
@@ -280,8 +280,7 @@ static bool has_capacity(const struct block_nbd *n, const struct block_request *
 
 bool nbd_may_send_next(const struct block_nbd *n)
 {
-    return n->waiting && !n->paused && nbd_may_send(n) &&
-           (!n->only_reads || n->waiting->request->operation == BLOCK_READ);
+    return n->waiting && !n->paused && nbd_may_send(n);
 }
 
 static void send_waiting(struct block_nbd *n)
@@ -397,8 +396,6 @@ void nbd_requests_disconnected(struct block_nbd *n)
 bool nbd_requests_repeat(struct block_nbd *n)
 {
     struct unflushed_write *write;
-    if (n->only_reads && n->unflushed.first)
-        return false;
     while (!n->ending && has_lease(n) && (write = unflushed_next(&n->unflushed))) {
         const nbd_completion_callback callback = {.callback = repeat_ended, .user_data = write};
         int64_t cookie = write->zeroes

@@ -15,11 +15,10 @@
 #include "base/retry.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
-#include "devices/block/disk_right.h"
 #include "devices/block/rbd_address.h"
 #include "vmm/helpers/helper.h"
 
-static const struct lock_helper_kind *const kinds[] = {&lock_helper_nbd, &lock_helper_sanlock};
+static const struct lock_helper_kind *const kinds[] = {&lock_helper_sanlock};
 enum { KINDS = sizeof(kinds) / sizeof(kinds[0]), IO_CHECK_MS = 20 };
 
 static const struct lock_helper_kind *lock_helper_find_kind(const struct disk_config *disk)
@@ -33,8 +32,7 @@ static const struct lock_helper_kind *lock_helper_find_kind(const struct disk_co
 // ---- the lock helper's process ----
 
 struct task {
-    unsigned kind;               // index into kinds[]
-    uint8_t key[DISK_RIGHT_KEY]; // for lock_helper_nbd: the key shared with the disk's I/O helper
+    unsigned kind; // index into kinds[]
     char path[PATH_MAX];
 };
 
@@ -55,7 +53,7 @@ static bool answer_claim(int socket, const struct task *task, struct lock_helper
 void lock_helper_await_last_io(const char *path)
 {
     const struct block_file_config writable = {0};
-    auto_close int fd = block_nbd_is_address(path) ? -1 : block_image_open(path, &writable, NULL);
+    auto_close int fd = block_image_open(path, &writable, NULL);
     struct retry retry = retry_begin(RETRY_FOREVER, IO_CHECK_MS);
     while (fd >= 0 && block_image_lock(fd, path, false, NULL) == -EAGAIN)
         retry_pause(&retry);
@@ -68,7 +66,6 @@ int lock_helper_run(void *arguments, struct error *err)
     struct lock_helper_request request;
     uint64_t claimed = 0; // the machine's last epoch for this disk
     bool has_disk = false;
-    disk_right_set_key(task->key);
     while (lock_helper_receive(HELPER_SOCKET, &request)) {
         if (request.action == LOCK_HELPER_CLAIM) {
             // An earlier claim may have succeeded after the machine stopped waiting for the answer,
@@ -100,8 +97,6 @@ static int lock_helper_start(const struct lock_helper_kind *kind, const struct d
         return error_set_errno(err, ENAMETOOLONG, "disk '%s'", disk->path);
     while (kinds[task.kind] != kind)
         task.kind++;
-    if (kind == &lock_helper_nbd)
-        memcpy(task.key, disk_right_key(), sizeof(task.key));
     int socket, r = kind->prepare ? kind->prepare(&helper, err) : 0;
     if (r < 0)
         return r;

@@ -1,5 +1,5 @@
 // Disk lock helpers keep a former owner from writing to disks that have no epoch file next to them,
-// such as block devices and network disks. They are the second barrier, after the machine deadline.
+// such as block devices. They are the second barrier, after the machine deadline.
 //
 // A managed machine claims each disk that it writes to for its epoch (vmm/disks/disk_epoch.h). For
 // an image file, it does so in the file IMAGE.epoch. For other disks it asks a lock helper: a small
@@ -89,9 +89,5 @@ int lock_helper_run(void *arguments, struct error *err);
 void lock_helper_await_last_io(const char *path);
 
 extern const struct lock_helper_kind lock_helper_sanlock;
-// For disks of `ferry serve-disks`.
-extern const struct lock_helper_kind lock_helper_nbd;
-// Fails if a machine outside a cluster has a writable ferry:// disk, which it couldn't claim.
-int lock_helper_nbd_check_unmanaged(const struct machine_config *config, struct error *err);
 // Whether this writable disk is claimed through a lock helper instead of an epoch file.
 bool lock_helper_is_needed(const struct disk_config *disk);

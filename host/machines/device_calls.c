@@ -152,14 +152,12 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     int fds[BLOCK_FILE_ROLES + 1 + DISK_BACKING_LIMIT], epoch_fd = -1;
     unsigned count = 0;
     json_auto_t *result = NULL;
-    int r = managed ? 0 : lock_helper_nbd_check_unmanaged(config, err);
     if (managed && disk->is_qcow2)
         return disk_config_refuse_qcow2(disk->path, "a cluster", err);
     // The machine locks image files itself, because it may already hold their locks. Only a Ceph
     // image or a qcow2 file is locked here, for its helper process.
     bool lock = !managed && (rbd_address_is(disk->path) || disk->is_qcow2);
-    if (r == 0)
-        r = machine_files_open_disk(disk, lock, &files, err);
+    int r = machine_files_open_disk(disk, lock, &files, err);
     if (r == 0 && managed && !disk->read_only) {
         epoch_fd = lock_helper_open(disk, files.fds[BLOCK_IN_IMAGE], true, true, err);
         r = epoch_fd < 0 ? epoch_fd : 0;

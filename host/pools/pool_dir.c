@@ -166,8 +166,6 @@ int pool_delete_volume(const char *path, const struct uuid *machine, const struc
     int r = incoming_volumes_abort(path, machine, err);
     if (!r)
         r = disk_files_delete_managed(path, facts, err);
-    if (!r && pool_dir_has(path, mark))
-        r = disk_files_delete_side_file(path, ".owner", err);
     return r ? r : disk_files_delete_side_file(path, mark, err);
 }
 

@@ -8,9 +8,12 @@
 #include "base/process/run_program.h"
 #include "host/disks/inventory.h"
 
-static const struct pool_type *const types[] = {&pool_type_dir, &pool_type_lvm, &pool_type_nbd,
-                                                &pool_type_rbd};
+static const struct pool_type *const types[] = {&pool_type_dir, &pool_type_lvm, &pool_type_rbd};
 enum { TYPES = sizeof(types) / sizeof(types[0]), PROGRAM_LIMIT_MS = 60000, NUMBER_LENGTH = 8 };
+
+// ferryd must start even if its configuration still has a served pool from 0.4.0, so pool_parse()
+// accepts this type. It has no operations, because pool_from_json() rejects it.
+static const struct pool_type removed_type = {.name = "nbd"};
 
 static const struct pool_type *find_type(const char *name, size_t length)
 {
@@ -38,6 +41,11 @@ int pool_parse(const char *text, struct pool *pool, struct error *err)
         pool->type = &pool_type_dir;
         return pool->type->find(text, pool->path, err);
     }
+    if (strncmp(text, "nbd:", 4) == 0) {
+        pool->type = &removed_type;
+        snprintf(pool->path, sizeof(pool->path), "%s", text);
+        return 0;
+    }
     pool->type = colon ? find_type(text, (size_t)(colon - text)) : NULL;
     return pool->type ? pool->type->find(colon + 1, pool->path, err)
                       : error_set(err, EINVAL, "'%s' is not a valid location for a pool: give %s",
@@ -61,7 +69,9 @@ int pool_from_json(const json_t *object, struct pool *pool, struct error *err)
     pool->is_shared = json_is_true(json_object_get(object, "shared"));
     if (!pool->type)
         return error_set(err, ENOTSUP,
-                         "this version of ferry doesn't support pools of the type '%s'", type);
+                         "pools of type '%s' are unusable in this version of ferry: move the disks "
+                         "to a directory pool, as described in the 0.5.0 release notes",
+                         type);
     return path && (size_t)snprintf(pool->path, sizeof(pool->path), "%s", path) < sizeof(pool->path)
                ? 0
                : error_set(err, EINVAL, "a pool needs a path");

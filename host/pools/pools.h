@@ -85,7 +85,7 @@ struct pool_type {
     int (*activate)(const char *path, struct error *err);
 };
 
-extern const struct pool_type pool_type_dir, pool_type_lvm, pool_type_nbd, pool_type_rbd;
+extern const struct pool_type pool_type_dir, pool_type_lvm, pool_type_rbd;
 
 // Parses TYPE:WHERE, or the path of a directory. `is_shared` stays as it is.
 int pool_parse(const char *text, struct pool *pool, struct error *err);

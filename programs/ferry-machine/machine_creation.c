@@ -142,8 +142,6 @@ static bool machine_creation_has_named_variables(const struct process *p)
 static int open_epochs(struct process *p, struct error *err)
 {
     const struct machine_lease_params *lease = p->request->lease;
-    if (!start_request_is_managed(p->request))
-        return lock_helper_nbd_check_unmanaged(p->config, err);
     if (!lease)
         return 0;
     if (machine_creation_has_named_variables(p))

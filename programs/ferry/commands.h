@@ -10,8 +10,7 @@ extern const struct subcommand command_run, command_start, command_ps, command_i
     command_receive, command_snapshot, command_restore, command_backup, command_balloon,
     command_cluster, command_vm, command_image, command_disk, command_restart, command_set,
     command_why, command_ssh, command_cp, command_ssh_config, command_exec, command_net,
-    command_usage, command_api, command_serve_disks, command_screen, command_screenshot,
-    command_type;
+    command_usage, command_api, command_screen, command_screenshot, command_type;
 extern const struct subcommand command_clone, command_commit, command_prune, command_bench;
 extern const struct subcommand command_libvirt;
 extern const struct subcommand command_create, command_rename;

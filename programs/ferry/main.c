@@ -77,7 +77,6 @@ static const struct subcommand *const commands[] = {
     &command_wait,
 
     &command_cpu_model,
-    &command_serve_disks,
     NULL,
 };
 // clang-format on

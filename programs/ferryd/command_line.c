@@ -224,8 +224,7 @@ const struct option_spec command_line_options[] = {
         "a network that machines can ask for, besides those of `ferry net ls`; can be repeated",
         .live = true, .repeats = true),
     CALL_OPTION("host-pool", "NAME=/DIR|TYPE:WHERE[,local]", add_pool,
-                "where disks of machines are: a directory, lvm:GROUP, nbd:HOST or rbd:POOL; can be "
-                "repeated",
+                "Storage pool for machines' files: a directory, lvm:GROUP or rbd:POOL (repeatable)",
                 .live = true, .repeats = true),
     CALL_OPTION("host-dir", "ROLE=/DIR[,ro]", command_line_add_directory,
                 "clients with this role (operator or admin) can use files of this directory for "

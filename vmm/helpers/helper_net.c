@@ -11,20 +11,17 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/control/local_socket.h"
 #include "base/net/resolve.h"
 #include "base/net/tcp.h"
 #include "base/sandbox/helper_process.h"
 #include "devices/block/block_nbd.h"
-#include "devices/block/disk_right.h"
 #include "devices/net/net_stream.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/helpers/nbd_tls.h"
 
 enum {
-    CHANGE_MS = 20, // after a connection that ended because the disk has a new owner
     CONNECT_MS = 5000,
     SERVER_SILENCE_MS = 30000,
 };
@@ -112,12 +109,6 @@ static int connect_nbd(struct net_helper *h, int control)
     const char *why = NULL;
     struct error err = {0};
     int machine;
-    if (place->fenced) {
-        if (nbd_tls_start_owned(&h->tls, place, &machine, &err) == 0)
-            return machine;
-        helper_report(control, err.message);
-        return -err.code;
-    }
     int fd = *place->path ? connect_path(place->path) : connect_host(control, place, &why);
     if (fd < 0) {
         snprintf(text, sizeof(text), "its server can't be reached: %s", why ? why : strerror(-fd));
@@ -162,15 +153,12 @@ static int helper_net_serve(struct net_helper h)
     const int control = HELPER_SOCKET;
     for (;;) {
         int fd = helper_net_obtain(&h, control);
-        uint64_t began = clock_monotonic_ns();
         if (fd >= 0 && helper_provide(control, fd) == 0)
             helper_net_await_end(&h, control, &fd);
         if (fd >= 0)
             close(fd);
         // Pause before the next attempt, so that attempts that fail at once do not use a whole CPU.
-        bool lasted = clock_monotonic_ns() - began >= HELPER_PAUSE_MS * NSEC_PER_MSEC;
-        if (!helper_wait(control, -1, 0,
-                         lasted && h.nbd && h.nbd->fenced ? CHANGE_MS : HELPER_PAUSE_MS))
+        if (!helper_wait(control, -1, 0, HELPER_PAUSE_MS))
             return 0;
     }
 }
@@ -189,16 +177,9 @@ static int helper_stream_run(void *arguments, struct error *err)
 HELPER_KIND(stream_helper, .name = "ferry-net", .calls = CALLS_SOCKETS,
             .capabilities = HELPER_FILE_ACCESS, .run = helper_stream_run);
 
-struct nbd_arguments {
-    struct block_nbd_endpoint place;
-    uint8_t key[DISK_RIGHT_KEY]; // if the place is fenced
-};
-
 static int helper_nbd_run(void *arguments, struct error *err)
 {
-    const struct nbd_arguments *nbd = arguments;
-    disk_right_set_key(nbd->key);
-    return helper_net_serve((struct net_helper){.nbd = &nbd->place, .listen_fd = -1});
+    return helper_net_serve((struct net_helper){.nbd = arguments, .listen_fd = -1});
 }
 
 // It reads the certificates for each connection, because they may have been renewed.
@@ -223,12 +204,10 @@ int helper_stream_start(const char *path, bool listens, int *socket, struct erro
 
 int helper_nbd_start(const char *address, int *socket, struct error *err)
 {
-    struct nbd_arguments nbd = {0};
+    struct block_nbd_endpoint nbd = {0};
     const struct helper_request request = {
         .kind = &nbd_helper, .arguments = &nbd, .size = sizeof(nbd)};
-    int r = block_nbd_parse(address, &nbd.place, err);
-    if (r == 0 && nbd.place.fenced)
-        memcpy(nbd.key, disk_right_key(), sizeof(nbd.key));
+    int r = block_nbd_parse(address, &nbd, err);
     return r < 0 ? r : helper_start(&request, socket, err);
 }
 

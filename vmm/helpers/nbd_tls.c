@@ -15,7 +15,7 @@
 #include "base/net/byte_pump.h"
 #include "base/text/hex.h"
 #include "base/tls/gnutls_library.h"
-#include "devices/block/disk_right.h"
+#include "base/tls/tls_stream.h"
 
 enum {
     HANDSHAKE_LIMIT_S = 4, // less than the machine waits for its first connection
@@ -39,9 +39,8 @@ struct nbd_tls {
     int machine;              // socket
     gnutls_certificate_credentials_t certificates;
     gnutls_psk_client_credentials_t key;
-    gnutls_session_t session;           // until the server speaks TLS
-    uint8_t greeting[GREETING];         // of the server, for the machine
-    struct disk_right_connection right; // instead of all this, for ferry://
+    gnutls_session_t session;   // until the server speaks TLS
+    uint8_t greeting[GREETING]; // of the server, for the machine
 };
 
 // ---- credentials ----
@@ -211,7 +210,6 @@ static void nbd_tls_end(struct nbd_tls *t)
         gnutls_certificate_free_credentials(t->certificates);
     if (t->key)
         gnutls_psk_free_client_credentials(t->key);
-    disk_right_close(&t->right);
     if (t->machine >= 0)
         close(t->machine);
     free(t);
@@ -270,26 +268,6 @@ int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_endpoint 
     return r;
 }
 
-int nbd_tls_start_owned(struct nbd_tls **out, const struct block_nbd_endpoint *endpoint,
-                        int *machine, struct error *err)
-{
-    const struct disk_right_server server = {&endpoint->server, endpoint->certificates};
-    struct disk_right_request request = {.action = DISK_RIGHT_CONNECT};
-    uint64_t deadline = clock_monotonic_ns() + HANDSHAKE_LIMIT_S * NSEC_PER_SEC;
-    struct nbd_tls *t = calloc(1, sizeof(*t));
-    if (!t)
-        return error_set(err, ENOMEM, "TLS: out of memory");
-    t->server.fd = t->machine = -1;
-    int r = disk_right_ask(&t->right, &server, endpoint->export_name, &request, deadline, err);
-    if (r == 0)
-        r = make_machine_end(t, machine, err);
-    if (r < 0)
-        nbd_tls_end(t);
-    else
-        *out = t;
-    return r;
-}
-
 void nbd_tls_run(struct nbd_tls *t, int control)
 {
     const struct byte_pump_end ends[2] = {
@@ -300,9 +278,6 @@ void nbd_tls_run(struct nbd_tls *t, int control)
          .first_length = GREETING,
          .skip = CLIENT_FLAGS},
     };
-    if (t->right.stream)
-        tls_stream_pump(t->right.stream, t->machine, control);
-    else
-        byte_pump_run(ends, control);
+    byte_pump_run(ends, control);
     nbd_tls_end(t);
 }

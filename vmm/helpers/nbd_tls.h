@@ -16,8 +16,5 @@ struct nbd_tls;
 // Otherwise returns -errno with a message, and `fd` is closed.
 int nbd_tls_start(struct nbd_tls **tls, int fd, const struct block_nbd_endpoint *endpoint,
                   int *machine, struct error *err);
-// The same for a disk of `ferry serve-disks`. Also makes the connection.
-int nbd_tls_start_owned(struct nbd_tls **tls, const struct block_nbd_endpoint *endpoint,
-                        int *machine, struct error *err);
 // Passes data on until one side closes its connection, or `control` is closed. Then frees *tls.
 void nbd_tls_run(struct nbd_tls *tls, int control);

@@ -19,8 +19,8 @@ long_lines() {
 }
 
 says "the less common commands are only named" 0 "*Other commands:?  balloon, commit, * wait*" ferry --help
-check "internal commands are omitted" omits serve-disks ferry --help
-says "help --all describes all of them" 0 "run * balloon * cpu-model serve-disks" listed ferry help --all
+check "internal commands are omitted" omits cpu-model ferry --help
+says "help --all describes all of them" 0 "run * balloon * cpu-model" listed ferry help --all
 says "summaries are capitalized phrases of up to 60 characters" 1 "" \
     sh -c "ferry help --all | grep '^  ' | grep -vE '^.{15}[A-Z].{0,58}[^.]\$'"
 says "all help fits 80 columns" 0 "" long_lines

@@ -45,7 +45,6 @@ KINDS = {
     "ferry-key": Kind(files=(".pem", ".key")),
     "ferry-lease": Kind(2, capable=True),
     "ferry-nbd": Kind(capable=True),
-    "ferry-nbd-guard": Kind(capable=True),
     "ferry-net": Kind(2, capable=True),
     "ferry-net-guard": Kind(2, capable=True),
     "ferry-ovf": Kind(own_user=True),
@@ -254,11 +253,9 @@ def use_shared_disks():
     run(managed(1, make_disk("guarded/one")), FERRY_DEBUG_LOCK_HELPER=work)
     # The other machines have no storage, and only get as far as their helpers.
     start(machine("ceph", "--disk rbd:pool/one"), CEPH_CONF="none")
-    make_disk("served/one")
-    start(f"ferry serve-disks served --listen tls://10.9.0.1:10810 {TLS}")
-    await_text("serving the disks")
-    start(managed(2, f"ferry://10.9.0.1/one?tls-certificates={work}/cluster/tls"))
-    await_kinds("rbd", "nbd", "nbd-guard")
+    with socket.create_server("nbd.sock", family=socket.AF_UNIX):
+        start(machine("remote", f"--disk nbd+unix:///?socket={work}/nbd.sock"))
+        await_kinds("rbd", "nbd")
     make_disk("leased/ferry-lockspace")
     with socket.create_server("sanlock.sock", family=socket.AF_UNIX) as sanlock:
         start(managed(3, make_disk("leased/one")), SANLOCK_RUN_DIR=work)

@@ -50,7 +50,7 @@ CHANGING = {
             "rm web --yes"],
 }
 # These commands call no machine of this host, or only through ferryd.
-OTHERS = set("run create rename prune image receive net doctor bench cpu-model version cluster vm serve-disks".split())
+OTHERS = set("run create rename prune image receive net doctor bench cpu-model version cluster vm".split())
 OTHERS.add("libvirt")  # a server, which only calls machines for its clients
 
 
