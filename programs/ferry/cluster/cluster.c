@@ -192,7 +192,7 @@ static void format_space(const json_t *pool, char *out, size_t size)
 {
     char free[32];
     if (json_object_get(pool, "error"))
-        text_list_add(out, size, " ", "(fails)");
+        text_list_add(out, size, " ", "(fails: %s)", output_text_of(pool, "error"));
     else if (json_object_get(pool, "free"))
         text_list_add(out, size, " ", "(%s free)",
                       units_format_size(output_number_of(pool, "free"), free, sizeof(free)));
