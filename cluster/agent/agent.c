@@ -377,8 +377,10 @@ static void agent_note_storage(const struct step *s, struct disk_record *record)
              local->has_shared_disks ? s->self->host : "");
     if (local->proofs[0] || !local->has_shared_disks)
         memcpy(record->proofs, local->proofs, sizeof(record->proofs));
-    else if (!s->owner->ran)
-        strcpy(record->proofs, DISK_NO_PROOF);
+    else if (!s->owner->ran || s->owner->new_disks ||
+             local->identities.count > s->owner->disks.list.count)
+        strcpy(record->proofs, DISK_NO_PROOF); // the old proofs don't cover a new disk
+    record->protection = local->protection;
 }
 
 // Whether the record lacks the disks that the process has claimed, or their new state.
@@ -389,6 +391,7 @@ static bool agent_disk_record_is_behind(const struct step *s)
     agent_note_storage(s, &next);
     return strcmp(next.last_host, record->last_host) != 0 ||
            strcmp(next.proofs, record->proofs) != 0 || record->is_forced ||
+           next.protection != record->protection ||
            (s->local->writes_disks && record->epoch != s->owner->epoch) ||
            !recorded_disks_equal(&record->list, &s->local->identities);
 }

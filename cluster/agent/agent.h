@@ -57,7 +57,8 @@ struct local_view {
     char token[80];
     char failure[RECORD_TEXT_SIZE]; // why its outgoing migration or its process has failed, or ""
     bool copies;                    // with `address`: the migration copies disks
-    bool has_own_disks;             // the machine has local disks
+    bool has_own_disks;             // it has local disks, or pinned writable files
+    uint32_t protection;            // for struct disk_record
     bool has_shared_disks;          // it has writable disks in other directories (storage_proofs.h)
     char proofs[DISK_PROOFS_SIZE];  // this host's proofs for them; "": not known yet
     bool awaits_storage;            // the directory of a new disk is being marked and proved

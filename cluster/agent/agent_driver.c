@@ -24,6 +24,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/quota.h"
+#include "cluster/records/whereabouts.h"
 
 enum { STEPS_IN_A_ROW = 4 };                   // most steps for one machine in one poll
 #define POLL_INTERVAL_NS (200 * NSEC_PER_MSEC) // while something is under way
@@ -225,9 +226,8 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .from_cluster = owner_is_arriving(owner),
         .snapshot_bytes =
             owner_is_arriving(owner) ? quota_free_disk(&driver->view, entry->machine.tenant) : 0,
-        .new_disks = owner_is_arriving(owner)
-                         ? UINT32_MAX
-                         : facts_list_local(driver->local.facts, entry->machine.description)};
+        .new_disks = owner_is_arriving(owner) ? UINT32_MAX : slot->local_disks,
+        .pinned_disks = slot->pinned_disks};
     json_auto_t *markers = storage_expect(&driver->view, entry, driver->host, start.description,
                                           start.new_disks, true);
     start.markers = markers;
@@ -261,8 +261,7 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
                                       .description = entry->machine.description,
                                       .path_policy = entry->machine.path_policy};
     bool sends_snapshots = !options.no_snapshots && start.description &&
-                           (host_is_cluster(owner->migration.target) ||
-                            facts_has_local_snapshots(driver->local.facts, start.description));
+                           (host_is_cluster(owner->migration.target) || slot->has_local_snapshots);
     int snapshots =
         sends_snapshots ? local_start_snapshot_sender(&driver->local, &start, &err) : -1;
     if ((sends_snapshots && snapshots < 0) ||
@@ -505,23 +504,12 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     // If the records have changed, don't use the cached report: the next action needs to know that
     // the process still answers.
     slot->report.settled = slot->report.settled && records == slot->records;
-    if (entry && records != slot->records) {
-        const json_t *facts = driver->local.facts;
-        slot->lacks_pool = own_disks_lack_pool(entry, driver->host, facts);
-        slot->has_own_disks =
-            slot->lacks_pool || own_disks_exist(facts, entry->machine.description);
-        slot->is_bound =
-            slot->lacks_pool || deadline_machine_is_bound(&entry->machine, driver->host, facts);
-    }
-    agent_slot_follow_storage(slot, &driver->storage, entry, records != slot->records);
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
     agent_slot_explain_silence(slot);
     agent_slot_explain_storage(slot);
     hung_starts_check(driver, slot);
     stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
-    slot->report.view.has_own_disks = slot->has_own_disks;
-    slot->report.view.is_bound = slot->is_bound || slot->storage.is_alone;
     agent_slot_report_storage(slot, &driver->storage);
     slot->report.view.is_tidying = slot->workers[WORKER_TIDIES].process.pid;
     if (outbound_follow(&slot->outbound, driver, entry)) {
@@ -644,8 +632,6 @@ static void take_options(struct agent_driver *driver)
     driver->facts_at = 0;
     driver->local.facts = next->facts;
     host_storage_forget_paths(&driver->storage);
-    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
-        slot->records = 0; // a pool may have become local, or shared
 }
 
 // A client host has a filtered view. A machine that is missing from it may still exist.
@@ -693,6 +679,8 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     agent_ask_for_missing(driver, &all);
     host_storage_learn(&driver->storage, &all, driver->shared->is_filtered, driver->host,
                        driver->options->facts);
+    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
+        agent_slot_follow_storage(driver, slot, &all);
     host_networks_name_machines(&all, driver->shared->is_filtered, &driver->named);
     all.time_ms = record_client_time_ms(&driver->records);
     if (network_driver_plan(&driver->networks, driver->host, &all, driver->shared->is_filtered))

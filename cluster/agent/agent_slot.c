@@ -6,7 +6,10 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "cluster/agent/deadline.h"
 #include "cluster/agent/end_reason.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/whereabouts.h"
 
 #define PRESS_AGAIN_NS (5 * NSEC_PER_SEC)
 
@@ -222,14 +225,36 @@ void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record 
                                    sizeof(slot->report.reason));
 }
 
-void agent_slot_follow_storage(struct agent_slot *slot, const struct host_storage *storage,
-                               const struct machine_entry *entry, bool has_changed)
+void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_slot *slot,
+                               const struct record_view *all)
 {
-    if (!entry || (!has_changed && slot->storage_version == storage->version))
+    const struct machine_entry *entry = record_view_machine(all, slot->uuid);
+    const uint64_t version =
+        entry ? driver->storage.hosts_version + entry->machine.mod + entry->owner.mod : 0;
+    if (!entry || slot->storage_version == version)
         return;
-    slot->storage =
-        storage_use_of(storage->directories, storage->survey, entry->machine.description, 0);
-    slot->storage_version = storage->version;
+    slot->storage_version = version;
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_declared(&where, all, entry, entry->machine.description, driver->host);
+    slot->lacks_pool = where.lacks_pool;
+    slot->local_disks = whereabouts_disks(&where, RESOURCES_DISKS | RESOURCE_ISO, RESOURCE_LOCAL);
+    slot->pinned_disks = whereabouts_disks(&where, RESOURCE_ISO, RESOURCE_PINNED);
+    slot->has_own_disks =
+        slot->local_disks || where.lacks_pool || whereabouts_tie(&where, RESOURCES_DATA);
+    slot->has_local_snapshots = facts_pool_has_copies( // they are stored beside the first disk
+        whereabouts_pool_of(where.facts, machine_config_first_disk(&where.description.config)));
+    memcpy(slot->proofs, where.proofs, sizeof(slot->proofs));
+    whereabouts_of(&where, all, entry);
+    slot->protection = where.protection;
+    if (entry->machine.next) // a takeover is a new start
+        whereabouts_of_next(&where, all, entry);
+    slot->is_bound = slot->lacks_pool || deadline_machine_is_bound(&entry->machine, driver->host);
+    // A filtered view omits the other client hosts, so only the survey can confirm a tie.
+    for (const struct resource *one = where.resources; one < where.resources + where.count; one++)
+        slot->is_bound |=
+            one->is_alone && driver->shared->is_filtered
+                ? one->proof && !storage_survey_shares(driver->storage.survey, one->proof)
+                : one->class != RESOURCE_SHARED;
 }
 
 // A machine that starts without a proof is only bound to its host for longer, so the wait is short.
@@ -243,7 +268,9 @@ void agent_slot_report_storage(struct agent_slot *slot, const struct host_storag
         slot->awaits_storage_since = now;
     view->awaits_storage =
         slot->awaits_storage_since && now - slot->awaits_storage_since < patience_ns;
-    view->has_shared_disks = slot->storage.is_shared;
-    snprintf(view->proofs, sizeof(view->proofs), "%s",
-             slot->storage.is_settled ? slot->storage.proofs : "");
+    view->has_own_disks = slot->has_own_disks;
+    view->is_bound = slot->is_bound;
+    view->protection = slot->protection;
+    view->has_shared_disks = slot->proofs[0];
+    strcpy(view->proofs, strstr(slot->proofs, DISK_NO_PROOF) ? "" : slot->proofs);
 }

@@ -41,9 +41,12 @@ struct agent_slot {
     uint64_t silent_since; // since when the process hasn't answered, or 0
     bool hangs;            // the process hasn't answered for too long
     bool start_has_hung;   // the last start was ended (hung_starts.h)
-    bool orphan_logged, has_own_disks, is_bound;
-    struct storage_use storage;
-    uint64_t storage_version;      // of the host's storage, when `storage` was computed
+    bool orphan_logged;
+    // What agent_slot_follow_storage() found, for struct local_view and struct local_start.
+    bool has_own_disks, has_local_snapshots, is_bound;
+    uint32_t local_disks, pinned_disks, protection;
+    char proofs[DISK_PROOFS_SIZE];
+    uint64_t storage_version;      // of the records that these came from
     uint64_t awaits_storage_since; // when its start began to wait for a marker or a proof, or 0
     bool out_of_sight;             // agent_machine_is_out_of_sight()
 };
@@ -53,9 +56,9 @@ bool agent_slot_is_working(const struct agent_slot *slot);
 // Carries out AGENT_SHUT_DOWN. Call it in each poll, until the process has ended.
 void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry);
-// Updates `storage` of the slot. `has_changed`: the machine's records have changed.
-void agent_slot_follow_storage(struct agent_slot *slot, const struct host_storage *storage,
-                               const struct machine_entry *entry, bool has_changed);
+// Classifies the machine's files and NICs again if its records or those of any host have changed.
+void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_slot *slot,
+                               const struct record_view *all);
 // Adds the machine's shared storage to the report.
 void agent_slot_report_storage(struct agent_slot *slot, const struct host_storage *storage);
 // Writes the machine's state to the store, if it has changed.

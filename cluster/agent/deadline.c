@@ -2,17 +2,12 @@
 
 #include "cluster/records/constraints.h"
 
-bool deadline_machine_is_bound(const struct machine_record *machine, const char *host,
-                               const json_t *facts)
+bool deadline_machine_is_bound(const struct machine_record *machine, const char *host)
 {
-    struct machine_record next = *machine;
     struct constraints constraints;
-    if (strcmp(machine->host, host) == 0)
-        return true;
-    machine_record_advance(&next); // a takeover is a new start
-    if (constraints_read(&constraints, next.tenant, next.placement, next.description))
-        return false;
-    bool bound = constraints_need_local_pool(&constraints, facts);
+    bool bound = strcmp(machine->host, host) == 0;
+    if (bound || constraints_read(&constraints, machine->tenant, machine->placement, NULL))
+        return bound;
     for (unsigned i = 0; i < constraints.rule_count; i++) {
         const struct placement_rule *rule = &constraints.rules[i];
         bound |= rule->scope == PLACEMENT_HOST && rule->strict && !rule->away &&

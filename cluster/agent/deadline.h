@@ -11,10 +11,9 @@
 
 #include "cluster/agent/agent.h"
 
-// Whether the machine's disks or rules keep it from starting on any other host than `host`, which
-// has these facts. Returns false if out of memory.
-bool deadline_machine_is_bound(const struct machine_record *machine, const char *host,
-                               const json_t *facts);
+// Whether the machine's rules allow no other host. Its files and NICs can tie it, too
+// (whereabouts.h).
+bool deadline_machine_is_bound(const struct machine_record *machine, const char *host);
 
 enum deadline_action {
     DEADLINE_KEEP,

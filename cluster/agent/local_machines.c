@@ -484,11 +484,11 @@ static int local_start_machine(const struct local_machines *machines, struct loc
 
 static json_t *lease_of(const struct local_machines *machines, const struct local_start *start)
 {
-    return json_pack("{s:s, s:s, s:s*, s:s, s:I, s:I, s:b, s:I, s:s*}", "uuid", start->uuid, "name",
-                     start->name, "host", machines->host, "boot_id", machines->boot_id, "epoch",
-                     (json_int_t)start->epoch, "deadline_ns", (json_int_t)start->deadline_ns,
-                     "unbounded", start->unbounded, "new_disks", (json_int_t)start->new_disks,
-                     "trace", machines->trace);
+    return json_pack(
+        "{s:s, s:s, s:s*, s:s, s:I, s:I, s:b, s:I, s:s*}", "uuid", start->uuid, "name", start->name,
+        "host", machines->host, "boot_id", machines->boot_id, "epoch", (json_int_t)start->epoch,
+        "deadline_ns", (json_int_t)start->deadline_ns, "unbounded", start->unbounded, "new_disks",
+        (json_int_t)(start->new_disks | start->pinned_disks), "trace", machines->trace);
 }
 
 // Starts ferry-machine with a start request. Takes ownership of `origin`, whose fields say where

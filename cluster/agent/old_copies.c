@@ -11,6 +11,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/whereabouts.h"
 #include "vmm/config/cluster_description.h"
 
 #define PATIENCE_NS (20 * NSEC_PER_SEC) // then the machine goes on, because storage may hang
@@ -37,7 +38,7 @@ static void old_copies_add_disks(json_t *wanted, const json_t *facts,
     char *sizes = (char *)entry->owner.usage.disks;
     for (unsigned i = 0; i < description.config.disk_count; i++) {
         const struct disk_config *disk = &description.config.disks[i];
-        const char *pool = json_field_text(facts_find_pool(facts, disk->path), "name");
+        const char *pool = json_field_text(whereabouts_pool_of(facts, disk->path), "name");
         const uint64_t measured = strtoul(sizes, &sizes, 10) << 20;
         const uint64_t initial = i == 0 ? json_field_number(description.image, "disk_size") : 0;
         const uint64_t planned = MAX(initial, disk->size);
@@ -87,8 +88,7 @@ bool old_copies_make_space(struct agent_driver *driver, struct agent_slot *slot,
     if (old_copies_is_working(worker))
         return false;
     slot->has_space = slot->has_space && entry;
-    if (!entry || slot->has_space || worker->process.pid ||
-        !facts_list_local(driver->local.facts, entry->machine.description) ||
+    if (!entry || slot->has_space || worker->process.pid || !slot->local_disks ||
         !old_copies_may_exist(driver))
         return true;
     json_t *request = preparation_read_users(driver);

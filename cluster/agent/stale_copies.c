@@ -5,6 +5,7 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/whereabouts.h"
 #include "vmm/config/cluster_description.h"
 
 enum { RETRIES = 4 }; // after 1, 2, 4 and 8 s
@@ -34,7 +35,7 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
         const struct disk_config *disk = &description.config.disks[i];
         char path[PATH_MAX];
         if (!disk->read_only &&
-            facts_pool_has_copies(facts_find_pool(machines->facts, disk->path)) &&
+            facts_pool_has_copies(whereabouts_pool_of(machines->facts, disk->path)) &&
             facts_resolve(machines->facts, disk->path, path, NULL) == 0)
             json_array_append_new(
                 copies, json_pack("{s:s, s:i}", "path", path, "number", (int)disk->number));

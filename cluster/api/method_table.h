@@ -392,7 +392,10 @@ const struct api_method_entry api_methods[] = {
             {"throttle_limit", API_INTEGER,
              "thousandths of the vCPUs' time that may be taken if the guest writes too fast (999)",
              OPTIONAL, .max = 990}),
-     RESULT({"to", API_STRING, "the target", OPTIONAL}, OPERATION)},
+     RESULT({"to", API_STRING, "the target", OPTIONAL},
+            {"pinned", API_STRING,
+             "which file or NIC the target may be missing, and how to fix that", OPTIONAL},
+            OPERATION)},
     {"vm.cancel_migration", CHANGE(api_vm_cancel_migration, api_read_machine), API_OPERATOR,
      .verb = "POST", .path = "/v1/machines/{name}/cancel-migration",
      .summary =

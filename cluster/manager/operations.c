@@ -10,6 +10,7 @@
 #include "base/text/text_list.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/verdict.h"
+#include "cluster/records/whereabouts.h"
 
 enum {
     PAGE = 200,
@@ -150,7 +151,7 @@ static struct operation_status operations_check_migration(const struct record_vi
         // Another offline migration is refused until the source's process has ended.
         return operations_say(owner->offline ? OPERATION_RUNNING : OPERATION_FAILED, "%s", text);
     }
-    if (owner->stage == OWNER_NONE && strcmp(owner->holder.host, to) == 0)
+    if (owner->stage == OWNER_NONE && strcmp(whereabouts_holder(owner), to) == 0)
         return done(); // it was an offline migration
     if (strcmp(owner->host, to) == 0 && !owner->offline && owner->kept_epoch &&
         operations_has_booted_since(owner, operation))

@@ -11,10 +11,9 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
-#include "cluster/records/storage_proofs.h"
+#include "cluster/records/usage.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_copy.h"
-
-enum { COPIES_LIMIT = 16 }; // most pools that the disks of one machine are copied to
 
 // A version is a hash of the revisions of all records from which a host or machine is made.
 // `number` may equal `version`, if a machine depends on one host in two ways. They must not cancel.
@@ -33,7 +32,7 @@ static uint64_t placer_host_version(const struct record_view *view, const struct
 }
 
 static uint64_t placer_machine_version(const struct record_view *view,
-                                       const struct machine_entry *entry)
+                                       const struct machine_entry *entry, uint64_t hosts_mod)
 {
     const struct owner_record *owner = &entry->owner;
     const char *holder = own_disks_holder(owner);
@@ -43,6 +42,10 @@ static uint64_t placer_machine_version(const struct record_view *view,
     if (owner->disks.last_host[0])
         version = version_add(
             version, placer_host_version(view, record_view_host(view, owner->disks.last_host)));
+    // Without a holder, any host's pools may determine where a waiting machine can start.
+    const bool waits = owner->stage == OWNER_NONE && entry->machine.desired == DESIRED_RUNNING;
+    if (waits && !record_view_host(view, whereabouts_holder(owner)))
+        version = version_add(version, hosts_mod);
     version = version_add(version_add(version, entry->machine.mod), entry->tombstone.mod);
     // During a manager step, the view shows a new epoch before the record has a new revision.
     return version_add(version_add(version, owner->mod), owner->epoch);
@@ -98,14 +101,13 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
                            uint64_t version)
 {
     const struct host_record *about = &entry->host;
-    json_t *facts = about->facts ? json_loads(about->facts, 0, NULL) : NULL;
-    json_t *pool_names = facts_pool_names(facts, false);
+    struct host_offer offer = whereabouts_offer(entry);
+    const json_t *facts = offer.facts;
     struct word_list labels = {0}, pools = {0}, nets = {0}, proofs = {0};
-    json_auto_t *proof_names = storage_proofs_of_host(entry);
     int r = word_list_take(&labels, json_object_get(facts, "labels"));
-    r |= word_list_take(&nets, json_object_get(facts, "nets"));
-    r |= word_list_take(&proofs, proof_names);
-    r |= word_list_take(&pools, pool_names);
+    r |= word_list_take(&nets, offer.nets);
+    r |= word_list_take(&proofs, offer.proofs);
+    r |= word_list_take(&pools, offer.pools);
     struct placement_space space[FACTS_WORDS_LIMIT];
     const struct host_health health = host_health_of(entry);
     struct placer_names failed_pools;
@@ -135,8 +137,7 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
     word_list_free(&pools);
     word_list_free(&nets);
     word_list_free(&proofs);
-    json_decref(pool_names);
-    json_decref(facts);
+    whereabouts_free_offer(&offer);
     return r;
 }
 
@@ -171,75 +172,29 @@ static bool name_by_uuid(const struct record_view *view, const char *tenant,
     return named;
 }
 
-static struct placement_space *add_copy(struct placement_machine *machine,
-                                        struct placement_space copies[COPIES_LIMIT],
-                                        const char *pool)
+// Sums up the files that a migration has to copy, by pool, and returns the number of pools. The
+// guest may fill its disks, so their whole size counts. Returns 0 if a file can't be copied.
+static unsigned placer_list_copies(struct placement_space copies[RESOURCES_LIMIT],
+                                   const struct whereabouts *where, const char *sizes)
 {
-    for (unsigned i = 0; i < machine->copy_count; i++)
-        if (strcmp(copies[i].pool, pool) == 0)
-            return &copies[i];
-    if (machine->copy_count == COPIES_LIMIT)
-        return NULL;
-    copies[machine->copy_count] = (struct placement_space){.pool = pool};
-    return &copies[machine->copy_count++];
-}
-
-// Sums up the disks that a migration has to copy. The guest may fill them, so their whole size
-// counts. Lists no copies if any disk can't be copied.
-static void placer_list_copies(struct placement_machine *machine,
-                               struct placement_space copies[COPIES_LIMIT], const json_t *facts,
-                               const struct machine_config *config, const char *sizes)
-{
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        const struct disk_config *disk = &config->disks[i];
-        const json_t *pool = facts_find_pool(facts, disk->path);
-        char *end;
-        uint64_t mib = strtoul(sizes, &end, 10);
-        sizes = end;
-        if (!json_is_false(json_object_get(pool, "shared")))
-            continue;
+    const struct machine_config *config = &where->description.config;
+    unsigned count = 0;
+    for (const struct resource *one = where->resources; one < where->resources + where->count;
+         one++) {
         // A read-only overlay has no epoch file, so its old copies couldn't be replaced.
-        bool is_fixed = disk->base && disk->read_only;
-        struct placement_space *copy =
-            facts_pool_has_copies(pool) && !is_fixed
-                ? add_copy(machine, copies, json_string_value(json_object_get(pool, "name")))
-                : NULL;
-        if (!copy) {
-            machine->copy_count = 0;
-            return;
-        }
-        copy->bytes += mib << 20;
+        if (one->is_fixed || (one->class == RESOURCE_LOCAL && one->kind == RESOURCE_ISO &&
+                              config->disks[one->disk].base))
+            return 0;
+        if (one->class != RESOURCE_LOCAL)
+            continue;
+        unsigned at = 0;
+        while (at < count && strcmp(copies[at].pool, one->pool) != 0)
+            at++;
+        if (at == count)
+            copies[count++] = (struct placement_space){.pool = one->pool};
+        copies[at].bytes += usage_size_of(config, sizes, one->name) << 20;
     }
-    machine->copies = copies;
-}
-
-// Finds out whether the machine's disks are only on one host, and whether they can be copied.
-// `facts` are those of that host, and must exist until placement has the machine.
-static void placer_find_disks(struct placement_machine *machine,
-                              struct placement_space copies[COPIES_LIMIT],
-                              const struct record_view *view, const struct machine_entry *entry,
-                              const struct constraints *constraints, const json_t *facts)
-{
-    const struct owner_record *owner = &entry->owner;
-    const char *home = own_disks_holder(owner);
-    bool replaced = own_disks_holder_is_replaced(view, owner);
-    const struct host_entry *host = record_view_host(view, home);
-    // Disks can be copied only in a migration, so the machine must be on a host. Otherwise it would
-    // start on the chosen host at once, without its disks.
-    bool may_copy = machine->host && (owner->stage != OWNER_ASSIGNED || owner->offline);
-    // If the holder is gone for good, an operator can restore the disks on another host, and bind
-    // the machine to that host (`only_on`).
-    bool gone =
-        !host || !host->status.mod || host->status.declared_dead || owner->restored || replaced;
-    if (!owner->ran || !home[0] ||
-        (!owner->copied && !replaced && !constraints_need_local_pool(constraints, facts) &&
-         !own_disks_lack_pool(entry, home, facts)) ||
-        (gone && machine->only_on))
-        return;
-    machine->disks_on = home;
-    if (may_copy && host && host->host.format >= FORMAT_COPIES)
-        placer_list_copies(machine, copies, facts, &constraints->description.config,
-                           owner->usage.disks);
+    return count;
 }
 
 // A machine that boots only needs what its model names, and takes any TSC frequency. A machine that
@@ -254,25 +209,6 @@ static struct placement_processor placer_processor_of(const struct constraints *
     if (source.tsc_khz || !would_migrate)
         needs.profile.tsc_khz = source.tsc_khz;
     return needs;
-}
-
-// A clone that hasn't run needs its template. If it continues from the template's memory, it also
-// needs a CPU like that of the template's host, as in a migration.
-static void placer_follow_template(struct placement_machine *machine,
-                                   const struct record_view *view,
-                                   const struct machine_entry *entry,
-                                   const struct constraints *constraints)
-{
-    const json_t *copy = entry->owner.ran ? NULL : cluster_copy_of(&constraints->description);
-    const struct host_entry *host =
-        copy ? record_view_host(view, json_field_text(copy, "host")) : NULL;
-    if (!host || !host->host.facts)
-        return;
-    json_auto_t *facts = json_loads(host->host.facts, 0, NULL);
-    const bool continues = entry->machine.restore[0];
-    if (constraints_need_local_pool(constraints, facts) || (continues && constraints->host_cpu))
-        machine->disks_on = host->name;
-    machine->processor = placer_processor_of(constraints, continues, facts);
 }
 
 // Lists the hosts on which the machine has failed to start, or the targets to which a drain has
@@ -325,24 +261,49 @@ static void placer_reserve_restart(struct placement_machine *machine,
         machine->migrating_to = record->end.host;
 }
 
-// Completes the machine by its shared storage, and passes it to placement.
-static int placer_set_with_storage(struct placement *placement, struct placement_machine *machine,
-                                   const struct record_view *view,
-                                   const struct machine_entry *entry)
+// Translates the machine's files and NICs into words that placement compares with each host's
+// offer, and passes the machine to placement.
+static int placer_set_with_resources(struct placement *placement, struct placement_machine machine,
+                                     const struct whereabouts *where, const json_t *rules)
 {
-    struct storage_needs needs = storage_needs_of(view, entry);
-    struct word_list recorded = {0}, present = {0};
-    int r = word_list_take(&recorded, needs.recorded);
-    if (!r)
-        r = word_list_take(&present, needs.present);
-    machine->storage.last_host = needs.last_host;
-    machine->storage.proofs[0] = recorded.list;
-    machine->storage.proofs[1] = present.list;
-    if (!r)
-        r = placement_set_machine(placement, machine);
-    word_list_free(&recorded);
-    word_list_free(&present);
-    storage_needs_free(&needs);
+    json_auto_t *pools = json_array(), *nets = json_array();
+    const char *holder = where->holder[0] ? where->holder : NULL;
+    const struct resource *tie = NULL;
+    json_array_extend(pools, json_object_get(rules, "pools"));
+    json_array_extend(nets, json_object_get(rules, "nets"));
+    for (const struct resource *one = where->resources; one < where->resources + where->count;
+         one++) {
+        // A host can have a plain path without declaring it, which a start or migration will show.
+        if (one->name[0] != '/' || !(one->is_alone || one->is_waived)) {
+            json_array_append_new(pools, json_string(one->pool[0] ? one->pool : NULL));
+            json_array_append_new(one->kind == RESOURCE_NIC ? nets : pools, json_string(one->need));
+        }
+        if (one->class == RESOURCE_SHARED || one->is_waived)
+            continue;
+        tie = tie ?: one;
+        if (one->class == RESOURCE_LOCAL || one->is_fixed)
+            machine.disks_on = holder;
+        else
+            machine.storage.is_pinned = true;
+    }
+    const json_t *arrays[] = {pools, nets, where->present, where->recorded,
+                              machine.near ? NULL
+                                           : json_object_get(where->description.image, "near")};
+    struct word_list lists[5];
+    int r = pools && nets ? 0 : -ENOMEM;
+    for (unsigned i = 0; i < 5; i++)
+        r |= word_list_take(&lists[i], arrays[i]);
+    const struct tie_text text = tie ? whereabouts_explain(where, tie) : (struct tie_text){0};
+    machine.pools = lists[0].list;
+    machine.nets = lists[1].list;
+    machine.storage.proofs[0] = lists[2].list;
+    machine.storage.proofs[1] = lists[3].list;
+    machine.near = machine.near ?: lists[4].list;
+    machine.storage.last_host = lists[2].list || machine.storage.is_pinned ? holder : NULL;
+    machine.storage.tie = tie ? text.why : machine.storage.tie;
+    r = r ?: placement_set_machine(placement, &machine);
+    for (unsigned i = 0; i < 5; i++)
+        word_list_free(&lists[i]);
     return r;
 }
 
@@ -364,19 +325,28 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     if ((leaves || owner->offline) &&
         wanted.desired == DESIRED_STOPPED) // only its disks need space
         wanted.memory = wanted.cpus = 0;
-    if (constraints_read(&constraints, wanted.tenant, wanted.placement, wanted.description))
+    bool would_migrate = leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline));
+    const struct host_entry *source =
+        would_migrate ? record_view_host(view, migration_source_of(owner)) : NULL;
+    const bool may_try = source && (wanted.migrate_to[0] || source->host.draining);
+    auto_whereabouts struct whereabouts where = {0}, next = {0};
+    if (may_try)
+        whereabouts_of(&where, view, entry);
+    else
+        whereabouts_declared(&where, view, entry, wanted.description, NULL);
+    if (wanted.next) // a failover applies the pending changes
+        whereabouts_declared(&next, view, entry, wanted.next, NULL);
+    if (constraints_read(&constraints, wanted.tenant, wanted.placement,
+                         where.description.config.cpu_model))
         return -ENOMEM;
     if (name_by_uuid(view, wanted.tenant, &constraints))
         version = 0; // the machine depends on others, so each update rebuilds it
-    bool would_migrate = leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline));
-    // A guest that sees the CPU of its host can only migrate to a host with the same CPU.
-    bool same_cpu = constraints.host_cpu && would_migrate;
-    const struct host_entry *last =
-        record_view_host(view, would_migrate && placed ? owner->host : own_disks_holder(owner));
-    json_t *facts = (would_migrate || constraints.pools.list) && last && last->host.facts
-                        ? json_loads(last->host.facts, 0, NULL)
-                        : NULL;
-    struct placement_space copies[COPIES_LIMIT];
+    // A new clone that continues from its template's memory needs a CPU like that of the template's
+    // host, as in a migration. A guest that sees its host's CPU needs the very same model.
+    const bool continues =
+        !owner->ran && where.holder[0] && wanted.restore[0] && cluster_copy_of(&where.description);
+    const bool same_cpu = constraints.host_cpu && would_migrate;
+    struct placement_space copies[RESOURCES_LIMIT];
     struct placer_names avoided;
     char name[RECORD_NAME_SIZE];
     record_name_of(wanted.tenant, wanted.name, name);
@@ -393,14 +363,20 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .only_on = wanted.host[0] ? wanted.host : NULL,
         .cpus = wanted.cpus,
         .memory = wanted.memory,
-        .processor = placer_processor_of(&constraints, would_migrate, facts),
-        .cpu_id = same_cpu ? json_string_value(json_object_get(facts, "cpu_id")) : NULL,
+        .processor = placer_processor_of(&constraints, would_migrate || continues, where.facts),
+        .cpu_id = same_cpu ? json_string_value(json_object_get(where.facts, "cpu_id")) : NULL,
         .labels = constraints.labels.list,
         .host_labels = constraints.host_labels.list,
-        .pools = constraints.pools.list,
-        .nets = constraints.nets.list,
+        .disks_on = continues && constraints.host_cpu ? where.holder : NULL,
+        // Only a migration copies disks. A start on another host would go without them.
+        .copies = copies,
+        .copy_count = source ? placer_list_copies(copies, &where, owner->usage.disks) : 0,
+        .storage.may_try = may_try,
+        .storage.tie = whereabouts_tie(&next, RESOURCES_ALL)
+                           ? "a pending change adds a file or NIC that isn't shared"
+                           : NULL,
         // After its first run, a machine doesn't need the image.
-        .near = owner->ran ? former : constraints.near.list,
+        .near = owner->ran ? former : NULL,
         .avoided = placer_list_avoided(owner, &avoided),
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
@@ -413,11 +389,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         machine.host = migrating ? owner->migration.target : NULL;
     if (host_is_cluster(owner->host) || host_is_cluster(owner->migration.target))
         machine.migrating_to = NULL;
-    placer_find_disks(&machine, copies, view, entry, &constraints, facts);
-    placer_follow_template(&machine, view, entry, &constraints);
-    machine.storage.is_open = placed && owner->stage == OWNER_STARTED && !owner->offline;
-    int r = placer_set_with_storage(placement, &machine, view, entry);
-    json_decref(facts);
+    int r = placer_set_with_resources(placement, machine, &where, constraints.placement);
     constraints_free(&constraints);
     return r;
 }
@@ -441,15 +413,17 @@ static bool placer_update_hosts(struct placement *placement, const struct record
 
 static bool placer_update_machines(struct placement *placement, const struct record_view *view)
 {
-    uint64_t known_version;
+    uint64_t known_version, hosts_mod = 0;
     const char *known;
     unsigned at = 0;
+    for (size_t i = 0; i < view->host_count; i++)
+        hosts_mod += view->hosts[i].host.mod;
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
         while ((known = placement_machine_at(placement, at, &known_version)) &&
                strcmp(known, entry->uuid) < 0)
             placement_remove_machine(placement, known);
-        uint64_t version = placer_machine_version(view, entry);
+        uint64_t version = placer_machine_version(view, entry, hosts_mod);
         bool same = known && known_version == version && strcmp(known, entry->uuid) == 0;
         int r = same ? 0 : placer_add_machine(placement, view, entry, version);
         if (r == -ENOMEM)

@@ -42,7 +42,6 @@ struct question {
     const struct known_machine *machine;
     uint32_t with; // bits of the strict rules that a host must meet, apart from the group
     unsigned companions;
-    bool needs_no_proofs;
 };
 
 static void clear_hosts(struct placement *p)
@@ -169,7 +168,10 @@ static enum placement_reason decide_check_disks(const struct known_host *h,
 bool placement_has_storage(const struct known_host *h, const struct known_machine *m)
 {
     word lacking;
-    for (unsigned i = 0; i < 2; i++)
+    if (!words_have_all(&m->pools, &h->pools, &lacking) ||
+        !words_have_all(&m->nets, &h->nets, &lacking))
+        return false;
+    for (unsigned i = 0; i < 2 && !m->is_pinned; i++)
         if (m->proofs[i].count && words_have_all(&m->proofs[i], &h->proofs, &lacking))
             return true;
     return !m->storage_on || m->storage_on == h->word;
@@ -237,8 +239,8 @@ static enum placement_reason decide_check_host(const struct known_host *h, const
         return PLACEMENT_POOLS;
     if (!words_have_all(&m->nets, &h->nets, lacking))
         return PLACEMENT_NETS;
-    if (!q->needs_no_proofs && !placement_has_storage(h, m))
-        return PLACEMENT_STORAGE;
+    if (m->storage_on && !(m->may_try && m->at) && !placement_has_storage(h, m))
+        return m->is_pinned ? PLACEMENT_PINNED : PLACEMENT_STORAGE;
     enum placement_reason reason = decide_check_disks(h, m, lacking);
     if (reason == PLACEMENT_FITS)
         reason = decide_check_cpu(h, m);
@@ -416,12 +418,14 @@ static int64_t add_up(const struct placement *p, const struct known_host *h,
 // ---- decisions ----
 
 // Why the machine may fail on a host that fits. A host with a lesser doubt wins over any score.
-enum doubt { DOUBT_NONE, DOUBT_HOST, DOUBT_PARTIAL, DOUBT_POOL, DOUBT_HAS_FAILED };
+enum doubt { DOUBT_NONE, DOUBT_HOST, DOUBT_PARTIAL, DOUBT_POOL, DOUBT_FILES, DOUBT_HAS_FAILED };
 
 static enum doubt decide_doubt(const struct known_host *h, const struct known_machine *m)
 {
     if (words_have(&m->avoided, h->word))
         return DOUBT_HAS_FAILED;
+    if (m->may_try && !m->is_pinned && !placement_has_storage(h, m))
+        return DOUBT_FILES;
     for (unsigned i = 0; i < h->failed_pools.count; i++)
         if (words_have(&m->pools, h->failed_pools.list[i]))
             return DOUBT_POOL;
@@ -506,6 +510,7 @@ static const struct {
     [PLACEMENT_DISKS] = {"disks", "can't get the machine's disks, which are on another host", NULL},
     [PLACEMENT_STORAGE] = {"storage", "haven't proved to share the storage of the disks",
                            "hasn't proved to share the storage of the disks"},
+    [PLACEMENT_PINNED] = {"pinned", "may not have a file or NIC that pins the machine", NULL},
     [PLACEMENT_SPACE] = {"space", "lack space for the disks", "lacks space for the disks"},
     [PLACEMENT_NETS] = {"nets", "lack a network", "lacks a network"},
     [PLACEMENT_CPU_MODEL] = {"cpu-model", "have an incompatible CPU or no KVM",
@@ -645,6 +650,9 @@ static void explain_rejection(const struct placement *p, const struct known_host
     case PLACEMENT_SPACE:
         explain_disks(p, h, q->machine, lacking, out, size);
         break;
+    case PLACEMENT_PINNED:
+        snprintf(out, size, "it is pinned: %s", placement_word_text(p, q->machine->tie));
+        break;
     case PLACEMENT_STORAGE:
         snprintf(
             out, size,
@@ -703,6 +711,7 @@ static void decide_judge(const struct placement *p, const struct known_machine *
         [DOUBT_HOST] = ", but only as the last resort: the host is degraded",
         [DOUBT_PARTIAL] = ", but only as the last resort: its whole group doesn't fit",
         [DOUBT_POOL] = ", but only as the last resort: a pool fails or is full there",
+        [DOUBT_FILES] = ", but only as the last resort: it may not have the same disks",
         [DOUBT_HAS_FAILED] = ", but only as the last resort: the machine has failed there",
     };
     snprintf(v->text, sizeof(v->text),
@@ -739,7 +748,6 @@ int placement_explain_host(struct placement *p, const char *id, const char *host
     if (!m || at == p->host_count)
         return -ENOENT;
     decide_prepare(p, m, &q);
-    q.needs_no_proofs = m->is_storage_open;
     decide_judge(p, m, &q, p->hosts[at], verdict);
     return 0;
 }

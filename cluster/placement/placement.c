@@ -464,7 +464,9 @@ static struct known_machine *make_machine(struct placement *p,
     intern_all(p, machine->avoided, &m->avoided, rc);
     take_spaces(p, machine->copies, machine->copy_count, &m->copies, rc);
     m->storage_on = intern(p, machine->storage.last_host, rc);
-    m->is_storage_open = machine->storage.is_open;
+    m->tie = intern(p, machine->storage.tie, rc);
+    m->is_pinned = machine->storage.is_pinned;
+    m->may_try = machine->storage.may_try;
     intern_all(p, machine->storage.proofs[0], &m->proofs[0], rc);
     intern_all(p, machine->storage.proofs[1], &m->proofs[1], rc);
     copy_rules(p, machine, m, rc);

@@ -93,7 +93,10 @@ struct placement_traits {
 struct placement_storage {
     const char *last_host; // NULL: all hosts
     placement_names proofs[2];
-    bool is_open; // the machine runs, so a migration can show that its target has the same files
+    const char *tie; // why a file or NIC prevents a failover, or NULL
+    bool is_pinned;  // only the last host fits, whatever the proofs are
+    bool
+        may_try; // a drain or an operator migrates it, which shows whether the target has its files
 };
 
 struct placement_machine {
@@ -169,6 +172,7 @@ enum placement_reason {
     PLACEMENT_POOLS,
     PLACEMENT_DISKS,   // another host has the machine's disks, and this host can't get copies
     PLACEMENT_STORAGE, // the host hasn't proved to have the storage of the machine's last host
+    PLACEMENT_PINNED,  // the machine has a file or NIC that only its last host is known to have
     PLACEMENT_SPACE,   // not enough space for copies of the disks
     PLACEMENT_NETS,
     PLACEMENT_CPU_MODEL,
@@ -233,8 +237,7 @@ struct placement_verdict {
 int placement_explain(struct placement *placement, const char *id,
                       int (*visit)(void *opaque, const struct placement_verdict *verdict),
                       void *opaque);
-// Does the same for one host, as the target that a user has named. For a live migration, that
-// host needs no proof of its storage. Returns 0, or -ENOENT if there is no such machine or host.
+// Does the same for one host. Returns 0, or -ENOENT if there is no such machine or host.
 int placement_explain_host(struct placement *placement, const char *id, const char *host,
                            struct placement_verdict *verdict);
 const char *placement_reason_name(enum placement_reason reason);

@@ -74,9 +74,9 @@ struct known_machine {
     struct placement_processor processor;
     struct words labels, host_labels, pools, nets, near, avoided;
     struct spaces copies;
-    word storage_on; // these three are as in struct placement_storage
+    word storage_on, tie; // these five are as in struct placement_storage
     struct words proofs[2];
-    bool is_storage_open;
+    bool is_pinned, may_try;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
     word name, requested_to;
@@ -157,7 +157,7 @@ bool group_rule_is_open(const struct placement *p, const struct known_machine *m
 // Collects the machine's group, and sets the outcome in each host, also in the machine's own.
 void decide_rate_hosts(struct placement *p, struct known_machine *m);
 
-// Whether the host reaches the machine's disks in shared storage.
+// Whether the host is known to have the machine's pools, networks and shared or pinned files.
 bool placement_has_storage(const struct known_host *h, const struct known_machine *m);
 // Whether at least `count` hosts pass all filters but the rules, and have the machine's pools in
 // working order. The machine has no host, and no disks to copy.

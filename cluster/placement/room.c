@@ -148,10 +148,13 @@ static const char *room_find_bond(const struct placement *p, const struct known_
         return "the cluster has no other host";
     if (m->only_on == host->word)
         return "it may only run on this host";
+    if (m->tie)
+        return placement_word_text(p, m->tie);
     if (m->disks_on == host->word)
         return "only this host has its disks";
     if (!room_shares_storage(p, m, host))
-        return "no other host has proved to share the storage of its disks";
+        return "no other host has proved to share the storage of its disks, and has its pools and "
+               "networks";
     return m->traits.no_ha ? "it has --no-ha" : NULL;
 }
 

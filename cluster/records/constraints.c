@@ -150,36 +150,6 @@ int32_t constraints_priority(const char *placement)
     return constraints_is_priority(priority) ? (int32_t)json_integer_value(priority) : 0;
 }
 
-static void add_pool_of(struct constraints *constraints, const char *path)
-{
-    size_t length = path ? pool_name_length(path) : 0;
-    if (length)
-        json_array_append_new(constraints->pool_names, json_stringn(path, length));
-}
-
-static void take_pools(struct constraints *constraints)
-{
-    const struct machine_config *config = &constraints->description.config;
-    json_array_extend(constraints->pool_names, json_object_get(constraints->placement, "pools"));
-    add_pool_of(constraints, config->kernel);
-    add_pool_of(constraints, config->initrd);
-    add_pool_of(constraints, config->firmware_vars);
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        add_pool_of(constraints, config->disks[i].path);
-        add_pool_of(constraints, config->disks[i].base);
-    }
-}
-
-// Besides the nets that the user asks for, the host needs the named networks of the cards.
-static void take_nets(struct constraints *constraints)
-{
-    const struct machine_config *config = &constraints->description.config;
-    json_array_extend(constraints->net_names, json_object_get(constraints->placement, "nets"));
-    for (unsigned i = 0; i < config->net_count; i++)
-        if (config->nets[i].kind == NET_NAMED)
-            json_array_append_new(constraints->net_names, json_string(config->nets[i].interface));
-}
-
 // A model that is missing or invalid counts as "host".
 static struct cpu_model constraints_read_model(const char *text)
 {
@@ -222,13 +192,6 @@ struct placement_processor constraints_host_processor(const json_t *facts)
     return processor;
 }
 
-static void take_cpu(struct constraints *constraints)
-{
-    struct cpu_model model = constraints_read_model(constraints->description.config.cpu_model);
-    constraints->host_cpu = model.level > CPU_V4;
-    constraints->processor = constraints_processor_of(&model);
-}
-
 // Returns the word qualified with the tenant's name, or NULL if out of memory.
 static const char *make_own(struct constraints *constraints, const char *tenant, const char *word)
 {
@@ -253,29 +216,21 @@ static int make_all_own(struct constraints *constraints, const char *tenant)
 }
 
 int constraints_read(struct constraints *constraints, const char *tenant, const char *placement,
-                     const char *description)
+                     const char *cpu_model)
 {
     const json_t *one;
     struct error err;
     size_t i;
     *constraints = (struct constraints){
         .placement = placement ? json_loads(placement, 0, NULL) : NULL,
-        .pool_names = json_array(),
-        .net_names = json_array(),
         .own_words = json_array(),
     };
-    cluster_description_parse(&constraints->description, description, NULL);
-    take_pools(constraints);
-    take_nets(constraints);
-    take_cpu(constraints);
+    const struct cpu_model model = constraints_read_model(cpu_model);
+    constraints->host_cpu = model.level > CPU_V4;
+    constraints->processor = constraints_processor_of(&model);
     const json_t *words = constraints->placement;
-    if (!constraints->pool_names || !constraints->net_names ||
-        word_list_take(&constraints->labels, json_object_get(words, "labels")) ||
-        word_list_take(&constraints->host_labels, json_object_get(words, "host_labels")) ||
-        word_list_take(&constraints->near,
-                       json_object_get(constraints->description.image, "near")) ||
-        word_list_take(&constraints->nets, constraints->net_names) ||
-        word_list_take(&constraints->pools, constraints->pool_names)) {
+    if (word_list_take(&constraints->labels, json_object_get(words, "labels")) ||
+        word_list_take(&constraints->host_labels, json_object_get(words, "host_labels"))) {
         constraints_free(constraints);
         return -ENOMEM;
     }
@@ -294,27 +249,7 @@ void constraints_free(struct constraints *constraints)
 {
     word_list_free(&constraints->labels);
     word_list_free(&constraints->host_labels);
-    word_list_free(&constraints->pools);
-    word_list_free(&constraints->nets);
-    word_list_free(&constraints->near);
     json_decref(constraints->placement);
-    cluster_description_free(&constraints->description);
-    json_decref(constraints->pool_names);
-    json_decref(constraints->net_names);
     json_decref(constraints->own_words);
     *constraints = (struct constraints){0};
-}
-
-bool constraints_need_local_pool(const struct constraints *constraints, const json_t *facts)
-{
-    bool bound = false;
-    json_t *local = facts_pool_names(facts, true);
-    const json_t *name;
-    size_t i;
-    json_array_foreach (local, i, name) {
-        for (const char **pool = constraints->pools.list; pool && *pool; pool++)
-            bound = bound || strcmp(json_string_value(name), *pool) == 0;
-    }
-    json_decref(local);
-    return bound;
 }

@@ -1,5 +1,5 @@
 // Placement constraints: what a machine requires of its host. They are in the `placement` of the
-// machine's record, a JSON object, and follow from its description (files in pools, the CPU model).
+// machine's record, a JSON object, and follow from its CPU model. Files and NICs: whereabouts.h.
 //
 //   labels        the machine's own labels, which the rules of other machines can name
 //   host_labels, pools, nets   what the host must have
@@ -29,10 +29,8 @@ int32_t constraints_priority(const char *placement);
 // Parsed constraints, as input for placement. The struct owns everything in it.
 struct constraints {
     json_t *placement;
-    struct cluster_description description;
-    json_t *pool_names, *net_names, *own_words;
-    struct word_list labels, host_labels, pools, nets;
-    struct word_list near; // hosts that had the machine's image when the machine was created
+    json_t *own_words;
+    struct word_list labels, host_labels;
     struct placement_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
     struct placement_processor processor; // what the CPU model needs
@@ -44,11 +42,9 @@ struct constraints {
 // tenant has machine labels of its own: "db" becomes "acme/db". So the rules of a tenant neither
 // affect other tenants' machines nor reveal where they run. Returns 0 or -ENOMEM.
 int constraints_read(struct constraints *constraints, const char *tenant, const char *placement,
-                     const char *description);
+                     const char *cpu_model);
 void constraints_free(struct constraints *constraints);
 // The best CPU model of a host with these facts, which may be NULL; "host" if it reports none.
 struct cpu_model constraints_host_model(const json_t *facts);
 // What the processor of a host with these facts offers to guests.
 struct placement_processor constraints_host_processor(const json_t *facts);
-// Whether the machine has files in a pool that only the host with these facts has.
-bool constraints_need_local_pool(const struct constraints *constraints, const json_t *facts);

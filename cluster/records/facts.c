@@ -214,18 +214,6 @@ int facts_add_cpu(json_t *facts, struct error *err)
 
 // ---- pools ----
 
-json_t *facts_pool_names(const json_t *facts, bool local)
-{
-    json_t *names = json_array();
-    const json_t *pool;
-    size_t i;
-    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
-        if (!local || json_is_false(json_object_get(pool, "shared")))
-            json_array_append(names, json_object_get(pool, "name"));
-    }
-    return names;
-}
-
 // A path in a pool must not leave the pool's directory.
 static bool leaves_pool(const char *file)
 {
@@ -258,25 +246,6 @@ int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], str
 bool facts_pool_has_copies(const json_t *pool)
 {
     return json_is_false(json_object_get(pool, "shared")) && !json_object_get(pool, "type");
-}
-
-uint32_t facts_list_local(const json_t *facts, const char *text)
-{
-    uint32_t disks = 0;
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++)
-        if (facts_pool_has_copies(facts_find_pool(facts, description.config.disks[i].path)))
-            disks |= UINT32_C(1) << i;
-    return disks;
-}
-
-bool facts_has_local_snapshots(const json_t *facts, const char *text)
-{
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    return facts_pool_has_copies(
-        facts_find_pool(facts, machine_config_first_disk(&description.config)));
 }
 
 // ---- volumes ----

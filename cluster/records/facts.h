@@ -43,8 +43,6 @@ int facts_set_ratio(json_t *facts, const char *key, const char *text, struct err
 // reports the features of /proc/cpuinfo.
 int facts_add_cpu(json_t *facts, struct error *err);
 
-// Returns the names of the pools. With `local` only of those that aren't shared.
-json_t *facts_pool_names(const json_t *facts, bool local);
 // Replaces POOL:FILE by its path on the host with these facts. Plain paths stay as they are.
 int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], struct error *err);
 // Finds the pool of "POOL:FILE". NULL if the host has none of that name, or for a plain path.
@@ -52,10 +50,6 @@ const json_t *facts_find_pool(const json_t *facts, const char *path);
 // Whether disks can be copied into and out of this pool when their machine migrates: it is a local
 // directory. `pool` may be NULL.
 bool facts_pool_has_copies(const json_t *pool);
-// Returns one bit for each disk of the description (JSON text, or NULL) in such a pool.
-uint32_t facts_list_local(const json_t *facts, const char *text);
-// Whether the first writable disk is in such a pool. The machine's snapshots lie beside that disk.
-bool facts_has_local_snapshots(const json_t *facts, const char *text);
 struct machine_config;
 // Lists the volumes that must be made before the machine's start, as {pool, name, size, index of
 // the disk}. `disks` has one bit for each disk that the machine hasn't used yet. Returns a new

@@ -8,6 +8,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/verdict.h"
+#include "cluster/records/whereabouts.h"
 
 const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry)
 {
@@ -103,9 +104,10 @@ bool machine_occupies_host(const struct record_view *view, const struct machine_
     const struct host_entry *drained = record_view_host(view, host);
     if (!drained || !drained->host.draining)
         return strcmp(own_disks_occupied_host(view, entry), host) == 0;
+    auto_whereabouts struct whereabouts where = {0};
     return machine_involves_host(view, entry, host) ||
            machine_ends_offline_migration(view, &entry->owner, host) ||
-           (own_disks_are_drained(drained) && own_disks_are_on(view, entry, drained));
+           (own_disks_are_drained(drained) && whereabouts_tie_to(&where, view, entry, host));
 }
 
 bool machine_is_unsettled(const struct record_view *view, const struct machine_entry *entry)

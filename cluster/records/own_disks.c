@@ -4,25 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/json_fields.h"
-#include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
-#include "host/pools/pools.h"
-#include "vmm/config/cluster_description.h"
-
-bool own_disks_exist(const json_t *facts, const char *text)
-{
-    json_auto_t *local = facts_pool_names(facts, true);
-    if (!json_array_size(local))
-        return false;
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++)
-        if (json_is_false(json_object_get(facts_find_pool(facts, description.config.disks[i].path),
-                                          "shared")))
-            return true;
-    return false;
-}
+#include "cluster/records/whereabouts.h"
 
 const char *own_disks_holder(const struct owner_record *owner)
 {
@@ -42,43 +25,6 @@ bool own_disks_holder_is_replaced(const struct record_view *view, const struct o
 {
     const struct host_entry *host = record_view_host(view, owner->holder.host);
     return host && host->status.mod && strcmp(host->status.identity, owner->holder.identity) != 0;
-}
-
-bool own_disks_lack_pool(const struct machine_entry *entry, const char *host, const json_t *facts)
-{
-    const struct owner_record *owner = &entry->owner;
-    if (owner->restored || !facts || strcmp(owner->holder.host, host) != 0 ||
-        own_disks_exist(facts, entry->machine.description))
-        return false;
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const char *path = description.config.disks[i].path;
-        if (path && pool_name_length(path) && !facts_find_pool(facts, path))
-            return true;
-    }
-    return false;
-}
-
-bool own_disks_pool_is_missing(const struct machine_entry *entry, const struct host_entry *host)
-{
-    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    return own_disks_lack_pool(entry, host->name, facts);
-}
-
-bool own_disks_are_on(const struct record_view *view, const struct machine_entry *entry,
-                      const struct host_entry *host)
-{
-    const struct owner_record *owner = &entry->owner;
-    if (!owner->mod || !entry->machine.mod || !owner->ran ||
-        strcmp(own_disks_holder(owner), host->name) != 0)
-        return false;
-    // The reinstalled host may not even have the pool.
-    if (own_disks_holder_is_replaced(view, owner))
-        return true;
-    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    return own_disks_exist(facts, entry->machine.description) ||
-           own_disks_lack_pool(entry, host->name, facts);
 }
 
 bool own_disks_may_be_left_on(const struct record_view *view, const struct machine_entry *entry,
@@ -117,9 +63,11 @@ bool own_disks_must_leave(const struct record_view *view, const struct machine_e
         return false;
     bool requested = machine->desired == DESIRED_STOPPED && machine->migrate_to[0] &&
                      strcmp(machine->migrate_to, host->name) != 0;
-    return (requested || own_disks_are_drained(host)) &&
-           !own_disks_holder_is_replaced(view, owner) && own_disks_are_on(view, entry, host) &&
-           !own_disks_pool_is_missing(entry, host);
+    if (!owner->ran || !(requested || own_disks_are_drained(host)) ||
+        own_disks_holder_is_replaced(view, owner))
+        return false;
+    auto_whereabouts struct whereabouts where = {0};
+    return whereabouts_tie_to(&where, view, entry, host->name) && !where.lacks_pool;
 }
 
 const char *own_disks_occupied_host(const struct record_view *view,

@@ -1,31 +1,19 @@
-// Own disks: the disks of a machine in a `local` pool, which only one host reaches. Migrations copy
-// them, so several hosts can have a copy. Only the copy on one host, the holder, is current
+// Own disks: a machine's local files and its pinned writable ones (whereabouts.h). Migrations copy
+// local disks, so several hosts can have a copy, but only the holder's copy is current
 // (docs/internals/inventory.md, "Copies of disks").
 //
 // This code is pure.
 #pragma once
 
-#include <jansson.h>
-
 #include "cluster/records/view.h"
 #include "host/disks/disk_evidence.h"
 
-// Whether the description (JSON text, or NULL) has such disks on the host with these facts.
-bool own_disks_exist(const json_t *facts, const char *text);
 // Returns the name of the holder. If the record names none, it is the machine's last host.
 const char *own_disks_holder(const struct owner_record *owner);
 // Makes a host the holder. NULL: the machine has no such disks.
 void own_disks_set_holder(struct owner_record *owner, const struct host_entry *host);
 // Whether the holder was reinstalled. Its pools may have been emptied then.
 bool own_disks_holder_is_replaced(const struct record_view *view, const struct owner_record *owner);
-// Whether this host is the holder, but its ferryd has started without the pool of the disks. They
-// are still on the host then, but can't migrate.
-bool own_disks_lack_pool(const struct machine_entry *entry, const char *host, const json_t *facts);
-// The same, by the facts in the host's record.
-bool own_disks_pool_is_missing(const struct machine_entry *entry, const struct host_entry *host);
-// Whether this host has the only disks of the machine. The view must have the host's facts.
-bool own_disks_are_on(const struct record_view *view, const struct machine_entry *entry,
-                      const struct host_entry *host);
 // Whether a migration may have left a copy on this host, which can be removed now. While the holder
 // is lost, such a copy stays for an operator.
 bool own_disks_may_be_left_on(const struct record_view *view, const struct machine_entry *entry,

@@ -13,6 +13,7 @@
 #include "base/net/net_reach.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/records.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_copy.h"
 #include "host/disks/storage_marker.h"
 #include "host/pools/pools.h"
@@ -512,7 +513,7 @@ int path_policy_resolve_description(const json_t *facts, const char *path_policy
         // cover backing files.
         if (disk->is_qcow2)
             return disk_config_refuse_qcow2(disk->path, "a cluster", err);
-        const json_t *pool = facts_find_pool(facts, disk->path);
+        const json_t *pool = whereabouts_pool_of(facts, disk->path);
         disk->is_local = pool && !json_is_true(json_object_get(pool, "shared"));
         // The pool has already created this volume (facts_list_volumes()). Remove the size, so that
         // the machine doesn't try to create the disk itself.

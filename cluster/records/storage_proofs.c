@@ -7,6 +7,7 @@
 #include "base/text/text_list.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/whereabouts.h"
 #include "host/pools/pools.h"
 #include "vmm/config/cluster_description.h"
 
@@ -172,6 +173,16 @@ json_t *storage_survey(const struct record_view *view)
     return survey;
 }
 
+bool storage_survey_shares(json_t *survey, const char *proof)
+{
+    const char *key;
+    json_t *summary;
+    json_object_foreach (survey, key, summary)
+        if (storage_flag(json_object_get(json_object_get(summary, "proofs"), proof), "shared"))
+            return true;
+    return false;
+}
+
 const struct host_entry *storage_surveyor(const struct record_view *view)
 {
     for (size_t i = 0; i < view->host_count; i++)
@@ -181,37 +192,6 @@ const struct host_entry *storage_surveyor(const struct record_view *view)
 }
 
 // ---- machines ----
-
-static void storage_use_add(struct storage_use *use, const json_t *entry, const json_t *summary)
-{
-    const char *proof = json_field_text(entry, "proof");
-    const json_t *known = json_object_get(json_object_get(summary, "proofs"), proof);
-    const bool is_settled = proof[0] && !storage_flag(entry, "pending");
-    use->is_shared = true;
-    use->is_settled &= is_settled;
-    use->is_alone |= is_settled && storage_entry_holds(entry) &&
-                     storage_flag(summary, "compared") && known && !storage_flag(known, "shared");
-    if (!text_list_has(use->proofs, ' ', proof))
-        text_list_add(use->proofs, sizeof(use->proofs), " ", "%.*s", DISK_PROOF_LENGTH, proof);
-}
-
-struct storage_use storage_use_of(const json_t *directories, const json_t *survey, const char *text,
-                                  uint32_t skipped)
-{
-    struct storage_use use = {.is_settled = true};
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
-        char key[PATH_MAX];
-        if (disk->read_only || skipped >> i & 1 || !storage_key_of(directories, disk->path, key))
-            continue;
-        const json_t *entry = json_object_get(directories, key);
-        if (!storage_flag(entry, "local"))
-            storage_use_add(&use, entry, json_object_get(survey, key));
-    }
-    return use;
-}
 
 const char *storage_last_host(const struct owner_record *owner)
 {
@@ -255,47 +235,6 @@ json_t *storage_recorded_proof(const json_t *directories, const struct machine_e
     return json_incref(json_object_get(by_key, wanted));
 }
 
-// An operator who has restored the disks on another host binds the machine to that host.
-static bool storage_is_overruled(const struct machine_entry *entry, const struct host_entry *last)
-{
-    return entry->machine.host[0] && (!last || !last->status.mod || last->status.declared_dead ||
-                                      entry->owner.restored || entry->owner.disks.is_forced);
-}
-
-struct storage_needs storage_needs_of(const struct record_view *view,
-                                      const struct machine_entry *entry)
-{
-    const struct owner_record *owner = &entry->owner;
-    const struct machine_record *machine = &entry->machine;
-    const struct host_entry *last = record_view_host(view, storage_last_host(owner));
-    struct storage_needs needs = {0};
-    if (!owner->ran || storage_is_overruled(entry, last))
-        return needs;
-    if (last && last->host.storage) {
-        json_auto_t *directories = storage_directories_of(last);
-        const struct storage_use use =
-            storage_use_of(directories, NULL, machine->next ?: machine->description,
-                           machine_record_new_disks(machine, owner->new_disks));
-        if (!use.is_shared)
-            return needs;
-        if (use.is_settled)
-            needs.present = storage_split(use.proofs);
-    }
-    if (owner->disks.proofs[0])
-        needs.recorded = storage_split(owner->disks.proofs);
-    // Without both, only ferry 0.3.0 has run the machine, and its rule holds.
-    if (needs.recorded || needs.present)
-        needs.last_host = storage_last_host(owner);
-    return needs;
-}
-
-void storage_needs_free(struct storage_needs *needs)
-{
-    json_decref(needs->recorded);
-    json_decref(needs->present);
-    *needs = (struct storage_needs){0};
-}
-
 bool storage_has_all(const json_t *proofs, const json_t *needed)
 {
     for (size_t i = 0; i < json_array_size(needed); i++)
@@ -311,7 +250,7 @@ static bool storage_is_elsewhere(const struct record_view *view, json_t *directo
 {
     const char *key;
     json_t *entry;
-    if (!recorded || storage_has_all(proofs, recorded))
+    if (!json_array_size(recorded) || storage_has_all(proofs, recorded))
         return false;
     json_object_foreach (directories, key, entry)
         if (json_object_get(entry, "inherits"))
@@ -330,16 +269,18 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
     const struct host_entry *host = record_view_host(view, name);
     json_auto_t *directories = storage_directories_of(host);
     json_auto_t *proofs = storage_proofs_of_host(host);
-    struct storage_needs needs = storage_needs_of(view, entry);
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_declared(&where, view, entry, entry->machine.next ?: entry->machine.description,
+                         NULL);
+    const bool needs_proofs = json_array_size(where.present);
     const bool is_exempt = is_incoming || entry->owner.disks.is_forced;
-    const bool is_last = needs.last_host && strcmp(needs.last_host, name) == 0;
+    const bool is_last = needs_proofs && strcmp(where.holder, name) == 0;
     const bool has_copy =
-        is_last && !is_exempt && storage_is_elsewhere(view, directories, proofs, needs.recorded);
-    const bool must_prove = !is_incoming && needs.last_host && (!is_last || has_copy);
+        is_last && !is_exempt && storage_is_elsewhere(view, directories, proofs, where.recorded);
+    const bool must_prove = !is_incoming && needs_proofs && (!is_last || has_copy);
     // The host's proofs may have changed since placement has chosen it.
-    const bool has_proofs = !has_copy && (storage_has_all(proofs, needs.recorded) ||
-                                          storage_has_all(proofs, needs.present));
-    storage_needs_free(&needs);
+    const bool has_proofs = !has_copy && (storage_has_all(proofs, where.recorded) ||
+                                          storage_has_all(proofs, where.present));
     json_t *list = json_array();
     auto_description struct cluster_description description = {0};
     cluster_description_parse(&description, text, NULL);

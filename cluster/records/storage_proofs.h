@@ -51,27 +51,12 @@ uint64_t storage_hash(uint64_t hash, const char *text);
 //   rounds     by marker, if the hosts that see it have different proofs: a number that changes
 //              whenever they should compare their locks again
 json_t *storage_survey(const struct record_view *view);
+// Whether several hosts have this proof.
+bool storage_survey_shares(json_t *survey, const char *proof);
 // A client host doesn't see other client hosts, so one member has the survey in its record. Returns
 // that member, or NULL.
 const struct host_entry *storage_surveyor(const struct record_view *view);
 
-// What a host has for the shared disks of a machine.
-struct storage_use {
-    bool is_shared;  // the machine has writable disks in files outside of `local` pools
-    bool is_settled; // the host has a proof for each of them, and none is pending
-    bool is_alone;   // according to the survey, no other host has one of the proofs
-    char proofs[DISK_PROOFS_SIZE]; // if `is_settled`: these proofs, separated by spaces
-};
-// `skipped` has one bit for each disk of the description that doesn't count. `survey` may be NULL.
-struct storage_use storage_use_of(const json_t *directories, const json_t *survey,
-                                  const char *description, uint32_t skipped);
-
-// Where a machine finds its disks: on its last host, and on hosts with all proofs of either list.
-struct storage_needs {
-    const char *last_host; // NULL: on any host
-    json_t *recorded;      // the proofs of the last host when the machine ran there, or NULL
-    json_t *present;       // its proofs now, or NULL
-};
 // Returns the host on which the machine's guest has run last, or "".
 const char *storage_last_host(const struct owner_record *owner);
 // Whether the machine has proofs of a host whose record is gone: the host was removed, or hasn't
@@ -82,10 +67,6 @@ bool storage_last_host_is_forgotten(const struct record_view *view,
 // are those of any host with the machine's pools.
 json_t *storage_recorded_proof(const json_t *directories, const struct machine_entry *entry,
                                const char *key);
-// `last_host` belongs to `entry`.
-struct storage_needs storage_needs_of(const struct record_view *view,
-                                      const struct machine_entry *entry);
-void storage_needs_free(struct storage_needs *needs);
 
 // Returns a new list for storage_markers_check(), for a start of this description on a host.
 // `new_disks` has one bit for each disk that the host may create. A migration's target needs no

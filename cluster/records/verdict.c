@@ -9,6 +9,7 @@
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/storage_proofs.h"
+#include "cluster/records/whereabouts.h"
 
 enum { FAILURES_OF_STUCK = 3 }; // consecutive failures after which the next start will fail, too
 
@@ -61,22 +62,51 @@ static struct verdict verdict_of_disks(const struct record_view *view,
                                        const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
-    const struct host_entry *host = record_view_host(view, own_disks_holder(owner));
+    const char *holder = whereabouts_holder(owner), *name = entry->machine.name;
+    const struct host_entry *host = record_view_host(view, holder);
+    const bool is_down = !host || host->status.fenced;
     // After a restore, each host has a new data directory. That says nothing about its pools.
-    if (!host || (owner->restored && !host->status.fenced))
+    if (host_is_cluster(owner->host) || (owner->restored && !(is_down && owner->holder.host[0])) ||
+        !(is_down || own_disks_holder_is_replaced(view, owner)))
         return (struct verdict){0};
-    const bool is_dead = host->status.fenced && !host->status.declared_dead;
-    if (is_dead && own_disks_are_on(view, entry, host))
-        return verdict_make(VERDICT_STUCK,
-                            "host '%s' is dead, and has its only disks: keep the host's local "
-                            "pools if you reinstall it",
-                            host->name);
-    if (own_disks_holder_is_replaced(view, owner) && own_disks_are_on(view, entry, host))
+    auto_whereabouts struct whereabouts where = {0};
+    const struct resource *tie = whereabouts_tie_to(&where, view, entry, holder);
+    if (!tie)
+        return (struct verdict){0};
+    if (!is_down)
         return verdict_make(VERDICT_STUCK,
                             "host '%s' was installed anew, and had its only disks: restore the "
                             "disks and start the machine, or delete it",
-                            host->name);
-    return (struct verdict){0};
+                            holder);
+    if (host && !host->status.declared_dead &&
+        (tie->kind & RESOURCES_DATA || tie->class == RESOURCE_LOCAL))
+        return verdict_make(VERDICT_STUCK,
+                            "host '%s' is dead, and has its only disks: keep the host's local "
+                            "pools if you reinstall it, or run `ferry cluster declare-dead %s`",
+                            holder, holder);
+    return verdict_make(VERDICT_STUCK,
+                        "only the lost host '%s' had '%s': restore a backup, or provide it on "
+                        "another host and run `ferry set %s --host HOST`%s",
+                        holder, tie->name, name,
+                        tie->is_alone && tie->proof ? " or `ferry cluster adopt-storage HOST POOL`"
+                                                    : "");
+}
+
+// Losing its protection lifts a machine's deadline, so no other machine needs to be parsed.
+static struct verdict verdict_of_protection(const struct record_view *view,
+                                            const struct machine_entry *entry)
+{
+    if (!entry->owner.unbounded || entry->owner.disks.protection == DISK_NEVER_PROTECTED)
+        return (struct verdict){0};
+    auto_whereabouts struct whereabouts where = {0};
+    const struct resource *tie = whereabouts_tie_to(&where, view, entry, entry->owner.host);
+    if (!tie || !where.is_lost)
+        return (struct verdict){0};
+    const struct tie_text text = whereabouts_explain(&where, tie);
+    return verdict_make(VERDICT_STUCK,
+                        "it can no longer fail over, because %s: %s. To accept this instead, run "
+                        "`ferry set %s --host %s`",
+                        text.why, text.fix, entry->machine.name, where.holder);
 }
 
 static struct verdict verdict_of_rules(const struct record_view *view,
@@ -222,5 +252,7 @@ struct verdict verdict_of_machine(const struct record_view *view, const struct m
     const struct verdict rules = verdict_of_rules(view, &entry->machine);
     if (rules.kind && verdict_is_bad(process.kind))
         return verdict_make(VERDICT_STUCK, "%s; %s", rules.reason, process.reason);
-    return rules.kind ? rules : process;
+    if (rules.kind)
+        return rules;
+    return process.kind ? process : verdict_of_protection(view, entry);
 }

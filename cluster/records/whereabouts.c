@@ -127,6 +127,7 @@ static void whereabouts_classify_file(struct whereabouts *where, struct resource
     else if (was_shared || json_is_true(json_object_get(pool, "shared")) ||
              (is_nbd && !(file->kind & RESOURCES_DATA)))
         file->class = RESOURCE_SHARED;
+    file->is_fixed = file->class == RESOURCE_PINNED && file->pool[0];
     // Volumes have identities of their own, whereas a directory could be a copy.
     if (file->class == RESOURCE_LOCAL || !(file->kind & RESOURCES_DATA) ||
         json_object_get(pool, "type") || (prefix && !pool && !owner->disks.proofs[0]))
@@ -179,8 +180,9 @@ const struct host_entry *whereabouts_declared(struct whereabouts *where,
 {
     const struct owner_record *owner = &entry->owner;
     whereabouts_free(where);
-    *where =
-        (struct whereabouts){.texts = json_array(), .recorded = storage_split(owner->disks.proofs)};
+    *where = (struct whereabouts){.texts = json_array(),
+                                  .present = json_array(),
+                                  .recorded = storage_split(owner->disks.proofs)};
     cluster_description_parse(&where->description, text, NULL);
     name = name ?: whereabouts_holder(owner);
     if (!name[0] && !owner->ran) // a new clone's files come from its template
@@ -197,16 +199,17 @@ const struct host_entry *whereabouts_declared(struct whereabouts *where,
     const uint32_t new_disks = text && text == entry->machine.next
                                    ? machine_record_new_disks(&entry->machine, owner->new_disks)
                                    : owner->new_disks;
-    if (entry->machine.host[0])
-        where->waived =
-            is_gone || owner->disks.is_forced ? RESOURCES_ALL : RESOURCES_ALL & ~RESOURCES_DATA;
+    const bool is_overruled = entry->machine.host[0] && (is_gone || owner->disks.is_forced);
     whereabouts_list(where);
     for (struct resource *one = where->resources; one < where->resources + where->count; one++) {
         one->is_new = !owner->ran || (one->disk >= 0 && new_disks >> one->disk & 1);
         if (!(one->kind & (RESOURCE_NIC | RESOURCE_SOCKET)))
             whereabouts_classify_file(where, one, owner, directories);
-        if (one->class == RESOURCE_LOCAL && !is_gone)
-            where->waived &= ~(unsigned)one->kind; // a migration has to bring it along
+        if (one->proof && !one->is_new && !is_overruled)
+            json_array_append_new(where->present, json_string(one->proof));
+        // A local file needs a migration while its holder exists, and so does a writable one.
+        if (one->class == RESOURCE_LOCAL ? is_gone : is_overruled || !(one->kind & RESOURCES_DATA))
+            one->is_waived = entry->machine.host[0] && strcmp(entry->machine.host, name) != 0;
     }
     return name[0] ? holder : declarer;
 }
@@ -214,6 +217,7 @@ const struct host_entry *whereabouts_declared(struct whereabouts *where,
 void whereabouts_free(struct whereabouts *where)
 {
     cluster_description_free(&where->description);
+    json_decref(where->present);
     json_decref(where->recorded);
     json_decref(where->facts);
     json_decref(where->texts);
@@ -369,6 +373,17 @@ const struct resource *whereabouts_tie(const struct whereabouts *where, unsigned
         if (where->resources[i].kind & purpose && where->resources[i].class != RESOURCE_SHARED)
             return &where->resources[i];
     return NULL;
+}
+
+const struct resource *whereabouts_tie_to(struct whereabouts *where, const struct record_view *view,
+                                          const struct machine_entry *entry, const char *host)
+{
+    if (!host[0] || strcmp(whereabouts_holder(&entry->owner), host) != 0)
+        return NULL;
+    whereabouts_of(where, view, entry);
+    const struct resource *tie =
+        whereabouts_tie(where, RESOURCES_DATA) ?: whereabouts_tie(where, RESOURCES_ALL);
+    return tie && !tie->is_waived ? tie : NULL;
 }
 
 uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,

@@ -36,6 +36,9 @@ struct resource {
     const char *need, *proof;
     bool is_new;   // the machine hasn't used it yet, so it needs no proof
     bool is_alone; // it's declared as shared, but pinned because no other host has it
+    bool is_fixed; // it's pinned in a pool that can't be shared or copied, such as local LVM
+    bool
+        is_waived; // an operator has bound the machine to another host, and vouches that it's there
 };
 
 enum { RESOURCES_LIMIT = 2 * MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT + MACHINE_SHARES_LIMIT + 4 };
@@ -45,13 +48,14 @@ struct whereabouts {
     struct resource resources[RESOURCES_LIMIT];
     unsigned count;
     char holder[NAME_LIMIT + 1]; // has the local and pinned resources; "": any host may create them
-    unsigned waived;     // kinds that an operator vouches for, by binding the machine to a host
-    bool lacks_pool;     // the holder no longer declares the pool of a local or pinned file
-    bool is_pending;     // a proof isn't settled yet
+    bool lacks_pool;             // the holder no longer declares the pool of a local or pinned file
+    bool is_pending;             // a proof isn't settled yet
     bool is_lost;        // it's tied to its host, but used to be protected with the same resources
     uint32_t protection; // the next value for the field in struct disk_record
     char proofs[DISK_PROOFS_SIZE]; // likewise
-    json_t *recorded; // a host with all of these proofs had the disks when the machine last ran
+    // Another host has the shared disks if it has all proofs of either list: the holder's current
+    // ones, or those from the machine's last run. If `present` is empty, no proof is needed.
+    json_t *present, *recorded;
     struct cluster_description description;
     json_t *facts, *texts; // `facts` are those of the host that determined the classes, or NULL
 };
@@ -77,6 +81,10 @@ void whereabouts_free(struct whereabouts *where);
 const char *whereabouts_holder(const struct owner_record *owner);
 // Returns the first resource for this purpose that only the holder has, or NULL.
 const struct resource *whereabouts_tie(const struct whereabouts *where, unsigned purpose);
+// Returns a resource that only `host` has, preferably a writable one, or NULL. It only fills in
+// `where` if that host is the holder, so it's cheap for all other machines.
+const struct resource *whereabouts_tie_to(struct whereabouts *where, const struct record_view *view,
+                                          const struct machine_entry *entry, const char *host);
 // Returns one bit for each disk of these kinds and this class.
 uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
                            enum resource_class class);

@@ -549,6 +549,22 @@ static int create_named(const char *path, uint64_t size, struct error *err)
     return r ? error_set_errno(err, -r, "making the disk '%s'", path) : fd;
 }
 
+bool incoming_files_is_missing(const struct machine_lease_params *lease, const char *path)
+{
+    return lease && lease->new_disks != UINT32_MAX && path && path[0] == '/' &&
+           (strncmp(path, "/dev/", 5) != 0 || strncmp(path, "/dev/shm/", 9) == 0) &&
+           access(path, F_OK) != 0;
+}
+
+void incoming_files_make_parents(const char *path)
+{
+    for (const char *slash = path; (slash = strchr(slash + 1, '/'));) {
+        auto_free char *directory = strndup(path, (size_t)(slash - path));
+        if (directory && access(directory, F_OK) != 0)
+            path_make_directory(directory, 0755);
+    }
+}
+
 // Prepares the disk's path in a pool, or in the directory of a machine from an image.
 static int incoming_files_prepare_path(struct incoming_files *incoming,
                                        const struct machine_config *config, unsigned index,
@@ -567,6 +583,8 @@ static int incoming_files_prepare_path(struct incoming_files *incoming,
                 : 0;
     if (r)
         return r;
+    if (disk->read_only)
+        incoming_files_make_parents(path);
     if (disk->read_only)
         return pool_is_seed(path, &lease->uuid) || pool_is_copied(path, &lease->uuid)
                    ? disk_files_delete(path, &seed, err)

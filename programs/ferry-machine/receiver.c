@@ -65,7 +65,7 @@ enum { LIMIT_WITHOUT_DISKS = 128 << 20 };
 
 // The cluster says which disks only the source has. Read-only ones may be here already: then their
 // contents are compared. The seed in a machine's own directory is replaced, because it may be
-// incomplete.
+// incomplete, unless the source may be using that very file.
 static struct incoming_files plan_incoming_pool_disks(const struct receiver *receiver)
 {
     const struct start_request *request = &receiver->request;
@@ -78,8 +78,11 @@ static struct incoming_files plan_incoming_pool_disks(const struct receiver *rec
                                             .snapshot_limit = receiver->snapshots_size};
     for (unsigned i = 0; i < devices->disk_count; i++) {
         const struct disk_config *disk = &devices->disks[i];
-        if (disk->read_only && access(disk->path, F_OK) == 0 &&
-            !pool_is_seed(disk->path, &request->lease->uuid))
+        const bool is_own = disk->is_local || request->lease->new_disks == UINT32_MAX;
+        const bool is_copied = is_own ? access(disk->path, F_OK) != 0 ||
+                                            pool_is_seed(disk->path, &request->lease->uuid)
+                                      : incoming_files_is_missing(request->lease, disk->path);
+        if (disk->read_only && !is_copied)
             incoming_files.new_disks &= ~(1u << i);
         incoming_files.based_disks |= disk->base ? 1u << i : 0;
     }
@@ -113,10 +116,13 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     if (!receiver->listen)
         return error_set(err, EINVAL,
                          "the address to listen at is missing: --listen tcp://ADDRESS:PORT");
-    // A kernel that was restored beside the machine's disks migrates with them.
+    // A kernel migrates if it was restored beside the machine's disks, or if this host is missing
+    // it.
     const char *kernel = receiver->request.grants->devices.kernel;
     params->discard_images =
-        receiver->request.grants->config && !(kernel && strstr(kernel, "/" POOL_COPIED_PREFIX));
+        receiver->request.grants->config && !(kernel && strstr(kernel, "/" POOL_COPIED_PREFIX)) &&
+        !incoming_files_is_missing(lease, kernel) &&
+        !incoming_files_is_missing(lease, receiver->request.grants->devices.initrd);
     receiver->request.incoming_files = receiver_plan_files(receiver);
     // If no source connects before the machine's first deadline, the receiver ends: the machine
     // could never run.

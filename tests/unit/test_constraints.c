@@ -63,17 +63,7 @@ END_TEST
 START_TEST(test_constraints_follow_from_the_description)
 {
     struct constraints constraints;
-    ck_assert_int_eq(
-        constraints_read(
-            &constraints, "", "{\"pools\":[\"more\"]}",
-            "{\"kernel\":\"boot:vmlinuz\",\"cpu\":\"x86-64-v3,-avx,+gfni\","
-            "\"disks\":[{\"path\":\"/plain:not\"},{\"path\":\"data:a/b\",\"base\":\"images:c\"}]}"),
-        0);
-    ck_assert_str_eq(constraints.pools.list[0], "more");
-    ck_assert_str_eq(constraints.pools.list[1], "boot");
-    ck_assert_str_eq(constraints.pools.list[2], "data");
-    ck_assert_str_eq(constraints.pools.list[3], "images");
-    ck_assert_ptr_null(constraints.pools.list[4]);
+    ck_assert_int_eq(constraints_read(&constraints, "", NULL, "x86-64-v3,-avx,+gfni"), 0);
     ck_assert(!constraints.host_cpu);
     const struct cpu_feature_set *needed = &constraints.processor.profile.features;
     ck_assert(cpu_feature_is_in(cpu_feature_find("gfni", 4), needed));

@@ -187,7 +187,7 @@ END_TEST
 #define POOL_WITH(more)                                                                            \
     "{\"pools\":[{\"name\":\"data\",\"path\":\"/d\",\"shared\":false," more "},"                   \
     "{\"name\":\"more\",\"path\":\"/m\",\"shared\":true}]}"
-#define WITH_DISK .placement = (char *)(uintptr_t)"{\"pools\":[\"data\",\"more\"]}"
+#define WITH_DISK .description = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"data:d\"}]}"
 
 // Its files may be on one host only.
 START_TEST(test_a_machine_is_bound_to_a_host)
@@ -220,12 +220,34 @@ START_TEST(test_a_machine_is_bound_to_a_host)
 }
 END_TEST
 
+START_TEST(test_only_a_drain_or_an_operator_moves_a_pinned_machine)
+{
+    static char description[] = "{\"kernel\":\"/boot/k\"}";
+    const struct machine_record pinned = {.description = description},
+                                requested = {.description = description, .migrate_to = "b"},
+                                bound = {.description = description, .host = "b"};
+    const struct owner_record runs = {STARTED, .incarnation = 2, .ran = true},
+                              lost = {STARTED, .incarnation = 1, .ran = true};
+    set_machine("new", &pinned, &runs);
+    ck_assert_str_eq(hosts_without(PLACEMENT_PINNED), "bc");
+    set_machine("new", &requested, &runs);
+    ck_assert_str_eq(hosts_without(PLACEMENT_FITS), "bc");
+    set_host("a", NULL, false, true);
+    set_machine("new", &pinned, &runs);
+    ck_assert_str_eq(hosts_without(PLACEMENT_FITS), "bc");
+    set_machine("new", &requested, &lost);
+    ck_assert_str_eq(hosts_without(PLACEMENT_PINNED), "bc");
+    set_machine("new", &bound, &lost);
+    ck_assert_str_eq(hosts_without(PLACEMENT_FITS), "b");
+}
+END_TEST
+
 // A migration copies the disks of a running machine, if the other host has such a pool with enough
 // space, and a version of ferry that can do it.
 START_TEST(test_a_running_machine_takes_its_disks_along)
 {
-    static char description[] =
-        "{\"disks\":[{\"path\":\"data:d\"},{\"path\":\"data:e\"}, {\"path\":\"more:f\"}]}";
+    static char description[] = "{\"disks\":[{\"path\":\"data:d\"},{\"path\":\"data:e\"}, "
+                                "{\"path\":\"more:f\",\"read_only\":true}]}";
     static char overlay[] = "{\"disks\":[{\"path\":\"data:d\",\"base\":\"data:base\"}]}";
     static char read_only[] =
         "{\"disks\":[{\"path\":\"data:d\",\"base\":\"data:base\",\"read_only\":true}]}";
@@ -519,6 +541,7 @@ int main(void)
     tcase_add_test(tc, test_the_next_sizes_count_from_the_next_start_on);
     tcase_add_test(tc, test_hosts_that_take_no_machine);
     tcase_add_test(tc, test_a_machine_is_bound_to_a_host);
+    tcase_add_test(tc, test_only_a_drain_or_an_operator_moves_a_pinned_machine);
     tcase_add_test(tc, test_a_running_machine_takes_its_disks_along);
     tcase_add_test(tc, test_no_machine_starts_without_kvm);
     tcase_add_test(tc, test_a_migration_needs_the_same_cpu);

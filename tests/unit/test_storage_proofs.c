@@ -14,6 +14,7 @@
     "\"1 2 3\", " members "}}}"
 #define PROOF(name) "\"proof\": \"" name "\""
 
+static char facts[] = "{\"pools\": [{\"name\": \"srv\", \"path\": \"/srv\", \"shared\": true}]}";
 static char description[] = "{\"kernel\": \"/boot/k\", \"disks\": [{\"path\": \"/srv/disk\"}]}";
 
 #define PROVED    "1 2 3" // the start compares the marker with the stamp that has the proof
@@ -53,9 +54,9 @@ START_TEST(another_host_needs_the_proof_of_the_last_one)
 {
     auto_free char *a = starts[_i].a ? strdup(starts[_i].a) : NULL, *b = strdup(starts[_i].b);
     struct host_entry hosts[] = {
-        {"a", .host = {.mod = 1, .storage = a},
+        {"a", .host = {.mod = 1, .facts = facts, .storage = a},
          .status = {.mod = 1, .declared_dead = starts[_i].is_a_dead}},
-        {"b", .host = {.mod = 1, .storage = b}, .status = {.mod = 1}},
+        {"b", .host = {.mod = 1, .facts = facts, .storage = b}, .status = {.mod = 1}},
     };
     const struct record_view view = {.hosts = hosts, .host_count = COUNT(hosts)};
     struct machine_entry entry = {.machine.description = description,
@@ -72,7 +73,8 @@ END_TEST
 START_TEST(the_last_host_needs_its_marker)
 {
     char storage[] = STORAGE(PROOF("p"));
-    struct host_entry host = {"a", .host = {.mod = 1, .storage = storage}, .status = {.mod = 1}};
+    struct host_entry host = {"a", .host = {.mod = 1, .facts = facts, .storage = storage},
+                              .status = {.mod = 1}};
     const struct record_view view = {.hosts = &host, .host_count = 1};
     const struct machine_entry entry = {.machine.description = description,
                                         .owner = {.ran = !_i, .disks.last_host = "a"}};
@@ -99,8 +101,8 @@ START_TEST(the_name_of_the_last_host_is_no_proof)
 {
     auto_free char *a = strdup(returns[_i].a), *b = strdup(returns[_i].b);
     struct host_entry hosts[] = {
-        {"a", .host = {.mod = 1, .storage = a}, .status = {.mod = 1}},
-        {"b", .host = {.mod = 1, .storage = b},
+        {"a", .host = {.mod = 1, .facts = facts, .storage = a}, .status = {.mod = 1}},
+        {"b", .host = {.mod = 1, .facts = facts, .storage = b},
          .status = {.mod = 1, .fenced = returns[_i].is_b_dead}},
     };
     const struct record_view view = {.hosts = hosts, .host_count = COUNT(hosts)};

@@ -21,10 +21,10 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/loads.h"
 #include "cluster/records/machine_counts.h"
-#include "cluster/records/own_disks.h"
 #include "cluster/records/restored.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/records/storage_proofs.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/store/client/store_admin.h"
 #include "host/disks/storage_marker.h"
 
@@ -316,7 +316,7 @@ static json_t *read_members(struct api_call *call, bool confirmed)
     return api_store_json(call, REQUEST_MEMBERS);
 }
 
-// Adds the machine to a list of names, if its only disks are on this host.
+// Adds the machine to a list of names, if a file or NIC ties it to this host.
 static void api_cluster_name_held(const struct record_view *view, const struct machine_entry *entry,
                                   const struct host_entry *host, char names[RECORD_TEXT_SIZE])
 {
@@ -324,7 +324,8 @@ static void api_cluster_name_held(const struct record_view *view, const struct m
     // After a restore, each host has a new data directory. That says nothing about its pools.
     if (entry->owner.restored && !host->status.fenced)
         return;
-    if (length + 1 < RECORD_TEXT_SIZE && own_disks_are_on(view, entry, host))
+    auto_whereabouts struct whereabouts where = {0};
+    if (length + 1 < RECORD_TEXT_SIZE && whereabouts_tie_to(&where, view, entry, host->name))
         snprintf(names + length, RECORD_TEXT_SIZE - length, "%s'%s'", length ? ", " : "",
                  entry->machine.name);
 }
@@ -589,21 +590,21 @@ int api_cluster_token(struct api_call *call)
 static uint64_t sum_own_disks(const struct record_view *view, const struct host_entry *host,
                               bool with_stopped)
 {
-    json_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    auto_whereabouts struct whereabouts where = {0};
     uint64_t mib = 0;
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
         if ((entry->owner.stage != OWNER_STARTED && !with_stopped) ||
-            strcmp(own_disks_holder(&entry->owner), host->name) != 0)
+            !whereabouts_tie_to(&where, view, entry, host->name))
             continue;
         char *sizes = (char *)(uintptr_t)entry->owner.usage.disks;
-        for (uint32_t disks = facts_list_local(facts, entry->machine.description); disks;
-             disks >>= 1) {
+        for (uint32_t disks =
+                 whereabouts_disks(&where, RESOURCES_DISKS | RESOURCE_ISO, RESOURCE_LOCAL);
+             disks; disks >>= 1) {
             uint64_t size = strtoul(sizes, &sizes, 10);
             mib += disks & 1 ? size : 0;
         }
     }
-    json_decref(facts);
     return mib << 20;
 }
 
@@ -711,7 +712,8 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
     for (size_t i = 0; i < call->view.machine_count && !host->status.declared_dead; i++)
         api_cluster_name_held(&call->view, &call->view.machines[i], host, names);
     return names[0] ? error_set(&call->err, EBUSY,
-                                "host '%s' has the only disks of %s: drain it while it runs, or "
+                                "host '%s' has the only disks of %s, or other files or NICs that "
+                                "they need: drain it while it runs, or "
                                 "delete these machines (if the host is lost for good: `ferry "
                                 "cluster declare-dead %s`)",
                                 host->name, names, host->name)

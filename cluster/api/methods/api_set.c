@@ -16,8 +16,7 @@
 #include "cluster/records/constraints.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
-#include "cluster/records/own_disks.h"
-#include "cluster/records/storage_proofs.h"
+#include "cluster/records/whereabouts.h"
 #include "vmm/config/machine_slots.h"
 
 // Whether a description has the device with this index of `from`, in which the cards follow the
@@ -331,24 +330,17 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
 // deadline yet (cluster/agent/deadline.h). An error counts as true.
 static bool api_set_lacks_deadline(struct api_call *call)
 {
-    if (api_read_machine(call))
+    if (api_read_machine_and_hosts(call))
         return true;
     const struct machine_entry *entry = record_view_machine(&call->view, call->operation.uuid);
     if (!entry || !entry->owner.unbounded || entry->machine.no_ha ||
         machine_record_ends_guest(&entry->machine) ||
         record_view_owner_is_over(&call->view, &entry->owner))
         return false;
-    const struct host_entry *host = record_view_host(&call->view, entry->owner.host);
-    json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    if (!host || own_disks_lack_pool(entry, host->name, facts) ||
-        deadline_machine_is_bound(&entry->machine, host->name, facts))
-        return false;
-    json_auto_t *directories = storage_directories_of(host);
-    auto_free char *description = strdup(entry->machine.description);
-    if (!description || api_read_hosts(call))
-        return true;
-    json_auto_t *survey = storage_survey(&call->view);
-    return !storage_use_of(directories, survey, description, 0).is_alone;
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_of_next(&where, &call->view, entry);
+    return !whereabouts_tie(&where, RESOURCES_ALL) &&
+           !deadline_machine_is_bound(&entry->machine, entry->owner.host);
 }
 
 // A change that frees a machine from its host is only complete when the machine has its failover.

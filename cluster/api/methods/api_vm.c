@@ -19,6 +19,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/records/usage.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_copy.h"
 #include "vmm/config/cluster_description.h"
 
@@ -366,8 +367,10 @@ int api_vm_show(struct api_call *call)
     int r = api_read_machine(call);
     const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
     // The position in the queue depends on all machines, and a rule may name any host.
-    if (entry && ((!call->caller->tenant[0] && waits_may(&call->view, entry)) ||
-                  verdict_of_machine(&call->view, entry).kind == VERDICT_STUCK))
+    if (entry &&
+        ((!call->caller->tenant[0] && waits_may(&call->view, entry)) ||
+         (entry->owner.unbounded && entry->owner.disks.protection != DISK_NEVER_PROTECTED) ||
+         verdict_of_machine(&call->view, entry).kind == VERDICT_STUCK))
         r = api_read(call);
     entry = r ? NULL : find_deleted(call);
     if (entry) {
@@ -495,7 +498,8 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     const char *name = entry->machine.name, *from = own_disks_holder(owner);
     const struct host_entry *holder = record_view_host(&call->view, from);
     bool wanted = entry->machine.desired == DESIRED_RUNNING;
-    bool has_disks = holder && own_disks_are_on(&call->view, entry, holder);
+    auto_whereabouts struct whereabouts where = {0};
+    bool has_disks = holder && whereabouts_tie_to(&where, &call->view, entry, from);
     if (entry->tombstone.mod)
         return error_set(&call->err, EBUSY, "the machine is being deleted");
     if (owner->offline)
@@ -515,11 +519,11 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     if (!has_disks)
         return error_set(&call->err, EBUSY, "'%s' has no local disks, so it needs no migration",
                          name);
-    if (own_disks_pool_is_missing(entry, holder))
+    if (where.lacks_pool)
         return error_set(&call->err, EBUSY,
                          "host '%s' has the disks of '%s', but its ferryd.conf lacks their pool",
                          from, name);
-    if (holder->status.fenced || owner->restored ||
+    if (holder->status.fenced || owner->restored || !owner->ran ||
         own_disks_holder_is_replaced(&call->view, owner))
         return error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but %s", from, name,
                          holder->status.fenced ? "is dead"
@@ -633,6 +637,12 @@ int api_vm_migrate(struct api_call *call, struct change *change)
     snprintf(machine->migrate_to, sizeof(machine->migrate_to), "%s", chosen);
     json_decref(call->result);
     call->result = json_pack("{s:s}", "to", chosen);
+    auto_whereabouts struct whereabouts where = {0};
+    const struct resource *tie = whereabouts_tie_to(&where, &call->view, entry, from);
+    if (tie && tie->class == RESOURCE_PINNED) {
+        const struct tie_text text = whereabouts_explain(&where, tie);
+        json_object_set_new(call->result, "pinned", json_sprintf("%s: %s", text.why, text.fix));
+    }
     return 0;
 }
 

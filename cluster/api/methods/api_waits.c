@@ -6,6 +6,7 @@
 #include "base/cleanup.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/shared_view.h"
+#include "cluster/records/whereabouts.h"
 
 // Builds the migration queue on first use, because usually no listed machine is waiting.
 static bool api_waits_have_queue(struct waits *waits)
@@ -85,10 +86,15 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
     char reason[RECORD_TEXT_SIZE];
     bool again = owner->migration.stage == MIGRATION_ABORTED;
     if (migration_failed_tries(&waits->call->view, owner) >= DRAIN_TRIES_LIMIT) {
+        auto_whereabouts struct whereabouts where = {0};
+        const struct resource *tie = whereabouts_tie_to(&where, &waits->call->view, entry, from);
+        record_text_fit(reason, 80,
+                        tie && tie->class == RESOURCE_PINNED ? whereabouts_explain(&where, tie).why
+                                                             : "see the logs");
         snprintf(text, RECORD_TEXT_SIZE,
-                 "it doesn't leave '%s': %u migrations were aborted (see the logs); a new "
+                 "it doesn't leave '%s': %u migrations were aborted (%.80s); a new "
                  "`ferry cluster drain` or `ferry migrate` tries again",
-                 from, owner->migration.tries);
+                 from, owner->migration.tries, reason);
         return true;
     }
     if (api_waits_have_queue(waits) &&
@@ -133,15 +139,17 @@ static bool describe_stranded_disks(const struct record_view *view,
 {
     const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
     if (entry->owner.stage != OWNER_NONE || entry->tombstone.mod || !host ||
-        !own_disks_are_drained(host) || !own_disks_are_on(view, entry, host) ||
-        own_disks_must_leave(view, entry))
+        !own_disks_are_drained(host) || own_disks_must_leave(view, entry))
+        return false;
+    auto_whereabouts struct whereabouts where = {0};
+    if (!whereabouts_tie_to(&where, view, entry, host->name))
         return false;
     bool is_down = host->status.fenced || host->host.stop_incarnation == host->status.incarnation;
     const char *when =
         "before the machine has run again: undrain the host, and start the machine once";
     if (is_down)
         when = "while that host is down";
-    else if (own_disks_pool_is_missing(entry, host))
+    else if (where.lacks_pool)
         when = "while the ferryd.conf there lacks their pool";
     snprintf(text, RECORD_TEXT_SIZE, "its only disks can't leave '%s' %s", host->name, when);
     return true;
@@ -196,8 +204,8 @@ static bool waits_text(struct waits *waits, const struct machine_entry *entry,
 struct verdict waits_judge(struct waits *waits, const struct machine_entry *entry)
 {
     struct verdict verdict = verdict_of_machine(&waits->call->view, entry);
-    // Verdicts end with the reason that a host has reported.
-    if (waits->hidden && entry->state.reason[0])
+    // Verdicts end with the reason that a host has reported, and can name its files.
+    if (waits->hidden && (entry->state.reason[0] || strchr(verdict.reason, '/')))
         record_text_hide_names(verdict.reason);
     waits->is_stuck = waits_text(waits, entry, waits->text);
     if (!waits->text[0] || verdict_is_bad(verdict.kind))

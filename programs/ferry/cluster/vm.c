@@ -308,6 +308,9 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
     if (!o->offline && strcmp(state, "paused") != 0)
         state = "running";
     r = o->no_wait ? 0 : vm_await_migration(o, name, result, err);
+    if (r && json_object_get(result, "pinned"))
+        fprintf(stderr, "note: '%s' is pinned because %s\n", name,
+                output_text_of(result, "pinned"));
     if (!r)
         output_name(name, o->no_wait ? "migrating" : state, o->common.format);
     return r;

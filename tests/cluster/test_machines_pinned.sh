@@ -1,0 +1,73 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# Undeclared files pin a machine to its host, but migrations and drains still try to move it.
+# At $own, host 2 has a directory of its own, which is $own.2 from outside. Both hosts share $work without declaring it.
+. tests/lib/hosts.sh
+
+own=$work/own
+mkdir -p "$own" "$own.2/boot" "$own.2/isos" "$work/declared"
+cp "$guest" "$own.2/boot/kernel"
+head -c 65536 /dev/urandom | tee "$own.2/isos/a.iso" >"$own.2/isos/b.iso"
+facts 1 --host-pool "declared=$work/declared"
+facts 2 --host-pool "declared=$work/declared"
+require "a cluster starts" hosts_start 1
+members=2
+network_add 2
+host_boot 2 --role learner --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+require "with two hosts" await hosts_alive 2
+nsenter --target "$(cat "$work/init2")" --mount --pid mount --no-mtab --bind "$own.2" "$own"
+
+create() { # NAME KERNEL OPTION...
+    name=$1 kernel=$2
+    shift 2
+    quiet on 1 vm create "$name" --wait --kernel "$kernel" --append test=idle --memory 32M --host h2 "$@" &&
+        quiet on 1 set "$name" --any-host
+}
+runs_on() { machine_runs_with "$1" ".host == \"$2\" and .deadline == $3"; }
+restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; }
+
+# ---- migrations and drains ----
+require "a machine has an undeclared kernel and ISO" create booted "$own/boot/kernel" --disk "$own/isos/a.iso,ro"
+require "one has a shared disk and such an ISO" create stopped "$guest" --disk shared:1M --disk "$own/isos/b.iso,ro"
+require "one has an undeclared disk that both hosts reach" create common "$guest" --disk "$work/common.img,size=1M"
+check "a pinned machine has no deadline" await runs_on booted h2 false
+quiet on 1 kill stopped
+check "a drain moves all of them" on 1 cluster drain h2 --wait
+check "and copies the read-only files" diff -r "$own" "$own.2"
+on 1 cluster undrain h2 >/dev/null
+check "a stopped machine migrates back to its files" on 1 migrate stopped h2 --offline
+check "and starts there" eval 'quiet on 1 start stopped && await runs_on stopped h2 false'
+quiet on 1 kill booted common stopped
+
+require "a machine has a disk that only its host reaches" create alone "$guest" --disk "$own/alone.img,size=1M"
+cp -a "$own.2"/alone.img* "$own"
+says "it doesn't migrate to a copy, and the error proposes a pool" 1 "*host-pool = own=$own*" on 1 migrate alone h1
+quiet on 1 kill alone
+cp -a "$own.2"/alone.img* "$own"
+says "nor does it while it's stopped" 1 "*host-pool = own=$own*" on 1 migrate alone h1 --offline
+
+# ---- lost protection ----
+require "a machine has a plain path in a pool" create guarded "$guest" --disk "$work/declared/guarded.img,size=1M"
+check "so it has a deadline" await runs_on guarded h2 true
+facts 2
+restart_ferryd 2
+check "without the pool, the status reports the loss" await status_warns "guarded.*can no longer fail over"
+facts 2 --host-pool "declared=$work/declared"
+restart_ferryd 2
+check "the pool restores the deadline" await runs_on guarded h2 true
+quiet on 1 kill guarded
+
+# ---- the loss of the host ----
+power_off 2
+check "the host isn't removed with a machine's only disk" await refuses "only disks of .*'alone'" on 1 cluster remove h2
+quiet on 1 cluster declare-dead h2 --yes
+require "until it's declared dead" on 1 cluster remove h2
+check "the stopped machine is stuck" await status_warns "'alone' is stuck: only the lost host 'h2' had"
+check "one in a shared pool still starts" on 1 start guarded
+cp -a "$own.2"/alone.img* "$own"
+for name in stopped alone; do
+    check "'$name' starts on the host that an operator chooses" eval "quiet on 1 set $name --host h1 && on 1 start $name"
+done
+
+check "no machine ran twice" check_traces
+finish
