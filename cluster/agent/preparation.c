@@ -119,15 +119,16 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
     return r;
 }
 
-// Describes what is to be removed: the "directory" of a machine from an image, and "pools" that
+// Describes what is to be removed: the machine's own "directories", and "pools" that
 // have volumes of the machine. The tombstone has a line for each, as POOL:DIRECTORY and POOL:.
 // "disks" lists the disks to release for use by other machines, and "outside" those of them that
 // aren't in a pool.
 static json_t *describe_removal(const struct local_machines *machines, const char *files)
 {
-    json_auto_t *pools = json_array(), *disks = json_array(), *outside = json_array();
-    json_t *removal =
-        json_pack("{s:O, s:O, s:O}", "pools", pools, "disks", disks, "outside", outside);
+    json_auto_t *pools = json_array(), *disks = json_array(), *outside = json_array(),
+                *directories = json_array();
+    json_t *removal = json_pack("{s:O, s:O, s:O, s:O}", "pools", pools, "disks", disks, "outside",
+                                outside, "directories", directories);
     char line[RECORD_FILES_SIZE], directory[PATH_MAX];
     struct error ignored = {0};
     while (*files) {
@@ -148,7 +149,7 @@ static json_t *describe_removal(const struct local_machines *machines, const cha
         else if (pool && !line[pool + 1])
             json_array_append(pools, (json_t *)(uintptr_t)facts_find_pool(machines->facts, line));
         else if (facts_resolve(machines->facts, line, directory, &ignored) == 0)
-            json_object_set_new(removal, "directory", json_string(directory));
+            json_array_append_new(directories, json_string(directory));
     }
     return removal;
 }

@@ -69,7 +69,7 @@ int copy_plan_add_file(struct copy_plan *plan, char **path, const char *name, js
                        struct error *err)
 {
     json_auto_t *file = source,
-                *whole = json_sprintf("%s/%s", json_field_text(plan->copy, "directory"), name);
+                *whole = json_sprintf("%s/%s", cluster_copy_directory_of(plan->copy, source), name);
     if (!whole || (file && (json_object_set_new(file, "name", json_string(name)) ||
                             json_array_append(json_object_get(plan->copy, "files"), file))))
         return error_set(err, ENOMEM, "out of memory");

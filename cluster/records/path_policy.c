@@ -117,8 +117,10 @@ static int visit_names(struct cluster_description *description, visit_name *visi
     // The files that a clone or a restored machine is made of (cluster/worker/cluster_copy.h).
     json_t *copy = cluster_copy_of(description), *files = json_object_get(copy, "files");
     path_policy_visit_member(&visitor, copy, "directory", USE_WRITE);
-    for (size_t i = 0; i < json_array_size(files); i++)
+    for (size_t i = 0; i < json_array_size(files); i++) {
         path_policy_visit_member(&visitor, json_array_get(files, i), "path", USE_READ);
+        path_policy_visit_member(&visitor, json_array_get(files, i), "directory", USE_WRITE);
+    }
     path_policy_visit_devices(&visitor, description);
     return visitor.result;
 }

@@ -242,8 +242,8 @@ int cluster_backups_read(json_t *request, json_t **result, struct error *err)
         if (!r)
             r = backup_check_file(&backup, file, err);
     if (!r)
-        *result = json_pack("{s:O, s:O, s:O, s:O*}", "summary", backup.summary, "newest",
-                            backup_choose(backup.list, NULL, NULL), "files", backup.files, "record",
-                            backup.record);
+        *result = json_pack("{s:O, s:O, s:O, s:O, s:O*}", "summary", backup.summary, "newest",
+                            backup_choose(backup.list, NULL, NULL), "files", backup.files, "used",
+                            backup.complete, "record", backup.record);
     return r;
 }

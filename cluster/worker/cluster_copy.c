@@ -88,6 +88,11 @@ static int cluster_copy_from_path(const char *path, int to, struct error *err)
     return r ? error_set_errno(err, -r, "copying the template's %s", basename(path)) : 0;
 }
 
+const char *cluster_copy_directory_of(const json_t *copy, const json_t *file)
+{
+    return json_field_text(json_object_get(file, "directory") ? file : copy, "directory");
+}
+
 // Only these files are deleted with the machine.
 static bool cluster_copy_allows_name(const char *name)
 {
@@ -97,16 +102,21 @@ static bool cluster_copy_allows_name(const char *name)
             strncmp(name, POOL_COPIED_PREFIX, strlen(POOL_COPIED_PREFIX)) == 0);
 }
 
-static int cluster_copy_write(struct copying *copying, const json_t *entry, struct error *err)
+static int cluster_copy_write(struct copying *copying, const json_t *entry,
+                              const struct uuid *machine, struct error *err)
 {
     const char *name = json_field_text(entry, "name"), *from = json_field_text(entry, "path");
     struct copied_file *file = &copying->files[copying->count];
     if (copying->count == FILES_LIMIT || !cluster_copy_allows_name(name))
         return error_set(err, EINVAL, "\"image\": a copy can't have the file '%.40s'", name);
-    snprintf(file->path, PATH_MAX, "%s/%s", json_field_text(copying->copy, "directory"), name);
+    const char *directory = cluster_copy_directory_of(copying->copy, entry);
+    if (directory[0] != '/' ||
+        snprintf(file->path, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX - NAME_MAX)
+        return error_set(err, EINVAL, "\"image\": the file '%s' has an invalid directory", name);
     if (lstat(file->path, &(struct stat){0}) == 0)
         return 0;
-    int r = cluster_disk_begin_file(file->path, file->unfinished, err);
+    int r = pool_make_directory_of(file->path, machine, err)
+                ?: cluster_disk_begin_file(file->path, file->unfinished, err);
     if (r)
         return r;
     file->fd =
@@ -149,7 +159,7 @@ int cluster_copy_make(const json_t *copy, const struct machine_config *config, s
     copying->copy = copy;
     int r = pool_make_directory_of(inside, &config->uuid, err);
     for (size_t i = 0; i < json_array_size(files) && !r; i++)
-        r = cluster_copy_write(copying, json_array_get(files, i), err);
+        r = cluster_copy_write(copying, json_array_get(files, i), &config->uuid, err);
     backup_close(&copying->backup);
     for (unsigned i = 0; i < copying->count; i++) {
         const struct copied_file *file = &copying->files[i];

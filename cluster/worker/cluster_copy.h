@@ -2,7 +2,8 @@
 // those of a machine from an image, and "image" in its description has this object as "copy":
 //
 //   directory    the new directory for the files
-//   files        each has its "name" there, and its source: a "path", or a "file" of the backup
+//   files        each has its "name" there, and its source: a "path", or a "file" of the backup.
+//                A disk that returns to another pool has its own "directory"
 //   new_seed     write a seed as "image" describes it
 //   extra_size   for the quota: the bytes of the files that aren't writable disks
 //   location, machine, id   the backup
@@ -10,7 +11,7 @@
 //   state, preload          the template's memory, as the machine's record names it for the start
 //   runtime_dir  added by the agent: where the worker asks ferryd for the backup's password
 //
-// Operators can write descriptions. So the path access policy covers "directory" and each "path".
+// Operators can write descriptions. So the path access policy covers each "directory" and "path".
 #pragma once
 
 #include <jansson.h>
@@ -21,6 +22,8 @@
 #define CLUSTER_COPY_SEED      "seed.iso"
 #define CLUSTER_COPY_VARIABLES "uefi-variables"
 
+// Returns the directory for an element of "files", which may be NULL. The JSON owns the string.
+const char *cluster_copy_directory_of(const json_t *copy, const json_t *file);
 // Makes the files that don't exist yet, and writes lines about its progress to standard output.
 // Returns 0, or -errno with a message. If a source can't be read, no file is left.
 int cluster_copy_make(const json_t *copy, const struct machine_config *config, struct error *err);

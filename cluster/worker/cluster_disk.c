@@ -421,8 +421,8 @@ static int cluster_disk_give_up(const struct machine_removal *removal, const jso
 // others.
 int cluster_disk_remove(json_t *made, struct error *err)
 {
-    const char *machine = json_field_text(made, "uuid"),
-               *directory = json_field_text(made, "directory");
+    const char *machine = json_field_text(made, "uuid");
+    const json_t *directories = json_object_get(made, "directories");
     const json_t *disks = json_object_get(made, "disks");
     auto_host_users struct host_users host = {0};
     struct machine_removal removal = {.volumes = {.keys = json_field_text(made, "keys"),
@@ -441,8 +441,9 @@ int cluster_disk_remove(json_t *made, struct error *err)
     int failed = cluster_disk_remove_snapshots(&removal, disks, err);
     if (host_users_open(&host, json_field_text(made, "runtime_dir"), INVENTORY_LOCK, err) != 0)
         return -err->code;
-    if (directory[0])
-        failed |= pool_remove_directory(directory, &removal.volumes, err);
+    for (size_t i = 0; i < json_array_size(directories); i++)
+        failed |= pool_remove_directory(json_string_value(json_array_get(directories, i)),
+                                        &removal.volumes, err);
     failed |= volumes_remove(json_object_get(made, "pools"), &removal.volumes, err);
     failed |= volumes_remove_stale_copies(json_object_get(made, "copies"), &removal.expected, err);
     failed |= cluster_disk_give_up(&removal, disks, json_object_get(made, "outside"), err);

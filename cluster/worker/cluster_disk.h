@@ -27,7 +27,7 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
 // process left there. Returns -EBUSY with a message if another process of this host writes it.
 int cluster_disk_begin_file(const char *path, char unfinished[PATH_MAX], struct error *err);
 // Removes a deleted machine's files. `made` has the machine's "uuid", and what to remove: its
-// "directory", its volumes in "pools", its claims on "disks", and those "copies" that are stale
+// "directories", its volumes in "pools", its claims on "disks", and those "copies" that are stale
 // according to "expected". With "keys" (struct pool_removal), volumes with other keys and diverged
 // copies are kept. With "departed" (the machine has migrated to another cluster), only files that
 // the migration has copied are removed. Returns 0 or -errno with a message.

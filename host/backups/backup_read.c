@@ -194,8 +194,8 @@ int backup_select(struct backup *backup, json_t *summary, struct error *err)
     json_object_foreach (files, name, file) {
         if (json_object_set_new(backup->files, name,
                                 json_integer((json_int_t)json_field_number(file, "size"))) ||
-            !json_set_change(backup->complete, name,
-                             json_is_true(json_object_get(file, "complete"))))
+            (json_is_true(json_object_get(file, "complete")) &&
+             json_object_set(backup->complete, name, json_object_get(file, "used"))))
             return error_set(err, ENOMEM, "out of memory");
     }
     return strcmp(json_field_text(summary, "kind"), "machine") == 0

@@ -40,7 +40,8 @@ void repository_export_key(const struct repository *repository, char key[BACKUP_
 // With -EBADMSG, *list has those that can be read.
 int repository_list(struct repository *repository, const char *machine, json_t **list,
                     struct error *err);
-// Selects the old backup. Returns {NAME: {"size", "complete"}} in *files.
+// Selects the old backup. Returns {NAME: {"size", "used", "complete"}} in *files, where
+// "used" counts the bytes in blocks that aren't all zeroes.
 int repository_select(struct repository *repository, const json_t *summary, json_t **files,
                       struct error *err);
 // Gets each part of a file once, in any order. `data` is NULL for zeroes.

@@ -353,7 +353,7 @@ class World:
         self.ferry("restore", machine, name, *options)
         for disk in machine.disks.values():
             disk.data[:] = machine.snapshots[name].get(disk, disk.data)
-        self.boot(machine)  # it stays stopped, because the snapshot has no memory
+        self.boot(machine)  # in case it was stopped
 
     @operation(2)
     def export(self, dice):

@@ -6,6 +6,10 @@ security=
 . tests/lib/cluster_copies.sh
 echo "a very secret password" >"$work/password"
 echo --metrics 10.77.0.1:7002 >>"$work/facts1"
+mkdir "$work/tiny"
+mount -t tmpfs -o size=256K tmpfs "$work/tiny" || skip_all "the whole script" "no permission to mount"
+at_exit 'umount --lazy "$work/tiny"'
+echo "--host-pool tiny=$work/tiny,local" >>"$work/facts1"
 lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # with 2 s, migrations fail on a busy computer
 require "two hosts form a cluster" hosts_start 2 1
 nas=$work/nas
@@ -64,6 +68,7 @@ check "the schedule is removed" quiet on 2 backup schedule rm --all --to "$nas"
 # ---- never twice ----
 says "a restore doesn't replace a living machine" 1 "*there is a machine named 'db'*" on 1 backup restore db
 says "nor can it be declared dead" 1 "*delete it first*" on 1 backup restore db --name twin --declare-dead
+says "a pool must have enough space" 1 "*enough space*'tiny'*" on 1 backup restore db --name twin --pool tiny
 says "under another name, it is a copy" 0 "*restored as a copy*" as olga backup restore db --name twin --pool data
 invariant "with its own UUID and address" test "$(machine_field twin uuid)" != "$uuid" -a "$(mac_of twin)" != "$(mac_of db)"
 check "and the backup's data" cmp "$work/saved" "$(disk_of twin)"
@@ -78,11 +83,14 @@ check "with its UUID and address" test "$(machine_field db uuid) $(mac_of db)" =
 quiet on 1 cluster undrain h1
 
 order='{"boot": ["disk2", "disk0", "disk1"]}'
-require "a backup leaves a boot disk out" eval 'create some idle --disk data:1M,backup=off --disk data:1M --disk data:1M &&
+require "a backup leaves a boot disk out" eval 'create some idle --disk data:1M,backup=off --disk data:1M --disk near:1M &&
     quiet on 1 vm kill some && quiet on 1 cluster api vm.set name=some "revision=$(machine_field some revision)" "next=$order" &&
     quiet on 1 backup some --to "$nas" && quiet on 1 vm backup restore some --name rest'
 says "the other disks keep their order" 0 '*"disk2",*"disk1"*' machine_field rest description.boot
+says "and return to their own pools" 0 "data:rest-*near:rest-*" machine_field rest 'description.disks[].path'
+check "from which they can migrate" quiet on 1 vm migrate rest --wait
 quiet on 1 vm delete some rest --wait
+check "both directories are deleted with the machine" await eval '[ -z "$(find "$work" -name "rest-*")" ]'
 
 # ---- its host is lost ----
 quiet on 1 snapshot db early

@@ -58,8 +58,8 @@ check "and the other one stays" lists web second
 # The guest only reads from now on.
 quiet on 1 cluster api vm.set name=web "revision=$(machine_field web revision)" 'next={"append": "test=idle"}'
 head -c 2M /dev/urandom 1<>"$(disk)"
-check "without memory, the machine boots" quiet on 1 restore web second --yes
-check "from the disk of the snapshot" test "$(digest)" = "$at_rest"
+check "a snapshot without memory is restored" quiet on 1 restore web second --yes
+check "with its disk" test "$(digest)" = "$at_rest"
 
 check "a snapshot with memory" quiet on 1 snapshot web third
 quiet on 1 vm set web --memory 96M

@@ -57,8 +57,9 @@ rows() {
 0|*|running|snapshot M s; snapshot rm M s
 0|M|running|snapshot M s; restore M s --yes
 0|*M*|running|snapshot M s; set M --disk disk0,size=2M; restore M s --yes
-0|M|off|kill M; snapshot M s; restore M s --yes
-0|M|off|snapshot M s; restore M s --yes --disks-only
+0|*M|running|snapshot M s --disks-only; restore M s --yes
+0|*ferry start M*|off|kill M; snapshot M s; restore M s --yes
+0|*ferry start M*|off|snapshot M s; restore M s --yes --disks-only
 0|M|running|snapshot M s; restore M s --yes --disks-only; start M
 0|*M-2*|running|clone M --name M-2
 0|M-2|running|clone M --name M-2 --no-start; start M-2

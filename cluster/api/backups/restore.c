@@ -17,6 +17,7 @@
 #include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/whereabouts.h"
 #include "host/backups/backup.h"
 #include "host/disks/inventory.h"
 #include "host/pools/pools.h"
@@ -112,6 +113,7 @@ struct restoring {
     struct api_call *call;
     struct record repository;
     const json_t *summary, *files, *record, *extra, *hosts;
+    const json_t *used;   // the space that each file needs, in bytes
     const json_t *newest; // the summary of the machine's newest backup
     struct guest_hardware hardware;
     // The description in the original's cluster. It is empty, and has no image, if there was none.
@@ -385,33 +387,94 @@ static int restore_describe_disks(const struct restoring *restoring,
     return r;
 }
 
-// Returns the path that the backup claims for its first writable disk, or "".
-static const char *restore_claimed_disk(const struct restoring *restoring)
+// Returns the path that a disk had according to the machine's record or the backup, or "".
+static const char *restore_former_path(const struct restoring *restoring,
+                                       const struct machine_config *present, unsigned number)
 {
+    const struct disk_config *recorded = machine_config_find_disk(present, number);
+    if (recorded)
+        return recorded->path;
     for (unsigned i = 0; i < restoring->claims.hardware.disk_count; i++)
-        if (!restoring->claims.hardware.disks[i].read_only)
+        if (restoring->claims.hardware.disks[i].number == number)
             return restoring->claims.disks[i].path.unchecked;
     return "";
 }
 
-// Without the parameter, the disks return to a pool with the original's name, if there is one.
+static bool restore_host_is_alive(const struct restoring *restoring, const json_t *host)
+{
+    const struct host_entry *entry =
+        record_view_host(&restoring->call->view, json_field_text(host, "name"));
+    return entry && !entry->status.fenced;
+}
+
+// Returns the requested pool, or else the directory pool that a writable disk was in if a live host
+// still has it. Returns NULL if there is neither. `disk` may be NULL.
 static const char *restore_choose_pool(const struct restoring *restoring,
                                        const struct machine_config *present,
-                                       char name[NAME_LIMIT + 1])
+                                       const struct disk_config *disk)
 {
-    const struct api_call *call = restoring->call;
-    const char *disk = restoring->kind == RESTORE_REPLACES ? machine_config_first_disk(present)
-                                                           : restore_claimed_disk(restoring);
-    if (api_text(call, "pool"))
-        return api_text(call, "pool");
-    snprintf(name, NAME_LIMIT + 1, "%.*s", (int)pool_name_length(disk), disk);
-    for (size_t i = 0; i < call->view.host_count; i++) {
-        json_auto_t *facts = json_loads(call->view.hosts[i].host.facts, 0, NULL);
-        const json_t *pool = facts_find_pool(facts, disk);
-        if (pool && !json_object_get(pool, "type") && !call->view.hosts[i].status.fenced)
-            return name;
+    const char *requested = api_text(restoring->call, "pool");
+    if (requested || !disk || disk->read_only)
+        return requested;
+    const char *path = restore_former_path(restoring, present, disk->number);
+    for (size_t i = 0; i < json_array_size(restoring->hosts); i++) {
+        const json_t *host = json_array_get(restoring->hosts, i);
+        const json_t *pool = whereabouts_pool_of(host, path);
+        if (pool && !json_object_get(pool, "type") && restore_host_is_alive(restoring, host))
+            return json_field_text(pool, "name");
     }
     return NULL;
+}
+
+// Returns the first file for which the host has no pool, or not enough space. The free space that
+// hosts report is rounded down to 1% of the pool's size.
+static const json_t *restore_find_misfit(const struct restoring *restoring, const json_t *copy,
+                                         const json_t *host)
+{
+    json_auto_t *totals = json_object();
+    const json_t *file;
+    size_t i;
+    json_array_foreach (json_object_get(copy, "files"), i, file) {
+        const json_t *pool = whereabouts_pool_of(host, cluster_copy_directory_of(copy, file));
+        const char *name = json_field_text(pool, "name");
+        const uint64_t size = json_field_number(pool, "size");
+        const uint64_t total = json_field_number(totals, name) +
+                               json_field_number(restoring->used, json_field_text(file, "file"));
+        if (!pool || (size && total > json_field_number(pool, "free") + size / 100))
+            return file;
+        json_object_set_new(totals, name, json_integer((json_int_t)total));
+    }
+    return NULL;
+}
+
+static int restore_check_space(const struct restoring *restoring, const json_t *copy,
+                               struct error *err)
+{
+    const json_t *host, *file = NULL;
+    size_t i;
+    json_array_foreach (restoring->hosts, i, host) {
+        if (!restore_host_is_alive(restoring, host))
+            continue;
+        file = restore_find_misfit(restoring, copy, host);
+        if (!file)
+            return 0;
+    }
+    const char *directory = cluster_copy_directory_of(copy, file);
+    return error_set(err, ENOSPC,
+                     "cannot restore '%s': no host has enough space for %s in pool '%.*s'. Choose "
+                     "another pool with --pool, or free up space and retry in a minute",
+                     restoring->machine.name, json_field_text(file, "file"),
+                     (int)pool_name_length(directory), directory);
+}
+
+static bool restore_file_is_shared(const struct restoring *restoring, const char *path)
+{
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_of_next(&where, &restoring->call->view, restoring->original);
+    for (unsigned i = 0; i < where.count && path; i++)
+        if (strcmp(where.resources[i].name, path) == 0)
+            return where.resources[i].class == RESOURCE_SHARED;
+    return true;
 }
 
 // A machine that is replaced keeps a kernel or initrd that wasn't lost with its disks.
@@ -421,7 +484,8 @@ static int restore_plan_boot_file(const struct restoring *restoring, struct copy
 {
     char name[32];
     if (!json_object_get(restoring->files, file) ||
-        (restoring->kind == RESTORE_REPLACES && !copy_plan_is_own_file(present, *path)))
+        (restoring->kind == RESTORE_REPLACES && !copy_plan_is_own_file(present, *path) &&
+         restore_file_is_shared(restoring, *path)))
         return 0;
     snprintf(name, sizeof(name), POOL_COPIED_PREFIX "%s", file);
     return copy_plan_add_file(plan, path, name, restore_source(restoring, file),
@@ -458,8 +522,33 @@ static struct machine_lineage restore_next_lineage(const struct restoring *resto
                                record_client_time_ms(&restoring->call->records));
 }
 
+// A disk that returns to a different pool than the first disk needs a directory there.
+static int restore_plan_disk(const struct restoring *restoring, struct copy_plan *plan,
+                             const struct machine_config *present, struct disk_config *disk,
+                             struct error *err)
+{
+    const char *first = json_field_text(plan->copy, "directory");
+    const char *pool = restore_choose_pool(restoring, present, disk);
+    json_auto_t *source = restore_source(restoring, disk->path);
+    json_auto_t *directory = pool ? json_sprintf("%s%s", pool, strchr(first, ':')) : NULL;
+    if (directory && strcmp(json_string_value(directory), first) != 0) {
+        if (api_check_format(restoring->call, FORMAT_EDITS, "restores into several pools"))
+            return error_prefix(err, "cannot restore without --pool");
+        json_object_set(source, "directory", directory);
+    }
+    if (!pool && !disk->read_only &&
+        pool_name_length(restore_former_path(restoring, present, disk->number)))
+        json_array_append_new(
+            restoring->notes,
+            json_sprintf("disk%u is restored to pool '%.*s', because its original "
+                         "pool is unavailable or isn't a directory",
+                         disk->number, (int)pool_name_length(first), first));
+    return copy_plan_add_disk(plan, disk, json_field_number(restoring->files, disk->path),
+                              json_incref(source), err);
+}
+
 static int restore_plan_disks(const struct restoring *restoring, struct copy_plan *plan,
-                              struct error *err)
+                              const struct machine_config *present, struct error *err)
 {
     const json_t *number = json_object_get(restoring->record, "seed");
     struct disk_config *disks = plan->config.disks, *seed = NULL;
@@ -467,8 +556,7 @@ static int restore_plan_disks(const struct restoring *restoring, struct copy_pla
         if (disk->read_only && json_is_integer(number) &&
             json_integer_value(number) == disk->number)
             seed = disk;
-        else if (copy_plan_add_disk(plan, disk, json_field_number(restoring->files, disk->path),
-                                    restore_source(restoring, disk->path), err))
+        else if (restore_plan_disk(restoring, plan, present, disk, err))
             return -err->code;
     }
     if (restoring->kind == RESTORE_COPY)
@@ -503,13 +591,15 @@ static int restore_plan(const struct restoring *restoring, struct copy_plan *pla
     const json_t *image = restoring->image, *login = json_object_get(restoring->record, "login");
     json_auto_t *of_host = json_is_object(login) ? json_pack("{s:O}", "seed", login) : NULL;
     struct machine_config *config = &plan->config;
-    char pool[NAME_LIMIT + 1];
     if (machine_config_reset(&described, CONFIG_ALL, err) ||
         restore_describe(restoring, &described, err) ||
         copy_plan_begin(plan, present, image ? image : of_host, err) ||
-        restore_describe_disks(restoring, present, config, err) ||
-        copy_plan_choose_directory(plan, restoring->machine.name,
-                                   restore_choose_pool(restoring, present, pool), restoring->hosts,
+        restore_describe_disks(restoring, present, config, err))
+        return -err->code;
+    const struct disk_config *first =
+        machine_config_find_path(config, machine_config_first_disk(config));
+    if (copy_plan_choose_directory(plan, restoring->machine.name,
+                                   restore_choose_pool(restoring, present, first), restoring->hosts,
                                    err) ||
         restore_plan_boot_file(restoring, plan, present, &config->kernel, "kernel") ||
         restore_plan_boot_file(restoring, plan, present, &config->initrd, "initrd"))
@@ -523,9 +613,9 @@ static int restore_plan(const struct restoring *restoring, struct copy_plan *pla
                                      restoring->repository.value.repository.location, "machine",
                                      json_field_text(restoring->summary, "uuid"), "id",
                                      json_field_text(restoring->summary, "id")));
-    int r = restore_plan_disks(restoring, plan, err);
+    int r = restore_plan_disks(restoring, plan, present, err);
     restore_plan_extra_size(restoring, plan);
-    return r;
+    return r ?: restore_check_space(restoring, plan->copy, err);
 }
 
 // ---- its records ----
@@ -684,6 +774,7 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
     restoring->summary = json_object_get(backup, "summary");
     restoring->newest = json_object_get(backup, "newest");
     restoring->files = json_object_get(backup, "files");
+    restoring->used = json_object_get(backup, "used");
     restoring->record = json_object_get(backup, "record");
     restoring->extra = json_object_get(restoring->record, "extra");
     const json_t *settings = json_object_get(restoring->extra, "settings");

@@ -183,6 +183,23 @@ static int api_power_verify_snapshot(struct api_call *call, struct restart_plan 
     return 0;
 }
 
+// A stopped machine only starts if the snapshot has memory to continue from.
+static int api_power_choose_mode(struct api_call *call, const struct machine_record *machine,
+                                 struct restart_plan *plan)
+{
+    json_auto_t *list = NULL;
+    plan->mode = api_power_flag(call, "disks_only") ? RESTORE_AND_STOP : RESTORE_AND_START;
+    if (!plan->snapshot ||
+        (machine->desired == DESIRED_RUNNING && machine->restore_mode != RESTORE_AND_STOP))
+        return 0;
+    int r = api_step(call, "vm.snapshot.list", json_pack("{s:s}", "name", plan->uuid), &list);
+    const json_t *snapshot =
+        json_list_find(json_object_get(list, "snapshots"), "name", plan->snapshot);
+    if (!json_is_true(json_object_get(snapshot, "memory")))
+        plan->mode = RESTORE_AND_STOP;
+    return r;
+}
+
 // Completes the plan. Changes nothing.
 static int api_power_try(struct api_call *call, struct restart_plan *plan)
 {
@@ -199,8 +216,8 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
     plan->mod = entry->machine.mod;
     plan->desired_version = entry->machine.desired_version;
     plan->is_outdated = false;
-    plan->mode = api_power_flag(call, "disks_only") ? RESTORE_AND_STOP : RESTORE_AND_START;
-    if (api_check_format(call, FORMAT_RESTARTS, "restart requests"))
+    if (api_check_format(call, FORMAT_RESTARTS, "restart requests") ||
+        api_power_choose_mode(call, &entry->machine, plan))
         return -call->err.code;
     if (plan->snapshot && api_power_verify_snapshot(call, plan))
         return -call->err.code;

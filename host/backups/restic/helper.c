@@ -212,8 +212,13 @@ static int restic_serve_select(struct restic_job *job, struct error *err)
     json_t *files = json_object();
     for (unsigned i = helper->old.count; i--;) { // of equal names, the first one counts
         const struct restic_file *file = &helper->old.files[i];
+        uint64_t used = 0;
+        for (size_t k = 0; k < file->blocks.count; k++)
+            if (restic_id_compare(&file->blocks.ids[k], &helper->zeroes_id) != 0)
+                used += restic_block_length(file->size, k);
         json_object_set_new(files, file->name,
-                            json_pack("{s:I, s:b}", "size", (json_int_t)file->size, "complete",
+                            json_pack("{s:I, s:I, s:b}", "size", (json_int_t)file->size, "used",
+                                      (json_int_t)used, "complete",
                                       restic_file_is_complete(&helper->blobs.index, file)));
     }
     return restic_job_write(job, files, err);

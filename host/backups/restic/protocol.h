@@ -35,7 +35,7 @@ enum restic_operation {
     RESTIC_UNLOCK,  // in: {"id"} of a lock
     RESTIC_LIST,    // in: {"machine"}; out: {"snapshots", "damage"}
     RESTIC_INDEX,   // loads the index; out: {"damage", "blobs", "largest_tree" in bytes}
-    RESTIC_SELECT,  // in: {"tree"} of the old backup; out: {FILE: {"size", "complete"}}
+    RESTIC_SELECT,  // in: {"tree"} of the old backup; out: {FILE: {"size", "used", "complete"}}
     RESTIC_GET,     // out: a block of the old backup, or as the value: how many blocks are zero
     RESTIC_COMPARE, // in: a block; the value: whether it differs from that of the old backup
     RESTIC_CREATE,  // adds a file of `count` bytes to the new backup

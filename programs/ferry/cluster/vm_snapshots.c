@@ -5,6 +5,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/json_fields.h"
 #include "cluster/api/streams/snapshot_stream.h"
 #include "host/snapshots/disk_export.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -65,18 +66,13 @@ int vm_snapshots_change(const struct common_options *common, const char *method,
 }
 
 int vm_snapshots_check(const struct common_options *common, const char *machine, const char *name,
-                       bool *has_memory, struct error *err)
+                       struct error *err)
 {
     json_auto_t *list = vm_snapshots_list(common, machine, err);
-    const json_t *snapshot;
-    size_t i;
     if (!list)
         return -err->code;
-    json_array_foreach (list, i, snapshot) {
-        *has_memory = json_is_true(json_object_get(snapshot, "memory"));
-        if (strcmp(output_text_of(snapshot, "name"), name) == 0)
-            return 0;
-    }
+    if (json_list_find(list, "name", name))
+        return 0;
     return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine, name,
                      machine);
 }

@@ -12,7 +12,7 @@ int vm_snapshots_change(const struct common_options *common, const char *method,
                         const char *machine, const char *name, json_t *more, struct error *err);
 // Fails if the machine has no such snapshot.
 int vm_snapshots_check(const struct common_options *common, const char *machine, const char *name,
-                       bool *has_memory, struct error *err);
+                       struct error *err);
 // Returns the names of the machine's snapshots as snapshot_list_names() does.
 json_t *vm_snapshots_list_names(const struct common_options *common, const char *machine,
                                 struct error *err);

@@ -65,7 +65,7 @@ static const struct option_spec options[] = {
 
 // A file has only memory. A snapshot's disks replace those of the machine.
 static int restore_send(const struct restore_options *o, const char *machine, const char *snapshot,
-                        bool stays_stopped, struct error *err)
+                        struct error *err)
 {
     enum { DAY_MS = 24 * 3600 * 1000 }; // verifying and copying disks can take a long time
     const struct vm_options vm = {
@@ -73,7 +73,7 @@ static int restore_send(const struct restore_options *o, const char *machine, co
     const struct vm_request request = {
         .method = "vm.restore",
         .params = json_pack("{s:s, s:b, s:o*}", o->file ? "file" : "snapshot", o->file ?: snapshot,
-                            "force", o->force, "disks_only", stays_stopped ? json_true() : NULL),
+                            "force", o->force, "disks_only", o->disks_only ? json_true() : NULL),
         .call_ms = DAY_MS,
         .wait_ns = o->timeout ?: DAY_MS * NSEC_PER_MSEC,
         .shows = isatty(STDERR_FILENO)};
@@ -84,23 +84,25 @@ static int restore_in_cluster(const struct restore_options *o, const char *machi
                               const char *snapshot, struct error *err)
 {
     const struct common_options *common = &o->granted.common;
-    bool has_memory = true;
+    json_auto_t *shown = NULL;
     if (o->name)
         return error_set(err, ENOTSUP,
                          "a cluster's machines don't have `ferry restore --name`: use `ferry clone "
                          "%s %s --name %s`",
                          machine, snapshot ?: "", o->name);
-    if (!o->file && (vm_snapshots_check(common, machine, snapshot, &has_memory, err) ||
+    if (!o->file && (vm_snapshots_check(common, machine, snapshot, err) ||
                      snapshots_make_sure(machine, snapshot, o->yes, err)))
         return -err->code;
-    const bool stays_stopped = o->disks_only || !has_memory;
-    int r = restore_send(o, machine, snapshot, stays_stopped, err);
+    int r = restore_send(o, machine, snapshot, err);
+    if (!r && !o->no_wait)
+        r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", machine), &shown, err);
     if (r)
         return r;
     if (o->no_wait)
         output_name(machine, "restoring", common->format);
     else
-        snapshots_report_restore(common, machine, !stays_stopped);
+        snapshots_report_restore(common, machine,
+                                 strcmp(output_text_of(shown, "desired"), "running") == 0);
     return 0;
 }
 
@@ -217,17 +219,19 @@ const struct subcommand command_restore = {
     .name = "restore",
     .arguments = "MACHINE SNAPSHOT | --file=FILE",
     .summary = "Restore a machine from a snapshot",
-    .details = "MACHINE gets the disks and the memory of its snapshot, and continues in the "
-               "background.\n"
-               "\n"
-               "A machine from FILE keeps its name, unless you give --name. If it was paused at "
-               "the snapshot, "
-               "it is paused now.\n"
-               "It can use only the files and networks of this host that an option names or "
-               "allows, because a\n"
-               "snapshot can come from anywhere. If some are missing, the error message lists the "
-               "options to add.\n"
-               "Without --detach, the terminal is the machine's console, as with `ferry run`.",
+    .details =
+        "MACHINE returns to the snapshot's disks and memory, and continues in the background.\n"
+        "If the snapshot has no memory, a running machine reboots and a stopped one remains "
+        "stopped.\n"
+        "\n"
+        "A machine from FILE keeps its name, unless you give --name. If it was paused at "
+        "the snapshot, "
+        "it is paused now.\n"
+        "It can use only the files and networks of this host that an option names or "
+        "allows, because a\n"
+        "snapshot can come from anywhere. If some are missing, the error message lists the "
+        "options to add.\n"
+        "Without --detach, the terminal is the machine's console, as with `ferry run`.",
     .examples = "ferry restore web before-upgrade\n"
                 "ferry restore web before-upgrade --name web-copy\n"
                 "ferry restore --file web.snap --disk disk0=web.img -d\n",

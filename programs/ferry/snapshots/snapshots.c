@@ -12,6 +12,7 @@
 #include "base/process/terminal.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/host_path.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/machine_snapshot.h"
 #include "host/snapshots/snapshot_clone.h"
@@ -86,21 +87,20 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
 void snapshots_report_restore(const struct common_options *common, const char *machine, bool runs)
 {
     output_name(machine, runs ? "running" : "stopped", common->format);
-    if (!runs && isatty(STDERR_FILENO))
-        fprintf(stderr, "No memory was restored, so the machine is stopped: ferry start %s\n",
-                machine);
+    if (!runs && common->format != OUTPUT_JSON)
+        fprintf(stderr, "note: the machine is stopped. To boot it, run: ferry start %s\n", machine);
 }
 
 static int cli_snapshots_restore(const struct common_options *common, const struct runtime_dir *dir,
                                  const char *machine, const char *name,
                                  const struct restore_choices *choices, struct error *err)
 {
-    const struct machine_snapshot request = {.dir = dir,
-                                             .runtime_dir = common->runtime_dir,
-                                             .machine = machine,
-                                             .name = name,
-                                             .disks_only = choices->disks_only,
-                                             .force = choices->force};
+    struct machine_snapshot request = {.dir = dir,
+                                       .runtime_dir = common->runtime_dir,
+                                       .machine = machine,
+                                       .name = name,
+                                       .disks_only = choices->disks_only,
+                                       .force = choices->force};
     json_auto_t *notes = json_array();
     if (!snapshot_is_saved(SNAPSHOTS_OF(common->runtime_dir, machine), name))
         return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
@@ -110,12 +110,18 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
         return r;
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, machine);
     signal(SIGHUP, SIG_IGN); // a lost login must not leave the machine stopped
+    request.will_boot = !choices->disks_only && runtime_dir_may_run(dir, machine);
+    const bool no_command = saved_command_is_left_out(dir, common->runtime_dir, machine);
     r = machine_snapshot_restore(&request, notes, err);
-    if (r == 0) // the machine stays stopped
+    if (r == 0 && !request.will_boot)
         forwarding_dismiss(dir->path, machine);
     forwarding_text_note_loss(dir->path, machine, former_hosts);
     for (size_t i = 0; i < json_array_size(notes); i++)
         fprintf(stderr, "note: %s\n", json_string_value(json_array_get(notes, i)));
+    if (r == 0 && request.will_boot)
+        return start_machine(common, machine, no_command, err)
+                   ? error_prefix(err, "'%s' was restored, but didn't start", machine)
+                   : 0;
     if (r >= 0)
         snapshots_report_restore(common, machine, r > 0);
     return r < 0 ? r : 0;

@@ -387,9 +387,12 @@ class SnapshotOperations(MachineOperations):
 
     def try_restore(self, machine, name, reason=None):
         snapshot = machine.snapshots[name]
+        reboots = machine.runs and not snapshot.has_memory
         if self.ferry(machine.host, "restore", machine.name, name, "--yes",
                       may_refuse=reason or self.restore_obstacle(machine, snapshot)):
             self.restored(machine, snapshot)
+            if reboots:
+                self.booted(machine)
 
     @operation(8)
     def restore(self, dice):

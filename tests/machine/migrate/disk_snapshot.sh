@@ -96,7 +96,7 @@ says "a machine that is just starting isn't copied" 1 "*'web' is just being crea
 says "a stopped machine's disks" 0 "stopped" ferry snapshot web stopped
 cp "$work/disk.img" "$work/before"
 echo changed | dd of="$work/disk.img" conv=notrunc 2>/dev/null
-says "come back" 0 "web" ferry restore web stopped --yes
+says "come back" 0 "*ferry start web*" ferry restore web stopped --yes
 check "as they were" cmp "$work/disk.img" "$work/before"
 check "and the machine doesn't start by itself" is ended
 echo changed | dd of="$work/disk.img" conv=notrunc 2>/dev/null
@@ -150,7 +150,7 @@ else
     skip "a machine from an image" "no image can be made or run here"
 fi
 ferry rm heir >/dev/null
-says "until that one is gone" 0 "web" ferry restore web stopped --yes
+says "until that one is gone" 0 "*ferry start web*" ferry restore web stopped --yes
 
 # ---- to another host ----
 disk_guest() { # NAME MODE SOURCE [OPTION]...: runs to its end

@@ -67,7 +67,7 @@ check "again, what hasn't changed wasn't sent" [ "$(sent a web)" -lt 40 ]
 check "the disk has its old path" [ "$(disk_of b web)" = "$old" ]
 at b ferry kill web >/dev/null
 check "it starts again from the new one" at b ferry start web
-check "a snapshot from before can be restored" at b ferry restore web before --yes
+check "a snapshot from before can be restored" at b ferry restore web before --yes --disks-only
 check "the machine then has the snapshot's disk" cmp "$(disk_of b web)" "$work/b/.machines/web/snapshots/before/0"
 
 truncate -s 2M "$work/own/busy"

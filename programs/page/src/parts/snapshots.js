@@ -53,14 +53,13 @@ const verify = (machine, { name }, read) => ({
 
 const restore = (machine, { name, memory }) => ({
     title: `Bring ${machine.name} back to ${name}?`,
-    text: `All that it has done since then is lost. It ${memory ? 'continues from that moment' : 'gets the disks of the snapshot, and is then stopped'}.`,
+    text: `All that it has done since then is lost. It ${memory ? 'continues from that moment' : 'returns to the disks in the snapshot, and reboots if it is running'}.`,
     verb: 'Restore',
     danger: true,
     done: `${machine.name} is restored from ${name}.`,
     command: () => ferry('vm', 'restore', fullName(machine), name, '--yes'),
     run: async () => {
-        const parameters = memory ? { snapshot: name } : { snapshot: name, disks_only: true };
-        await awaitOperation(await change(machine, 'restore', parameters));
+        await awaitOperation(await change(machine, 'restore', { snapshot: name }));
     },
 });
 
