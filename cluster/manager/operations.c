@@ -124,8 +124,8 @@ static struct operation_status operations_check_power(const struct record_view *
     if (status.state == OPERATION_DONE && strcmp(operation->method, "vm.restore") == 0 &&
         entry->owner.restore_has_booted)
         snprintf(status.text, sizeof(status.text),
-                 "the guest has booted from the snapshot's disks, because the snapshot has no "
-                 "memory that fits the machine's present size, devices and read-only disks");
+                 "the guest booted from the restored disks, because the snapshot has no memory, "
+                 "or the machine's size, devices or read-only disks changed");
     return status;
 }
 

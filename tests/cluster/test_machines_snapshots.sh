@@ -180,7 +180,7 @@ check "the other disks can be restored" quiet on 1 restore varies old --yes --fo
 quiet on 1 start varies && quiet on 1 snapshot varies newer
 quiet on 1 kill varies
 head -c 2M /dev/urandom >"$work/pool/cd.iso"
-says "a machine whose read-only disk has changed boots from the snapshot" 0 "*note: varies: the guest has booted*" \
+says "a machine whose read-only disk has changed boots from the snapshot" 0 "*note: varies: the guest booted*" \
     on 1 restore varies newer --yes
 quiet on 1 kill varies
 quiet on 1 set varies --disk data:2M
