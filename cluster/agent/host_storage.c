@@ -13,15 +13,13 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/records/facts.h"
-#include "cluster/records/path_policy.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_storage.h"
 #include "host/disks/storage_marker.h"
 #include "host/pools/pools.h"
-#include "vmm/config/cluster_description.h"
-#include "vmm/config/path_rules.h"
 
-// The limit keeps a host's record well below the size of a transaction.
-enum { DIRECTORIES_LIMIT = 1000, KEY_LIMIT = 256, OUTPUT_LIMIT = 1 << 20 };
+// Whatever other hosts report, this host's record must stay below the size of a transaction.
+enum { ENTRIES_LIMIT = 1000, KEY_LIMIT = 256, OUTPUT_LIMIT = 1 << 20 };
 enum { SURVEY_BYTES_LIMIT = 256 << 10 };
 #define INTERVAL_NS (60 * NSEC_PER_SEC)
 #define RETRY_NS    (10 * NSEC_PER_SEC)  // the interval while a marker is missing
@@ -73,83 +71,100 @@ static void host_storage_learn_hosts(struct host_storage *storage, const struct 
     storage->publishes_survey = publishes;
 }
 
-// Lists the writable disks beside which a marker may be made: new ones, and with `is_holder` those
-// that the machine has used on this host.
-static json_t *host_storage_list_disks(const struct machine_entry *entry, const json_t *facts,
-                                       uint32_t new_disks, bool is_holder)
+// Adds the files that one of the machine's configurations has in this host's pools.
+static void host_storage_list_files(json_t *files, const struct record_view *all,
+                                    const struct machine_entry *entry, const char *text,
+                                    const char *host, const json_t *facts)
 {
-    const struct machine_record *machine = &entry->machine;
-    const char *text = machine->next && !is_holder ? machine->next : machine->description;
-    auto_description struct cluster_description named = {0}, resolved = {0};
-    json_t *disks = json_array();
-    if (cluster_description_parse(&named, text, NULL) != 0 ||
-        path_policy_describe(facts, machine->path_policy, text, entry->uuid, &resolved,
-                             &(struct error){0}) != 0)
-        return disks;
-    for (unsigned i = 0; i < named.config.disk_count; i++) {
-        const bool is_new = new_disks >> i & 1;
-        if (!named.config.disks[i].read_only && is_new != is_holder)
-            json_array_append_new(disks, json_pack("{s:s, s:s, s:b, s:O*}", "name",
-                                                   named.config.disks[i].path, "disk",
-                                                   resolved.config.disks[i].path, "is_new", is_new,
-                                                   PATH_RULES_KEY, resolved.config.path_rules));
+    const bool is_holder = strcmp(whereabouts_holder(&entry->owner), host) == 0;
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_declared(&where, all, entry, text, host);
+    for (const struct resource *one = where.resources; one < where.resources + where.count; one++) {
+        const json_t *pool = whereabouts_pool_of(facts, one->name);
+        char path[PATH_MAX];
+        if (!pool || json_object_get(pool, "type") || facts_resolve(facts, one->name, path, NULL))
+            continue;
+        json_t *file = json_pack("{s:s, s:s}", "key", storage_key_of(pool).text, "path", path);
+        if (one->kind & RESOURCES_DATA && (is_holder || one->is_new))
+            json_object_set_new(file, "is_new", json_boolean(one->is_new));
+        json_object_set_new(files, one->name, file);
     }
-    return disks;
 }
 
-// Returns the machine's element of `uses`, or NULL if its disks don't concern this host.
+// Returns the machine's element of `uses`, or NULL if its files don't concern this host.
 static json_t *host_storage_learn_machine(const struct host_storage *storage,
+                                          const struct record_view *all,
                                           const struct machine_entry *entry, const char *host,
                                           const json_t *facts)
 {
-    const struct owner_record *owner = &entry->owner;
-    const bool is_owner = strcmp(owner->host, host) == 0;
-    const bool is_last = owner->ran && strcmp(storage_last_host(owner), host) == 0;
-    // A stopped machine counts only if it has no proofs yet, as after an upgrade.
     if (!entry->machine.mod || entry->tombstone.mod ||
-        !(is_owner || (is_last && !owner->disks.last_host[0])))
+        (strcmp(entry->owner.host, host) != 0 &&
+         strcmp(whereabouts_holder(&entry->owner), host) != 0))
         return NULL;
-    const uint64_t version = entry->machine.mod + owner->mod;
+    const uint64_t version = entry->machine.mod + entry->owner.mod;
     json_t *known = json_object_get(storage->uses, entry->uuid);
     if (json_field_number(known, "version") == version)
         return json_incref(known);
-    const uint32_t new_disks =
-        owner->ran ? machine_record_new_disks(&entry->machine, owner->new_disks) : UINT32_MAX;
-    json_t *disks = host_storage_list_disks(entry, facts, is_owner ? new_disks : 0, false);
-    json_auto_t *used =
-        is_last ? host_storage_list_disks(entry, facts, owner->new_disks, true) : NULL;
-    json_array_extend(disks, used);
-    return json_pack("{s:I, s:o}", "version", (json_int_t)version, "list", disks);
+    json_t *files = json_object();
+    host_storage_list_files(files, all, entry, entry->machine.description, host, facts);
+    if (entry->machine.next)
+        host_storage_list_files(files, all, entry, entry->machine.next, host, facts);
+    return json_pack("{s:I, s:o}", "version", (json_int_t)version, "files", files);
+}
+
+// Whether a host or a machine's record still relies on a directory's proof from 0.4.0. A client
+// host can't tell from its filtered view, so it follows the surveyor.
+static bool host_storage_is_relied_on(const struct host_storage *storage,
+                                      const struct record_view *all, bool is_filtered,
+                                      const char *key)
+{
+    if (is_filtered) {
+        json_auto_t *followed = storage_directories_of(storage_surveyor(all));
+        return !json_object_size(followed) || json_object_get(followed, key);
+    }
+    for (size_t i = 0; i < all->host_count; i++)
+        if (all->hosts[i].host.mod && all->hosts[i].host.format <= FORMAT_PROOFS)
+            return true;
+    const char *proof = json_field_text(json_object_get(storage->directories, key), "proof");
+    for (size_t i = 0; i < all->machine_count && proof[0]; i++)
+        if (strstr(all->machines[i].owner.disks.proofs, proof))
+            return true;
+    return !proof[0] && json_object_get(storage->survey, key) &&
+           json_object_get(storage->directories, key);
 }
 
 void host_storage_learn(struct host_storage *storage, const struct record_view *all,
                         bool is_filtered, const char *host, const json_t *facts)
 {
     host_storage_learn_hosts(storage, all, is_filtered, host);
-    json_t *uses = json_object();
+    json_t *uses = json_object(), *keys = json_object(), *value;
     for (size_t i = 0; i < all->machine_count; i++)
-        json_object_set_new(uses, all->machines[i].uuid,
-                            host_storage_learn_machine(storage, &all->machines[i], host, facts));
+        json_object_set_new(
+            uses, all->machines[i].uuid,
+            host_storage_learn_machine(storage, all, &all->machines[i], host, facts));
     if (!json_equal(uses, storage->uses))
         storage->polled_version = 0;
     json_decref(storage->uses);
     storage->uses = uses;
+    json_auto_t *known = json_copy(storage->directories);
+    const char *key;
+    json_object_update(known, storage->survey);
+    json_object_foreach (known, key, value)
+        json_set_change(keys, key,
+                        host_storage_is_pool(key)
+                            ? json_object_get(storage->survey, key) != NULL
+                            : host_storage_is_relied_on(storage, all, is_filtered, key));
+    host_storage_replace(storage, &storage->keys, keys);
 }
 
 // ---- the worker's request ----
 
-// Returns the request for a key, or NULL if there is none. A directory that this host lacks gets an
-// empty entry, which tells the other hosts so.
-static json_t *host_storage_want(json_t *request, json_t *directories, const json_t *facts,
-                                 const char *key)
+// Adds a key to the request. A pool that this host doesn't have receives an empty entry, so that
+// the other hosts don't wait for it.
+static void host_storage_want(json_t *request, json_t *directories, const json_t *facts,
+                              const char *key)
 {
     char path[PATH_MAX];
-    if (json_object_get(request, key))
-        return json_object_get(request, key);
-    if (strlen(key) > KEY_LIMIT || json_object_size(request) >= DIRECTORIES_LIMIT ||
-        (json_object_size(directories) >= 2 * DIRECTORIES_LIMIT &&
-         !json_object_get(directories, key)))
-        return NULL;
     const json_t *pool = facts_find_pool(facts, key);
     if (host_storage_is_pool(key))
         snprintf(path, sizeof(path), "%s", json_field_text(pool, "path"));
@@ -160,56 +175,28 @@ static json_t *host_storage_want(json_t *request, json_t *directories, const jso
     else if (path[0] != '/')
         json_object_set_new(directories, key, json_object());
     else
-        json_object_set_new(request, key, json_pack("{s:s}", "directory", path));
-    return json_object_get(request, key);
+        json_object_set_new(request, key,
+                            json_pack("{s:s, s:b, s:{}}", "directory", path, "local",
+                                      facts_pool_has_copies(pool), "files"));
 }
 
-static void host_storage_want_pools(json_t *request, json_t *directories, const json_t *facts)
+static void host_storage_want_file(json_t *request, const json_t *directories, const char *name,
+                                   json_t *use)
 {
-    const json_t *pool;
-    size_t i;
-    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
-        char key[NAME_LIMIT + 2];
-        snprintf(key, sizeof(key), "%s:", json_field_text(pool, "name"));
-        json_t *one = host_storage_want(request, directories, facts, key);
-        json_object_set_new(one, "local", json_boolean(!host_storage_flag(pool, "shared")));
+    const char *key = json_field_text(use, "key");
+    const json_t *one = json_object_get(request, key), *old = storage_old_entry(directories, name);
+    json_auto_t *file = json_copy(use);
+    if (json_object_get(json_object_get(directories, key), "marker")) {
+        if (host_storage_flag(one, "local"))
+            return;
+        json_object_del(file, "is_new"); // a change would needlessly restart the worker
+    } else if (old) {
+        json_object_set_new(
+            file, "beside",
+            json_pack("{s:s, s:s, s:s}", "directory", json_field_text(old, "directory"), "marker",
+                      json_field_text(old, "marker"), "accepted", json_field_text(old, "stamp")));
     }
-}
-
-static void host_storage_want_disk(json_t *request, json_t *directories, const json_t *facts,
-                                   json_t *disk)
-{
-    const char *name = json_field_text(disk, "name");
-    char key[PATH_MAX];
-    if (!storage_key_of(directories, name, key))
-        return;
-    if (facts_pool_has_copies(facts_find_pool(facts, name)))
-        key[pool_name_length(name) + 1] = 0;
-    json_t *one = host_storage_want(request, directories, facts, key);
-    if (!one || json_object_get(json_object_get(directories, key), "marker"))
-        return;
-    if (!json_object_get(one, "create"))
-        json_object_set_new(one, "create", json_array());
-    json_array_append(json_object_get(one, "create"), disk);
-}
-
-// A shared pool whose marker another host has made gets no second one, except beside disks that
-// are in use.
-static void host_storage_limit_creation(json_t *one, const char *key, const json_t *entry,
-                                        const json_t *summary)
-{
-    json_t *create = json_object_get(one, "create");
-    if (host_storage_flag(entry, "adopt"))
-        json_object_set_new(one, "adopt", json_true());
-    if (!host_storage_is_pool(key) || json_object_get(entry, "marker") ||
-        host_storage_flag(entry, "adopt"))
-        return;
-    const bool is_taken = summary && !host_storage_flag(one, "local");
-    json_object_set_new(one, "create_mounted", json_boolean(!is_taken));
-    for (size_t i = json_array_size(create); is_taken && i-- > 0;)
-        if (host_storage_flag(json_array_get(create, i), "is_new"))
-            json_array_remove(create, i);
-    json_object_set_new(one, "is_taken", json_boolean(is_taken));
+    json_object_set(json_object_get(one, "files"), storage_file_id(name).text, file);
 }
 
 // Of two proofs for one storage, the older one stays, which sorts first.
@@ -240,37 +227,35 @@ static void host_storage_plan_round(json_t *one, const json_t *entry, const json
         json_object_set(one, "round", round);
 }
 
-// Returns the request, and removes the entries that aren't needed any more. Under the limit, the
-// host's own machines come first, and directories that have lost their marker last.
+// Returns the request, and removes the entries that are no longer needed.
 static json_t *host_storage_plan(const struct host_storage *storage, json_t *directories,
                                  const json_t *facts, const char *host)
 {
-    json_t *request = json_object(), *value, *disk;
-    const char *key;
+    json_t *request = json_object(), *value, *file;
+    const char *key, *name;
     void *next;
     size_t i;
     json_object_foreach_safe (directories, next, key, value)
-        if (!json_object_get(value, "marker") && !json_object_get(value, "adopt") &&
-            !json_object_get(storage->survey, key) && !json_object_get(storage->request, key))
+        if (!json_object_get(storage->keys, key) &&
+            !(host_storage_is_pool(key) && facts_find_pool(facts, key)))
             json_object_del(directories, key);
-    host_storage_want_pools(request, directories, facts);
-    json_object_foreach (storage->uses, key, value)
-        json_array_foreach (json_object_get(value, "list"), i, disk)
-            host_storage_want_disk(request, directories, facts, disk);
-    json_object_foreach (storage->directories, key, value)
-        if (storage_entry_holds(value) || json_object_get(value, "adopt"))
+    json_array_foreach (json_object_get(facts, "pools"), i, value)
+        host_storage_want(request, directories, facts, storage_key_of(value).text);
+    i = 0;
+    json_object_foreach (storage->keys, key, value)
+        if (strlen(key) <= KEY_LIMIT && i++ < ENTRIES_LIMIT)
             host_storage_want(request, directories, facts, key);
-    json_object_foreach (storage->survey, key, value)
-        host_storage_want(request, directories, facts, key);
-    json_object_foreach (storage->directories, key, value)
-        if (json_object_get(value, "marker") &&
-            !host_storage_want(request, directories, facts, key) &&
-            json_object_get(json_object_get(directories, key), "marker"))
-            json_object_del(directories, key);
+    json_object_foreach (storage->uses, key, value)
+        json_object_foreach (json_object_get(value, "files"), name, file)
+            host_storage_want_file(request, directories, name, file);
     json_object_foreach (request, key, value) {
         const json_t *entry = json_object_get(directories, key);
         const json_t *summary = json_object_get(storage->survey, key);
-        host_storage_limit_creation(value, key, entry, summary);
+        if (host_storage_flag(entry, "adopt"))
+            json_object_set_new(value, "adopt", json_true());
+        else if (host_storage_is_pool(key) && !json_object_get(entry, "marker"))
+            json_object_set_new(value, "is_taken",
+                                json_boolean(summary && !host_storage_flag(value, "local")));
         host_storage_plan_round(value, entry, summary, host);
         if (!json_object_get(entry, "marker")) // so a marker of another host starts the worker
             json_object_set_new(value, "knows",
@@ -319,8 +304,12 @@ static bool host_storage_is_known(const json_t *entry, const json_t *one, const 
                !host_storage_sees_copy(entry, line);
     if (!host_storage_flag(one, "is_taken"))
         return true;
-    return marker[0] && (json_array_size(json_object_get(one, "create")) ||
-                         host_storage_others_have(summary, marker));
+    bool is_in_use = false;
+    const char *id;
+    json_t *file;
+    json_object_foreach (json_object_get(one, "files"), id, file)
+        is_in_use |= json_is_false(json_object_get(file, "is_new"));
+    return marker[0] && (is_in_use || host_storage_others_have(summary, marker));
 }
 
 static void host_storage_take_marker(json_t *entry, const json_t *line)
@@ -383,6 +372,8 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
     } else if (marker[0]) {
         host_storage_take_marker(entry, line);
     }
+    if (!json_object_get(entry, "error"))
+        json_object_set(entry, "outside", json_object_get(line, "outside"));
     json_object_del(entry, "adopt");
     json_object_del(entry, "knows");
     if (!json_object_get(entry, "marker"))
@@ -548,16 +539,16 @@ void host_storage_poll(struct host_storage *storage, const struct host_entry *se
 
 bool host_storage_is_awaited(const struct host_storage *storage, const char *uuid)
 {
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(json_object_get(storage->uses, uuid), "list"), i, disk) {
-        char key[PATH_MAX];
-        if (!host_storage_flag(disk, "is_new") ||
-            !storage_key_of(storage->directories, json_field_text(disk, "name"), key))
-            continue;
+    const char *name;
+    json_t *file;
+    json_object_foreach (json_object_get(json_object_get(storage->uses, uuid), "files"), name,
+                         file) {
+        const char *key = json_field_text(file, "key");
         const json_t *entry = json_object_get(storage->directories, key);
-        if (json_object_get(entry, "marker") ? host_storage_flag(entry, "pending")
-                                             : storage->is_busy)
+        const bool is_examined =
+            json_object_get(entry, "marker") && json_object_get(storage->tried, key);
+        if (host_storage_flag(file, "is_new") &&
+            (host_storage_flag(entry, "pending") || (!is_examined && storage->is_busy)))
             return true;
     }
     return false;
@@ -568,11 +559,9 @@ void host_storage_add_errors(const struct host_storage *storage, json_t *facts)
     json_t *pool;
     size_t i;
     json_array_foreach (json_object_get(facts, "pools"), i, pool) {
-        char key[NAME_LIMIT + 2];
-        snprintf(key, sizeof(key), "%s:", json_field_text(pool, "name"));
+        const json_t *entry = json_object_get(storage->directories, storage_key_of(pool).text);
         if (!json_object_get(pool, "error"))
-            json_object_set(pool, "error",
-                            json_object_get(json_object_get(storage->directories, key), "error"));
+            json_object_set(pool, "error", json_object_get(entry, "error"));
     }
 }
 
@@ -590,6 +579,7 @@ void host_storage_close(struct host_storage *storage)
     free(storage->output);
     json_decref(storage->directories);
     json_decref(storage->survey);
+    json_decref(storage->keys);
     json_decref(storage->uses);
     json_decref(storage->request);
     json_decref(storage->tried);

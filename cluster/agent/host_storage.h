@@ -1,4 +1,4 @@
-// Keeps the entries of this host's storage directories up to date, and proves them to other hosts
+// Keeps the entries of this host's pools up to date, and proves them to other hosts
 // (cluster/records/storage_proofs.h).
 //
 // The host's record is the only state. Storage can hang, so a worker examines the markers: once a
@@ -20,7 +20,8 @@ struct host_storage {
     uint64_t hosts_version; // of the records from which the survey was made
     uint64_t polled_version;
     bool publishes_survey;
-    json_t *uses;    // by machine: {"version", "list": [{"name", "disk", "is_new"}]}
+    json_t *uses;    // by machine: {"version", "files": {NAME: {"key", "path", "is_new"}}}
+    json_t *keys;    // the set of keys that need an entry, besides this host's pools
     json_t *request; // of the last worker
     json_t *tried;   // the set of keys for which that worker has printed a result
     char *output;    // what it has printed, or NULL
@@ -38,7 +39,7 @@ void host_storage_learn(struct host_storage *storage, const struct record_view *
 // Starts the worker when it is due, and takes its results.
 void host_storage_poll(struct host_storage *storage, const struct host_entry *self,
                        const json_t *facts);
-// Whether the directory of a new disk of this machine still waits for its marker or its proof.
+// Whether the pool of a new disk of this machine still waits for its marker or its proof.
 bool host_storage_is_awaited(const struct host_storage *storage, const char *uuid);
 // Adds "error" to those pools of the facts whose directory lacks its marker.
 void host_storage_add_errors(const struct host_storage *storage, json_t *facts);

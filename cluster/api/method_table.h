@@ -71,8 +71,7 @@ const struct api_method_entry api_methods[] = {
      .verb = "POST", .path = "/v1/hosts/{host}/adopt-storage",
      .summary =
          "Makes a host accept the directory that it has now, also in place of dead hosts' storage.",
-     PARAMS(HOST, {"storage", API_STRING, "a pool or a directory, as `cluster.storage` names it",
-                   .min = 1, .max = 256})},
+     PARAMS(HOST, {"storage", API_STRING, "The name of the pool", .min = 1, .max = 256})},
     {"cluster.remove", METHOD(api_cluster_remove), API_OPERATOR, API_MEMBERS_ONLY,
      .several_steps = true, .verb = "DELETE", .path = "/v1/hosts/{host}",
      .summary = "Removes a host's records and its member of the store. Fails with `wrong-state` "

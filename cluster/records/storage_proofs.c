@@ -6,6 +6,7 @@
 #include "base/json_fields.h"
 #include "base/text/text_list.h"
 #include "cluster/records/host_health.h"
+#include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/whereabouts.h"
 #include "host/pools/pools.h"
@@ -35,22 +36,43 @@ bool storage_entry_holds(const json_t *entry)
     return *json_field_text(entry, "proof") && !json_object_get(entry, "error");
 }
 
-bool storage_key_of(const json_t *directories, const char *path, char key[PATH_MAX])
+struct storage_key storage_key_of(const json_t *pool)
 {
-    const size_t pool = pool_name_length(path);
-    if (!pool) {
-        const size_t length = pool_storage_length(path);
-        snprintf(key, PATH_MAX, "%.*s", length ? (int)length : 1, path);
-        return path[0] == '/' &&
-               (strncmp(path, "/dev/", 5) != 0 || strncmp(path, "/dev/shm/", 9) == 0);
-    }
-    snprintf(key, PATH_MAX, "%.*s", (int)pool + 1, path);
-    const json_t *entry = json_object_get(directories, key);
-    // A directory in a shared pool may be another mount.
-    if (!storage_flag(entry, "local"))
-        snprintf(key, PATH_MAX, "%.*s", (int)(pool + 1 + pool_storage_length(path + pool + 1)),
-                 path);
-    return !storage_flag(entry, "exempt");
+    struct storage_key key;
+    snprintf(key.text, sizeof(key.text), "%s:", json_field_text(pool, "name"));
+    return key;
+}
+
+struct storage_key storage_file_id(const char *name)
+{
+    struct storage_key id;
+    snprintf(id.text, sizeof(id.text), "%llx", (unsigned long long)storage_hash(1, name));
+    return id;
+}
+
+const json_t *storage_old_entry(const json_t *directories, const char *name)
+{
+    const size_t pool = pool_name_length(name), prefix = pool ? pool + 1 : 0;
+    const json_t *entry =
+        json_object_getn(directories, name, prefix + pool_storage_length(name + prefix));
+    return json_object_get(entry, "marker") ? entry : NULL;
+}
+
+bool storage_is_outside(const json_t *directories, const json_t *pool, const char *name)
+{
+    const json_t *entry = json_object_get(directories, storage_key_of(pool).text);
+    return json_object_get(json_object_get(entry, "outside"), storage_file_id(name).text);
+}
+
+const json_t *storage_entry_of(const json_t *directories, const json_t *pool, const char *name)
+{
+    const json_t *entry = json_object_get(directories, storage_key_of(pool).text);
+    // 0.4.0 doesn't report "outside", so its proof of a pool says nothing about subdirectories.
+    const bool is_settled = json_object_get(entry, "outside") && json_object_get(entry, "proof") &&
+                            !storage_flag(entry, "pending");
+    if (is_settled || storage_flag(entry, "local"))
+        return entry;
+    return storage_old_entry(directories, name) ?: entry;
 }
 
 json_t *storage_proofs_of_host(const struct host_entry *host)
@@ -216,25 +238,6 @@ bool storage_last_host_is_forgotten(const struct record_view *view,
     return owner->disks.proofs[0] && !(last && last->host.mod);
 }
 
-// The record has one proof for each shared directory, in the order of the disks.
-json_t *storage_recorded_proof(const json_t *directories, const struct machine_entry *entry,
-                               const char *wanted)
-{
-    json_auto_t *proofs = storage_split(entry->owner.disks.proofs), *by_key = json_object();
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
-        char key[PATH_MAX];
-        if (disk->read_only || !storage_key_of(directories, disk->path, key) ||
-            storage_flag(json_object_get(directories, key), "local") ||
-            json_object_get(by_key, key))
-            continue;
-        json_object_set(by_key, key, json_array_get(proofs, json_object_size(by_key)));
-    }
-    return json_incref(json_object_get(by_key, wanted));
-}
-
 bool storage_has_all(const json_t *proofs, const json_t *needed)
 {
     for (size_t i = 0; i < json_array_size(needed); i++)
@@ -268,7 +271,8 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
 {
     const struct host_entry *host = record_view_host(view, name);
     json_auto_t *directories = storage_directories_of(host);
-    json_auto_t *proofs = storage_proofs_of_host(host);
+    json_auto_t *proofs = storage_proofs_of_host(host),
+                *facts = host ? networks_facts_of(host) : NULL;
     auto_whereabouts struct whereabouts where = {0};
     whereabouts_declared(&where, view, entry, entry->machine.next ?: entry->machine.description,
                          NULL);
@@ -286,10 +290,11 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
     cluster_description_parse(&description, text, NULL);
     for (unsigned i = 0; i < description.config.disk_count; i++) {
         const struct disk_config *disk = &description.config.disks[i];
-        char key[PATH_MAX];
-        if (disk->read_only || !storage_key_of(directories, disk->path, key))
+        const json_t *pool = whereabouts_pool_of(facts, disk->path);
+        const bool is_file = pool ? !json_object_get(pool, "type") : disk->path[0] == '/';
+        if (disk->read_only || !is_file)
             continue;
-        const json_t *own = json_object_get(directories, key);
+        const json_t *own = storage_entry_of(directories, pool, disk->path);
         const bool is_new = new_disks >> i & 1;
         const bool is_known = json_object_get(own, "marker") || json_object_get(own, "error");
         const bool needs_stamp = must_prove && !is_new && !storage_flag(own, "local");

@@ -1,8 +1,8 @@
 // Proofs of shared storage: a machine changes its host without a copy of its disks only if both
 // hosts have proved to reach the same files (docs/internals/leases.md, "Shared storage is proved").
 //
-// A storage directory holds writable disks, and is known by its key: "POOL:", "POOL:DIRECTORY" or a
-// plain path. `storage` in a host's record has an entry for each key under "directories":
+// Each directory pool has one marker and one proof. `storage` in a host's record has an entry for
+// each pool under "directories", with the key "POOL:":
 //
 //   directory   the path on that host
 //   marker      the ID of the marker that the host has accepted (host/disks/storage_marker.h)
@@ -14,9 +14,15 @@
 //   sees        with `error`: the ID of another marker that is there
 //   knows       without `marker`: the survey's "markers" when the host found none
 //   local       the directory is a `local` pool, whose disks migrations copy
+//   outside     the set of files (storage_file_id()) that this host's machines have in the pool,
+//   but
+//               on another mount or behind a link. The proof doesn't cover them
 //   exempt      the pool isn't a directory, and its volumes have identities of their own
 //   adopt       the host accepts what it finds, at an operator's request
 //   inherits    proofs of lost hosts, whose machines an operator has allowed to start here
+//
+// Version 0.4.0 also created entries with the keys "POOL:DIRECTORY" and "/DIRECTORY". They are kept
+// as long as a host with that version or a machine's record relies on them.
 //
 // This code is pure.
 #pragma once
@@ -30,9 +36,20 @@
 json_t *storage_directories_of(const struct host_entry *host);
 // Whether the entry's directory has the accepted marker.
 bool storage_entry_holds(const json_t *entry);
-// Writes the key for a disk's path, as a description has it, on the host with these directories.
-// Returns false for disks that are no files.
-bool storage_key_of(const json_t *directories, const char *path, char key[PATH_MAX]);
+struct storage_key {
+    char text[NAME_LIMIT + 2];
+};
+// In these functions, `pool` comes from whereabouts_pool_of() and may be NULL, `name` is a file as
+// the machine's configuration names it, and returned entries belong to `directories`.
+struct storage_key storage_key_of(const json_t *pool);
+// Returns a hash, which keeps long paths out of the host's record.
+struct storage_key storage_file_id(const char *name);
+bool storage_is_outside(const json_t *directories, const json_t *pool, const char *name);
+// Returns the entry that 0.4.0 created for the file's directory, or NULL.
+const json_t *storage_old_entry(const json_t *directories, const char *name);
+// Returns the pool's entry or, until the pool is proved, storage_old_entry(). NULL if neither
+// exists.
+const json_t *storage_entry_of(const json_t *directories, const json_t *pool, const char *name);
 // Returns a new list of the proofs that a host has.
 json_t *storage_proofs_of_host(const struct host_entry *host);
 // Returns a new list of the proofs in a record, which are separated by spaces.
@@ -63,10 +80,6 @@ const char *storage_last_host(const struct owner_record *owner);
 // joined since the cluster's restore.
 bool storage_last_host_is_forgotten(const struct record_view *view,
                                     const struct owner_record *owner);
-// Returns a new string: the proof that the machine's record has for a key, or NULL. `directories`
-// are those of any host with the machine's pools.
-json_t *storage_recorded_proof(const json_t *directories, const struct machine_entry *entry,
-                               const char *key);
 
 // Returns a new list for storage_markers_check(), for a start of this description on a host.
 // `new_disks` has one bit for each disk that the host may create. A migration's target needs no

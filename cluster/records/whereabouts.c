@@ -25,6 +25,8 @@ const json_t *whereabouts_pool_of(const json_t *facts, const char *path)
         while (length && directory[length - 1] == '/')
             length--;
         if (strncmp(whole, directory, length) == 0 && whole[length] == '/' &&
+            facts_find_pool(facts, storage_key_of(pool).text) == pool && // not a duplicate name
+
             (!found || length > strlen(json_field_text(found, "path"))))
             found = pool;
     }
@@ -128,14 +130,16 @@ static void whereabouts_classify_file(struct whereabouts *where, struct resource
              (is_nbd && !(file->kind & RESOURCES_DATA)))
         file->class = RESOURCE_SHARED;
     file->is_fixed = file->class == RESOURCE_PINNED && file->pool[0];
+    file->is_outside =
+        file->class == RESOURCE_SHARED && storage_is_outside(directories, pool, file->name);
+    if (file->is_outside)
+        file->class = RESOURCE_PINNED;
     // Volumes have identities of their own, whereas a directory could be a copy.
     if (file->class == RESOURCE_LOCAL || !(file->kind & RESOURCES_DATA) ||
         json_object_get(pool, "type") || (prefix && !pool && !owner->disks.proofs[0]))
         return;
-    char key[PATH_MAX];
-    const bool has_key =
-        file->class == RESOURCE_SHARED && storage_key_of(directories, file->name, key);
-    const json_t *storage = has_key ? json_object_get(directories, key) : NULL;
+    const json_t *storage =
+        file->class == RESOURCE_SHARED ? storage_entry_of(directories, pool, file->name) : NULL;
     json_t *proof = json_object_get(storage, "proof");
     const bool is_pending = json_is_true(json_object_get(storage, "pending"));
     if (!proof && file->kind == RESOURCE_VARIABLES)
@@ -408,7 +412,8 @@ static void whereabouts_propose_pool(const struct whereabouts *where, const char
     snprintf(text->fix, sizeof(text->fix),
              "add `host-pool = %.*s=%s` to each host's ferryd.conf, with `,local` appended unless "
              "they share that directory, and reload ferryd. This lets remote operators use every "
-             "file in the directory, and can change the default pool for new machines",
+             "file in the directory, and can change the default pool for new machines. "
+             "Symbolic links in a pool aren't followed",
              (int)strlen(name) - 1, name, directory);
 }
 
@@ -427,6 +432,13 @@ struct tie_text whereabouts_explain(const struct whereabouts *where, const struc
     } else if (tie->kind == RESOURCE_SOCKET) {
         why = "is a socket on its host";
         strcpy(text.fix, "remove the device that uses it");
+    } else if (tie->is_outside) {
+        char path[PATH_MAX];
+        why = "is on another mount or behind a link inside its pool";
+        if (facts_resolve(where->facts, tie->name, path, NULL) == 0 &&
+            pool_storage_length(path) >
+                strlen(json_field_text(whereabouts_pool_of(where->facts, path), "path")))
+            whereabouts_propose_pool(where, path, &text);
     } else if (tie->is_alone || (tie->pool[0] && !whereabouts_pool_of(where->facts, tie->name))) {
         why = tie->is_alone ? "is in a pool that no other host has proved to share"
                             : "is in a pool that its host no longer declares";

@@ -34,9 +34,10 @@ struct resource {
     const char *pool; // or ""
     // What another host must offer (struct host_offer): a pool or network, and a proof. NULL: none.
     const char *need, *proof;
-    bool is_new;   // the machine hasn't used it yet, so it needs no proof
-    bool is_alone; // it's declared as shared, but pinned because no other host has it
-    bool is_fixed; // it's pinned in a pool that can't be shared or copied, such as local LVM
+    bool is_new;     // the machine hasn't used it yet, so it needs no proof
+    bool is_outside; // its path is in a shared pool, but a mount or a link leads elsewhere
+    bool is_alone;   // it's declared as shared, but pinned because no other host has it
+    bool is_fixed;   // it's pinned in a pool that can't be shared or copied, such as local LVM
     bool
         is_waived; // an operator has bound the machine to another host, and vouches that it's there
 };

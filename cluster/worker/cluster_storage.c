@@ -9,13 +9,11 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "devices/block/block_image.h"
 #include "host/disks/storage_marker.h"
 #include "host/pools/pools.h"
-#include "vmm/config/path_rules.h"
 
 enum { PROBE_INTERVAL_MS = 50, THREAD_STACK_BYTES = 256 << 10 };
 
@@ -26,42 +24,46 @@ struct examination {
     bool has_thread;
 };
 
-// The descriptor comes from the disk's path, which the path access policy has allowed. So no client
-// gets a marker into a directory in which it can't have a disk.
-static bool cluster_storage_has_disk(int directory, const json_t *use)
+// Returns a new set of the requested files that aren't on the pool's own storage.
+static json_t *cluster_storage_find_outside(const json_t *request)
 {
-    const char *disk = json_field_text(use, "disk"), *name;
-    char marker[PATH_MAX];
-    struct stat own, other;
-    snprintf(marker, sizeof(marker), "%.*s/" STORAGE_MARKER_NAME, (int)pool_storage_length(disk),
-             disk);
-    auto_close int parent = path_open_parent(marker, &name);
-    if (parent < 0 || fstat(parent, &other) != 0 || fstat(directory, &own) != 0)
-        return false;
-    if (own.st_dev != other.st_dev || own.st_ino != other.st_ino)
-        return false;
-    auto_close int file = path_open(disk, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
-    return file >= 0 || (file == -ENOENT && json_is_true(json_object_get(use, "is_new")));
+    json_t *outside = json_object(), *file;
+    const char *id;
+    json_object_foreach (json_object_get(request, "files"), id, file)
+        if (!storage_marker_covers(json_field_text(request, "directory"),
+                                   json_field_text(file, "path")))
+            json_set_change(outside, id, true);
+    return outside;
 }
 
 static bool cluster_storage_may_create(int directory, const json_t *request)
 {
-    const json_t *uses = json_object_get(request, "create");
+    const char *path = json_field_text(request, "directory"), *id;
+    const bool is_first = json_is_false(json_object_get(request, "is_taken"));
+    json_t *file;
     struct statx st;
-    bool may = json_is_true(json_object_get(request, "create_mounted")) &&
-               statx(directory, "", AT_EMPTY_PATH, 0, &st) == 0 &&
+    bool may = is_first && statx(directory, "", AT_EMPTY_PATH, 0, &st) == 0 &&
                (st.stx_attributes & STATX_ATTR_MOUNT_ROOT);
+    json_object_foreach (json_object_get(request, "files"), id, file) {
+        const char *disk = json_field_text(file, "path");
+        const json_t *old = json_object_get(file, "beside"),
+                     *is_new = json_object_get(file, "is_new");
+        if (!is_new || !json_object_get(request, "is_taken") || !storage_marker_covers(path, disk))
+            continue;
+        if (old && storage_marker_check(disk, old, NULL) != 0)
+            return false;
+        may |= json_is_true(is_new) ? is_first : access(disk, F_OK) == 0;
+    }
     may |= json_is_true(json_object_get(request, "adopt"));
-    for (size_t i = 0; i < json_array_size(uses) && !may; i++)
-        may = cluster_storage_has_disk(directory, json_array_get(uses, i));
-    return may && pool_check_mounted(json_field_text(request, "directory"), NULL) == 0;
+    return may && pool_check_mounted(path, NULL) == 0;
 }
 
 static void cluster_storage_print(const char *key, const struct storage_marker *marker,
-                                  const char *error, const char *proof)
+                                  const char *error, const char *proof, json_t *outside)
 {
-    json_auto_t *line = json_pack("{s:s, s:s, s:s, s:s*, s:s*}", "key", key, "marker", marker->id,
-                                  "stamp", marker->stamp, "error", error, "proof", proof);
+    json_auto_t *line =
+        json_pack("{s:s, s:s, s:s, s:s*, s:s*, s:O*}", "key", key, "marker", marker->id, "stamp",
+                  marker->stamp, "error", error, "proof", proof, "outside", outside);
     auto_free char *text = line ? json_dumps(line, JSON_COMPACT) : NULL;
     if (text)
         printf("%s\n", text);
@@ -95,7 +97,7 @@ static void cluster_storage_compare_locks(const struct examination *e, int direc
         for (size_t i = 0; i < json_array_size(seek); i++) {
             const char *proof = json_string_value(json_array_get(seek, i));
             if (proof && block_image_has_probe(fd, false, cluster_storage_probe_of(proof))) {
-                cluster_storage_print(e->key, &marker, NULL, proof);
+                cluster_storage_print(e->key, &marker, NULL, proof, NULL);
                 return;
             }
         }
@@ -112,24 +114,12 @@ static void *cluster_storage_examine_one(void *opaque)
     if (fd == -ENOENT && directory >= 0 && cluster_storage_may_create(directory, e->request) &&
         storage_marker_create(directory) == 0)
         fd = storage_marker_open(directory, O_RDONLY, &marker);
-    cluster_storage_print(e->key, &marker, fd < 0 && fd != -ENOENT ? strerror(-fd) : NULL, NULL);
+    json_auto_t *outside = directory < 0 ? NULL : cluster_storage_find_outside(e->request);
+    cluster_storage_print(e->key, &marker, fd < 0 && fd != -ENOENT ? strerror(-fd) : NULL, NULL,
+                          outside);
     if (fd >= 0 && (json_object_get(e->request, "hold") || json_object_get(e->request, "seek")))
         cluster_storage_compare_locks(e, directory);
     return NULL;
-}
-
-// A disk whose rules can't be applied gets no marker.
-static void cluster_storage_apply_rules(json_t *request)
-{
-    const char *key;
-    json_t *one;
-    json_object_foreach (request, key, one) {
-        json_t *uses = json_object_get(one, "create");
-        for (size_t i = json_array_size(uses); i-- > 0;)
-            if (path_rules_apply(json_object_get(json_array_get(uses, i), PATH_RULES_KEY),
-                                 &(struct error){0}) != 0)
-                json_array_remove(uses, i);
-    }
 }
 
 // Each directory has a thread, so that storage which hangs doesn't delay the others.
@@ -138,7 +128,6 @@ int cluster_storage_examine(json_t *request, struct error *err)
     auto_free struct examination *all = calloc(json_object_size(request) + 1, sizeof(*all));
     if (!all)
         return error_set(err, ENOMEM, "out of memory");
-    cluster_storage_apply_rules(request);
     pthread_attr_t attributes;
     pthread_attr_init(&attributes);
     pthread_attr_setstacksize(&attributes, THREAD_STACK_BYTES);

@@ -5,19 +5,21 @@
 
 #include "base/error.h"
 
-// `request` has an object for each storage directory, by its key:
+// `request` has an object for each pool, by its key:
 //
 //   directory       its path on this host
-//   create          if it has no marker, make one: a list of {disk, is_new, path_rules}. One of
-//                   these disks must be in the directory, and must exist unless it is new
-//   create_mounted  or make one if the directory is a mount point
-//   adopt           or make one in any case
+//   files           by storage_file_id(): {path, is_new, beside}. Only writable files have
+//   `is_new`.
+//                   `beside` is a marker from 0.4.0, for storage_marker_check()
+//   is_taken        present if a missing marker may be created: for a writable file that is in use,
+//                   and, unless another host has a marker (true), for a new one or a mount point
+//   adopt           create a missing marker in any case
 //   hold            {marker, stamp, proof}: set this proof's lock, if the marker is unchanged
 //   seek            proofs whose locks to look for
 //
-// Prints a line {key, marker, stamp} for each directory as soon as it is known; "marker" is "" if
-// there is none, and "error" says why the directory can't be read. A further line has the "proof"
-// whose lock was seen. Ends after STORAGE_ROUND_SECONDS, unless storage hangs.
+// Prints a line {key, marker, stamp, outside} for each directory as soon as it is known; "marker"
+// is "" if there is none, and "error" says why the directory can't be read. A further line has the
+// "proof" whose lock was seen. Ends after STORAGE_ROUND_SECONDS, unless storage hangs.
 int cluster_storage_examine(json_t *request, struct error *err);
 
 enum { STORAGE_ROUND_SECONDS = 15 };

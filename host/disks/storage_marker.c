@@ -11,7 +11,6 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/files/confined_path.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 
@@ -20,7 +19,7 @@ enum { ID_LENGTH = 16, OPEN_FLAGS = O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEX
 // NFS would answer from its cache for up to a minute.
 static int storage_marker_stat(int fd, struct statx *st)
 {
-    const unsigned wanted = STATX_BASIC_STATS | STATX_BTIME | STATX_MNT_ID;
+    const unsigned wanted = STATX_BASIC_STATS | STATX_BTIME;
     return statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, wanted, st) == 0 ? 0 : -errno;
 }
 
@@ -118,22 +117,26 @@ int storage_marker_check_writable(const char *path, struct error *err)
     return fd == -EROFS ? error_set(err, EROFS, "'%s' has become read-only", path) : 0;
 }
 
-// A link or a mount can lead from the proved directory to other storage. The start reports a disk
-// that can't be opened.
-static bool storage_marker_covers(int marker, const char *path)
+bool storage_marker_covers(const char *directory, const char *path)
 {
-    struct statx own, disk;
-    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
-    if (fd < 0)
-        return true;
-    if (storage_marker_stat(marker, &own) != 0 || storage_marker_stat(fd, &disk) != 0)
+    const unsigned wanted = STATX_TYPE | STATX_MNT_ID;
+    struct statx pool, part;
+    char rest[PATH_MAX];
+    if (statx(AT_FDCWD, directory, 0, wanted, &pool) != 0)
         return false;
-    return !S_ISREG(disk.stx_mode) || own.stx_mnt_id == disk.stx_mnt_id;
+    snprintf(rest, sizeof(rest), "%s", path);
+    do {
+        if (statx(AT_FDCWD, rest, AT_SYMLINK_NOFOLLOW, wanted, &part) == 0 &&
+            (S_ISLNK(part.stx_mode) || part.stx_mnt_id != pool.stx_mnt_id))
+            return false;
+        char *slash = strrchr(rest, '/');
+        rest[slash ? slash - rest : 0] = 0;
+    } while (strlen(rest) > strlen(directory));
+    return true;
 }
 
 // A machine's record keeps only 200 characters of a message.
-static int storage_marker_check(const struct disk_config *disk, const json_t *expected,
-                                struct error *err)
+int storage_marker_check(const char *file, const json_t *expected, struct error *err)
 {
     const char *path = json_field_text(expected, "directory");
     struct storage_marker found = {0};
@@ -151,11 +154,11 @@ static int storage_marker_check(const struct disk_config *disk, const json_t *ex
     if (!json_object_get(expected, "stamp"))
         return 0;
     if (fd < 0 || strcmp(found.stamp, json_field_text(expected, "stamp")) != 0 ||
-        !storage_marker_covers(fd, disk->path))
+        !storage_marker_covers(path, file))
         return error_set(err, ESTALE,
                          "this host hasn't proved that its disk%u is the file that the machine has "
                          "used last, and not a copy",
-                         disk->number);
+                         (unsigned)json_field_number(expected, "number"));
     return 0;
 }
 
@@ -168,7 +171,7 @@ int storage_markers_check(const struct machine_config *config, const json_t *exp
         const struct disk_config *disk =
             machine_config_find_disk(config, (unsigned)json_field_number(one, "number"));
         if (disk)
-            r = storage_marker_check(disk, one, err);
+            r = storage_marker_check(disk->path, one, err);
     }
     return r;
 }

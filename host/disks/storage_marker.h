@@ -1,4 +1,4 @@
-// The marker of a directory in which a cluster keeps disks: a file with a random ID, which never
+// The marker of a pool in which a cluster keeps disks: a file with a random ID, which never
 // changes. It tells the storage from an empty mount point. A copy of the directory has the same ID,
 // but another stamp, and no lock on the original shows there (docs/internals/leases.md).
 //
@@ -35,6 +35,9 @@ int storage_marker_create(int directory);
 // Returns -EROFS with a message if the directory at `path` has a marker, and is read-only. Without
 // a marker it has never had a writable disk, and may be read-only on purpose.
 int storage_marker_check_writable(const char *path, struct error *err);
+// Whether a path below the pool's directory crosses neither a mount point nor a symbolic link,
+// which ferry doesn't follow in pools. The file doesn't have to exist.
+bool storage_marker_covers(const char *directory, const char *path);
 
 // Checks the directories of a machine's disks before a start, or before a disk is created.
 // `expected` may be NULL, or is a list of:
@@ -48,3 +51,5 @@ int storage_marker_check_writable(const char *path, struct error *err);
 // Returns 0, or -ESTALE with a message. Changes nothing.
 int storage_markers_check(const struct machine_config *config, const json_t *expected,
                           struct error *err);
+// Checks one element of that list, for the disk at `file`.
+int storage_marker_check(const char *file, const json_t *expected, struct error *err);

@@ -128,7 +128,7 @@ int pool_delete_volume(const char *path, const struct uuid *machine, const struc
                        struct error *err);
 // Whether ferry has chosen this name for a new volume: NAME-1f2e3d4c, with a random number.
 bool pool_volume_is_generated(const char *volume);
-// Returns how much of a disk's path names the directory with the storage's marker: the disk's own
+// Returns how much of a disk's path names the directory that the user chose: the disk's own
 // directory, or the one above a directory that ferry has named for a machine. No slash is included
 // at the end.
 size_t pool_storage_length(const char *path);

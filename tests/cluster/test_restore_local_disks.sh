@@ -7,7 +7,7 @@ security=
 . tests/lib/hosts.sh
 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms"
 
-mkdir "$work/nfs" "$work/all" "$work/srv"
+mkdir "$work/nfs" "$work/all"
 for i in 1 2; do
     mkdir "$work/own$i"
     facts "$i" --host-pool "own=$work/own$i,local" --host-pool "nfs=$work/nfs,local" --host-pool "all=$work/all"
@@ -24,7 +24,7 @@ network_add 3
 host_boot 3 --role learner --join "$(on 1 cluster token --quiet)@$(member_address 1)"
 await hosts_alive 3
 require "a third host has a machine with shared disks" quiet on 1 vm create mail --wait --kernel "$guest" --append test=idle \
-    --memory 32M --host h3 --disk all:1M --disk "$work/srv/mail.img,size=1M"
+    --memory 32M --host h3 --disk all:1M --disk "$shared/mail.img,size=1M"
 quiet on 1 vm set mail --any-host
 await machine_runs_with mail .deadline
 require "a backup is made" on 1 cluster backup "$work/saved"
@@ -47,8 +47,8 @@ check "the status says how the lost host's machine can start" await status_warns
 check "an operator adopts its pool" on 1 cluster adopt-storage h1 all
 is_adopted() { on 1 cluster storage --host h1 | grep "all: *shared"; }
 await is_adopted
-invariant "which says nothing about its other directory" eval 'on 1 vm explain mail | grep -q "^h1.*proved to share"'
-check "and that directory, which no host knows any more" on 1 cluster adopt-storage h1 "$work/srv"
+invariant "which says nothing about its other pool" eval 'on 1 vm explain mail | grep -q "^h1.*proved to share"'
+check "and that pool" on 1 cluster adopt-storage h1 shared
 check "then the machine starts" await machine_is mail running
 
 check "the status says how to find the disk" status_warns "'db'.*ferry disk check --cluster"

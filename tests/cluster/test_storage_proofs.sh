@@ -5,10 +5,10 @@
 # Host 1 has a copy of that pool, which is renewed all the time, with its marker.
 . tests/lib/hosts.sh
 
-mkdir "$work/pool" "$work/copy" "$work/srv"
+mkdir "$work/pool" "$work/copy" "$shared/link" "$shared/sub" "$shared/mount" "$shared/inner"
 facts 1 --host-pool "data=$work/copy"
 facts 2 --host-pool "data=$work/pool"
-facts 3 --host-pool "data=$work/pool"
+facts 3 --host-pool "data=$work/pool" --host-pool "inner=$shared/inner,local"
 require "a cluster starts" hosts_start 1
 for members in 2 3; do
     network_add "$members"
@@ -80,11 +80,22 @@ facts 2 --host-pool "data=$work/pool"
 restart_ferryd 2
 check "with the former path, the host has its proof again" await has_states data: "unshared shared shared"
 
-# ---- plain paths ----
-truncate -s 1M "$work/srv/web.img"
-require "a machine has a disk by its path" create web h3 "$work/srv/web.img"
-check "whose directory all hosts prove" await has_states "$work/srv" "shared shared shared"
-quiet on 1 vm delete web --wait
+# ---- what a pool's proof covers ----
+check "a pool with only read-only files needs no marker" has_states shared: "unmarked unmarked unmarked"
+require "a machine has a disk in a subdirectory, by its path" create web h3 "$shared/sub/web.img,size=1M"
+check "which the pool's proof covers" await eval 'has_states shared: "shared shared shared" && runs_on web h3'
+says "so there is only one marker" 0 "$shared/.ferry-storage" find "$shared" -name .ferry-storage
+nsenter --target "$(cat "$work/init3")" --mount mount -t tmpfs none "$shared/mount"
+is_tied() { runs_on "$1" h3 false && on 1 cluster status --format json | grep "$2"; }
+for name in link mount inner; do
+    require "a machine has a disk in '$name'" create "$name" h3 "shared:$name/disk.img,size=1M"
+done
+mv "$shared/link" "$work/srv" && ln -s "$work/srv" "$shared/link"
+restart_ferryd 3
+check "a link that leaves the pool isn't covered" await is_tied link "behind a link"
+check "nor is another mount" await is_tied mount "another mount"
+check "and the innermost pool counts" await is_tied inner "local pool"
+quiet on 1 rm --force --yes web link mount inner
 
 # ---- an operator adopts the copy ----
 quiet on 1 vm stop db --wait

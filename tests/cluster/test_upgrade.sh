@@ -24,7 +24,7 @@ create() { # NAME [OPTION]...
 for i in 1 2 3; do
     check "a machine stays on host $i" create "still$i" --host "h$i" --disk "$work/still$i.img,size=16M"
 done
-check "another one migrates" create mover --disk "$work/mover.img,size=16M"
+check "another one migrates" create mover --disk "$shared/mover.img,size=16M"
 check "and one migrates only after the upgrade" create late --disk own:late.img,size=16M
 check "which has a snapshot" quiet on 1 snapshot late first --disks-only
 versions_are() { # FERRY...: the hosts have the versions of these programs
@@ -120,8 +120,8 @@ check "the one that migrated runs" await machine_is mover running
 check "all hosts vote as before" await hosts_vote 3
 check "and have the new version" await versions_are "$new_ferry"
 
-is_proved() { on 1 cluster storage --format json | jq -e --arg key "$work" '[.[] | select(.storage == $key).state] == ["shared", "shared", "shared", "shared"]'; }
-check "the hosts have proved the directory of the disks by themselves" await is_proved
+is_proved() { on 1 cluster storage --format json | jq -e --arg key shared: '[.[] | select(.storage == $key).state] == ["shared", "shared", "shared", "shared"]'; }
+check "the hosts have proved the pool by themselves" await is_proved
 check "so the machine that migrated keeps its failover" await machine_runs_with mover .deadline
 check "on all of them" eval '! on 1 vm explain mover | grep proved'
 

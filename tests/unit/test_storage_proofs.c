@@ -10,7 +10,7 @@
 #define COUNT(table) ((int)(sizeof(table) / sizeof((table)[0])))
 
 #define STORAGE(members)                                                                           \
-    "{\"directories\": {\"/srv\": {\"directory\": \"/srv\", \"marker\": \"m\", \"stamp\": "        \
+    "{\"directories\": {\"srv:\": {\"directory\": \"/srv\", \"marker\": \"m\", \"stamp\": "        \
     "\"1 2 3\", " members "}}}"
 #define PROOF(name) "\"proof\": \"" name "\""
 

@@ -8,6 +8,7 @@
 #include "cluster/api/methods.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/storage_proofs.h"
+#include "cluster/records/whereabouts.h"
 
 static const char *api_storage_state_of(const json_t *entry, const json_t *summary)
 {
@@ -62,42 +63,57 @@ int api_cluster_storage(struct api_call *call)
     return 0;
 }
 
+// A machine's record doesn't show which proof belongs to which pool, so a host only inherits the
+// proofs once it has adopted or proved all of the machine's pools.
+static bool api_storage_completes(const struct whereabouts *where, const json_t *own,
+                                  const char *key)
+{
+    bool uses_pool = false;
+    for (const struct resource *one = where->resources; one < where->resources + where->count;
+         one++) {
+        const json_t *entry =
+            json_object_get(own, storage_key_of(whereabouts_pool_of(where->facts, one->name)).text);
+        if (one->proof && entry == json_object_get(own, key))
+            uses_pool = true;
+        else if (one->proof && !json_object_get(entry, "inherits") &&
+                 !json_list_has(where->recorded, json_field_text(entry, "proof")))
+            return false;
+    }
+    return uses_pool;
+}
+
 // Lists the proofs for a key that only dead hosts have. No host can see their locks any more.
 // After a host's removal or the cluster's restore, only the machines' records have such proofs.
-static json_t *api_storage_list_lost(const struct record_view *view, const json_t *own,
-                                     const char *key)
+static json_t *api_storage_list_lost(const struct record_view *view, const char *host,
+                                     const json_t *own, const char *key)
 {
+    json_t *value;
+    const char *name;
+    size_t k;
     json_auto_t *dead = json_object(), *alive = json_object();
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
-        if (!entry->machine.mod || !storage_last_host_is_forgotten(view, &entry->owner))
+        const struct host_entry *last = record_view_host(view, whereabouts_holder(&entry->owner));
+        if (last && last->host.mod && !last->status.fenced)
             continue;
-        json_auto_t *proof = storage_recorded_proof(own, entry, key);
-        if (proof && strcmp(json_string_value(proof), DISK_NO_PROOF) != 0)
-            json_set_change(dead, json_string_value(proof), true);
+        auto_whereabouts struct whereabouts where = {0};
+        whereabouts_declared(&where, view, entry, entry->machine.description, host);
+        if (api_storage_completes(&where, own, key))
+            json_array_foreach (where.recorded, k, value)
+                json_set_change(dead, json_string_value(value), true);
     }
     for (size_t i = 0; i < view->host_count; i++) {
         json_auto_t *directories = storage_directories_of(&view->hosts[i]);
-        const json_t *entry = json_object_get(directories, key);
-        if (storage_entry_holds(entry))
-            json_set_change(view->hosts[i].status.fenced ? dead : alive,
-                            json_field_text(entry, "proof"), true);
+        const bool is_dead = view->hosts[i].status.fenced;
+        json_object_foreach (directories, name, value)
+            if (storage_entry_holds(value) && (!is_dead || strcmp(name, key) == 0))
+                json_set_change(is_dead ? dead : alive, json_field_text(value, "proof"), true);
     }
-    json_t *lost = json_array(), *value;
-    const char *proof;
-    json_object_foreach (dead, proof, value)
-        if (!json_object_get(alive, proof))
-            json_array_append_new(lost, json_string(proof));
+    json_t *lost = json_array();
+    json_object_foreach (dead, name, value)
+        if (!json_object_get(alive, name) && strcmp(name, DISK_NO_PROOF) != 0)
+            json_array_append_new(lost, json_string(name));
     return lost;
-}
-
-// A pool may be named without its colon, and a directory with a slash at its end.
-static void api_storage_read_key(const char *name, char key[PATH_MAX])
-{
-    size_t length = strlen(name);
-    while (length > 1 && name[length - 1] == '/')
-        length--;
-    snprintf(key, PATH_MAX, "%.*s%s", (int)length, name, name_is_valid(name) ? ":" : "");
 }
 
 static int api_storage_fill_adoption(struct api_call *call, struct change *change)
@@ -109,18 +125,20 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
         return api_refuse_host(call, name);
     if (!host_health_of(host).takes_machines)
         return error_set(&call->err, EBUSY, "host '%s' doesn't answer", name);
-    api_storage_read_key(api_text(call, "storage"), key);
+    const char *pool = api_text(call, "storage");
+    snprintf(key, sizeof(key), "%s%s", pool, name_is_valid(pool) ? ":" : "");
     json_auto_t *storage = host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
     json_t *directories = json_object_get(storage, "directories");
     json_t *directory = json_object_get(json_object_get(directories, key), "directory");
-    json_auto_t *lost = api_storage_list_lost(&call->view, directories, key);
-    if (!directories || (!directory && !json_array_size(lost)))
+    json_auto_t *lost = api_storage_list_lost(&call->view, name, directories, key);
+    if (!directory)
         return error_set(&call->err, ENOENT,
                          "host '%s' has no storage '%.200s' (`ferry cluster storage` lists it)",
                          name, key);
-    json_object_set_new(
-        directories, key,
-        json_pack("{s:O*, s:b, s:O}", "directory", directory, "adopt", true, "inherits", lost));
+    json_object_set_new(directories, key,
+                        json_pack("{s:O, s:O*, s:b, s:O}", "directory", directory, "outside",
+                                  json_object_get(json_object_get(directories, key), "outside"),
+                                  "adopt", true, "inherits", lost));
     // The result owns the text until the change is committed.
     auto_free char *text = json_dumps(storage, JSON_COMPACT | JSON_SORT_KEYS);
     json_decref(call->result);

@@ -10,6 +10,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/records/storage_proofs.h"
+#include "cluster/records/whereabouts.h"
 #include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
 #include "host/disks/storage_marker.h"
@@ -44,26 +45,23 @@ static int limit_networks(const struct runtime_dir *dir, const char *tenant,
     return r ? r : path_policy_limit_networks(config, json_string_value(networks), err);
 }
 
-// Fails if the directory of the disk lacks its marker.
+// Fails if the disk's pool is missing its marker.
 static int record_device_check_marker(const struct runtime_dir *dir, const char *host,
                                       const json_t *facts, const struct machine_config *config,
                                       struct error *err)
 {
     const struct disk_config *disk = &config->disks[0];
-    char key[PATH_MAX];
-    if (disk->read_only || !storage_key_of(NULL, disk->path, key))
+    const json_t *pool = whereabouts_pool_of(facts, disk->path);
+    if (disk->read_only || !pool)
         return 0;
-    if (facts_pool_has_copies(facts_find_pool(facts, key)))
-        key[pool_name_length(key) + 1] = 0;
     json_auto_t *result = NULL;
     int r =
         daemon_client_call(dir, "cluster.storage", json_pack("{s:s}", "host", host), &result, err);
-    json_t *row = json_list_find(json_object_get(result, "storage"), "storage", key);
+    json_t *row =
+        json_list_find(json_object_get(result, "storage"), "storage", storage_key_of(pool).text);
     if (r || (!*json_field_text(row, "marker") && !*json_field_text(row, "problem")))
         return r;
-    json_object_set_new(row, "number", json_integer(disk->number));
-    json_auto_t *expected = json_pack("[O]", row);
-    return storage_markers_check(config, expected, err);
+    return storage_marker_check(disk->path, row, err);
 }
 
 // Makes the disk's volume if it is a new one, and replaces POOL:FILE by this host's path. Fails if

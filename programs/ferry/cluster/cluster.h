@@ -13,10 +13,6 @@ void cluster_print_balance(const json_t *status);
 // Waits briefly until a drained host has handed the store's leadership and its only vote over.
 // Prints a warning if the store still needs the host.
 void cluster_await_handover(const struct common_options *common, const char *host);
-struct machine_config;
-// Prints a note if a host shares the directory of one of these disks with no other host.
-void cluster_note_unshared(const struct common_options *common,
-                           const struct machine_config *config);
 
 extern const struct subcommand cluster_backup, cluster_init, cluster_restore, cluster_release,
     cluster_join, cluster_voter, cluster_client_certificate, cluster_clients, cluster_client_revoke,
