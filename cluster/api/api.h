@@ -52,6 +52,7 @@ struct api_caller {
     char peer_address[CONNECTION_ADDRESS_TEXT]; // the caller's network address, or ""
     char tenant[NAME_LIMIT + 1]; // the caller only sees this tenant's machines; "": all
     bool is_host;                // the caller has the certificate of a host of this cluster
+    bool is_client_host;         // and that host isn't a member of the store
 };
 
 struct api {

@@ -14,10 +14,17 @@
 enum { LIMIT_MS = 60000, OUTPUT_LIMIT = 64 << 20 };
 
 json_t *api_worker_description(struct api_call *call, const struct machine_entry *entry,
-                               const char *text)
+                               const char *text, const struct whereabouts *files)
 {
     const struct host_entry *host = record_view_host(&call->view, call->api->host);
     json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    if (!json_object_get(facts, "pools"))
+        json_object_set_new(facts, "pools", json_array());
+    for (unsigned i = 0; files && i < files->count; i++)
+        if (!files->resources[i].kind) // a real pool of this name comes first
+            json_array_append_new(
+                json_object_get(facts, "pools"),
+                json_pack("{s:s, s:s}", "name", files->resources[i].pool, "path", "/nonexistent"));
     auto_description struct cluster_description description = {0};
     if (path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &description,
                              &call->err))

@@ -123,7 +123,8 @@ const struct api_method_entry api_methods[] = {
     {"vm.show", METHOD(api_vm_show), API_VIEWER, .for_tenants = true, .verb = "GET",
      .path = "/v1/machines/{name}",
      .summary = "Describes a machine. A deleted machine can only be found by its UUID.",
-     PARAMS(MACHINE),
+     PARAMS(MACHINE, {"disk", API_STRING,
+                      "an ID or `snapshots`: `last_host` is a host that can export it", OPTIONAL}),
      RESULT(
          MACHINE_BASICS, MACHINE_DETAILS,
          {"description", API_OBJECT, "as in [control.md](control.md#the-description)", OPTIONAL},
@@ -232,6 +233,11 @@ const struct api_method_entry api_methods[] = {
                    OPTIONAL, .min = 1}),
      RESULT({"disks", API_OBJECTS, "", .fields = disk_file_fields},
             {"problems", API_STRINGS, "problems that affect whole pools"})},
+    {"disk.probe", METHOD(api_disk_probe), API_OPERATOR, .slow = true, .reads = true,
+     .summary = "Only for hosts: looks for a file that is being added to a machine.",
+     PARAMS(HOST, {"path", API_STRING, ""}, {"origins", API_STRING, "as JSON text", OPTIONAL},
+            {"heir", API_STRING, "release a detached disk for this machine", OPTIONAL}),
+     RESULT({"state", API_INTEGER, "1: missing, 2: present, 3: claimed, 4: qcow2"})},
     {"disk.remove", METHOD(api_disk_remove), API_OPERATOR, API_OWN_HOST, .slow = true,
      .several_steps = true, .verb = "POST", .path = "/v1/hosts/{host}/remove-disk",
      .summary = "Deletes a disk or a copy that no machine needs.",
@@ -906,7 +912,8 @@ const struct api_method_entry api_methods[] = {
     {"vm.disk.locate", METHOD(api_vm_disk_locate), API_LOCAL, .reads = true,
      .summary =
          "Tells the process that serves `ferry disk export` where this host has a machine's disks.",
-     PARAMS(MACHINE), RESULT({"source", API_OBJECT, "only for ferryd of the same version"})},
+     PARAMS(MACHINE, {"disk", API_STRING, "its ID (default: the snapshots)", OPTIONAL}),
+     RESULT({"source", API_OBJECT, "only for ferryd of the same version"})},
     {"vm.stream", METHOD(NULL), API_LOCAL,
      .summary = "Connects a passed stream socket to a console, log or control socket on another "
                 "host. Fails with `not-supported` without TLS.",

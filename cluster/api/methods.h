@@ -175,15 +175,20 @@ void api_image_add_holders(struct api_call *call, json_t *image);
 int api_snapshots_check_change(struct api_call *call, const struct machine_entry *entry,
                                const char *next);
 
-// Returns the host that has the machine's disks, or NULL with an error. For the view of
-// api_read_machine(), to which it adds that host and this one.
-const char *api_snapshots_find_host(struct api_call *call, const struct machine_entry *entry);
+// What an operation reads: one of these sets of files, or else the disk with this ID.
+#define READS_BACKUP    "backup"
+#define READS_DATA      "data"      // the writable disks with their bases, and the UEFI variables
+#define READS_SNAPSHOTS "snapshots" // these are stored next to the first writable disk
+// Returns a live host with the current files, or NULL with an error. The view needs all hosts.
+const char *api_choose_reader(struct api_call *call, const struct machine_entry *entry,
+                              const char *reads);
 // Fails unless the machine's disks can be saved now: the machine must have run before, and must not
 // be starting or migrating.
 int api_snapshots_check_state(const struct machine_entry *entry, struct error *err);
 // Returns what a worker on this host must know of the machine (cluster_snapshots_ask()), or NULL
 // with an error.
-json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry);
+json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry,
+                                   const char *reads);
 
 // Adds a copy of the machine's record to the change, and returns it for editing. The change fails
 // if the stored record is modified meanwhile.
@@ -233,7 +238,7 @@ api_method api_vm_create, api_vm_set, api_vm_rules, api_vm_declare_dead;
 api_method api_image_list, api_image_copies, api_image_spread, api_image_import, api_image_remove,
     api_image_peers;
 api_method api_operation_list, api_operation_show, api_operation_cancel;
-api_method api_disk_list, api_disk_remove, api_disk_prune, api_disk_outdate;
+api_method api_disk_list, api_disk_remove, api_disk_prune, api_disk_outdate, api_disk_probe;
 api_method api_vm_snapshot_verify, api_vm_disk_locate;
 api_fill api_network_create, api_network_remove;
 api_method api_network_list, api_network_show, api_network_check, api_network_probe, api_vm_ports;

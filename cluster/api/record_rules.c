@@ -4,12 +4,15 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "cluster/api/addressing.h"
 #include "cluster/api/balance/survey.h"
 #include "cluster/api/methods.h"
+#include "cluster/api/named_files.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/tombstones.h"
+#include "cluster/records/whereabouts.h"
 #include "host/pools/pools.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/config/machine_slots.h"
@@ -91,30 +94,21 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
 
 // ---- bases ----
 
-// Whether `pooled` has the form POOL:FILE, and means the absolute path `path` on some host.
-static bool record_rules_resolves_to(const struct record_view *view, const char *pooled,
-                                     const char *path)
-{
-    char file[PATH_MAX];
-    for (size_t i = 0; *path == '/' && pool_name_length(pooled) && i < view->host_count; i++) {
-        json_auto_t *facts = json_loads(view->hosts[i].host.facts ?: "{}", 0, NULL);
-        if (facts_resolve(facts, pooled, file, NULL) == 0 && strcmp(file, path) == 0)
-            return true;
-    }
-    return false;
-}
-
-static bool record_rules_has_base(const struct record_view *view, const char *text,
+// Whether `path` is one of the machine's bases, as either a plain path or POOL:FILE.
+static bool record_rules_has_base(const struct record_view *view, const struct machine_entry *entry,
                                   const char *path)
 {
-    if (!text || !strstr(text, "\"base\""))
+    if (!strstr(entry->machine.description ?: "", "\"base\""))
         return false;
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const char *base = description.config.disks[i].base;
-        if (base && (strcmp(base, path) == 0 || record_rules_resolves_to(view, base, path) ||
-                     record_rules_resolves_to(view, path, base)))
+    char file[PATH_MAX], base[PATH_MAX];
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_declared(&where, view, entry, entry->machine.description, NULL);
+    const bool is_resolved = facts_resolve(where.facts, path, file, NULL) == 0;
+    for (unsigned i = 0; i < where.count; i++) {
+        const char *name = where.resources[i].name;
+        const bool is_alias = is_resolved && facts_resolve(where.facts, name, base, NULL) == 0 &&
+                              strcmp(base, file) == 0;
+        if (where.resources[i].kind == RESOURCE_BASE && (is_alias || strcmp(name, path) == 0))
             return true;
     }
     return false;
@@ -127,7 +121,7 @@ static int record_rules_check_not_base(struct api_call *call, const char *path)
     for (size_t i = 0; i < call->view.machine_count && !r; i++) {
         const struct machine_entry *other = &call->view.machines[i];
         if (other->owner.ran && !other->tombstone.mod &&
-            record_rules_has_base(&call->view, other->machine.description, path))
+            record_rules_has_base(&call->view, other, path))
             r = error_set(&call->err, EBUSY,
                           "writing to '%s' would destroy a disk of '%s', which is based on that "
                           "file. Use a copy or ',ro', or remove the disk from that machine",
@@ -283,11 +277,15 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     const bool grows = after->desired == DESIRED_RUNNING && record_rules_enlarges(*before, *after);
     if (!r && (starts || grows) && call->view.settings.keep_room)
         r = survey_admit(call, entry, put->key.name, change);
-    if (r || !after->tenant[0] || (!is_edited && !starts))
-        return r;
-    // The quota counts the tenant's other machines, which these two functions don't read.
-    assert(call->read != api_read_machine && call->read != api_read_machine_and_hosts);
-    return api_reserve(call, put->key.name, after, change);
+    if (!r && after->tenant[0] && (is_edited || starts)) {
+        // The quota counts the tenant's other machines, which these two functions don't read.
+        assert(call->read != api_read_machine && call->read != api_read_machine_and_hosts);
+        r = api_reserve(call, put->key.name, after, change);
+    }
+    // Clones, restored machines and arriving machines only have files that ferry chose.
+    if (!r && call->method && text_list_has("vm.create vm.set vm.rules", ' ', call->method->name))
+        r = named_files_check(call, entry, after, change);
+    return r;
 }
 
 // ---- a change ----

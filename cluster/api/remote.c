@@ -72,6 +72,7 @@ struct api_caller api_caller_of(const struct api *api, const struct tls_subject 
              subject->name);
     snprintf(caller.tenant, sizeof(caller.tenant), "%.40s", subject_tenant(subject));
     caller.is_host = !subject->client;
+    caller.is_client_host = subject_is_client_host(subject);
     return caller;
 }
 

@@ -16,6 +16,7 @@
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/restored.h"
 #include "cluster/records/usage.h"
+#include "cluster/records/whereabouts.h"
 
 void manager_init(struct manager *manager,
                   bool (*place)(void *opaque, const struct record_view *view,
@@ -424,23 +425,26 @@ static void complete_changes(const struct record_view *view, struct manager_chan
         usage_follow(view, &changes->changes[i], NULL);
 }
 
-static bool manager_host_is_alive(const struct host_entry *host)
-{
-    return host && host->status.mod && !host->status.fenced;
-}
-
-// Chooses the host that removes the machine's own files: the last host that ran the machine, or
-// another if that host is lost.
+// Chooses a host to remove each of the machine's disks. It must have the disk itself rather than a
+// copy, so a disk that only a lost host has is removed when that host returns.
 static void add_cleaner(const struct record_view *view, struct cleanup_hosts *hosts,
                         const struct machine_entry *entry)
 {
-    const struct host_entry *cleaner = record_view_host(view, entry->owner.home);
+    auto_whereabouts struct whereabouts where = {0};
     if (!entry->tombstone.files[0] || !entry->owner.home[0])
         return;
-    for (size_t i = 0; i < view->host_count && !manager_host_is_alive(cleaner); i++)
-        cleaner = &view->hosts[i];
-    if (manager_host_is_alive(cleaner))
-        cleanup_hosts_add(view, hosts, cleaner->name, cleaner->status.incarnation);
+    whereabouts_declared(&where, view, entry, entry->machine.description,
+                         entry->owner.ran ? NULL : entry->owner.home);
+    const unsigned count = MAX(where.count, 1);
+    where.count = 1;
+    for (unsigned i = 0; i < count; i++) {
+        where.resources[0] = where.resources[i];
+        const struct host_entry *host = whereabouts_find_host(&where, view, RESOURCES_DATA, "")
+                                            ?: record_view_host(view, where.holder);
+        if (host &&
+            (strcmp(host->name, where.holder) == 0 || where.resources[0].kind & RESOURCES_DATA))
+            cleanup_hosts_add(view, hosts, host->name, host->status.incarnation);
+    }
 }
 
 // Removes the records of a deleted machine without an owner, so that its name is free again. The

@@ -3,9 +3,9 @@
 #include <string.h>
 
 #include "base/json_fields.h"
-#include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
+#include "cluster/records/whereabouts.h"
 #include "vmm/config/cluster_description.h"
 
 struct disk_request {
@@ -27,7 +27,7 @@ static json_t *disk_users_add_use(struct disk_request *request, const struct mac
         return NULL;
     json_t *use = json_pack(
         "{s:s, s:s, s:s, s:b}", "machine", entry->uuid, "path", path, "file", file, "local",
-        json_is_false(json_object_get(facts_find_pool(request->facts, path), "shared")));
+        json_is_false(json_object_get(whereabouts_pool_of(request->facts, path), "shared")));
     if (json_array_append_new(request->uses, use) == 0)
         return use;
     request->is_incomplete = true;

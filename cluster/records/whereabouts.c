@@ -371,6 +371,21 @@ void whereabouts_of_next(struct whereabouts *where, const struct record_view *vi
 
 // ---- answers ----
 
+const struct host_entry *whereabouts_find_host(const struct whereabouts *where,
+                                               const struct record_view *view, unsigned purpose,
+                                               const char *preferred)
+{
+    const char *const first[] = {where->holder, preferred};
+    for (size_t i = 0; i < 2 + view->host_count; i++) {
+        const struct host_entry *host =
+            i < 2 ? record_view_host(view, first[i]) : &view->hosts[i - 2];
+        if (host && host->host.mod && !host->status.fenced &&
+            whereabouts_judge(where, host, purpose, NULL) == WHEREABOUTS_HAS)
+            return host;
+    }
+    return NULL;
+}
+
 const struct resource *whereabouts_tie(const struct whereabouts *where, unsigned purpose)
 {
     for (unsigned i = 0; i < where->count; i++)

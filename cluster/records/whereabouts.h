@@ -97,6 +97,11 @@ enum whereabouts_answer whereabouts_judge(const struct whereabouts *where,
                                           const struct host_entry *host, unsigned purpose,
                                           const struct resource **obstacle);
 
+// Returns a live host that has them: the holder, `preferred`, or any other. NULL if there is none.
+const struct host_entry *whereabouts_find_host(const struct whereabouts *where,
+                                               const struct record_view *view, unsigned purpose,
+                                               const char *preferred);
+
 // Why a resource ties its machine, and how to fix that. Both can contain host paths, so show
 // tenants only `why`, after record_text_hide_names().
 struct tie_text {

@@ -1,6 +1,7 @@
 #include "cluster/worker/cluster_inventory.h"
 
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <libgen.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,9 +19,11 @@
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
+#include "host/images/image_format.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
 #include "host/snapshots/snapshot_transfer.h"
+#include "vmm/config/path_rules.h"
 
 struct survey {
     const json_t *request, *machines;
@@ -58,7 +61,8 @@ static bool survey_flag(const json_t *object, const char *name)
 // ---- finding files ----
 
 // Returns NULL if out of memory, or if the name isn't UTF-8.
-static json_t *survey_add(struct survey *survey, const char *path, const char *file, bool is_local)
+static json_t *survey_add(const struct survey *survey, const char *path, const char *file,
+                          bool is_local)
 {
     char inode[48];
     struct stat st = {0};
@@ -535,6 +539,33 @@ static int survey_list(const struct survey *survey, json_t **result, struct erro
     return 0;
 }
 
+// With "heir", another machine's detached disk loses its epoch file, so that the heir can claim it.
+static int survey_probe(const struct survey *survey, json_t **result, struct error *err)
+{
+    const char *file = json_field_text(survey->request, "file");
+    const char *heir = json_string_value(json_object_get(survey->request, "heir"));
+    if (path_rules_apply(json_object_get(survey->request, "rules"), err))
+        return -err->code;
+    auto_close int lock = -1, fd = path_open(file, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    struct finding f;
+    const bool is_file =
+        file[0] == '/' && fnmatch("/dev/!(shm)/*", file, FNM_EXTMATCH | FNM_PATHNAME) != 0;
+    if (fd < 0 && (fd != -ENOENT || (file[0] && !is_file)))
+        return error_set_errno(err, -fd, "'%s'", file); // a volume may only be inactive
+    if (finding_make(&f, survey, survey_add(survey, file, file, false), heir ? &lock : NULL, err))
+        return -err->code;
+    if (heir && f.facts.state == DISK_STATE_DETACHED && !f.facts.is_needed &&
+        f.machine != json_object_get(survey->machines, heir) &&
+        disk_files_delete_side_file(file, ".epoch", err))
+        return -err->code;
+    const enum file_state state = fd < 0                                       ? FILE_MISSING
+                                  : f.evidence.status == DISK_EVIDENCE_CLAIMED ? FILE_CLAIMED
+                                  : image_format_of(fd) == IMAGE_FORMAT_QCOW2  ? FILE_QCOW2
+                                                                               : FILE_PRESENT;
+    *result = json_pack("{s:i}", "state", state);
+    return 0;
+}
+
 // ---- remove, outdate, prune ----
 
 static int finding_delete(const struct finding *f, struct error *err)
@@ -809,6 +840,7 @@ int cluster_inventory_ask(json_t *request, json_t **result, struct error *err)
         int (*run)(const struct survey *survey, json_t **result, struct error *err);
         unsigned flags; // for the inventory of the host's own machines
     } actions[] = {{"list", survey_list, 0},
+                   {"probe", survey_probe, 0},
                    {"measure", survey_measure, 0},
                    {"outdate", survey_outdate, 0},
                    {"remove", survey_remove, INVENTORY_LOCK},

@@ -8,9 +8,12 @@
 
 #include "base/error.h"
 
+// The result of disk.probe. Hosts exchange these numbers. A claimed file has a machine's epoch.
+enum file_state { FILE_UNKNOWN, FILE_MISSING, FILE_PRESENT, FILE_CLAIMED, FILE_QCOW2 };
+
 // The worker's task "disks". `request` has:
 //
-//   action     list, remove, outdate or prune, with that method's parameters and result.
+//   action     list, probe, remove, outdate or prune, with that method's parameters and result.
 //              "measure" returns the bytes of the old copies that may be deleted, by pool.
 //              "reclaim" is a prune that stops when each pool has the bytes in "wanted", and a
 //              reserve

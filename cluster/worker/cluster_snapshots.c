@@ -255,7 +255,7 @@ static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *e
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (!(new_disks & 1u << i) && managed_disk_is_file(&config->disks[i]))
             r = disk_epoch_read(config->disks[i].path, &config->uuid, &epoch, err);
-    return r ? snapshot_op_check_storage(op, err) ?: r : 0;
+    return r;
 }
 
 static enum freeze_choice snapshot_op_freeze_choice(const struct snapshot_op *op)
@@ -606,7 +606,7 @@ int snapshot_op_open(struct snapshot_op *op, const json_t *request, struct error
     int r = snapshot_op_read_description(json_object_get(request, "description"), &op->config, err);
     if (snapshot_dir_find(&op->location, &op->config, json_field_text(request, "machine"), NULL))
         op->location.directory[0] = 0;
-    return r;
+    return r ? r : snapshot_op_check_storage(op, err);
 }
 
 void snapshot_op_close(struct snapshot_op *op)
@@ -662,8 +662,6 @@ int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
 {
     struct snapshot_op op;
     int r = snapshot_op_open(&op, request, err);
-    if (!r)
-        r = snapshot_op_check_storage(&op, err);
     if (!r)
         r = snapshot_op_carry_out(&op, request, result, err);
     snapshot_op_close(&op);

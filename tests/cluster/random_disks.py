@@ -189,7 +189,9 @@ class World:
         machine = self.pick(dice)
         if len(machine.disks) > 4:
             raise Inapplicable
-        path = dice.pick(["own:", "all:", *(path for path in FILES if not self.file_of(path, machine.host).exists())])
+        # ferry creates no empty disk while the other host has an unclaimed file of that name.
+        others = {path: self.file_of(path, 3 - machine.host) for path in FILES if not self.file_of(path, machine.host).exists()}
+        path = dice.pick(["own:", "all:", *(path for path, file in others.items() if not file.exists() or os.path.exists(f"{file}.epoch"))])
         self.attach(machine, f"{path}{',size=' * (path in FILES)}{SIZE >> 10}K", dice)
 
     def attach(self, machine, option, dice):

@@ -93,6 +93,10 @@ quiet on 1 vm delete some rest --wait
 check "both directories are deleted with the machine" await eval '[ -z "$(find "$work" -name "rest-*")" ]'
 
 # ---- its host is lost ----
+truncate -s 1M "$work/near2/cd.iso"
+require "three more machines have run there" eval 'create pinned idle --disk "$work/pinned.img,size=1M" --host h2 &&
+    create mixed idle --disk near:1M,backup=off --disk data:1M --host h2 &&
+    create cd idle --disk data:1M --disk near:cd.iso,ro --host h2 && quiet on 1 vm kill pinned mixed cd'
 quiet on 1 snapshot db early
 require "a snapshot is on both hosts" eval 'quiet on 1 vm migrate db h1 --wait && quiet on 1 vm migrate db h2 --wait'
 quiet on 1 set db --disk data:1M
@@ -104,6 +108,16 @@ power_off 2
 await hosts_alive 1
 says "ferry vm why names the backup and the command" 0 \
     "*newest backup is $(status db 'id[:8]')*declare-dead h2 && ferry vm backup restore db --from $nas" on 1 vm why db
+check "a file at the same path could be a stale copy" refuses "'h2' has the current files" on 1 backup pinned --to "$nas"
+check "so it isn't cloned either" refuses "'h2' has the current files" on 1 clone pinned
+check "a disk that a backup omits doesn't block it" quiet on 1 backup mixed --to "$nas"
+check "nor the export of another disk" quiet on 1 disk export mixed/disk1 "$work/mixed.raw"
+check "a snapshot doesn't need an ISO" quiet on 1 snapshot cd first
+check "nor does a clone" quiet on 1 cluster api vm.clone name=cd disks_only=true start=false
+check "a named local disk might be on the lost host" refuses "with --host" on 1 vm create x --kernel "$guest" --disk near:x.img,size=1M
+mixed=$(machine_field mixed uuid)
+quiet on 1 vm delete mixed --wait
+says "the deletion of a local disk waits for its host" 0 "*h2*" machine_field "$mixed" pending_cleanup
 says "a silent host isn't enough" 1 "*may come back with host 'h2'*" on 1 vm backup restore db --from "$nas"
 quiet on 1 cluster declare-dead h2 --yes 2>/dev/null
 says "after the declaration, the machine starts from its backup" 0 "*lacks disk2, so 'data:db-*' is detached*" \

@@ -92,7 +92,7 @@ check "nor a directory above that of the kernels" refuses "special characters" o
 on 2 vm create shy --tenant berlin --kernel "$guest" --append test=idle --memory 64M --away machine:evil --wait >/dev/null
 check "rules of machines in paris bind one that arrives" refuses "no host there has" offer '"kernel":"/guest"'
 check "the UUID of a machine in paris is refused" refuses "has its UUID" offer '"kernel":"/guest"' "$(machine_field berlin/shy uuid 2)"
-on 2 vm create former --kernel /nowhere --stopped >/dev/null
+on 2 vm create former --kernel /dev/null --stopped >/dev/null
 former=$(machine_field former uuid 2)
 on 2 vm delete berlin/shy former --wait >/dev/null
 on 2 cluster tenant set berlin --accept-kernels /kernels >/dev/null # which no host offers, so no receiver waits

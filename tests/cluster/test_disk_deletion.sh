@@ -46,11 +46,31 @@ check "ferry rm asks the cluster" refuses "the cluster's machine 'reader' needs"
 quiet on 1 vm delete reader new --wait
 check "and goes on when no machine needs the disk" quiet on 1 rm maker local --yes
 
-touch "$work/foreign.epoch"
-require "a machine names a file that it can't use" create stray --host h1 --disk "$work/foreign"
+touch "$work/foreign.epoch" "$work/foreign"
+require "a machine names a file that it can't use" create stray --host h1 --disk "$work/foreign" --stopped
+rm "$work/foreign"
+quiet on 1 vm start stray --no-wait
 await machine_is stray failed
 has_no_trace() { ! on 1 vm ls --all | grep stray; }
 check "its deletion leaves the files beside that one alone" eval 'quiet on 1 vm delete stray && await has_no_trace && test -e "$work/foreign.epoch"'
+
+# ---- finding the files that a user names ----
+truncate -s 1M "$work/own2/erp.img" "$work/own2/cd.iso" "$work/own1/both.img" "$work/own2/both.img" "$work/own1/first.img"
+printf 'QFI\373\0\0\0\3' >"$work/own2/cow.img" && truncate -s 1M "$work/own2/cow.img"
+try() { on 1 vm create "$@" --kernel "$guest" --append test=idle --memory 32M; }
+check "a machine names a disk in another host's pool" create erp --disk own:erp.img,size=2M --wait
+says "and runs there" 0 h2 machine_field erp host
+says "disk ls includes that host" 0 "*erp/disk0*h2*" on 1 disk ls
+check "a file that two hosts have needs --host" refuses "with --host" try x --disk own:both.img,ro
+check "a missing file is rejected" refuses "No such file" try x --disk own:typo.img
+check "even if a host other than the chosen one has it" refuses "No such file on host 'h1'" try x --disk own:cd.iso,ro --host h1
+check "a qcow2 image is recognized by its contents" refuses qcow2 try x --disk own:cow.img
+check "unless it's declared raw" create cow --disk own:cow.img,format=raw --stopped
+check "set creates no empty disk in place of another host's" refuses "it's on host 'h1'" on 1 set erp --disk own:first.img,size=1M
+create heir --host h1 --wait && quiet on 1 kill erp heir && quiet on 1 set heir --any-host && quiet on 1 set erp --remove disk0
+check "another machine takes over a detached disk" eval 'quiet on 1 set heir --disk own:erp.img && quiet on 1 start heir'
+says "on the host that has it" 0 h2 machine_field heir host
+quiet on 1 vm delete erp heir cow --wait
 
 # ---- old copies ----
 filled() { # NAME HOST SIZE

@@ -93,8 +93,9 @@ local_machine() {
     quiet on 1 vm create own --kernel "$guest" --memory 32M --append "test=idle" --wait && quiet on 1 vm delete own --wait
 }
 check "a user of the host names what he likes" local_machine
-check "a mistake in a path is soon reported" refuses "'wrong' doesn't start.*No such file" \
-    on 1 vm create wrong --kernel /nowhere --memory 32M --wait --timeout 10m
+check "a mistake in a path is rejected" refuses "No such file" on 1 vm create wrong --kernel /nowhere
+touch "$work/gone" && quiet on 1 vm create wrong --kernel "$work/gone" --memory 32M --stopped && rm "$work/gone"
+check "a file that disappeared is soon reported" refuses "No such file" on 1 vm start wrong --wait --timeout 10m
 check "there are no logs then, and why" refuses "'wrong' hasn't started.*No such file" on 1 vm logs wrong
 quiet on 1 vm delete wrong --wait
 as_nobody() { # on a host whose ferryd is root's

@@ -44,7 +44,10 @@ reasons=
 cannot_run() { # NAME REASON OPTION...
     name=$1 reason=$2
     shift 2
-    on 1 vm create "$name" --host h1 --kernel "$guest" --append "test=idle" --memory 32M "$@" >/dev/null
+    truncate -s 1M "$work/$name"
+    on 1 vm create "$name" --host h1 --kernel "$guest" --append "test=idle" --memory 32M --stopped "$@" >/dev/null
+    rm "$work/$name"
+    quiet on 1 vm start "$name" --no-wait
     reasons="$reasons $name"
     echo "$reason" >"$work/reason-$name"
 }
@@ -59,8 +62,8 @@ if [ -w /dev/net/tun ]; then
 else
     skip "a tap that is in use" "no right to open /dev/net/tun"
 fi
-cannot_run no-kernel "kernel '/gone': No such file" --kernel /gone
-cannot_run no-disk "disk image '/gone.img' can't be opened: No such file" --disk /gone.img
+cannot_run no-kernel "kernel '$work/no-kernel': No such file" --kernel "$work/no-kernel"
+cannot_run no-disk "disk image '$work/no-disk' can't be opened: No such file" --disk "$work/no-disk"
 cannot_run no-memory "lacks memory" --memory 100G
 # ferryd has that port
 cannot_run no-port "TCP port 7001 of this host is already in use" --net user,tcp=7001:80

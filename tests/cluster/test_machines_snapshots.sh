@@ -124,7 +124,7 @@ quiet on 1 set roams --any-host
 add_next_disk roams 'path: "near:later.img", size: 1048576'
 check "a disk that the next start creates doesn't prevent a restart" quiet on 1 restart roams
 says "a missing disk is rejected" 1 "*typo.img'*: No such file*" on 1 set roams --disk near:typo.img
-add_next_disk roams 'path: "near:typo.img"'
+truncate -s 1M "$work/near2/typo.img" && add_next_disk roams 'path: "near:typo.img"' && rm "$work/near2/typo.img"
 check "a missing disk for the next start prevents a restart" refuses "couldn't start again: on host 'h2': .*typo.img" on 1 restart roams
 quiet on 1 set roams --remove disk2
 mv "$work/near2/later.img" "$work/later.img"
@@ -138,7 +138,7 @@ check "without these, it restarts" quiet on 1 restart roams
 rm -f "$work"/near2/later.img*
 quiet on 1 vm create idle --wait --kernel "$guest" --append test=idle --memory 32M --host h2
 quiet on 1 set idle --any-host
-says "a missing kernel gets a warning" 0 "*warning: *typo.img'*" on 1 set idle --kernel data:typo.img
+says "a missing kernel is rejected" 1 "*typo.img'*" on 1 set idle --kernel data:typo.img
 quiet on 1 set idle --kernel "$guest"
 head -c 1M /dev/zero >"$work/near1/there.img"
 quiet on 1 set idle --host h1 && add_next_disk idle 'path: "near:there.img"'
@@ -166,7 +166,7 @@ quiet on 1 vm set varies --host h1
 check "nor a restart on another host" refuses "no longer the file" on 1 restart varies --timeout 1s
 quiet on 1 vm set varies --host h2
 mv "$work/away" "$own"
-add_next_disk varies 'path: "data:typo.img"'
+truncate -s 1M "$work/pool/typo.img" && add_next_disk varies 'path: "data:typo.img"' && rm "$work/pool/typo.img"
 check "a restore needs the disks of the next start" refuses "typo.img" on 1 restore varies old --yes
 quiet on 1 set varies --remove disk3 --kernel data:cd.copy
 check "and its kernel" refuses "not a kernel" on 1 restore varies old --yes

@@ -11,7 +11,7 @@ facts 1 --host-pool "disks=$work/pool"
 quiet "$ferry" image import "$work/raw" --name own --image-dir "$work/images1" --quiet
 require "a cluster" hosts_start 1
 create() { on 1 net create --cluster --no-encryption "$@"; }
-stopped() { on 1 vm create --kernel /nowhere --stopped "$@"; }
+stopped() { on 1 vm create --kernel /dev/null --stopped "$@"; }
 if ! command -v wg >/dev/null || ! hub ip link add trial type wireguard 2>/dev/null; then
     says "without WireGuard, a network is refused" 1 "*no WireGuard*--no-encryption*" on 1 net create shop --cluster
 fi

@@ -76,7 +76,8 @@ check "answers are as ferryd describes them" tests/cluster/check_answers.py "$wo
 check "it can be cancelled" await answers '.result == {}' call 3 operation.cancel "{\"id\": \"$id\"}"
 check "and is" await operation_is 2 "$id" cancelled
 check "the host isn't drained any more" answers '[.result.hosts[].state] == ["alive", "alive", "alive"]' call 1 cluster.hosts
-on 1 vm create broken --restart always --kernel "$work/no-kernel" --memory 32M >/dev/null
+touch "$shared/no-kernel"
+on 1 vm create broken --restart always --kernel "$shared/no-kernel" --memory 32M >/dev/null
 check "a machine fails again and again" await answers '.result.restarts > 1' call 1 vm.show '{"name": "broken"}'
 failing_host=$(machine_field broken host)
 on 1 cluster drain "$failing_host" >/dev/null

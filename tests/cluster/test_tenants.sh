@@ -21,7 +21,7 @@ answers() { # WORDS COMMAND...
 stopped() { # NAME [OPTION...]: a machine that needs no guest
     name=$1
     shift
-    on 1 vm create "$name" --kernel /nowhere --stopped "$@"
+    on 1 vm create "$name" --kernel /dev/null --stopped "$@"
 }
 
 # ---- names ----
@@ -87,8 +87,10 @@ check "what is closed to tenants says so" refuses "tenant's certificate" tess sc
 on 1 cluster client-certificate vera --tenant apart --read-only --out "$work/vera" >/dev/null
 check "a tenant's viewer pauses nothing" refuses "" hub env FERRY_CLUSTER="$work/vera" "$ferry" pause reach
 quiet on 1 cluster client-revoke vera
-says "an operator reads which file a start lacks" 1 "*no where/secret*" \
-    on 1 vm create broken --tenant apart --kernel "/no where/secret" --restart never --memory 32M --wait
+mkdir "$work/no where" && touch "$work/no where/secret"
+quiet on 1 vm create broken --tenant apart --kernel "$work/no where/secret" --restart never --memory 32M --stopped
+rm "$work/no where/secret"
+says "an operator reads which file a start lacks" 1 "*no where/secret*" on 1 vm start apart/broken --wait
 check "the tenant reads the cause" answers "No such file" tess vm show broken
 tess_reads_reasons() {
     tess vm ls && tess vm ls --format json && tess vm explain broken && tess cluster api event.list since_ms=1 &&
@@ -102,7 +104,7 @@ quiet on 1 cluster tenant remove apart
 # ---- limits ----
 on 1 cluster tenant set acme --machines 6 --cpus 4 --memory 1G --disk 3G --label license:sql=1 >/dev/null
 check "a machine can't have more vCPUs than its tenant" refuses "limit of tenant 'acme' for vCPUs is 4" \
-    on 1 vm create big --kernel /nowhere --tenant acme --cpus 5
+    on 1 vm create big --kernel /dev/null --tenant acme --cpus 5
 check "which counts only while it runs" quiet stopped big --tenant acme --cpus 5
 check "so it can't start" refuses "limit of tenant 'acme' for vCPUs" on 1 vm start acme/big
 check "until it is smaller" quiet on 1 vm set acme/big --cpus 3
@@ -119,7 +121,7 @@ race() { # NUMBER
     i=1
     racers=
     while [ "$i" -le "$1" ]; do
-        on $((i % 2 + 1)) vm create "r$i" --kernel /nowhere --tenant race --cpus 2 >/dev/null 2>"$work/race$i" &
+        on $((i % 2 + 1)) vm create "r$i" --kernel /dev/null --tenant race --cpus 2 >/dev/null 2>"$work/race$i" &
         racers="$racers $!"
         i=$((i + 1))
     done
@@ -134,10 +136,10 @@ check "of many simultaneous requests as many succeed as fit" test "$won" = 3
 check "and the others get the reason" test "$(grep -l "limit of tenant 'race' for vCPUs" "$work"/race* | wc -l)" = 9
 check "the use is shown" answers "race *cpus *6 *7" on 2 cluster tenant show race
 
-check "a licence counts for machines that run" quiet on 1 vm create sql1 --kernel /nowhere --tenant acme --label license:sql
-check "so another one can't" refuses "for license:sql is 1" on 1 vm create sql2 --kernel /nowhere --tenant acme --label license:sql
+check "a licence counts for machines that run" quiet on 1 vm create sql1 --kernel /dev/null --tenant acme --label license:sql
+check "so another one can't" refuses "for license:sql is 1" on 1 vm create sql2 --kernel /dev/null --tenant acme --label license:sql
 quiet on 1 vm stop acme/sql1 --wait
-check "until that is free" quiet on 1 vm create sql2 --kernel /nowhere --tenant acme --label license:sql
+check "until that is free" quiet on 1 vm create sql2 --kernel /dev/null --tenant acme --label license:sql
 check "and the first one waits now" refuses "for license:sql is 1" on 1 vm start acme/sql1
 check "a limit can be removed" quiet on 1 cluster tenant set acme --label license:sql=none
 check "and then it starts" quiet on 1 vm start --no-wait acme/sql1

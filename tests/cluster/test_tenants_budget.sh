@@ -14,6 +14,6 @@ for tenant in acme greedy; do
     on 1 cluster tenant set $tenant >/dev/null
     on 1 cluster token create --role operator --tenant $tenant --name "of-$tenant" >"$work/$tenant"
 done
-require "another tenant has a machine" quiet on 1 vm create box --tenant acme --kernel /nowhere --stopped
+require "another tenant has a machine" quiet on 1 vm create box --tenant acme --kernel /dev/null --stopped
 check "a tenant has a budget of its own for the size of its changes" hub tests/cluster/lying_tenant.py budget "$work"
 finish

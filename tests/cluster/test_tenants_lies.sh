@@ -18,7 +18,8 @@ done
 on 1 cluster token create --role admin --name root >"$work/root"
 require "an operator makes a machine with limits" quiet on 1 vm create box --tenant acme --kernel "$guest" --memory 32M \
     --net user,bps=1M,allow=192.0.2.0/24 --stopped
-require "and one for another tenant" quiet on 1 vm create other --tenant zeta --kernel /confidential --stopped
+touch "$work/confidential"
+require "and one for another tenant" quiet on 1 vm create other --tenant zeta --kernel "$work/confidential" --stopped
 has_image() { on 1 cluster api image.copies --format json | grep -q '"h1"'; }
 require "the cluster knows the image" await has_image
 

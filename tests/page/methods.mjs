@@ -16,6 +16,7 @@ const ELSEWHERE = {
     'backup.job': 'only hosts may call it',
     'cluster.storage': 'the warnings and the pools of the hosts show what is wrong',
     'cluster.adopt_storage': 'a rare repair, after a look at the files on the host',
+    'disk.probe': 'only hosts may call it',
     'vm.template': 'only hosts may call it',
     'vm.check_restart': 'vm.restart and vm.restore check the same',
     'vm.kill': 'the page calls vm.stop with a timeout of 0',

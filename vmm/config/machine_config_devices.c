@@ -134,6 +134,13 @@ int config_read_list(struct machine_config *config, const json_t *list,
     return 0;
 }
 
+// Bases and POOL:FILE are only examined on the machine's host, which has to know about format=raw.
+static bool config_disk_keeps_format(const struct disk_config *disk)
+{
+    return disk->base || (disk->path && disk->path[strcspn(disk->path, ":/")] == ':' &&
+                          !disk_config_is_served(disk));
+}
+
 static int config_read_disk(struct machine_config *config, json_t *value, struct error *err)
 {
     if (!json_is_object(value))
@@ -146,8 +153,8 @@ static int config_read_disk(struct machine_config *config, json_t *value, struct
         if (!r)
             r = read_disk_key(&disk, key, member, err);
     }
-    if (disk.base && !json_object_get(value, "format"))
-        disk.is_raw = false; // the base has no format=raw, so a new overlay examines it
+    if (config_disk_keeps_format(&disk) && !json_object_get(value, "format"))
+        disk.is_raw = false;
     if (!r && !disk.path)
         r = error_set(err, EINVAL, "no path given");
     if (r) {
@@ -181,7 +188,7 @@ json_t *disk_config_to_json(const struct disk_config *disk)
     r |= json_object_set_new(object, "path", json_string(disk->path));
     if (disk->base)
         r |= json_object_set_new(object, "base", json_string(disk->base));
-    if (disk->base && disk->is_raw)
+    if (config_disk_keeps_format(disk) && disk->is_raw)
         r |= json_object_set_new(object, "format", json_string("raw"));
     if (disk->is_qcow2) {
         r |= json_object_set_new(object, "format", json_string("qcow2"));

@@ -206,13 +206,13 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
                                     const struct record *repository, const json_t *options)
 {
     char name[RECORD_NAME_SIZE];
-    json_auto_t *machine = api_snapshots_make_request(call, entry);
+    json_auto_t *machine = api_snapshots_make_request(call, entry, READS_BACKUP);
     json_auto_t *extra = machine ? backup_job_describe_machine(&entry->machine, &call->err) : NULL;
     if (!extra)
         return call->err.code ? -call->err.code : error_set(&call->err, ENOMEM, "out of memory");
     if (entry->machine.next &&
         json_object_set_new(machine, "next",
-                            api_worker_description(call, entry, entry->machine.next)))
+                            api_worker_description(call, entry, entry->machine.next, NULL)))
         return -call->err.code;
     record_name_of(entry->machine.tenant, entry->machine.name, name);
     return backup_job_start(call, entry->uuid, repository,
@@ -262,7 +262,7 @@ static const char *backup_job_admit(struct api_call *call, const json_t *options
         backup_repository_check_machine(call, repository, &(*entry)->machine) ||
         api_snapshots_check_state(*entry, &call->err))
         return NULL;
-    return api_snapshots_find_host(call, *entry);
+    return api_choose_reader(call, *entry, READS_BACKUP);
 }
 
 int api_backup_job(struct api_call *call)

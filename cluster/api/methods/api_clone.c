@@ -10,6 +10,7 @@
 #include "cluster/api/methods.h"
 #include "cluster/api/reach.h"
 #include "cluster/api/tenant_budget.h"
+#include "cluster/records/whereabouts.h"
 #include "host/clones/clone_identity.h"
 #include "host/clones/template_files.h"
 #include "host/pools/pools.h"
@@ -33,11 +34,12 @@ static json_t *api_clone_list_needed(const struct record_view *view)
     return needed;
 }
 
-// Sets call->result to the answer of cluster_templates_ask(), with the "host" that gave it.
+// Sets call->result to the answer of cluster_templates_ask(), with the original's "host".
 static int api_clone_ask_host(struct api_call *call, json_t *task, bool only_here)
 {
-    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
-    const char *host = entry ? api_snapshots_find_host(call, entry) : NULL;
+    const struct machine_entry *entry =
+        api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
+    const char *host = entry ? api_choose_reader(call, entry, READS_DATA) : NULL;
     char tenant[NAME_LIMIT + 1];
     json_decref(call->result);
     call->result = NULL;
@@ -48,7 +50,10 @@ static int api_clone_ask_host(struct api_call *call, json_t *task, bool only_her
                                         entry->machine.name)
                          : reach_host(call, host, "vm.template",
                                       json_pack("{s:s, s:O}", "name", entry->uuid, "task", task));
-    json_auto_t *request = api_snapshots_make_request(call, entry);
+    json_auto_t *request = api_snapshots_make_request(call, entry, READS_DATA);
+    // The clones share the original's read-only files, which only its holder may have.
+    json_auto_t *holder =
+        json_string(entry->owner.host[0] ? host : whereabouts_holder(&entry->owner));
     memcpy(tenant, entry->machine.tenant, sizeof(tenant));
     if (!request || api_read_machines_of(call, tenant[0] ? tenant : NULL))
         return -call->err.code;
@@ -56,7 +61,7 @@ static int api_clone_ask_host(struct api_call *call, json_t *task, bool only_her
     json_object_set_new(request, "action", json_string("template"));
     json_object_update_missing(request, task);
     call->result = api_ask_worker(call, "snapshots", json_incref(request), "making the template");
-    json_object_set_new(call->result, "host", json_string(call->api->host));
+    json_object_set(call->result, "host", holder);
     return call->result ? 0 : -call->err.code;
 }
 

@@ -10,8 +10,8 @@
 #include "cluster/api/reach.h"
 #include "cluster/api/record_rules.h"
 #include "cluster/api/streams/record_device.h"
-#include "cluster/records/facts.h"
 #include "cluster/records/usage.h"
+#include "cluster/records/whereabouts.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_options.h"
@@ -297,17 +297,6 @@ static uint64_t device_recall_size(const struct cluster_description *now,
     return howmany(planned, 1 << 20) >= mib ? planned : mib << 20;
 }
 
-static bool device_is_file(const struct record_view *view, const struct disk_config *disk)
-{
-    for (size_t i = 0; i < view->host_count; i++) {
-        json_auto_t *facts = json_loads(view->hosts[i].host.facts ?: "{}", 0, NULL);
-        const json_t *pool = facts_find_pool(facts, disk->path);
-        if (pool)
-            return !json_object_get(pool, "type");
-    }
-    return managed_disk_is_file(disk);
-}
-
 // Records the size first, because that checks the tenant's limit. If ferryd dies before the disk
 // has grown, the next start completes the change. `client` is NULL if no process has the disk.
 static int device_grow(struct api_call *call, struct control_client *client,
@@ -335,16 +324,19 @@ static int device_grow(struct api_call *call, struct control_client *client,
 static int device_resize(struct api_call *call, const struct machine_entry *entry,
                          struct control_client **client)
 {
-    auto_description struct cluster_description now = {0}, next = {0};
+    auto_description struct cluster_description now = {0};
+    auto_whereabouts struct whereabouts where = {0};
     const char *id = api_text(call, "id");
     cluster_description_parse(&now, entry->machine.description, NULL);
-    cluster_description_parse(&next, entry->machine.next, NULL);
+    whereabouts_declared(&where, &call->view, entry,
+                         entry->machine.next ?: entry->machine.description, NULL);
     const struct disk_config *disk = machine_config_find_disk_id(&now.config, id);
     const bool is_live = disk && entry->owner.stage == OWNER_STARTED;
-    disk = disk ?: machine_config_find_disk_id(&next.config, id);
+    disk = disk ?: machine_config_find_disk_id(&where.description.config, id);
     if (!disk)
         return error_refuse(&call->err, "not-found", ENOENT, "there is no disk '%.40s'", id);
-    const bool is_file = device_is_file(&call->view, disk);
+    const json_t *pool = whereabouts_pool_of(where.facts, disk->path);
+    const bool is_file = pool ? !json_object_get(pool, "type") : managed_disk_is_file(disk);
     const uint64_t mib = usage_size_of(&now.config, entry->owner.usage.disks, disk->path);
     uint64_t current = device_recall_size(&now, disk, mib);
     int r = is_live ? reach_control(call, client)

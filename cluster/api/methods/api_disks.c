@@ -7,23 +7,34 @@
 #include "cluster/api/methods.h"
 #include "cluster/api/reach.h"
 #include "cluster/records/disk_users.h"
+#include "cluster/records/facts.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "host/pools/pools.h"
 #include "vmm/runtime_dir.h"
 
 static int api_disks_ask_worker(struct api_call *call, const struct host_entry *host,
-                                const char *action)
+                                const char *action, bool needs_users)
 {
     json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
     // Whoever asks for the users of one file knows the host's own machines.
-    const char *runtime_dir = api_text(call, "file") ? "" : call->api->dir->path;
-    json_t *task = disk_users_describe(&call->view, call->api->host, facts, runtime_dir);
-    if (json_object_set_new(task, "action", json_string(action)) != 0) {
-        json_decref(task);
+    const char *runtime_dir = api_text(call, "file") || !needs_users ? "" : call->api->dir->path;
+    json_auto_t *task = disk_users_describe(&call->view, call->api->host, facts, runtime_dir);
+    if (json_object_set_new(task, "action", json_string(action)) != 0)
         return error_set(&call->err, ENOMEM, "out of memory");
+    if (strcmp(action, "probe") == 0) {
+        // A client host can't vouch for paths outside what this host offers to operators.
+        const char *origins = call->caller->is_client_host ? "{}" : api_text(call, "origins");
+        char file[PATH_MAX] = "";
+        json_auto_t *rules = NULL;
+        const char *path = api_text(call, "path");
+        const bool lacks_pool = pool_name_length(path) && !facts_find_pool(facts, path);
+        if (!lacks_pool && path_policy_resolve(facts, origins, path, file, &rules, &call->err))
+            return -call->err.code;
+        json_object_update_new(task, json_pack("{s:s, s:O*}", "file", file, "rules", rules));
     }
     json_object_update_missing(task, (json_t *)(uintptr_t)call->params);
-    call->result = api_ask_worker(call, "disks", task, "reading the host's pools");
+    call->result = api_ask_worker(call, "disks", json_incref(task), "reading the host's pools");
     return call->result ? 0 : -call->err.code;
 }
 
@@ -31,12 +42,13 @@ static int api_disks_call(struct api_call *call, const char *action)
 {
     const char *name = api_text(call, "host");
     const bool is_here = strcmp(name, call->api->host) == 0;
-    int r = is_here ? api_read(call) : api_read_hosts(call);
+    const bool needs_users = strcmp(action, "probe") != 0 || api_text(call, "heir");
+    int r = is_here && needs_users ? api_read(call) : api_read_hosts(call);
     const struct host_entry *host = r ? NULL : record_view_host(&call->view, name);
     if (!host || (is_here && !host->host.mod))
         return r ? r : api_refuse_host(call, name);
     if (is_here)
-        return api_disks_ask_worker(call, host, action);
+        return api_disks_ask_worker(call, host, action, needs_users);
     if (host->status.fenced || !host->host.mod) // a restored cluster has no records of dead hosts
         return error_refuse(&call->err, "wrong-state", EHOSTUNREACH,
                             "'%s' is down, and only the host itself knows its disks", name);
@@ -63,6 +75,11 @@ int api_disk_prune(struct api_call *call)
 int api_disk_outdate(struct api_call *call)
 {
     return api_disks_call(call, "outdate");
+}
+
+int api_disk_probe(struct api_call *call)
+{
+    return api_check_caller_is_host(call) ?: api_disks_call(call, "probe");
 }
 
 // ---- for vm.delete ----

@@ -100,8 +100,8 @@ json_t *api_restart_describe_trial(struct api_call *call, const struct machine_e
         owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
     const struct disk_expectation expected = own_disks_expect(&call->view, entry, call->api->host);
     json_t *request = json_from_fields((struct json_field[]){
-        {"next", api_worker_description(call, entry, next)},
-        {"description", api_worker_description(call, entry, machine->description)},
+        {"next", api_worker_description(call, entry, next, NULL)},
+        {"description", api_worker_description(call, entry, machine->description, NULL)},
         {"runs", json_boolean(runs)},
         {"runs_here", json_boolean(runs && strcmp(owner->host, call->api->host) == 0)},
         {"has_locks", json_boolean(machine_may_migrate_live(&call->view, entry))},

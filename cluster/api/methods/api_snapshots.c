@@ -13,52 +13,90 @@
 #include "cluster/api/reach.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/storage_proofs.h"
+#include "cluster/records/whereabouts.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
-// Adds a host to the view, which has only those that the machine's owner record names.
-static bool api_snapshots_read_host(struct api_call *call, const char *name)
+// Classifies the machine, and clears the kind of each resource that isn't read. Returns one bit for
+// each disk that isn't.
+static uint32_t api_snapshots_select(struct whereabouts *where, const struct record_view *view,
+                                     const struct machine_entry *entry, const char *reads)
 {
-    return !name[0] || (api_read_record(call, RECORD_HOST, name) >= 0 &&
-                        api_read_record(call, RECORD_HOST_STATUS, name) >= 0);
+    whereabouts_declared(where, view, entry, entry->machine.description, NULL);
+    const struct machine_config *config = &where->description.config;
+    const bool is_backup = strcmp(reads, READS_BACKUP) == 0,
+               is_all = strcmp(reads, READS_DATA) == 0;
+    uint32_t disks = 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        const bool is_wanted = is_all || (!disks && strcmp(reads, READS_SNAPSHOTS) == 0);
+        if ((is_backup && !disk->no_backup) || (is_wanted && !disk->read_only) ||
+            strcmp(reads, DISK_ID(disk->number)) == 0)
+            disks |= 1u << i;
+    }
+    for (struct resource *one = where->resources; one < where->resources + where->count; one++) {
+        const bool is_read = (one->disk >= 0 && disks >> one->disk & 1) ||
+                             (one->kind == RESOURCE_VARIABLES && (is_backup || is_all)) ||
+                             (one->kind == RESOURCE_KERNEL && is_backup);
+        one->kind = is_read ? one->kind : 0;
+    }
+    return ~disks;
 }
 
-const char *api_snapshots_find_host(struct api_call *call, const struct machine_entry *entry)
+const char *api_choose_reader(struct api_call *call, const struct machine_entry *entry,
+                              const char *reads)
 {
-    const struct owner_record *owner = &entry->owner;
-    const char *name = entry->machine.name;
-    const char *last = owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
-    if (!api_snapshots_read_host(call, last) || !api_snapshots_read_host(call, call->api->host))
-        return NULL;
-    const struct host_entry *host = record_view_host(&call->view, last);
+    auto_whereabouts struct whereabouts where = {0};
+    const bool is_stopped = entry->owner.stage == OWNER_NONE;
+    api_snapshots_select(&where, &call->view, entry, reads);
+    const struct host_entry *host =
+        is_stopped ? whereabouts_find_host(&where, &call->view, RESOURCES_ALL, call->api->host)
+                   : record_view_host(&call->view, entry->owner.host);
+    const struct resource *tie =
+        call->caller->tenant[0] ? NULL : whereabouts_tie(&where, RESOURCES_ALL);
     if (entry->tombstone.mod)
         error_set(&call->err, EBUSY, "the machine is being deleted");
     else if (host && host->host.mod && !host->status.fenced)
-        return last;
-    else if (owner->stage == OWNER_NONE && !owner->holder.host[0])
-        return call->api->host; // all hosts with the pool have the disks
+        return host->name;
+    else if (is_stopped && !entry->owner.ran)
+        return call->api->host; // there is nothing to read yet
     else
-        error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but can't be reached", last,
-                  name);
+        error_set(&call->err, EBUSY, "host '%s' has the current files of '%s', but %s%s%s",
+                  is_stopped ? where.holder : entry->owner.host, entry->machine.name,
+                  where.lacks_pool ? "not their pool" : "can't be reached", tie ? ": " : "",
+                  tie ? whereabouts_explain(&where, tie).why : "");
     return NULL;
 }
 
-json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry)
+json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry,
+                                   const char *reads)
 {
+    const struct owner_record *owner = &entry->owner;
     const struct disk_expectation expected = own_disks_expect(&call->view, entry, call->api->host);
-    json_t *description = api_worker_description(call, entry, entry->machine.description);
+    auto_whereabouts struct whereabouts where = {0};
+    const uint32_t unread = api_snapshots_select(&where, &call->view, entry, reads);
+    const uint32_t unused = owner->ran ? owner->new_disks | unread : UINT32_MAX;
+    json_t *description = api_worker_description(call, entry, entry->machine.description, &where);
     if (!description)
         return NULL;
+    // A running machine has its disks open, which makes a proof unnecessary.
+    json_t *storage =
+        storage_expect(&call->view, entry, call->api->host, entry->machine.description,
+                       owner->stage == OWNER_STARTED ? UINT32_MAX : unused, false);
+    const struct machine_config *config = &where.description.config;
+    for (size_t i = json_array_size(storage); i-- > 0;) {
+        const unsigned number = (unsigned)json_field_number(json_array_get(storage, i), "number");
+        if (unread >> (machine_config_find_disk(config, number) - config->disks) & 1)
+            json_array_remove(storage, i);
+    }
     json_t *request = json_from_fields((struct json_field[]){
         {"machine", json_string(entry->machine.name)},
         {"runtime_dir", json_string(call->api->dir->path)},
         {"description", description},
         {"runs", json_boolean(entry->owner.stage == OWNER_STARTED)},
         {"expected", disk_expectation_to_json(&expected)},
-        // As for new disks: each directory must have its marker, but needs no proof.
-        {"storage", storage_expect(&call->view, entry, call->api->host, entry->machine.description,
-                                   UINT32_MAX, false)},
-        {"new_disks", json_integer(entry->owner.ran ? entry->owner.new_disks : UINT32_MAX)},
+        {"storage", storage},
+        {"new_disks", json_integer(unused)},
         {0},
     });
     if (!request)
@@ -67,9 +105,9 @@ json_t *api_snapshots_make_request(struct api_call *call, const struct machine_e
 }
 
 static int api_snapshots_ask_worker(struct api_call *call, const struct machine_entry *entry,
-                                    const char *action)
+                                    const char *action, const char *reads)
 {
-    json_t *request = api_snapshots_make_request(call, entry);
+    json_t *request = api_snapshots_make_request(call, entry, reads);
     if (!request)
         return -call->err.code;
     json_object_set_new(request, "action", json_string(action));
@@ -159,8 +197,12 @@ static int api_snapshots_refuse_state(struct api_call *call, const struct machin
 
 static int api_snapshots_call(struct api_call *call, const char *action)
 {
-    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
-    const char *host = entry ? api_snapshots_find_host(call, entry) : NULL;
+    const struct machine_entry *entry =
+        api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
+    const bool reads_disks =
+        strcmp(action, "create") == 0 || json_is_true(json_object_get(call->params, "restore"));
+    const char *reads = reads_disks ? READS_DATA : READS_SNAPSHOTS;
+    const char *host = entry ? api_choose_reader(call, entry, reads) : NULL;
     if (!host)
         return -call->err.code;
     if (strcmp(action, "create") == 0 && api_snapshots_refuse_state(call, entry))
@@ -172,7 +214,7 @@ static int api_snapshots_call(struct api_call *call, const char *action)
                          "or cancel it with `ferry stop %s`",
                          entry->machine.name, snapshot, entry->machine.name);
     if (strcmp(host, call->api->host) == 0)
-        return api_snapshots_ask_worker(call, entry, action);
+        return api_snapshots_ask_worker(call, entry, action, reads);
     if (json_is_true(json_object_get(call->params, "here")))
         return error_set(&call->err, EAGAIN, "'%s' is now on another host: try again",
                          entry->machine.name);
@@ -237,14 +279,16 @@ int api_vm_snapshot_verify(struct api_call *call)
 
 int api_vm_disk_locate(struct api_call *call)
 {
-    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
-    const char *host = entry ? api_snapshots_find_host(call, entry) : NULL;
+    const struct machine_entry *entry =
+        api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
+    const char *reads = api_text(call, "disk") ?: READS_SNAPSHOTS;
+    const char *host = entry ? api_choose_reader(call, entry, reads) : NULL;
     if (!host)
         return -call->err.code;
     if (strcmp(host, call->api->host) != 0)
         return error_set(&call->err, EBUSY, "the disks of '%s' are on host '%s'",
                          entry->machine.name, host);
-    json_t *request = api_snapshots_make_request(call, entry);
+    json_t *request = api_snapshots_make_request(call, entry, reads);
     call->result = json_pack("{s:o}", "source", request);
     return request ? 0 : -call->err.code;
 }

@@ -364,7 +364,8 @@ static json_t *api_vm_list_growing(const struct machine_entry *entry)
 
 int api_vm_show(struct api_call *call)
 {
-    int r = api_read_machine(call);
+    const char *disk = api_text(call, "disk");
+    int r = disk ? api_read_machine_and_hosts(call) : api_read_machine(call);
     const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
     // The position in the queue depends on all machines, and a rule may name any host.
     if (entry &&
@@ -414,6 +415,10 @@ int api_vm_show(struct api_call *call)
     // A stopped machine's logs stay on its last host, so clients need that host's address.
     const struct owner_record *owner = &entry->owner;
     const char *host_name = owner->host[0] ? owner->host : owner->home;
+    if (disk && owner->ran)
+        host_name = api_choose_reader(call, entry, disk);
+    if (!host_name)
+        return -call->err.code;
     if (!owner_is_for_guest(owner) && host_name[0])
         json_object_set_new(call->result, "last_host", json_string(host_name));
     const struct host_entry *host = record_view_host(&call->view, host_name);

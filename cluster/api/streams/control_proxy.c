@@ -417,18 +417,20 @@ static int control_proxy_export_disk(const struct control_proxy *proxy, struct d
 {
     const json_t *params = json_object_get(export->request, "params");
     char id[ENTRY_ID_SIZE] = "";
+    const char *snapshot = json_string_value(json_object_get(params, "snapshot"));
+    const char *disk = json_field_text(params, "id");
     json_auto_t *located = NULL;
     if (proxy->caller.read_only || proxy->caller.is_tenant)
         return error_set(err, EACCES, "only operators of the cluster may export disks");
     int r = proxy->caller.name ? write_audit(proxy, "disk.export", id, NULL, err) : 0;
     if (!r)
-        r = daemon_client_call(proxy->dir, "vm.disk.locate",
-                               json_pack("{s:s}", "name", proxy->name), &located, err);
+        r = daemon_client_call(
+            proxy->dir, "vm.disk.locate",
+            json_pack("{s:s, s:s*}", "name", proxy->name, "disk", snapshot ? NULL : disk), &located,
+            err);
     if (!r)
-        r = cluster_snapshots_open_disk(json_object_get(located, "source"),
-                                        json_string_value(json_object_get(params, "snapshot")),
-                                        json_field_text(params, "id"), control_proxy_send_disk,
-                                        export, err);
+        r = cluster_snapshots_open_disk(json_object_get(located, "source"), snapshot, disk,
+                                        control_proxy_send_disk, export, err);
     if (id[0])
         write_audit(proxy, "disk.export", id, r ? err : NULL, &(struct error){0});
     return r;

@@ -68,6 +68,7 @@ int cluster_disks_read(const struct common_options *common, const char *only,
             bool is_local = json_is_true(json_object_get(disk, "local"));
             // A host that lacks a mount sees different files at that path.
             if (!is_local && seen &&
+                strcmp(json_field_text(seen, "uuid"), json_field_text(disk, "uuid")) == 0 &&
                 strcmp(json_field_text(seen, "problem"), json_field_text(disk, "problem")) == 0)
                 continue;
             if (!is_local && !seen)

@@ -198,10 +198,10 @@ const struct subcommand vm_create = {
     .name = "vm create",
     .arguments = "NAME",
     .summary = "Create a machine and start it on a cluster host",
-    .details =
-        "Hosts find files by absolute paths, which are the same on all hosts, or as POOL:FILE.\n"
-        "Options override the file's settings, and replace its disks and networks.\n"
-        "With an image, --wait waits up to 15 minutes.",
+    .details = "Specify files as POOL:FILE or by absolute path. The machine starts on a host that "
+               "has them.\n"
+               "Options override the file's settings, and replace its disks and networks.\n"
+               "With an image, --wait waits up to 15 minutes.",
     .examples = "ferry vm create web --image debian --memory 2G --wait\n"
                 "ferry vm create db --image debian --pool data --host host2\n",
     .options = create_options,

@@ -104,7 +104,10 @@ int vm_snapshots_export_disk(const struct common_options *common, const char *ma
     struct control_client *client = NULL;
     struct vm_stream stream;
     json_auto_t *shown = NULL;
-    int r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", machine), &shown, err);
+    json_t *params = json_pack("{s:s, s:s}", "name", machine, "disk", snapshot ? "snapshots" : id);
+    int r = daemon_call(common, "vm.show", params, &shown, err);
+    if (r && error_is(err, "invalid-params")) // version 0.4.0 only exports from the last host
+        r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", machine), &shown, err);
     if (r)
         return r;
     json_object_set(shown, "host", json_object_get(shown, "last_host")); // only if it has no host

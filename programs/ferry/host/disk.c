@@ -120,16 +120,15 @@ static bool disk_is_in_cluster(const struct common_options *common, const char *
            daemon_has_machine(common, machine, true, &(struct error){0}) == 1;
 }
 
-// Adds the disks that the cluster's machines have on this host, as `ferry ps` lists such machines.
+// Adds the disks of the cluster's machines, as `ferry ps` lists such machines.
 static void disk_add_cluster_disks(const struct subcommand *command,
                                    const struct common_options *common, json_t *list)
 {
     if (cluster_access_is_none(common) || cluster_access_is_elsewhere(common))
         return;
     json_auto_t *status = daemon_call_briefly(common, "cluster.status");
-    const char *host = output_text_of(status, "host");
     auto_cluster_disks struct cluster_disks all = {0};
-    if (!host[0] || cluster_disks_read(common, host, &all, &(struct error){0}) != 0)
+    if (!status || cluster_disks_read(common, NULL, &all, &(struct error){0}) != 0)
         return;
     json_array_extend(list, all.disks);
     cluster_disks_report(command, &all);
@@ -157,7 +156,7 @@ static const struct option_spec ls_options[] = {OPTIONS_WIDE, DISK_OPTIONS, {0}}
 static const struct subcommand disk_ls = {
     .name = "disk ls",
     .arguments = "",
-    .summary = "lists the disks of this host, including old copies and detached disks",
+    .summary = "List disks, including old copies and detached disks",
     .details = "STATE is one of:\n"
                "  current     the disk of its machine\n"
                "  shared      the machine uses this same file on another host\n"
