@@ -55,6 +55,8 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     memcpy(new->pid_ns, migration->pid_ns, sizeof(new->pid_ns));
     new->kept_epoch = owner->epoch; // the source's copy is current until the target has run
     new->copied = migration->copies;
+    if (owner->offline && owner->disks.last_host[0]) // no guest will run there to record this
+        memcpy(new->disks.last_host, migration->target, sizeof(new->disks.last_host));
     own_disks_set_holder(new, migration->copies ? target : NULL);
     usage_follow(view, change, NULL);
     return SWITCH_NEEDS_COMMIT;

@@ -144,7 +144,7 @@ static void whereabouts_classify_file(struct whereabouts *where, struct resource
     const bool is_pending = json_is_true(json_object_get(storage, "pending"));
     if (!proof && file->kind == RESOURCE_VARIABLES)
         return; // a pool only receives its marker with its first disk
-    where->is_pending |= is_pending || (!proof && file->class == RESOURCE_SHARED);
+    where->is_pending |= is_pending || (!proof && file->is_new);
     file->proof = json_is_string(proof) && !is_pending ? whereabouts_keep(where, json_incref(proof))
                                                        : DISK_NO_PROOF;
     if (!text_list_has(where->proofs, ' ', file->proof))

@@ -668,7 +668,11 @@ static int incoming_files_check_pool_disks(struct incoming_files *incoming,
     const struct machine_config *config = migration_target_config(target);
     int r = incoming_files_check_size(incoming, migration_target_description(target), err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
-        if (!(incoming->new_disks & 1u << i))
+        const bool is_copied = incoming->new_disks & 1u << i;
+        if (!is_copied && incoming_files_is_missing(incoming->lease, config->disks[i].path))
+            return error_set_errno(err, errno, "disk image '%s' can't be opened",
+                                   config->disks[i].path);
+        if (!is_copied)
             continue;
         if (!migration_target_disk(target, i)->size)
             return error_set(err, ENOTSUP,

@@ -245,7 +245,6 @@ OTHER_FORMATS = {
     "cluster/agent/network_driver.c": "nets",
     "cluster/agent/preparation.c": "disks",
     "cluster/manager/placer.c": "nets",
-    "cluster/records/constraints.c": "nets",
     "cluster/records/record_values.c": "disks",
     "cluster/records/whereabouts.c": "nets",
     "cluster/worker/cluster_disk.c": "disks",
@@ -481,6 +480,16 @@ ONE_WAY = [
      "base/net/resolve.h"),
     ("redraws a line on the terminal", r'"\\r(?!\\n|")|\\(033|e|x1b)\[[02]?K', r'printf("\r%s", text);',
      ["programs/ferry/text/status_line.c"], "programs/ferry/text/status_line.h"),
+    # A second rule for where a machine can run has always ended up disagreeing with the first.
+    ("maps a path to its pool", r"\bfacts_find_pool\(", "facts_find_pool(facts, disk->path)",
+     ["cluster/records/whereabouts.c", "cluster/records/facts.", "cluster/records/path_policy.c", "cluster/agent/host_storage.c",
+      "cluster/agent/preparation.c"], "whereabouts_pool_of()"),
+    ("compares the proofs of machines and hosts", r"\bstorage_(proofs_of_host|has_all)\(", "storage_has_all(proofs, recorded)",
+     ["cluster/records/whereabouts.c", "cluster/records/storage_proofs."], "whereabouts_judge()"),
+    ("classifies a machine's files and NICs",
+     r"\bclass = RESOURCE_|\b(own_disks_(exist|are_on|lack_pool)|storage_(needs|use)_of|constraints_need_local_pool|facts_list_local)\("
+     r'|\b(facts_find_pool|whereabouts_pool_of)\([^;]*"shared"', 'json_object_get(whereabouts_pool_of(facts, path), "shared")',
+     ["cluster/records/whereabouts.c"], "whereabouts_of()"),
     # The smallest device shows what a new one has to touch.
     ("names the device rng", r"(?i)(\b|_)rng(\d|\b|_)", "if (config->rng)",
      ["devices/virtio/virtio_rng.", "vmm/config/builtin_devices.h", "programs/libvirt/", "host/images/import/libvirt_domain.c"],
