@@ -10,8 +10,8 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
-#include "cluster/records/storage_proofs.h"
 #include "cluster/records/usage.h"
+#include "cluster/records/whereabouts.h"
 
 enum { BACKOFF_DOUBLINGS = 7 };
 #define BACKOFF_FIRST     (NSEC_PER_SEC / 2)
@@ -274,7 +274,7 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
     // Without this note, a host that refuses its copy of the disks would become their last host.
     if (owner->ran && s->local->has_shared_disks)
         snprintf(owner->disks.last_host, sizeof(owner->disks.last_host), "%s",
-                 storage_last_host(s->owner));
+                 whereabouts_holder(s->owner));
     owner->stage = OWNER_STARTED;
     owner->epoch++;
     owner->kept_epoch = continues ? continues : owner->epoch;

@@ -7,7 +7,6 @@
 #include "base/text/text_list.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/networks.h"
-#include "cluster/records/own_disks.h"
 #include "cluster/records/whereabouts.h"
 #include "host/pools/pools.h"
 #include "vmm/config/cluster_description.h"
@@ -215,11 +214,6 @@ const struct host_entry *storage_surveyor(const struct record_view *view)
 
 // ---- machines ----
 
-const char *storage_last_host(const struct owner_record *owner)
-{
-    return owner->disks.last_host[0] ? owner->disks.last_host : own_disks_holder(owner);
-}
-
 json_t *storage_split(const char *proofs)
 {
     json_t *list = json_array();
@@ -234,7 +228,7 @@ json_t *storage_split(const char *proofs)
 bool storage_last_host_is_forgotten(const struct record_view *view,
                                     const struct owner_record *owner)
 {
-    const struct host_entry *last = record_view_host(view, storage_last_host(owner));
+    const struct host_entry *last = record_view_host(view, whereabouts_holder(owner));
     return owner->disks.proofs[0] && !(last && last->host.mod);
 }
 

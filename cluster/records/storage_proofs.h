@@ -74,8 +74,6 @@ bool storage_survey_shares(json_t *survey, const char *proof);
 // that member, or NULL.
 const struct host_entry *storage_surveyor(const struct record_view *view);
 
-// Returns the host on which the machine's guest has run last, or "".
-const char *storage_last_host(const struct owner_record *owner);
 // Whether the machine has proofs of a host whose record is gone: the host was removed, or hasn't
 // joined since the cluster's restore.
 bool storage_last_host_is_forgotten(const struct record_view *view,

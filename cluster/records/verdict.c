@@ -155,7 +155,7 @@ static struct verdict verdict_of_unplaced(const struct record_view *view,
         return verdict_make(VERDICT_STUCK,
                             "it has no host: %s. Its last host '%s' is gone: if another host "
                             "has the same storage, run `ferry cluster adopt-storage HOST POOL`",
-                            entry->state.reason, storage_last_host(&entry->owner));
+                            entry->state.reason, whereabouts_holder(&entry->owner));
     if (is_pending)
         return verdict_with_cause(VERDICT_STUCK, "it has no host", entry->state.reason);
     if (entry->owner.failed_hosts[0])

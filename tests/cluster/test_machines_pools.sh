@@ -30,7 +30,7 @@ create() { # NAME DISK [OPTION]...
     on 1 vm create "$new_name" --wait --kernel "$guest" --append "test=blk mode=loop size=1M seconds=0" --memory 64M \
         --disk "$new_disk" "$@" >"$work/output" 2>&1
 }
-shows_space() { on 1 cluster hosts --wide | grep -q '^h1 .*pools=data ([0-9.]* .iB free),fast ([0-9.]* .iB free)'; }
+shows_space() { on 1 cluster hosts --wide | grep -q '^h1 .*pools=.*data ([0-9.]* .iB free),fast ([0-9.]* .iB free)'; }
 volumes() { find "$1" -name "$2-????????" | wc -l; }
 has_volumes() { [ "$(volumes "$1" "$2")" = "$3" ]; }
 

@@ -483,13 +483,15 @@ ONE_WAY = [
     # A second rule for where a machine can run has always ended up disagreeing with the first.
     ("maps a path to its pool", r"\bfacts_find_pool\(", "facts_find_pool(facts, disk->path)",
      ["cluster/records/whereabouts.c", "cluster/records/facts.", "cluster/records/path_policy.c", "cluster/agent/host_storage.c",
-      "cluster/agent/preparation.c"], "whereabouts_pool_of()"),
+      "cluster/agent/preparation.c", "cluster/api/methods/api_disks.c"], "whereabouts_pool_of()"),
     ("compares the proofs of machines and hosts", r"\bstorage_(proofs_of_host|has_all)\(", "storage_has_all(proofs, recorded)",
      ["cluster/records/whereabouts.c", "cluster/records/storage_proofs."], "whereabouts_judge()"),
     ("classifies a machine's files and NICs",
      r"\bclass = RESOURCE_|\b(own_disks_(exist|are_on|lack_pool)|storage_(needs|use)_of|constraints_need_local_pool|facts_list_local)\("
      r'|\b(facts_find_pool|whereabouts_pool_of)\([^;]*"shared"', 'json_object_get(whereabouts_pool_of(facts, path), "shared")',
-     ["cluster/records/whereabouts.c"], "whereabouts_of()"),
+     # The last three only ask about a single path on a given host.
+     ["cluster/records/whereabouts.c", "cluster/records/disk_users.c", "cluster/api/named_files.c", "cluster/api/backups/restore.c"],
+     "whereabouts_of()"),
     # The smallest device shows what a new one has to touch.
     ("names the device rng", r"(?i)(\b|_)rng(\d|\b|_)", "if (config->rng)",
      ["devices/virtio/virtio_rng.", "vmm/config/builtin_devices.h", "programs/libvirt/", "host/images/import/libvirt_domain.c"],

@@ -636,7 +636,7 @@ static void restore_note_former_disks(const struct restoring *restoring)
                 restoring->notes,
                 json_sprintf("the backup lacks %s, so '%s' is detached", id, path));
         else if (!config.disks[i].read_only &&
-                 json_is_true(json_object_get(facts_find_pool(facts, path), "shared")))
+                 json_is_true(json_object_get(whereabouts_pool_of(facts, path), "shared")))
             json_array_append_new(
                 restoring->notes,
                 json_sprintf("%s is restored, too. Its newer data stays in '%s', which is detached",
