@@ -343,8 +343,8 @@ static word group_find_violation(struct placement *p, struct known_machine *m,
     return object;
 }
 
-void placement_visit_violations(struct placement *p, placement_violation_visitor *visit,
-                                void *opaque)
+void placement_visit_violations(struct placement *p, const char *only,
+                                placement_violation_visitor *visit, void *opaque)
 {
     placement_link_machines(p);
     for (unsigned i = 0; i < p->machine_count; i++) {
@@ -353,9 +353,9 @@ void placement_visit_violations(struct placement *p, placement_violation_visitor
         if (!m->traits.should_run || !host_is_usable(m->at))
             continue;
         const word object = group_find_violation(p, m, &relation);
-        if (object)
-            visit(opaque, placement_word_text(p, m->name), relation,
-                  placement_word_text(p, object));
+        const char *name = placement_word_text(p, m->name);
+        if (object && (!only || only == name || only == placement_word_text(p, object)))
+            visit(opaque, name, relation, placement_word_text(p, object));
     }
 }
 

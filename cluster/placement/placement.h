@@ -76,6 +76,7 @@ struct placement_traits {
     bool should_run;            // its desired state
     bool runs;                  // and could begin a live migration now
     bool no_ha;                 // it doesn't start elsewhere by itself
+    bool is_unbounded;          // its owner record forbids a takeover
     bool may_balance;           // balancing may migrate it
     bool returns;               // `near` is the host that it has had, which wins over other scores
     int32_t priority;           // see placement_compare_starts()
@@ -217,11 +218,12 @@ struct placement_request {
 unsigned placement_gather(struct placement *placement, uint64_t now_ms,
                           struct placement_request *requests, unsigned limit);
 // Visits each machine that violates a strict rule, unless placement_gather() is about to repair
-// that. The texts, such as "dns2", "away from" and "dns1", belong to the placement.
+// that. The texts, such as "dns2", "away from" and "dns1", belong to the placement. So must `only`,
+// which selects the violations that involve that machine (NULL: all).
 typedef void placement_violation_visitor(void *opaque, const char *name, const char *relation,
                                          const char *object);
-void placement_visit_violations(struct placement *placement, placement_violation_visitor *visit,
-                                void *opaque);
+void placement_visit_violations(struct placement *placement, const char *only,
+                                placement_violation_visitor *visit, void *opaque);
 // Writes a summary such as "no host fits: 3 are draining, 5 lack memory". Returns `out`.
 char *placement_summary(const struct placement_decision *decision, char *out, size_t size);
 

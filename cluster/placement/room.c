@@ -155,7 +155,9 @@ static const char *room_find_bond(const struct placement *p, const struct known_
     if (!room_shares_storage(p, m, host))
         return "no other host has proved to share the storage of its disks, and has its pools and "
                "networks";
-    return m->traits.no_ha ? "it has --no-ha" : NULL;
+    if (m->traits.no_ha)
+        return "it has --no-ha";
+    return m->traits.is_unbounded ? "it has no deadline, so no other host may take it over" : NULL;
 }
 
 // Turns a machine that runs into one that has to boot.
@@ -265,6 +267,27 @@ int room_play_losses(struct placement *p, void (*visit)(void *opaque, const stru
                      void *opaque)
 {
     return room_play_losses_of(p, p->hosts, p->host_count, visit, opaque);
+}
+
+static void room_find_fate(void *opaque, const struct room_loss *loss)
+{
+    struct room_fate *fate = opaque;
+    for (unsigned i = 0; i < loss->stranded_count; i++)
+        if (loss->stranded[i].name == fate->name)
+            strcpy(fate->reason, loss->stranded[i].reason);
+}
+
+int room_play_fate(struct placement *p, const char *id, struct room_fate *fate)
+{
+    const struct known_machine *m = placement_find_machine(p, id);
+    if (!m)
+        return -ENOENT;
+    struct known_host *host = m->at;
+    *fate = (struct room_fate){placement_word_text(p, m->name), host ? host->name : "", ""};
+    if (host)
+        return room_play_losses_of(p, &host, 1, room_find_fate, fate);
+    strcpy(fate->reason, "no host can run it");
+    return 0;
 }
 
 // ---- new starts ----

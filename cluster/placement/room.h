@@ -32,6 +32,15 @@ int room_anticipate(struct placement *placement);
 // placement is the same afterwards. Returns 0 or -ENOMEM.
 int room_play_losses(struct placement *placement,
                      void (*visit)(void *opaque, const struct room_loss *loss), void *opaque);
+
+// What the loss of its host means for one machine. The names belong to the placement.
+struct room_fate {
+    const char *name, *host;
+    char reason[PLACEMENT_REASON_SIZE]; // why it would stay down, or ""
+};
+
+// Plays the loss of the host of the machine `id`, which should run. Returns 0, -ENOENT or -ENOMEM.
+int room_play_fate(struct placement *placement, const char *id, struct room_fate *fate);
 // Decides whether a cluster that keeps room may start the machine `id`, which the placement has
 // already. It may not if afterwards a loss would leave any machine without capacity, or more
 // machines than before without a host for other reasons. Calls room_anticipate(). Returns 0,

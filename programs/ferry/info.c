@@ -14,6 +14,7 @@
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/port.h"
@@ -234,8 +235,9 @@ static void info_print(const json_t *machine, const struct machine_config *now)
                                                   {.title = "DETAILS"},
                                                   {0}};
     static const char *const lines[][2] = {{"Error:", "start_error"}, {"Waiting:", "waits"},
-                                           {"Host:", "host"},         {"Image:", "image"},
-                                           {"Restart:", "restart"},   {"Address:", "addresses"}};
+                                           {"Host:", "host"},         {"Failover:", "protection"},
+                                           {"Image:", "image"},       {"Restart:", "restart"},
+                                           {"Address:", "addresses"}};
     char text[TEXT_SIZE];
     const json_t *item;
     size_t i;
@@ -350,6 +352,7 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
                 why.message);
     if (live && daemon_call(common, "vm.addresses", json_incref(params), &addresses, &why) == 0)
         json_object_update(machine, addresses);
+    vm_report_protection(common, name, machine);
     info_show(common, machine, live, &now.config, &next.config);
     return 0;
 }

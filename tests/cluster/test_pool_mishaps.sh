@@ -23,7 +23,7 @@ has_deadline() { machine_runs_with "$1" ".deadline == $2"; }
 require "a machine has a disk in the shared pool" create web h2 all:1M
 require "and so has a second one" create db h3 all:1M
 check "each has its deadline as soon as it may run on any host" eval 'has_deadline db true && has_deadline web true'
-says "a binding to another host says that the machine stays" 0 "*stays on 'h2'*" on 1 set web --host h1
+says "a binding to another host warns that the machine has to migrate" 0 "*must run on 'h1'*ferry migrate web*" on 1 set web --host h1
 quiet on 1 vm set web --host h2
 await has_deadline web false
 ferryd_stop 2

@@ -26,6 +26,10 @@ counts() { on 1 cluster hosts --format json | jq -r 'map(.machines) | join(" ")'
 require "machines start" create_on h1 a 192M
 require "on each host" create_on h2 b 320M
 check "each host may fail" status_has "^room  *if one of h1, h2, h3 fails, all its machines find a place"
+says "create reports that a machine is protected" 0 "*'spare' is protected*" create spare 32M --stopped
+says "set names the file that pins it, and the fix" 0 "*'spare' is not protected*/pinned.img'*host-pool = *" \
+    on 1 set spare --disk "$work/pinned.img,size=1M"
+quiet on 1 vm delete spare --wait
 check "the cluster is told to keep room" on 1 cluster set --keep-room on
 check "a start that would use it up is refused, with the reason" \
     refuses "room that the cluster keeps.*if host 'h.' failed, '[a-z]*' would stay down.*lack memory.*--use-room" create big 400M
@@ -48,7 +52,8 @@ check "unless the operator insists" quiet on 1 set a --memory 400M --use-room
 check "less memory is no problem" quiet on 1 set a --memory 192M
 check "the option overrides the check" create_on h3 batch 224M --use-room
 check "the status names the machine that wouldn't fit" status_has "if h3 fails, these stay down: batch (no host fits: 2 lack memory)"
-check "and warns" status_warns "should keep room for a failure"
+says "so does info" 0 "*Failover: *not protected*2 lack memory*" on 1 info batch
+check "the status warns" status_warns "should keep room for a failure"
 check "so does a metric" has_metric 'ferry_host_loss_unplaced_machines{host="h3"} 1'
 quiet on 1 set b --host h2
 check "without certificates, another host can't try a restart" refuses "can't be tried on host 'h2'.*--no-trial" on 1 restart b
@@ -83,7 +88,7 @@ check "and has changed nothing" test "$(counts)" = "3 0 0"
 check "--apply carries it out" quiet on 1 cluster balance --refill h2 --apply
 check "and has waited for that" test "$(counts)" = "2 1 0"
 quiet on 1 set c --host h1 --away label:noisy
-quiet on 1 set a --any-host --label noisy
+says "set warns of the rule that it violates" 0 "*warning: 'c' violates*" on 1 set a --any-host --label noisy
 check "the status reports the violated rule" await status_warns "'c' violates a placement rule: it must run away from 'a'"
 check "a restart is refused if no host would fit afterwards" refuses "couldn't start again: no host fits" on 1 restart c
 check "and the machine runs on" machine_is c running

@@ -52,13 +52,12 @@ make_certificates() {
     done
 }
 
-# start_ferryd HOST...: as a service, with the pool "data" in /srv/data or $POOL.
+# start_ferryd HOST...: as a service, with the pool "data" in /srv or $POOL.
 start_ferryd() {
     local host
-    mkdir -p /srv/data
     for host; do
         printf '%s\n' "name = $host" "listen-peer = 10.0.0.${host#host}:7000" "listen-client = 10.0.0.${host#host}:7001" \
-            "host-pool = data=${POOL:-/srv/data}" "host-cpus = 32" "host-memory = 64G" |
+            "host-pool = data=${POOL:-/srv}" "host-cpus = 32" "host-memory = 64G" |
             ssh "$host" 'cat >>/etc/ferry/ferryd.conf && systemctl start ferryd'
     done
 }

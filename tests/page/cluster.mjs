@@ -55,6 +55,7 @@ await check('a machine is created from an image', async () => {
     await heading(NAME).waitFor();
 });
 await check('its state becomes "running" by itself', () => state('running'));
+await check('it is shown as protected', () => page.getByText(/^Protected against the loss of its host/).waitFor());
 await picture('machine');
 
 // ---- the console ----

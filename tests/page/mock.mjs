@@ -272,6 +272,9 @@ function explain(machine) {
         host: machine.host,
         best: machine.memory > 64 * GIB ? '' : hosts[1].name,
         why_not: machine.reason,
+        protected: true,
+        protection: 'protected against the loss of its host',
+        violations: [],
         hosts: hosts.map((host) => ({ host: host.name, reason: machine.memory > 64 * GIB ? 'memory' : 'fits', text: machine.memory > 64 * GIB ? why('it has 58 GiB of free memory, and the machine needs 128 GiB') : '', score: 1 })),
     };
 }

@@ -454,7 +454,7 @@ START_TEST(test_violated_rules_are_found)
     put_running("db", "a", true, labels);
     put_running("app", violations[_i].host, violations[_i].is_bound, rules);
     ck_assert(placer_update(placement, &view));
-    placement_visit_violations(placement, add_violation, found);
+    placement_visit_violations(placement, NULL, add_violation, found);
     ck_assert_str_eq(found, violations[_i].expected);
     destroy_cluster();
 }

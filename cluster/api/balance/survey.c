@@ -13,6 +13,7 @@
 #include "cluster/api/slow_result.h"
 #include "cluster/manager/restart.h"
 #include "cluster/records/loads.h"
+#include "cluster/records/whereabouts.h"
 
 enum {
     NAMES_PER_HOST = 20, // of the machines that would stay down, so that an answer fits into a line
@@ -48,13 +49,14 @@ static void survey_end(struct survey *survey)
 
 #define auto_survey __attribute__((cleanup(survey_end)))
 
-static int survey_begin(struct survey *survey, struct api_call *call)
+static int survey_begin(struct survey *survey, struct api_call *call,
+                        const struct machine_entry *tried)
 {
     *survey = (struct survey){.call = call,
                               .settings = call->view.settings,
                               .overload = call->view.overload,
                               .now_ms = record_client_time_ms(&call->records)};
-    survey->placement = api_take_placement(call, NULL);
+    survey->placement = api_take_placement(call, tried);
     return survey->placement && room_anticipate(survey->placement) == 0 ? 0
                                                                         : survey_no_memory(call);
 }
@@ -292,7 +294,7 @@ int api_cluster_balance(struct api_call *call)
         return survey_no_memory(call);
     int r = api_all_begin(call, &own);
     if (!r)
-        r = survey_begin(&survey, call);
+        r = survey_begin(&survey, call, NULL);
     api_all_end(call, &own);
     if (!r)
         r = survey_plan(&survey, api_text(call, "refill"), plan);
@@ -329,10 +331,10 @@ static json_t *survey_compute(struct api_call *call)
 {
     auto_survey struct survey survey = {0};
     auto_free struct balance_plan *plan = calloc(1, sizeof(*plan));
-    if (survey_begin(&survey, call))
+    if (survey_begin(&survey, call, NULL))
         return NULL;
     json_t *warnings = json_array();
-    placement_visit_violations(survey.placement, survey_add_violation, warnings);
+    placement_visit_violations(survey.placement, NULL, survey_add_violation, warnings);
     json_t *room = survey_room(&survey);
     survey_limit_warnings(warnings);
     // The status matters most when the store is in trouble, so it does without the loads then.
@@ -349,4 +351,68 @@ static json_t *survey_compute(struct api_call *call)
 json_t *survey_cluster(struct api_call *call)
 {
     return slow_result_get(call->api->surveys, survey_compute, call);
+}
+
+bool survey_store_needs(const json_t *store, const char *host)
+{
+    // The members of etcd aren't hosts.
+    const json_t *members =
+        json_object_get(store, "etcd") ? NULL : json_object_get(store, "members");
+    const json_t *member = json_list_find(members, "name", host);
+    size_t i, voters = 0, alive = 0;
+    if (!member || !api_member_votes(member) || !api_member_is_alive(member))
+        return false;
+    json_array_foreach (members, i, member) {
+        voters += api_member_votes(member);
+        alive += api_member_votes(member) && api_member_is_alive(member);
+    }
+    return alive <= voters / 2 + 1;
+}
+
+// ---- one machine ----
+
+// The fate names only the first obstacle, which isn't always `tie` (NULL: there is none to show).
+static json_t *survey_describe_fate(const struct room_fate *fate, const struct whereabouts *where,
+                                    const struct resource *tie)
+{
+    static const char protected[] = "protected against the loss of its host";
+    if (!fate->reason[0])
+        return json_string(protected);
+    if (!tie)
+        return json_sprintf("not %s: %s", protected, fate->reason);
+    const struct tie_text text = whereabouts_explain(where, tie);
+    const bool is_named = strcmp(fate->reason, text.why) == 0;
+    return json_sprintf("not %s: %s%s%s. To fix this, %s", protected, fate->reason,
+                        is_named ? "" : ", and ", is_named ? "" : text.why, text.fix);
+}
+
+int survey_add_protection(struct api_call *call, const struct machine_entry *entry)
+{
+    auto_whereabouts struct whereabouts where = {0};
+    auto_survey struct survey survey = {0};
+    struct machine_entry started = *entry;
+    struct room_fate fate;
+    started.machine.desired = DESIRED_RUNNING;
+    whereabouts_of_next(&where, &call->view, entry);
+    if (survey_begin(&survey, call, &started) ||
+        room_play_fate(survey.placement, started.uuid, &fate))
+        return survey_no_memory(call);
+    json_auto_t *store = fate.reason[0] ? NULL : api_store_json(call, REQUEST_MEMBERS);
+    if (!fate.reason[0] && !store)
+        return -call->err.code;
+    if (survey_store_needs(store, fate.host))
+        strcpy(fate.reason,
+               "the cluster would lose its majority, so it needs another voter or a witness");
+    json_t *violations = json_array();
+    const struct resource *tie = NULL;
+    if (call->caller->tenant[0]) { // tenants must not learn about host paths and other machines
+        record_text_hide_names(fate.reason);
+    } else {
+        tie = whereabouts_tie(&where, RESOURCES_ALL);
+        placement_visit_violations(survey.placement, fate.name, survey_add_violation, violations);
+    }
+    json_object_set_new(call->result, "violations", violations);
+    json_object_set_new(call->result, "protected", json_boolean(!fate.reason[0]));
+    json_object_set_new(call->result, "protection", survey_describe_fate(&fate, &where, tie));
+    return 0;
 }

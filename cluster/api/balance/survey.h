@@ -11,6 +11,11 @@
 json_t *survey_cluster(struct api_call *call);
 // Adds the warning of a cluster that should keep room for a failure, but has none.
 void survey_add_warning(const json_t *survey, json_t *warnings);
+// Whether the store would lose its majority with this host. `store` answers REQUEST_MEMBERS.
+bool survey_store_needs(const json_t *store, const char *host);
+// Adds "protected", "protection" and "violations" to call->result, as if the machine were running.
+// Uses the view as survey_cluster() does. Returns 0, or -errno with a message in call->err.
+int survey_add_protection(struct api_call *call, const struct machine_entry *entry);
 
 // For record_rules_check() in a cluster that keeps room: refuses the change if it starts or
 // enlarges the machine `uuid`, and that would use up the room. `before` has the machine's present

@@ -437,27 +437,18 @@ static json_t *warnings_json(struct api_call *call, const json_t *members, const
     return list;
 }
 
-// Notes for each host of `room` whether it is one of `needed`, the members that can't fail.
-static void api_cluster_mark_needed(json_t *room, const json_t *needed)
-{
-    json_t *loss;
-    size_t i;
-    json_array_foreach (room, i, loss) {
-        const json_t *member = json_list_find(needed, "name", json_field_text(loss, "host"));
-        json_object_set_new(
-            loss, "is_needed",
-            json_boolean(member && api_member_votes(member) && api_member_is_alive(member)));
-    }
-}
-
 // This comes last, because it releases the view.
-static int api_cluster_add_survey(struct api_call *call, const json_t *needed_members)
+static int api_cluster_add_survey(struct api_call *call, const json_t *store)
 {
     const bool keeps_room = call->view.settings.keep_room;
     json_auto_t *survey = survey_cluster(call);
     if (!survey)
         return -call->err.code;
-    api_cluster_mark_needed(json_object_get(survey, "room"), needed_members);
+    json_t *loss;
+    size_t i;
+    json_array_foreach (json_object_get(survey, "room"), i, loss)
+        json_object_set_new(loss, "is_needed",
+                            json_boolean(survey_store_needs(store, json_field_text(loss, "host"))));
     if (keeps_room)
         survey_add_warning(survey, json_object_get(call->result, "warnings"));
     json_array_extend(json_object_get(call->result, "warnings"),
@@ -519,10 +510,8 @@ int api_cluster_status(struct api_call *call)
         {NULL, NULL},
     });
     json_decref(counts.doubtful);
-    // The members of etcd aren't hosts, and a single host has no successor anyway.
-    const bool needs_all =
-        voters_alive <= needed && view->host_count > 1 && !json_object_get(members, "etcd");
-    int r = api_cluster_add_survey(call, needs_all ? store : NULL);
+    // A single host has no successor anyway, so its vote isn't worth mentioning.
+    int r = api_cluster_add_survey(call, view->host_count > 1 ? members : NULL);
     verdicts_add_to_status(call->result, verdicts);
     return r;
 }

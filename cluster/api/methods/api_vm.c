@@ -10,6 +10,7 @@
 #include "base/utf8.h"
 #include "cluster/api/audit.h"
 #include "cluster/api/backups/backups.h"
+#include "cluster/api/balance/survey.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/methods/api_waits.h"
 #include "cluster/records/facts.h"
@@ -736,5 +737,5 @@ int api_vm_explain(struct api_call *call)
         json_pack("{s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
                   "host", entry->owner.host, "best", decision.host && !hidden ? decision.host : "",
                   "why_not", summary, "hosts", hosts);
-    return 0;
+    return survey_add_protection(call, entry);
 }

@@ -332,6 +332,8 @@ static void vm_print_explanation(const json_t *result)
         printf("%s\n", output_text_of(result, "why_not"));
     if (output_text_of(result, "waits")[0])
         printf("it waits: %s\n", output_text_of(result, "waits"));
+    if (output_text_of(result, "protection")[0])
+        printf("it is %s\n", output_text_of(result, "protection"));
     printf("%-16s %8s  %s\n", "HOST", "SCORE", "WHY");
     json_array_foreach (json_object_get(result, "hosts"), i, host) {
         bool fits = strcmp(output_text_of(host, "reason"), "fits") == 0;

@@ -59,6 +59,9 @@ int vm_operate(const struct vm_options *o, const char *name, const struct vm_req
 int vm_check_restart(const struct common_options *common, const char *name, struct error *err);
 // Warns if the machine has no host and none could run it, as happens after a mistyped pool name.
 void vm_warn_if_no_host_fits(const struct common_options *common, const char *name);
+// Warns of violated placement rules, and adds "protected" and "protection" from vm.explain to
+// `object`. If that is NULL, prints the machine's protection as a note instead.
+void vm_report_protection(const struct common_options *common, const char *name, json_t *object);
 // Call this after a start. Warns about each disk that is still smaller than its configured size,
 // because a machine boots even if a disk can't grow.
 void vm_warn_of_small_disks(const struct common_options *common, const char *name);

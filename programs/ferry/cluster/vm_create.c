@@ -277,6 +277,9 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         vm_warn_if_no_host_fits(&o->vm.common, full);
     if (!r && o->vm.wait && !o->stopped)
         r = vm_await_running(&o->vm.common, full, o->vm.timeout, o->machine.image, err);
+    if (!r)
+        vm_report_protection(&o->vm.common, full,
+                             o->vm.common.format == OUTPUT_JSON ? result : NULL);
     if (!r && o->vm.common.format == OUTPUT_JSON)
         output_json_line(result);
     else if (!r)

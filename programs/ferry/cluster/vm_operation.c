@@ -234,6 +234,24 @@ void vm_warn_if_no_host_fits(const struct common_options *common, const char *na
                 output_text_of(result, "why_not"), name);
 }
 
+void vm_report_protection(const struct common_options *common, const char *name, json_t *object)
+{
+    json_auto_t *result = NULL;
+    struct error why = {0};
+    if (daemon_call(common, "vm.explain", json_pack("{s:s}", "name", name), &result, &why))
+        fprintf(stderr, "warning: cannot check whether '%s' is protected: %s\n", name, why.message);
+    json_t *protection = json_object_get(result, "protection"); // ferryd 0.4.0 doesn't report it
+    const json_t *violations = json_object_get(result, "violations");
+    for (size_t i = 0; i < json_array_size(violations); i++)
+        fprintf(stderr, "warning: %s\n", output_text(json_array_get(violations, i)));
+    if (object) {
+        json_object_set(object, "protected", json_object_get(result, "protected"));
+        json_object_set(object, "protection", protection);
+    } else if (protection) {
+        fprintf(stderr, "note: '%s' is %s\n", name, output_text(protection));
+    }
+}
+
 void vm_warn_of_small_disks(const struct common_options *common, const char *name)
 {
     auto_description struct cluster_description wanted = {0};

@@ -271,13 +271,6 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
     if (o->restart)
         json_object_set_new(params, "restart", json_string(vm_restart_policy(o->restart)));
     const int r = daemon_call(&o->common, "vm.rules", params, &result, err);
-    json_auto_t *machine = NULL;
-    if (!r && o->placement.host)
-        daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine,
-                    &(struct error){0});
-    const char *host = output_text_of(machine, "host");
-    if (o->placement.host && host[0] && strcmp(host, o->placement.host) != 0)
-        fprintf(stderr, "note: '%s' stays on '%s' until it migrates or starts again\n", name, host);
     vm_set_warn_of_failover(name, result);
     return r;
 }
@@ -364,6 +357,8 @@ int vm_set(const char *name, void *options, struct error *err)
         vm_warn_if_no_host_fits(&o->common, name);
     if (!r)
         set_options_note_nics(o, &change.next.config);
+    if (!r)
+        vm_report_protection(&o->common, name, NULL);
     json_decref(change.machine);
     cluster_description_free(&change.now);
     cluster_description_free(&change.next);

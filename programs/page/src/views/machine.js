@@ -1,7 +1,7 @@
 // One machine: what it does and why, and everything that one can do with it.
 import { html, useEffect, useMemo, useState } from '../html.js';
 import { get, path } from '../http.js';
-import { machines } from '../live.js';
+import { cluster, machines } from '../live.js';
 import { bytes, many, sentence } from '../format.js';
 import { to, toMachine, useRoute } from '../router.js';
 import { may, mayHosts, session } from '../session.js';
@@ -28,8 +28,7 @@ import { noteOf } from './machines.js';
 
 const FITS = 'fits';
 
-function Placement({ machine }) {
-    const { answer, error, read } = useAnswer(path('machines', machine.uuid, 'explain'), [machine]);
+function Placement({ machine, explanation: { answer, error, read } }) {
     if (error) return html`<${Problem} error=${error} again=${read} />`;
     if (!answer) return html`<${Loading} />`;
     return html`<table class="plain">
@@ -79,7 +78,7 @@ function Login({ machine, seed }) {
 
 const willHaveScreen = ({ next, description }) => Boolean((next || description)?.screen);
 
-function About({ machine }) {
+function About({ machine, protection }) {
     const { description = {} } = machine;
     const screen = willHaveScreen(machine);
     const devices = (number) => html`<a href=${toMachine(machine, 'devices')}>${number || 'none'}</a>`;
@@ -96,7 +95,7 @@ function About({ machine }) {
             ['Disks', devices(description.disks?.length)],
             ['Network cards', devices(description.nets?.filter((net) => net.kind !== 'none').length)],
             ['When it ends', RESTARTS[machine.restart]],
-            ['If its host is lost', machine.ha && (machine.state !== 'running' || machine.deadline !== false) ? 'starts elsewhere' : 'waits for an operator'],
+            ['Failover', protection && sentence(protection)],
             ['Restarts', machine.restarts || undefined],
             ['Priority', machine.placement?.priority || undefined],
             ['Tenant', machine.tenant],
@@ -137,14 +136,16 @@ function Pending({ machine }) {
 
 function Summary({ machine }) {
     const whole = !session.value.tenant;
+    const losses = JSON.stringify(useTopic(cluster)?.room); // protection also depends on the other hosts
+    const explanation = useAnswer(path('machines', machine.uuid, 'explain'), [machine, losses]);
     return html`<div class="columns">
         <div>
             <${MachineGraphs} machine=${machine} runs=${hasProcess(machine)} />
             ${whole && machine.state === 'running' && html`<${Why} machine=${machine} />`}
-            ${whole && html`<${Card} title="Which host" actions=${mayHosts() && html`<${Ask} dialog=${() => rules(machine)}>Change rules<//>`}><${Placement} machine=${machine} /><//>`}
+            ${whole && html`<${Card} title="Which host" actions=${mayHosts() && html`<${Ask} dialog=${() => rules(machine)}>Change rules<//>`}><${Placement} machine=${machine} explanation=${explanation} /><//>`}
         </div>
         <div>
-            <${Card} title="About"><${About} machine=${machine} /><//>
+            <${Card} title="About"><${About} machine=${machine} protection=${explanation.answer?.protection} /><//>
             <${CpuTime} machine=${machine} />
             <${Backups} machine=${machine} />
         </div>
