@@ -49,7 +49,8 @@ class Skipped(Exception):
 
 
 class Hosts:
-    def __init__(self, count, lease=None, options="", environment=None):
+    def __init__(self, count, lease=None, options="", environment=None, election=ELECTION, prepare=None):
+        """`prepare` is called with this object before the first host boots."""
         self.count, self.lock = count, threading.Lock()
         self.in_etcd = dict(os.environ, **(environment or {})).get("FERRY_TEST_STORE") == "etcd"
         if lease is None:
@@ -61,9 +62,11 @@ class Hosts:
         self.shared = f"{self.work}/shared"  # a pool that all hosts have
         self.guest = f"{self.shared}/testguest.elf"
         self.off = set()  # hosts without power
-        self.sh(f'lease_times="{lease}" election_times="{ELECTION}"')
+        self.sh(f'lease_times="{lease}" election_times="{election}"')
         for host in range(1, count + 1):
             self.sh(f"facts {host} {options}")
+        if prepare:
+            prepare(self)
         self.sh(f"hosts_start {count} {count - 1 + count % 2}", must=f"{count} hosts form a cluster")
 
     def __enter__(self):
