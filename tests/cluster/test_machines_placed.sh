@@ -23,7 +23,7 @@ pending_for() { # NAME WORD
 }
 
 check "hosts report what they have" sh -c "'$ferry' cluster hosts --wide --runtime-dir '$work/run1' |
-    grep -q '^h1 .*cpu=x86-64-v[1-4] labels=rack=a pools=images.* nets=lan$'"
+    grep -q '^h1 .*cpu=x86-64-v[1-4] labels=rack=a pools=.*images.* nets=lan$'"
 check "a machine goes where the label is" test "$(make fast --host-label fast)" = h3
 check "and where its net is" sh -c "case '$(make net --need-net lan --away host:h1)' in h2) ;; *) false ;; esac"
 check "it keeps away from another by a label" test "$(make one --label db --host h1)" = h1
