@@ -373,7 +373,7 @@ int file_tree_receive(struct guest_channel *channel, const struct file_tree_targ
         r = tree_choose_path(target, S_ISDIR(entry.mode), t.top, err)
                 ?: tree_receive_top(&t, &entry);
     if (!r && t.skipped.code)
-        r = error_set(err, EPERM, "%s: such entries were skipped", t.skipped.message);
+        r = error_set(err, FILE_TREE_SKIPPED, "%s: such entries were skipped", t.skipped.message);
     return r;
 }
 

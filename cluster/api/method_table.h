@@ -282,7 +282,8 @@ const struct api_method_entry api_methods[] = {
     {"vm.restore", METHOD(api_vm_restore), API_OPERATOR, .slow = true, .several_steps = true,
      .verb = "POST", .path = "/v1/machines/{name}/restore", .operation = true,
      .summary = "Kills a machine's guest, and starts the machine from a snapshot. The call first "
-                "verifies the whole snapshot, and runs a trial start.",
+                "verifies the whole snapshot, and runs a trial start. A stopped machine only "
+                "starts if the snapshot has memory.",
      PARAMS(
          MACHINE, REVISION,
          {"snapshot", API_STRING,

@@ -50,9 +50,11 @@ static void find_own_files(const char *text, const char *name, char out[RECORD_F
 {
     auto_description struct cluster_description description = {0};
     cluster_description_parse(&description, text, NULL);
-    const char *directory = json_field_text(cluster_copy_of(&description), "directory");
-    if (directory[0])
+    const json_t *copy = cluster_copy_of(&description), *files = json_object_get(copy, "files");
+    for (size_t i = 0; copy && i <= json_array_size(files); i++) { // ends with the copy's own
+        const char *directory = cluster_copy_directory_of(copy, json_array_get(files, i));
         add_location(out, directory, strlen(directory));
+    }
     for (unsigned i = 0; i < description.config.disk_count; i++) {
         const char *path = description.config.disks[i].path;
         if (!tombstone_deletes_disk(path, name))

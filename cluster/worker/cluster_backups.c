@@ -244,6 +244,6 @@ int cluster_backups_read(json_t *request, json_t **result, struct error *err)
     if (!r)
         *result = json_pack("{s:O, s:O, s:O, s:O, s:O*}", "summary", backup.summary, "newest",
                             backup_choose(backup.list, NULL, NULL), "files", backup.files, "used",
-                            backup.complete, "record", backup.record);
+                            backup.used, "record", backup.record);
     return r;
 }

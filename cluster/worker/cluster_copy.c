@@ -8,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
+#include "base/files/free_space.h"
 #include "base/json_fields.h"
 #include "cluster/worker/cluster_backups.h"
 #include "cluster/worker/cluster_disk.h"
@@ -62,6 +63,10 @@ static int cluster_copy_from_backup(struct copying *copying, const char *file, i
     if (!copying->backup.record)
         return error_set(err, EPERM,
                          "the backup has a cluster's records, which no machine may get");
+    struct free_space space; // filling up the pool would pause the other guests in it
+    if (free_space_measure(to, NULL, &space) == 0 &&
+        json_field_number(copying->backup.used, file) > space.unused)
+        return error_set_errno(err, ENOSPC, "cannot restore %s", file);
     copying->backup.observer =
         (struct backup_observer){.progress = cluster_copy_show_progress, .opaque = copying};
     return backup_extract(&copying->backup, file, to, err);
@@ -86,11 +91,6 @@ static int cluster_copy_from_path(const char *path, int to, struct error *err)
     if (!r && ftruncate(to, st.st_size) != 0)
         r = -errno;
     return r ? error_set_errno(err, -r, "copying the template's %s", basename(path)) : 0;
-}
-
-const char *cluster_copy_directory_of(const json_t *copy, const json_t *file)
-{
-    return json_field_text(json_object_get(file, "directory") ? file : copy, "directory");
 }
 
 // Only these files are deleted with the machine.

@@ -17,13 +17,18 @@
 #include <jansson.h>
 
 #include "base/error.h"
+#include "base/json_fields.h"
 #include "vmm/config/cluster_description.h"
 
 #define CLUSTER_COPY_SEED      "seed.iso"
 #define CLUSTER_COPY_VARIABLES "uefi-variables"
 
-// Returns the directory for an element of "files", which may be NULL. The JSON owns the string.
-const char *cluster_copy_directory_of(const json_t *copy, const json_t *file);
+// Returns the directory for an element of "files", or for NULL. The JSON owns the string.
+static inline const char *cluster_copy_directory_of(const json_t *copy, const json_t *file)
+{
+    return json_field_text(json_object_get(file, "directory") ? file : copy, "directory");
+}
+
 // Makes the files that don't exist yet, and writes lines about its progress to standard output.
 // Returns 0, or -errno with a message. If a source can't be read, no file is left.
 int cluster_copy_make(const json_t *copy, const struct machine_config *config, struct error *err);

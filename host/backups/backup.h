@@ -65,9 +65,9 @@ int backup_list(const struct backup_target *target, const char *machine, json_t 
 struct backup {
     struct repository *repository;
     json_t *summary;
-    json_t *list;     // the summaries of all backups of its machine
-    json_t *complete; // used bytes by name, for the files whose blocks are all in the repository
-    json_t *files;    // sizes by name: "disk0.raw", "kernel", "initrd", "uefi-variables", ...
+    json_t *list;  // the summaries of all backups of its machine
+    json_t *used;  // used bytes by name, for the files whose blocks are all in the repository
+    json_t *files; // sizes by name: "disk0.raw", "kernel", "initrd", "uefi-variables", ...
     // Hostile: "description" (for guest_hardware_read()), "seed" (the number of that disk, if there
     // is one), "login" (for login_import()), "command" (for saved_command_import()), "omitted" and
     // "extra". NULL in a cluster's backup.

@@ -158,7 +158,7 @@ static const char *making_why_everything(const struct making *m, const char *fil
         return "it has become smaller, so check that no other program has truncated it";
     if (json_field_number(m->last.files, file) != size)
         return "its size has changed";
-    return json_object_get(m->last.complete, file)
+    return json_object_get(m->last.used, file)
                ? NULL
                : "the repository has lost blocks of the last backup";
 }

@@ -175,7 +175,7 @@ static void backup_unselect(struct backup *backup)
 {
     json_decrefp(&backup->summary);
     json_decrefp(&backup->files);
-    json_decrefp(&backup->complete);
+    json_decrefp(&backup->used);
     json_decrefp(&backup->record);
 }
 
@@ -187,7 +187,7 @@ int backup_select(struct backup *backup, json_t *summary, struct error *err)
     backup_unselect(backup);
     backup->summary = json_incref(summary);
     backup->files = json_object();
-    backup->complete = json_object();
+    backup->used = json_object();
     int r = repository_select(backup->repository, summary, &files, err);
     if (r)
         return r;
@@ -195,7 +195,7 @@ int backup_select(struct backup *backup, json_t *summary, struct error *err)
         if (json_object_set_new(backup->files, name,
                                 json_integer((json_int_t)json_field_number(file, "size"))) ||
             (json_is_true(json_object_get(file, "complete")) &&
-             json_object_set(backup->complete, name, json_object_get(file, "used"))))
+             json_object_set(backup->used, name, json_object_get(file, "used"))))
             return error_set(err, ENOMEM, "out of memory");
     }
     return strcmp(json_field_text(summary, "kind"), "machine") == 0
@@ -320,7 +320,7 @@ int backup_check_file(const struct backup *backup, const char *file, struct erro
     const char *id = json_field_text(backup->summary, "id");
     if (!json_object_get(backup->files, file))
         return error_set(err, ENOENT, "the backup %.8s has no %s", id, file);
-    if (!json_object_get(backup->complete, file))
+    if (!json_object_get(backup->used, file))
         return error_set(err, EBADMSG,
                          "the backup %.8s is damaged, because blocks of %s are missing: make a new "
                          "backup, try `restic rebuild-index`, or choose another backup (--at)",

@@ -263,8 +263,7 @@ static int retention_forget(const struct backup_target *target, const json_t *id
 static bool retention_is_damaged(struct backup *backup, json_t *summary)
 {
     const int r = backup_select(backup, summary, &(struct error){0});
-    return r ? r == -EBADMSG
-             : json_object_size(backup->complete) != json_object_size(backup->files);
+    return r ? r == -EBADMSG : json_object_size(backup->used) != json_object_size(backup->files);
 }
 
 // restic frees no space while a backup lacks blocks, and doesn't say which backups do. The blocks

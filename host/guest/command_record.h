@@ -8,7 +8,7 @@
 // `ferry run` locks both files until it has stopped the machine or handed the command over. For a
 // command that can move, it also holds a shared flock() on the runtime directory, which still
 // exists after --rm removes the machine. "results" is false if the previous host has the results.
-// It sets "unstored" if it failed to store some of them.
+// "unstored" is true if that host failed to store some of them.
 #pragma once
 
 #include <jansson.h>

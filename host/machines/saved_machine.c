@@ -372,10 +372,11 @@ int saved_machine_hold(const char *runtime_dir, const char *name, bool is_held, 
         return 0; // the machine has no data on this host
     if (fd < 0 || ftruncate(fd, is_held) != 0 || (is_held && fsync(fd) != 0))
         return error_set_errno(err, errno, "cannot update '%s'", path);
-    return 0;
+    const int r = is_held ? sync_directory_of(path) : 0;
+    return r ? error_set_errno(err, -r, "cannot sync '%s'", path) : 0;
 }
 
-static bool saved_machine_is_held(const char *runtime_dir, const char *name)
+bool saved_machine_is_held(const char *runtime_dir, const char *name)
 {
     char path[PATH_MAX];
     struct stat st;
@@ -407,7 +408,6 @@ static int saved_machine_load(const char *runtime_dir, const char *name,
     if (r)
         error_prefix(err, "%s", path);
     machine_slots_assign(config); // a saved description may have none
-    config->temporary = config->temporary && !saved_machine_is_held(runtime_dir, name);
     // Somebody has renamed or copied the directory. Starting this machine would overwrite the files
     // of the machine that its description names.
     if (!r && strcmp(config->name, name) != 0)

@@ -8,7 +8,7 @@
 //                               (host/disks/inventory.h)
 //   DIR/NAME/kernel, initrd     the images that came with the machine from another host
 //   DIR/NAME/command            what each start runs (host/machines/saved_command.h)
-//   DIR/NAME/hold               overrides --rm unless it's empty (see saved_machine_hold())
+//   DIR/NAME/hold               if not empty, prevents --rm from removing the machine
 //   DIR/NAME/...                the machine's own files
 //
 // DIR is "machines" in the data directory (base/files/data_dir.h). If a runtime directory was
@@ -95,9 +95,10 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
 int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtime_dir,
                                const char *name, struct error *err);
 // Sets or clears the hold on a machine whose disk has the only copy of a command's results. A held
-// machine isn't temporary, even after a crash. Only the first call needs free space. Returns 0 or
-// -errno with a message. Needs no claim.
+// machine survives --rm, even after a crash, and becomes permanent at its next start. Only the
+// first call needs free space. Returns 0 or -errno with a message. Neither function needs a claim.
 int saved_machine_hold(const char *runtime_dir, const char *name, bool is_held, struct error *err);
+bool saved_machine_is_held(const char *runtime_dir, const char *name);
 // Whether this host can remove a temporary machine whose process exited. After a migration, that
 // requires the target to have confirmed the start, and the machine to have left nothing but
 // outdated copies that ferry created. Needs no claim.

@@ -228,6 +228,10 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     // then the logs of the previous run are gone.
     if (!r && !request->force)
         r = machine_location_require(request->runtime_dir, name, NEED_START, err);
+    if (!r && config.temporary && saved_machine_is_held(request->runtime_dir, name)) {
+        config.temporary = false; // if the disk is too full to save that, the hold still applies
+        saved_machine_write(request->runtime_dir, &config, &(struct error){0});
+    }
     if (!r && request->offline && config.temporary)
         r = error_set(err, EINVAL,
                       "'%s' is removed when it ends (--rm), so it can't migrate offline", name);

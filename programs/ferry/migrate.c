@@ -491,7 +491,7 @@ static int migrate_finish(struct control_client *client, const char *name, int p
     return status == STATUS_OK ? 0 : -ECANCELED;
 }
 
-// Whether a process without a migration was started for --offline by a command that then died.
+// Whether `ferry migrate --offline` started this process and died before the migration began.
 static bool migrate_is_abandoned(struct control_client *client)
 {
     struct machine_location location = {0};

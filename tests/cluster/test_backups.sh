@@ -68,7 +68,7 @@ check "the schedule is removed" quiet on 2 backup schedule rm --all --to "$nas"
 # ---- never twice ----
 says "a restore doesn't replace a living machine" 1 "*there is a machine named 'db'*" on 1 backup restore db
 says "nor can it be declared dead" 1 "*delete it first*" on 1 backup restore db --name twin --declare-dead
-says "a pool must have enough space" 1 "*enough space*'tiny'*" on 1 backup restore db --name twin --pool tiny
+says "a pool must have enough space" 1 "*'tiny' with enough space*" on 1 backup restore db --name twin --pool tiny
 says "under another name, it is a copy" 0 "*restored as a copy*" as olga backup restore db --name twin --pool data
 invariant "with its own UUID and address" test "$(machine_field twin uuid)" != "$uuid" -a "$(mac_of twin)" != "$(mac_of db)"
 check "and the backup's data" cmp "$work/saved" "$(disk_of twin)"

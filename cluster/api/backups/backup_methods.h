@@ -82,7 +82,7 @@
          OPTIONAL, .min = 1, .max = 64},
         {"new_name", API_STRING, "the name in this cluster (the original's)", OPTIONAL, .min = 1,
          .max = NAME_LIMIT},
-        {"pool", API_STRING, "the pool for its disks (the original's, or the only one)", OPTIONAL,
+        {"pool", API_STRING, "the pool for all disks (default: each disk's original pool)", OPTIONAL,
          .min = 1, .max = 1000},
         {"tenant", API_STRING, "the tenant that owns it (the caller's, or the one in `name`)",
          OPTIONAL, .max = NAME_LIMIT},

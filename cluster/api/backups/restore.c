@@ -460,11 +460,12 @@ static int restore_check_space(const struct restoring *restoring, const json_t *
             return 0;
     }
     const char *directory = cluster_copy_directory_of(copy, file);
-    return error_set(err, ENOSPC,
-                     "cannot restore '%s': no host has enough space for %s in pool '%.*s'. Choose "
-                     "another pool with --pool, or free up space and retry in a minute",
-                     restoring->machine.name, json_field_text(file, "file"),
-                     (int)pool_name_length(directory), directory);
+    return error_set(
+        err, ENOSPC,
+        "cannot restore '%s': no live host has a pool '%.*s' with enough space. Choose "
+        "another pool with --pool (see `ferry cluster hosts --wide`), or free up space and retry "
+        "in a minute",
+        restoring->machine.name, (int)pool_name_length(directory), directory);
 }
 
 static bool restore_file_is_shared(const struct restoring *restoring, const char *path)
@@ -474,7 +475,7 @@ static bool restore_file_is_shared(const struct restoring *restoring, const char
     for (unsigned i = 0; i < where.count && path; i++)
         if (strcmp(where.resources[i].name, path) == 0)
             return where.resources[i].class == RESOURCE_SHARED;
-    return true;
+    return !path;
 }
 
 // A machine that is replaced keeps a kernel or initrd that wasn't lost with its disks.
@@ -532,8 +533,8 @@ static int restore_plan_disk(const struct restoring *restoring, struct copy_plan
     json_auto_t *source = restore_source(restoring, disk->path);
     json_auto_t *directory = pool ? json_sprintf("%s%s", pool, strchr(first, ':')) : NULL;
     if (directory && strcmp(json_string_value(directory), first) != 0) {
-        if (api_check_format(restoring->call, FORMAT_EDITS, "restores into several pools"))
-            return error_prefix(err, "cannot restore without --pool");
+        if (api_check_format(restoring->call, FORMAT_EDITS, "multi-pool restores"))
+            return error_prefix(err, "pass --pool to restore all disks into one pool");
         json_object_set(source, "directory", directory);
     }
     if (!pool && !disk->read_only &&
@@ -623,9 +624,6 @@ static int restore_plan(const struct restoring *restoring, struct copy_plan *pla
 // Tells the user about the disks that have survived their machine's host, or that the backup lacks.
 static void restore_note_former_disks(const struct restoring *restoring)
 {
-    const struct host_entry *here =
-        record_view_host(&restoring->call->view, restoring->call->api->host);
-    json_auto_t *facts = here ? json_loads(here->host.facts, 0, NULL) : NULL;
     auto_config struct machine_config config = {0};
     restore_describe(restoring, &config, &(struct error){0});
     for (unsigned i = 0; i < config.disk_count; i++) {
@@ -635,8 +633,7 @@ static void restore_note_former_disks(const struct restoring *restoring)
             json_array_append_new(
                 restoring->notes,
                 json_sprintf("the backup lacks %s, so '%s' is detached", id, path));
-        else if (!config.disks[i].read_only &&
-                 json_is_true(json_object_get(whereabouts_pool_of(facts, path), "shared")))
+        else if (!config.disks[i].read_only && restore_file_is_shared(restoring, path))
             json_array_append_new(
                 restoring->notes,
                 json_sprintf("%s is restored, too. Its newer data stays in '%s', which is detached",

@@ -189,7 +189,7 @@ static int api_power_choose_mode(struct api_call *call, const struct machine_rec
 {
     json_auto_t *list = NULL;
     plan->mode = api_power_flag(call, "disks_only") ? RESTORE_AND_STOP : RESTORE_AND_START;
-    if (!plan->snapshot ||
+    if (!plan->snapshot || plan->mode == RESTORE_AND_STOP ||
         (machine->desired == DESIRED_RUNNING && machine->restore_mode != RESTORE_AND_STOP))
         return 0;
     int r = api_step(call, "vm.snapshot.list", json_pack("{s:s}", "name", plan->uuid), &list);

@@ -255,7 +255,7 @@ static const struct option_spec options[] = {
                 "write that disk to a new file instead: raw, or .qcow2, .vmdk, .vdi or .vhdx",
                 .letter = 'o'),
     TEXT_OPTION("pool", "POOL", struct backup_options, pool,
-                "the pool for the disks (the original's, or the only one)",
+                "Pool for all disks (default: each disk's original pool)",
                 .scope = OPTION_IN_CLUSTER),
     TEXT_OPTION("tenant", "NAME", struct backup_options, tenant,
                 "the tenant that owns the machine (the one in TENANT/NAME)",

@@ -145,12 +145,17 @@ static void run_end_machine(struct guest_client *client, int process, const stru
 // ---- the whole run ----
 
 // Suspends --rm while the machine's disk may have the only copy of a background command's results.
-static void run_hold_machine(const struct run_command *command, const char *name, bool is_held)
+// Returns whether the machine is now held. After a migration, its name may have been reused here.
+static bool run_hold_machine(struct guest_client *client, const struct run_command *command,
+                             const char *name, bool is_held)
 {
     struct error err = {0};
-    if (command->options.is_in_background && command->files.outputs.count &&
-        saved_machine_hold(command->runtime_dir, name, is_held, &err) != 0)
+    if (!command->options.is_in_background || !command->files.outputs.count ||
+        guest_client_state(client).has_migrated)
+        return false;
+    if (saved_machine_hold(command->runtime_dir, name, is_held, &err) != 0)
         fprintf(stderr, "warning: %s\n", err.message);
+    return is_held && !err.code;
 }
 
 // Saves what the command has written, also if it has failed. Returns the final exit status.
@@ -162,14 +167,17 @@ static int run_save_results(struct guest_client *client, struct run_command *com
         return status;
     stop_signals_delay_timeout(COMMAND_AFTER_TIMEOUT_S);
     command_session_continue(client);
-    run_hold_machine(command, config->name, has_run);
+    struct guest_channel *frozen; // writes the results from the guest's cache to the held disk
+    if (run_hold_machine(client, command, config->name, has_run) &&
+        guest_freeze(client, FLUSH_MS, &frozen, &(struct error){0}) == 0)
+        guest_thaw(client, frozen, &(struct error){0});
     bool is_saved = !has_run || run_files_copy_outputs(&command->files, client, &command->options,
                                                        &command_run);
     command_session_continue(client);
-    run_hold_machine(command, config->name, command->files.is_unstored);
-    if (command->options.is_in_background && command->files.is_unstored)
+    if (run_hold_machine(client, command, config->name, command->files.is_unstored))
         fprintf(stderr,
-                "note: to recover the files, use `ferry start --no-command` and `ferry cp`\n");
+                "note: to recover the files, use `ferry start %s --no-command` and `ferry cp`\n",
+                config->name);
     if (run_keeps_data(config) || command->files.is_unstored)
         is_saved &= run_flush_disks(client);
     return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;
@@ -256,7 +264,8 @@ static int run_in_guest(struct guest_client *client, struct run_command *command
     options.is_of_run = true;
     options.started = command->no_wait ? NULL : run_leave_user;
     options.opaque = &departure;
-    run_hold_machine(command, config->name, false); // the disk may be full later
+    // Create the hold file now, in case the disk fills up.
+    run_hold_machine(client, command, config->name, false);
     guest_client_own_machine(client, dir->fd);
     guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
     if (command->no_wait)
@@ -322,7 +331,8 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     struct byte_reader reader;
     struct error err = {0};
     run_leave_user(&(struct run_departure){command, config->name, record->log});
-    run_hold_machine(command, config->name, true); // the previous host may be copying the results
+    // The previous host may still be copying the results.
+    run_hold_machine(client, command, config->name, true);
     if (guest_access_confine(&(struct common_options){0}, CALLS_FILES | CALLS_SOCKETS, &err) == 0)
         guest_client_take_over(client, &state);
     byte_reader_init(&reader, state.data, state.length);
@@ -347,7 +357,7 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
     byte_writer_free(&state);
     if (!command->options.resumed)
         return STATUS_FERRY_FAILED;
-    run_hold_machine(command, config->name,
+    run_hold_machine(client, command, config->name,
                      json_is_true(json_object_get(record->document, "unstored")));
     return status ? (uint8_t)json_integer_value(status)
                   : run_in_guest(client, command, record, &(struct boot_cache){0}, dir, config);

@@ -11,6 +11,7 @@
 #include "base/files/data_dir.h"
 #include "base/files/path_links.h"
 #include "base/files/sync_directory.h"
+#include "base/guest_link/file_tree.h"
 #include "host/machines/host_path.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
@@ -310,8 +311,9 @@ bool run_files_copy_outputs(struct run_files *files, struct guest_client *client
         const struct guest_copy copy = {.user = options->user, .guest_path = file.guest};
         if (copy_helper_copy(&files->outputs.helpers[i], client, &copy, &err) == 0)
             continue;
-        // Another attempt wouldn't help with files that the guest lacks, or that were skipped.
-        files->is_unstored |= err.code != EREMOTEIO && err.code != EPERM;
+        // Another attempt wouldn't help with a missing file, or with unsafe entries.
+        const bool is_missing = err.code == EREMOTEIO && strstr(err.message, "No such file");
+        files->is_unstored |= !is_missing && err.code != FILE_TREE_SKIPPED;
         error_prefix(&err, "--out %s", *files->results ? file.guest : files->outputs.texts[i]);
         command_fail(caller, &err);
         is_complete = false;

@@ -94,12 +94,12 @@ static int restore_in_cluster(const struct restore_options *o, const char *machi
                      snapshots_make_sure(machine, snapshot, o->yes, err)))
         return -err->code;
     int r = restore_send(o, machine, snapshot, err);
-    if (!r && !o->no_wait)
-        r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", machine), &shown, err);
     if (r)
         return r;
     if (o->no_wait)
         output_name(machine, "restoring", common->format);
+    else if (daemon_call(common, "vm.show", json_pack("{s:s}", "name", machine), &shown, err))
+        return error_prefix(err, "'%s' was restored, but its state is unknown", machine);
     else
         snapshots_report_restore(common, machine,
                                  strcmp(output_text_of(shown, "desired"), "running") == 0);

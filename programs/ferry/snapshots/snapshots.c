@@ -110,6 +110,7 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
         return r;
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, machine);
     signal(SIGHUP, SIG_IGN); // a lost login must not leave the machine stopped
+    signal(SIGPIPE, SIG_IGN);
     request.will_boot = !choices->disks_only && runtime_dir_may_run(dir, machine);
     const bool no_command = saved_command_is_left_out(dir, common->runtime_dir, machine);
     r = machine_snapshot_restore(&request, notes, err);

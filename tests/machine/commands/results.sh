@@ -51,12 +51,13 @@ check "the machine is kept despite --rm" at b ferry start kept --no-command
 at b ferry kill kept >/dev/null
 
 mkfifo "$work/blocked"
-require "another temporary job exits" ferry run $command_image -d --rm --name cut --out "$work/copied" --out "$work/blocked" -- \
-    sh -c 'echo 1 >copied; echo 2 >blocked'
+require "another temporary job exits" ferry run $command_image -d --rm --name cut --out "$work/copied" --out "$work/blocked" \
+    --out "$work/left" -- sh -c 'echo 1 >copied; echo 2 >blocked; echo 3 >left'
 require "and starts to copy its results" await test -e "$work/copied"
 require "its machine is killed" ferry kill cut
-timeout 1 cat "$work/blocked" >/dev/null
+exec 8<>"$work/blocked"
 check "but not removed" await ferry start cut --no-command
+check "and is permanent from now on" ferry restart cut --no-command --timeout 0
 ferry kill cut >/dev/null
 
 require "a job with a restart policy runs" ferry run $command_image -d --name once --restart on-failure \

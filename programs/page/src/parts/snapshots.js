@@ -53,7 +53,7 @@ const verify = (machine, { name }, read) => ({
 
 const restore = (machine, { name, memory }) => ({
     title: `Bring ${machine.name} back to ${name}?`,
-    text: `All that it has done since then is lost. It ${memory ? 'continues from that moment' : 'returns to the disks in the snapshot, and reboots if it is running'}.`,
+    text: `All changes since the snapshot will be lost. ${memory ? 'The machine continues from that moment' : 'The disks are restored, and the machine reboots if it is running'}.`,
     verb: 'Restore',
     danger: true,
     done: `${machine.name} is restored from ${name}.`,
