@@ -10,6 +10,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+
 _Static_assert(sizeof(struct execution_trace_slot) == 64, "a slot is a cache line");
 _Static_assert(offsetof(struct execution_trace, slots) == EXECUTION_TRACE_HEADER_SIZE,
                "the header");
@@ -75,18 +77,14 @@ int execution_trace_open_path(const struct execution_trace **file, const char *p
                               struct error *err)
 {
     struct stat st;
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return error_set_errno(err, errno, "execution trace '%s'", path);
-    if (fstat(fd, &st) < 0 || st.st_size < (off_t)sizeof(**file)) {
-        close(fd);
+    if (fstat(fd, &st) < 0 || st.st_size < (off_t)sizeof(**file))
         return error_set(err, EBADMSG, "'%s' is not an execution trace", path);
-    }
     void *bytes = mmap(NULL, sizeof(**file), PROT_READ, MAP_SHARED, fd, 0);
-    int code = errno;
-    close(fd);
     if (bytes == MAP_FAILED)
-        return error_set_errno(err, code, "execution trace '%s'", path);
+        return error_set_errno(err, errno, "execution trace '%s'", path);
     *file = bytes;
     int r = execution_trace_check(*file, path, err);
     if (r < 0)

@@ -22,6 +22,7 @@
 
 void machine_emit(struct machine *m, enum machine_event event)
 {
+    machine_button_update(m);
     machine_guest_event(m, event);
     if (m->listener.event)
         m->listener.event(m->listener.opaque, event);
@@ -44,6 +45,7 @@ void machine_halt(struct machine *m)
 
 static void resume_halted(struct machine *m)
 {
+    m->resumed_ns = clock_monotonic_ns();
     machine_changes_resuming(m);
     for (struct device *d = m->devices; d; d = d->next)
         if (d->ops->resume)
@@ -155,7 +157,8 @@ static int reset_halted(struct machine *m, struct error *err)
 // Resets the machine for the guest or for a user.
 static int vmm_machine_reset(struct machine *m, const char *why, struct error *err)
 {
-    m->reboots = m->guest_has_ended = false;
+    m->button.left_ns = 0;
+    m->guest_has_ended = false;
     free(m->crash_report);
     m->crash_report = NULL;
     bool was_running = m->state == MACHINE_RUNNING, last;
@@ -246,7 +249,7 @@ static void serve_panic(struct machine *m, unsigned events)
 static void machine_serve_request(struct machine *m, enum machine_request request, int value)
 {
     struct error err = {0};
-    if (request == MACHINE_REQUEST_POWER_OFF && m->reboots)
+    if (request == MACHINE_REQUEST_POWER_OFF && machine_button_update(m) == BUTTON_REBOOT)
         request = MACHINE_REQUEST_RESET;
     switch (request) {
     case MACHINE_REQUEST_POWER_OFF:
@@ -795,23 +798,15 @@ int machine_reset(struct machine *m, struct error *err)
     return vmm_machine_reset(m, "", err);
 }
 
-int machine_power_button(struct machine *m, struct error *err)
+int machine_power_button(struct machine *m, enum button_reason reason, struct error *err)
 {
     serve_requests(m);
     if (m->state != MACHINE_RUNNING)
         return machine_refuse(m, "press the power button", err);
-    m->reboots = false;
+    machine_button_note(m, reason);
     acpi_pm_power_button(m->acpi_pm);
     machine_emit(m, MACHINE_EVENT_POWER_BUTTON);
     return 0;
-}
-
-int machine_reboot(struct machine *m, struct error *err)
-{
-    int r = machine_power_button(m, err);
-    if (!r)
-        m->reboots = true;
-    return r;
 }
 
 void machine_kill(struct machine *m)

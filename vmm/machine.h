@@ -19,6 +19,7 @@
 #include "devices/virtio/fs_server.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/host_memory.h"
+#include "vmm/machine_button.h"
 
 struct machine;
 struct console_hub;
@@ -130,9 +131,7 @@ int machine_resume(struct machine *machine, bool force, struct error *err);
 // Resets devices and vCPUs and loads the images again.
 int machine_reset(struct machine *machine, struct error *err);
 // Presses the ACPI power button.
-int machine_power_button(struct machine *machine, struct error *err);
-// Presses it, too, and treats the power-off that follows as a reboot.
-int machine_reboot(struct machine *machine, struct error *err);
+int machine_power_button(struct machine *machine, enum button_reason reason, struct error *err);
 // Stops the machine now. The listener is called before this returns. The data of a deleted disk is
 // lost, which the log then says.
 void machine_kill(struct machine *machine);

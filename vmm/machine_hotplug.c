@@ -8,7 +8,9 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/log.h"
+#include "base/text/text_list.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_map.h"
@@ -436,18 +438,6 @@ json_t *machine_disk_sizes(const struct machine *m)
     return list;
 }
 
-uint64_t machine_disk_bytes(const struct machine *m)
-{
-    json_t *sizes = machine_disk_sizes(m);
-    const json_t *size;
-    size_t i;
-    uint64_t bytes = 0;
-    json_array_foreach (sizes, i, size)
-        bytes += (uint64_t)json_integer_value(size);
-    json_decref(sizes);
-    return bytes;
-}
-
 // ---- limits ----
 
 int machine_set_limits(struct machine *m, const char *id, const json_t *limits, json_t **now,
@@ -596,6 +586,23 @@ json_t *machine_list_lost(struct machine *m)
             json_array_append_new(ids, json_string(d->id));
     }
     return ids;
+}
+
+void machine_describe_disk_problems(struct machine *m, char *text, size_t size)
+{
+    const uint64_t now = clock_monotonic_ns(), patience_ns = 10 * NSEC_PER_SEC;
+    // Requests that ferry held back during a pause weren't waiting for the storage.
+    const bool may_hang = m->state == MACHINE_RUNNING && now - m->resumed_ns >= patience_ns;
+    text[0] = 0;
+    for (struct device *d = m->devices; d; d = d->next) {
+        if (strcmp(d->ops->kind, "virtio-blk") != 0)
+            continue;
+        const int error = virtio_blk_lasting_error(d, now, patience_ns);
+        if (error)
+            text_list_add(text, size, "; ", "%s is failing: %s", d->id, strerror(error));
+        else if (may_hang && virtio_blk_oldest_request(d) <= now - patience_ns)
+            text_list_add(text, size, "; ", "%s is hanging: its storage is not responding", d->id);
+    }
 }
 
 json_t *machine_describe(struct machine *m)

@@ -50,8 +50,6 @@ int machine_ping_disk(struct machine *machine, const char *id, uint64_t *answers
 // which was just added. They show the machine whether such a file is deleted. Unused ones are -1.
 void machine_watch_backing(struct machine *machine, unsigned index,
                            const int fds[DISK_BACKING_LIMIT]);
-// The sum of the sizes of all disks that the machine can write to.
-uint64_t machine_disk_bytes(const struct machine *machine);
 // Returns a list with the size of each disk, in the order of the configuration. Read-only disks
 // have 0. The caller releases it.
 json_t *machine_disk_sizes(const struct machine *machine);
@@ -70,5 +68,8 @@ void machine_add_connection(struct machine *machine, struct device *device, json
 // Returns the IDs of disks and shared folders whose servers are gone. For networks this is no
 // fault: a peer may come later.
 json_t *machine_list_lost(struct machine *machine);
+// Lists the disks that are failing or hanging, with the causes, in the `size` bytes of `text`.
+// Writes "" if there are none. Never waits for an I/O thread.
+void machine_describe_disk_problems(struct machine *machine, char *text, size_t size);
 // Returns the description, and for shared folders that are lost, why: a new object.
 json_t *machine_describe(struct machine *machine);

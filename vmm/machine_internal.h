@@ -137,13 +137,14 @@ struct machine {
     bool guest_needs_time;       // ferry-guest is to set the guest's clock
     bool clock_is_wrong;         // restored from a snapshot: the guest's clock was set by dates
     struct machine_space *space; // while the machine waits for space on its host; else NULL
-    bool reboots;                // the next power-off counts as a reboot
     bool guest_has_ended;        // the machine is paused instead, because it has a deleted disk
     bool in_doubt; // after a migration whose outcome is unknown: it may run on the target
 
     struct lease lease;            // without a deadline unless a cluster manages the machine
     struct machine_lease *managed; // NULL for an unmanaged machine
 
+    struct machine_button button;
+    uint64_t resumed_ns;      // CLOCK_MONOTONIC when the last halt ended
     bool has_booted;          // it was started without a saved state
     uint64_t started_ns;      // CLOCK_MONOTONIC; 0 before the start
     json_t *earlier_counters; // from before its last migration (machine_counters.h), or NULL

@@ -3,7 +3,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
+#include "base/clock.h"
 #include "vmm/machine_agent.h"
 #include "vmm/machine_clock.h"
 #include "vmm/machine_counters.h"
@@ -89,8 +91,11 @@ int machine_state_save(struct machine *m, struct byte_writer *w, struct error *e
     machine_counters_save(m, w);
     end_part(w, start);
     start = begin_part(w, pending_part, FLAG_OPTIONAL);
-    byte_writer_u8(w, m->reboots);
+    const enum button_reason press = machine_button_update(m);
+    byte_writer_u8(w, press == BUTTON_REBOOT);
     byte_writer_u8(w, m->guest_needs_time || machine_agent_clock_is_wrong(m));
+    byte_writer_u8(w, press == BUTTON_HOST_SHUTDOWN ? BUTTON_SOURCE_SHUTDOWN : press);
+    byte_writer_u64(w, m->button.left_ns);
     end_part(w, start);
     byte_writer_string(w, "");
     return w->failed ? error_set_errno(err, ENOMEM, "saving the machine's state") : 0;
@@ -152,6 +157,20 @@ static int load_device(struct progress *p, const char *name, struct byte_reader 
     return -ENOENT;
 }
 
+static void load_pending(struct machine *m, struct byte_reader *reader, bool is_migration)
+{
+    if (byte_reader_u8(reader))
+        machine_button_note(m, BUTTON_REBOOT);
+    m->clock_is_wrong = byte_reader_u8(reader) && is_migration;
+    // Version 0.4.0 neither writes nor reads the remaining fields.
+    const uint8_t reason = byte_reader_u8(reader);
+    const uint64_t left_ns = byte_reader_u64(reader);
+    if (reader->failed || !is_migration || reason >= BUTTON_HOST_SHUTDOWN)
+        return;
+    m->button.reason = reason;
+    m->button.left_ns = MIN(left_ns, BUTTON_EXPIRY_SECONDS * NSEC_PER_SEC);
+}
+
 static int load_part(struct progress *p, const char *name, bool optional,
                      struct byte_reader *reader, struct error *err)
 {
@@ -175,8 +194,7 @@ static int load_part(struct progress *p, const char *name, bool optional,
             machine_counters_load(p->machine, reader);
         return 0;
     } else if (strcmp(name, pending_part) == 0) {
-        p->machine->reboots = byte_reader_u8(reader);
-        p->machine->clock_is_wrong = byte_reader_u8(reader) && p->is_migration;
+        load_pending(p->machine, reader, p->is_migration);
         return 0;
     } else {
         r = load_vcpu(p, name, reader, err);

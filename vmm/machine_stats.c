@@ -161,6 +161,10 @@ json_t *machine_stats(struct machine *m)
     json_object_set_new(stats, "process", process_stats(m));
     if (m->space)
         json_object_set_new(stats, "waits_for", json_string(machine_space_reason(m)));
+    char problem[600];
+    machine_describe_disk_problems(m, problem, sizeof(problem));
+    if (*problem)
+        json_object_set_new(stats, "disk_problem", json_string(problem));
     json_object_set_new(stats, "memory", memory_stats(m));
     if (m->balloon)
         json_object_set_new(stats, "balloon", machine_balloon_status(m));

@@ -19,6 +19,7 @@
 #include "base/process/fatal_signal.h"
 #include "base/retry.h"
 #include "base/text/printable.h"
+#include "vmm/machine_button.h"
 #include "vmm/recorded_process.h"
 
 // A machine under an attacker's control can write what it likes to exit.json.
@@ -745,12 +746,11 @@ void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *na
 
 bool runtime_dir_has_ended_on_request(const struct runtime_dir *dir, const char *name)
 {
-    enum { SHUTDOWN_SECONDS = 600 }; // a guest that ends later has ignored the request
     struct stat request, end;
     auto_close int machine = open_machine_dir(dir, name);
     return machine >= 0 && fstatat(machine, "stop-request", &request, AT_SYMLINK_NOFOLLOW) == 0 &&
            fstatat(machine, "exit.json", &end, AT_SYMLINK_NOFOLLOW) == 0 &&
-           difftime(end.st_mtime, request.st_mtime) <= SHUTDOWN_SECONDS;
+           difftime(end.st_mtime, request.st_mtime) <= BUTTON_EXPIRY_SECONDS;
 }
 
 // Returns whether the log exists.

@@ -134,7 +134,7 @@ bool runtime_dir_read_start_error(const struct runtime_dir *dir, const char *nam
 // Notes that the cluster is about to press the machine's power button. The note lasts until the
 // next start.
 void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *name);
-// Whether the machine has ended within ten minutes of such a note.
+// Whether the machine stopped within five minutes of such a note.
 bool runtime_dir_has_ended_on_request(const struct runtime_dir *dir, const char *name);
 // Describes how a machine without exit.json died, in `out` of RUNTIME_DEATH_SIZE bytes: "died: "
 // with the fatal signal that its log contains (base/process/fatal_signal.h), or the likely reasons

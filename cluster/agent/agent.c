@@ -572,9 +572,12 @@ static enum agent_action step_without_process(struct step *s)
     if (s->entry->machine.restore[0])
         return commit_release(s, true);
     enum cluster_restart policy = s->entry->machine.restart;
-    bool clean = s->local->end == END_CLEAN;
+    bool clean = s->local->end == END_CLEAN && !s->local->is_unexpected_shutdown;
     if (policy == CLUSTER_RESTART_NEVER || (clean && policy == CLUSTER_RESTART_ON_FAILURE))
         return commit_release(s, true);
+    // Wait briefly, because the signal may be the first sign that this host is shutting down.
+    if (s->local->is_unexpected_shutdown && s->now < s->machine->ended_at + 2 * NSEC_PER_SEC)
+        return AGENT_WAIT;
     agent_count_failure(s);
     if (agent_starts_keep_failing(s))
         return commit_failed_starts(s);

@@ -72,6 +72,7 @@ struct local_view {
     // With LOCAL_NONE: this host has pressed the power button, so the end wasn't the guest's
     // choice.
     bool has_ended_on_request;
+    bool is_unexpected_shutdown; // with END_CLEAN: the restart policy treats it as a crash
     // When the guest of this epoch stopped, with LOCAL_NONE and LOCAL_LOST (CLOCK_BOOTTIME). 0: not
     // known.
     uint64_t stopped_at;

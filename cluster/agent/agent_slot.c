@@ -7,7 +7,6 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/agent/deadline.h"
-#include "cluster/agent/end_reason.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/whereabouts.h"
 
@@ -54,7 +53,8 @@ void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
         runtime_dir_note_stop_request(&driver->local.dir, slot->uuid);
         const bool resumes =
             strcmp(slot->report.state, "paused") == 0 && !local->keeps_deleted_disk;
-        if (grace_ns && local_press_power(&driver->local, slot->uuid, resumes, &err))
+        const char *reason = machine_record_ends_guest(&entry->machine) ? "stop" : "host-shutdown";
+        if (grace_ns && local_press_power(&driver->local, slot->uuid, resumes, reason, &err))
             log_debug("machine %s: power button: %s", slot->uuid, err.message);
     }
     if (now < slot->kill_at)
@@ -160,7 +160,8 @@ static uint64_t agent_slot_find_giving_up(const struct change *change,
                                           const struct machine_entry *entry)
 {
     if (entry->machine.desired != DESIRED_RUNNING ||
-        (slot->report.view.end == END_CLEAN && !entry->machine.restore[0]))
+        (slot->report.view.end == END_CLEAN && !slot->report.view.is_unexpected_shutdown &&
+         !entry->machine.restore[0]))
         return 0;
     for (unsigned i = 0; i < change->put_count; i++) {
         const struct change_put *put = &change->puts[i];
@@ -181,7 +182,9 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
     // Restoring only the disks starts no process, so the last exit belongs to an earlier run.
     const bool only_restored =
         entry->machine.restore_mode == RESTORE_AND_STOP && !slot->report.view.unprepared;
-    bool failed = slot->report.view.end == END_FAILED && !slot->asked_to_end && !only_restored;
+    bool failed =
+        (slot->report.view.end == END_FAILED || slot->report.view.is_unexpected_shutdown) &&
+        !slot->asked_to_end && !only_restored;
     const char *text = failed && !offline ? "failed" : "stopped";
     struct state_record *state = &change_put(change, RECORD_STATE, first->key.name)->state;
     fill_state(state, slot, text, "");
@@ -196,8 +199,9 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
     else if (offline && !failed)
         migration_describe_failure(&first->value.owner.migration, state->reason,
                                    sizeof(state->reason));
-    else if (!failed)
-        end_reason_describe(state->reason, slot->report.view.end, slot->asked_to_end);
+    else if (slot->asked_to_end)
+        snprintf(state->reason, sizeof(state->reason), "it was %s on request",
+                 slot->report.view.end == END_CLEAN ? "shut down" : "switched off");
     if (slot->report.view.unprepared)
         state->reason[0] = 0; // the progress of a download that has been stopped
 }

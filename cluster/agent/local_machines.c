@@ -16,6 +16,7 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/process/process_spawn.h"
+#include "base/text/printable.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/lost_machines.h"
 #include "cluster/records/cross_cluster.h"
@@ -26,6 +27,7 @@
 #include "host/machines/machine_program.h"
 #include "migrate/migration_limits.h"
 #include "vmm/control/migration_sockets.h"
+#include "vmm/machine_button.h"
 
 enum { CALL_TIMEOUT_MS = 300, KILL_TIMEOUT_MS = 2000 };
 
@@ -132,7 +134,7 @@ static bool start_is_under_way(const struct local_machines *machines, const char
 // Reads the answer of a start that has ended (host/machines/machine_program.h).
 static void local_machines_read_answer(struct local_spawn *spawn, int status)
 {
-    json_t *answer =
+    json_auto_t *answer =
         lseek(spawn->output, 0, SEEK_SET) == 0 ? json_file_read(spawn->output, 0, NULL) : NULL;
     const char *text = json_string_value(json_object_get(answer, "text"));
     const char *address = json_string_value(json_object_get(answer, "address"));
@@ -156,7 +158,6 @@ static void local_machines_read_answer(struct local_spawn *spawn, int status)
                  WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status));
     if (failed)
         log_warning("machine %s: its start failed: %s", spawn->uuid, spawn->reason);
-    json_decref(answer);
 }
 
 void local_reap(struct local_machines *machines)
@@ -219,19 +220,31 @@ static int local_call(struct local_machines *machines, const char *uuid, const c
 static void read_end(const struct local_machines *machines, const char *uuid, bool existed,
                      struct local_report *report)
 {
-    json_t *end = runtime_dir_read_exit(&machines->dir, uuid);
+    json_auto_t *end = runtime_dir_read_exit(&machines->dir, uuid);
     const char *reason = json_string_value(json_object_get(end, "reason"));
-    static const char *const clean[] = {"power-off", "reboot", "exit"};
+    static const char *const clean[][2] = {{"power-off", "the guest switched itself off"},
+                                           {"reboot", "the guest stopped it with a reset"},
+                                           {"exit", "the guest ended it"}};
     const struct local_spawn *spawn = find_spawn(machines, uuid);
     report->view.epoch = (uint64_t)json_integer_value(json_object_get(end, "epoch"));
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(end, "stopped_ns"));
     if (reason) {
         report->view.end = strcmp(reason, "not-started") == 0 ? END_NOT_STARTED : END_FAILED;
-        snprintf(report->reason, sizeof(report->reason), "%s", reason);
         for (int i = 0; i < 3; i++)
-            if (strcmp(reason, clean[i]) == 0)
+            if (strcmp(reason, clean[i][0]) == 0) {
                 report->view.end = END_CLEAN;
-        report->view.has_ended_on_request = runtime_dir_has_ended_on_request(&machines->dir, uuid);
+                reason = clean[i][1];
+            }
+        const enum button_reason press = button_reason_parse(json_field_text(end, "power_button"));
+        // The note covers kills, and 0.4.0 processes, which don't report the reason for a press.
+        report->view.has_ended_on_request =
+            press >= BUTTON_STOP || runtime_dir_has_ended_on_request(&machines->dir, uuid);
+        report->view.is_unexpected_shutdown =
+            report->view.end == END_CLEAN && button_reason_is_crash(press);
+        if (report->view.is_unexpected_shutdown)
+            reason = press == BUTTON_SIGNAL ? "a signal shut it down" : "its last host shut down";
+        record_text_fit(report->reason, sizeof(report->reason), reason);
+        printable_make(report->reason, strlen(report->reason), false);
     } else if (existed) {
         char death[RUNTIME_DEATH_SIZE];
         runtime_dir_read_death(&machines->dir, uuid, death);
@@ -243,7 +256,6 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
         report->view.epoch = 0;
         snprintf(report->reason, sizeof(report->reason), "%s", spawn->reason);
     }
-    json_decref(end);
 }
 
 static void list_disks(const json_t *sizes, char disks[DISK_SIZES_SIZE])
@@ -268,7 +280,10 @@ static void take_query(const json_t *query, struct local_report *report)
     if (!state || !epoch)
         return; // the process is exiting, or doesn't belong to the cluster
     snprintf(report->state, sizeof(report->state), "%s", state);
-    snprintf(report->reason, sizeof(report->reason), "%s", json_field_text(query, "waits_for"));
+    const char *problem = json_field_text(query, "waits_for");
+    record_text_fit(report->reason, sizeof(report->reason),
+                    *problem ? problem : json_field_text(query, "disk_problem"));
+    printable_make(report->reason, strlen(report->reason), false);
     report->view.keeps_deleted_disk = json_is_true(json_object_get(query, "guest_has_ended"));
     if (report->view.keeps_deleted_disk)
         snprintf(report->reason, sizeof(report->reason),
@@ -342,7 +357,7 @@ static void explain_lost(const struct local_machines *machines, const struct loc
 void local_query(struct local_machines *machines, const char *uuid, struct local_report *report)
 {
     struct error err;
-    json_t *query = NULL;
+    json_auto_t *query = NULL;
     if (report->settled && local_link_recall(machines, uuid, report))
         return;
     const struct local_spawn *spawn = find_spawn(machines, uuid);
@@ -377,7 +392,6 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
         set_incoming(spawn, report);
     if (report->view.process == LOCAL_LIVE && report->view.ran)
         report->settled = local_link_remember(machines, uuid, report);
-    json_decref(query);
 }
 
 json_t *local_list_devices(struct local_machines *machines, const char *uuid)
@@ -733,11 +747,12 @@ bool local_knows_migration(struct local_machines *machines, const char *uuid, co
 }
 
 int local_press_power(struct local_machines *machines, const char *uuid, bool resumes,
-                      struct error *err)
+                      const char *reason, struct error *err)
 {
     if (resumes)
         local_call(machines, uuid, "resume", NULL, CALL_TIMEOUT_MS, NULL, err);
-    return local_call(machines, uuid, "power-button", NULL, CALL_TIMEOUT_MS, NULL, err);
+    return local_call(machines, uuid, "power-button", json_pack("{s:s}", "reason", reason),
+                      CALL_TIMEOUT_MS, NULL, err);
 }
 
 int local_finish(struct local_machines *machines, const char *uuid, struct error *err)

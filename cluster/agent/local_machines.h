@@ -131,7 +131,7 @@ int local_change_deadline(struct local_machines *machines, const char *uuid, uin
                           uint64_t revision, uint64_t deadline_ns, struct error *err);
 // With `resumes`, a paused guest continues first, so that it can shut down.
 int local_press_power(struct local_machines *machines, const char *uuid, bool resumes,
-                      struct error *err);
+                      const char *reason, struct error *err);
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err);
 // Like local_kill(), but a machine that has the only copy of a deleted disk is paused instead.
 int local_finish(struct local_machines *machines, const char *uuid, struct error *err);

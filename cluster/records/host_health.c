@@ -60,8 +60,6 @@ const char *host_health_describe(const struct host_entry *host, char text[HOST_P
     return text;
 }
 
-// ---- the manager's part ----
-
 bool host_health_follow(const struct host_entry *host, bool is_silent, struct host_record *next)
 {
     const struct host_record *old = &host->host;

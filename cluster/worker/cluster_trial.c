@@ -27,13 +27,13 @@ static int cluster_trial_describe_predecessor(const json_t *request, const char 
         return r;
     const bool is_known = cluster_trial_flag(request, "runs_here") &&
                           run_record_describe_running(&dir, name, predecessor);
-    runtime_dir_close(&dir);
     if (!is_known)
-        return machine_config_read(predecessor, json_object_get(request, "description"),
-                                   ORIGIN_HOST, err);
-    return cluster_trial_flag(request, "has_locks")
-               ? running_disks_check_same_files(predecessor, err)
-               : 0;
+        r = machine_config_read(predecessor, json_object_get(request, "description"), ORIGIN_HOST,
+                                err);
+    else if (cluster_trial_flag(request, "has_locks"))
+        r = running_disks_check_same_files(&dir, name, predecessor, err);
+    runtime_dir_close(&dir);
+    return r;
 }
 
 // Marks the volumes and networks that the agent makes only when the machine is about to start.

@@ -57,6 +57,7 @@ enum {
 };
 
 #define ERRORS_APART_NS (10 * NSEC_PER_SEC)
+#define RECOVERY_NS     (5 * NSEC_PER_SEC) // without errors, before a failing disk counts as working
 
 #define F_SEG_MAX      VIRTIO_FEATURE(VIRTIO_BLK_F_SEG_MAX)
 #define F_RO           VIRTIO_FEATURE(VIRTIO_BLK_F_RO)
@@ -71,7 +72,7 @@ struct blk_request {
     struct block_request block; // first: completions get back from here
     struct blk_request *next_free;
     struct virtio_queue *queue;
-    uint64_t started; // ns
+    _Atomic uint64_t started; // when the backend received it, in ns; 0 once it has completed
     uint32_t type;
     uint32_t written; // bytes of data for the guest, if the request succeeded
     uint32_t weight;  // its share of virtio_blk.bytes_in_flight
@@ -87,7 +88,7 @@ struct virtio_blk {
     // On the I/O thread. `fresh` requests are used only when `free` is empty, so that memory grows
     // with the queue depth that the guest really uses.
     struct blk_request *requests, *free;
-    unsigned fresh;
+    atomic_uint fresh;
     uint64_t bytes_in_flight;
     struct latency latencies[VIRTIO_BLK_FLUSHES + 1];
     bool starved; // chains wait in a queue because the limit of bytes or requests was reached
@@ -100,8 +101,11 @@ struct virtio_blk {
     struct block_changes *cached; // what is to be written back; NULL: it isn't tracked
     struct rate_limiter cache;    // how fast the guest may add to that
     _Atomic uint64_t errors;      // requests that failed on the host
-    atomic_uint waiting;          // requests that the backend has; only the I/O thread writes it
     uint64_t errors_reported;     // time of the last log line, ns
+    // The current series of errors. Only the I/O thread writes these.
+    _Atomic uint64_t first_error_ns, last_error_ns;
+    atomic_int last_error;
+    atomic_uint failing; // a bit for each block_operation whose most recent request failed
 };
 
 static struct virtio_blk *blk_from_virtio(struct virtio_device *d)
@@ -150,13 +154,6 @@ static enum virtio_blk_latency latency_kind(uint32_t type)
                                       : VIRTIO_BLK_FLUSHES;
 }
 
-// There is one writer, so this needs no locked instruction.
-static void blk_count_waiting(struct virtio_blk *blk, int change)
-{
-    const unsigned waiting = atomic_load_explicit(&blk->waiting, memory_order_relaxed);
-    atomic_store_explicit(&blk->waiting, waiting + (unsigned)change, memory_order_relaxed);
-}
-
 static void virtio_blk_submit(struct virtio_blk *blk, struct blk_request *r,
                               enum block_operation operation)
 {
@@ -167,7 +164,8 @@ static void virtio_blk_submit(struct virtio_blk *blk, struct blk_request *r,
             rate_limiter_charge(&blk->cache, 0,
                                 block_changes_mark(blk->cached, r->block.offset, r->block.length));
     }
-    blk_count_waiting(blk, 1);
+    if (!r->started) // a write-through request is submitted again as a flush
+        atomic_store_explicit(&r->started, clock_monotonic_ns(), memory_order_relaxed);
     blk->backend->ops->submit(blk->backend, &r->block);
 }
 
@@ -201,6 +199,24 @@ static void note_error(struct virtio_blk *blk, const struct block_request *block
               strerror(-block->result), (int)(ERRORS_APART_NS / NSEC_PER_SEC));
 }
 
+// Reads, writes and flushes recover separately, because the host's page cache can serve one kind
+// while another keeps failing. Misaligned requests and failed discards don't indicate an outage.
+static void blk_track_health(struct virtio_blk *blk, const struct block_request *block, bool failed)
+{
+    const unsigned kind =
+        1u << (block->operation == BLOCK_WRITE_ZEROES ? BLOCK_WRITE : block->operation);
+    if (block->result == 0)
+        blk->failing &= ~kind;
+    if (!failed || block->result == -EINVAL || block->operation == BLOCK_DISCARD)
+        return;
+    const uint64_t now = clock_monotonic_ns();
+    if (!blk->failing && now - blk->last_error_ns >= RECOVERY_NS)
+        blk->first_error_ns = now;
+    blk->last_error = -block->result;
+    blk->last_error_ns = now;
+    blk->failing |= kind;
+}
+
 static void blk_mark_changed(struct virtio_blk *blk, uint64_t offset, uint64_t length)
 {
     if (blk->map)
@@ -214,9 +230,12 @@ static void blk_completed(void *opaque, struct block_request *block)
 {
     struct virtio_blk *blk = opaque;
     struct blk_request *r = (struct blk_request *)block; // its first member
-    blk_count_waiting(blk, -1);
     if (block->operation != BLOCK_READ && block->operation != BLOCK_FLUSH)
         blk_mark_changed(blk, block->offset, block->length);
+    const bool failed =
+        block->result < 0 && block->result != -EOPNOTSUPP && block->result != -ECANCELED;
+    if (failed || blk->failing)
+        blk_track_health(blk, block, failed);
     // A driver without FLUSH expects each write to be stable when it completes (5.2.6.2).
     bool write_through = r->type != VIRTIO_BLK_T_IN && r->type != VIRTIO_BLK_T_FLUSH &&
                          !virtio_device_has(&blk->virtio, F_FLUSH);
@@ -227,8 +246,8 @@ static void blk_completed(void *opaque, struct block_request *block)
     blk->bytes_in_flight -= r->weight;
     latency_record(&blk->latencies[latency_kind(r->type)], clock_monotonic_ns() - r->started,
                    r->weight);
-    r->weight = 0;
-    if (block->result < 0 && block->result != -EOPNOTSUPP && block->result != -ECANCELED)
+    atomic_store_explicit(&r->started, 0, memory_order_relaxed);
+    if (failed)
         note_error(blk, block);
     blk_finish(blk, r,
                block->result == 0             ? VIRTIO_BLK_S_OK
@@ -331,7 +350,6 @@ static int blk_begin(struct virtio_blk *blk, struct blk_request *r)
         return -EPROTO;
     rate_limiter_charge(&blk->limiter, 1, 0);
     r->type = bytes_get_u32(header);
-    r->started = clock_monotonic_ns();
     r->written = r->weight = 0;
     r->block.length = 0;
     r->block.offset = 0;
@@ -505,10 +523,14 @@ static struct blk_request *allocate_requests(void)
     return requests;
 }
 
-static void free_requests(struct blk_request *requests)
+static void blk_free(struct virtio_blk *blk)
 {
-    if (requests)
-        munmap(requests, REQUESTS_SIZE);
+    rate_limiter_destroy(&blk->limiter);
+    rate_limiter_destroy(&blk->changes);
+    rate_limiter_destroy(&blk->backup);
+    rate_limiter_destroy(&blk->cache);
+    munmap(blk->requests, REQUESTS_SIZE);
+    free(blk);
 }
 
 static void blk_destroy(struct virtio_device *d)
@@ -516,12 +538,7 @@ static void blk_destroy(struct virtio_device *d)
     struct virtio_blk *blk = blk_from_virtio(d);
     io_thread_call(d->io_thread, blk_detach, blk->backend);
     blk->backend->ops->destroy(blk->backend);
-    rate_limiter_destroy(&blk->limiter);
-    rate_limiter_destroy(&blk->changes);
-    rate_limiter_destroy(&blk->backup);
-    rate_limiter_destroy(&blk->cache);
-    free_requests(blk->requests);
-    free(blk);
+    blk_free(blk);
 }
 
 static const struct virtio_device_ops virtio_blk_ops = {
@@ -576,15 +593,16 @@ static uint64_t blk_fill_config(struct virtio_blk *blk, unsigned queues)
     return features;
 }
 
-struct attach_call {
+struct backend_call {
     struct block_backend *backend;
     struct io_thread *thread;
+    struct error *err;
     int result;
 };
 
 static void blk_attach(void *opaque)
 {
-    struct attach_call *call = opaque;
+    struct backend_call *call = opaque;
     call->result = call->backend->ops->attach(call->backend, call->thread);
 }
 
@@ -596,13 +614,10 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
         return error_set(err, EINVAL, "disk '%s': at most %d queues", env->id,
                          VIRTIO_BLK_QUEUES_LIMIT);
     struct virtio_blk *blk = calloc(1, sizeof(*blk));
-    struct blk_request *requests = allocate_requests();
-    int rc = -ENOMEM;
-    if (!blk || !requests) {
-        error_set(err, ENOMEM, "disk '%s': out of memory", env->id);
-        free_requests(requests);
+    struct blk_request *requests = blk ? allocate_requests() : NULL;
+    if (!requests) {
         free(blk);
-        return rc;
+        return error_set(err, ENOMEM, "disk '%s': out of memory", env->id);
     }
     blk->requests = requests;
     blk->backend = config->backend;
@@ -613,14 +628,14 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     rate_limiter_init(&blk->changes, env->io_thread, ring_all, blk);
     rate_limiter_init(&blk->backup, env->io_thread, ring_all, blk);
     rate_limiter_init(&blk->cache, env->io_thread, ring_all, blk);
-    rc = rate_limiter_set(&blk->limiter, &config->limits);
+    int rc = rate_limiter_set(&blk->limiter, &config->limits);
     if (rc < 0) {
         error_set_errno(err, -rc, "disk '%s': setting up rate limits", env->id);
         goto free_blk;
     }
     const char *serial = config->serial ? config->serial : env->id;
     memcpy(blk->serial, serial, strnlen(serial, sizeof(blk->serial)));
-    struct attach_call call = {.backend = blk->backend, .thread = env->io_thread};
+    struct backend_call call = {.backend = blk->backend, .thread = env->io_thread};
     io_thread_call(env->io_thread, blk_attach, &call);
     rc = call.result;
     if (rc < 0) {
@@ -637,12 +652,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
 detach_backend:
     io_thread_call(env->io_thread, blk_detach, blk->backend);
 free_blk:
-    rate_limiter_destroy(&blk->limiter);
-    rate_limiter_destroy(&blk->changes);
-    rate_limiter_destroy(&blk->backup);
-    rate_limiter_destroy(&blk->cache);
-    free_requests(requests);
-    free(blk);
+    blk_free(blk);
     return rc;
 }
 
@@ -653,21 +663,16 @@ static struct virtio_blk *blk_from_device(const struct device *device)
     return blk;
 }
 
-struct refresh_call {
-    struct block_backend *backend;
-    int result;
-};
-
 static void refresh(void *opaque)
 {
-    struct refresh_call *call = opaque;
+    struct backend_call *call = opaque;
     call->result = call->backend->ops->refresh(call->backend);
 }
 
 int virtio_blk_refresh_size(struct device *device, struct error *err)
 {
     struct virtio_blk *blk = blk_from_device(device);
-    struct refresh_call call = {.backend = blk->backend};
+    struct backend_call call = {.backend = blk->backend};
     virtio_device_call(&blk->virtio, refresh, &call);
     if (call.result < 0)
         return error_set_errno(err, -call.result, "disk '%s': can't determine its size",
@@ -710,26 +715,24 @@ void virtio_blk_track_cache(struct device *device, struct block_changes *changes
     virtio_device_call(&blk->virtio, blk_track, &call);
 }
 
-struct oldest_call {
-    const struct virtio_blk *blk;
-    uint64_t started;
-};
-
-static void blk_find_oldest(void *opaque)
-{
-    struct oldest_call *call = opaque;
-    for (unsigned i = 0; i < call->blk->fresh; i++) {
-        const struct blk_request *r = &call->blk->requests[i];
-        if (r->weight && r->started < call->started)
-            call->started = r->started;
-    }
-}
-
 uint64_t virtio_blk_oldest_request(struct device *device)
 {
-    struct oldest_call call = {.blk = blk_from_device(device), .started = UINT64_MAX};
-    io_thread_call(call.blk->virtio.io_thread, blk_find_oldest, &call);
-    return call.started;
+    const struct virtio_blk *blk = blk_from_device(device);
+    uint64_t oldest = UINT64_MAX;
+    for (unsigned i = 0; i < blk->fresh; i++) {
+        const uint64_t started = blk->requests[i].started;
+        if (started && started < oldest)
+            oldest = started;
+    }
+    return oldest;
+}
+
+int virtio_blk_lasting_error(const struct device *device, uint64_t now_ns, uint64_t duration_ns)
+{
+    const struct virtio_blk *blk = blk_from_device(device);
+    const uint64_t until = blk->failing ? now_ns : blk->last_error_ns;
+    const bool is_current = now_ns < until + RECOVERY_NS;
+    return is_current && until >= blk->first_error_ns + duration_ns ? blk->last_error : 0;
 }
 
 struct map_call {
@@ -753,22 +756,16 @@ void virtio_blk_set_change_map(struct device *device, struct change_map *map,
     virtio_device_call(&blk->virtio, blk_set_change_map, &call);
 }
 
-struct reload_call {
-    struct block_backend *backend;
-    struct error *err;
-    int result;
-};
-
 static void blk_reload(void *opaque)
 {
-    struct reload_call *call = opaque;
+    struct backend_call *call = opaque;
     call->result = call->backend->ops->reload(call->backend, call->err);
 }
 
 int virtio_blk_reload(struct device *device, struct error *err)
 {
     struct virtio_blk *blk = blk_from_device(device);
-    struct reload_call call = {.backend = blk->backend, .err = err};
+    struct backend_call call = {.backend = blk->backend, .err = err};
     if (blk->backend->ops->reload)
         virtio_device_call(&blk->virtio, blk_reload, &call);
     return call.result;
@@ -810,7 +807,11 @@ int virtio_blk_set_limits(struct device *device, const struct rate_limits *limit
 
 unsigned virtio_blk_waiting(const struct device *device)
 {
-    return atomic_load_explicit(&blk_from_device(device)->waiting, memory_order_relaxed);
+    const struct virtio_blk *blk = blk_from_device(device);
+    unsigned waiting = 0;
+    for (unsigned i = 0; i < blk->fresh; i++)
+        waiting += blk->requests[i].started != 0;
+    return waiting;
 }
 
 uint64_t virtio_blk_errors(const struct device *device)

@@ -34,8 +34,8 @@ void virtio_blk_track(struct device *device, struct block_changes *changes,
 // begins. Any thread.
 void virtio_blk_track_cache(struct device *device, struct block_changes *changes,
                             uint64_t bytes_per_second);
-// When the oldest read or write in flight has begun, in ns of CLOCK_MONOTONIC; UINT64_MAX if there
-// is none. Any thread.
+// When the oldest request in flight was submitted, in ns of CLOCK_MONOTONIC; UINT64_MAX if there
+// is none. Any thread, even while the I/O thread hangs.
 uint64_t virtio_blk_oldest_request(struct device *device);
 // The same as virtio_blk_track() for the disk's map of changes, independently of the others.
 struct change_map;
@@ -51,6 +51,9 @@ void virtio_blk_latency(const struct device *device, enum virtio_blk_latency kin
 // The number of requests that failed on the host. Each one was an I/O error for the guest. Any
 // thread.
 uint64_t virtio_blk_errors(const struct device *device);
+// Returns the latest (positive) errno if, at `now_ns` (CLOCK_MONOTONIC), the host's storage has
+// been failing some or all requests for `duration_ns`. Otherwise returns 0. Any thread.
+int virtio_blk_lasting_error(const struct device *device, uint64_t now_ns, uint64_t duration_ns);
 // The number of requests that wait for the host's storage now. Any thread.
 unsigned virtio_blk_waiting(const struct device *device);
 

@@ -129,18 +129,32 @@ int machine_client_connect_agent(const struct runtime_dir *dir, const char *name
     return r ? error_prefix(err, "'%s'", name) : 0;
 }
 
-int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
-                        json_t **result, struct error *err)
+static int machine_client_send(const struct runtime_dir *dir, const char *name, const char *method,
+                               json_t *params, json_t **result, struct error *err)
 {
     struct control_client *client = NULL;
     int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
     if (r)
         return r;
-    r = control_client_call(client, method, NULL, NULL, 0, ACCESS_TIMEOUT_MS, result, err);
+    r = control_client_call(client, method, json_incref(params), NULL, 0, ACCESS_TIMEOUT_MS, result,
+                            err);
     if (r)
         error_prefix(err, "'%s'", name);
     control_client_close(client);
     return r;
+}
+
+int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
+                        json_t **result, struct error *err)
+{
+    return machine_client_send(dir, name, method, NULL, result, err);
+}
+
+int machine_client_press(const struct runtime_dir *dir, const char *name, const char *reason,
+                         struct error *err)
+{
+    json_auto_t *params = json_pack("{s:s}", "reason", reason);
+    return machine_client_send(dir, name, "power-button", params, NULL, err);
 }
 
 int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid)

@@ -26,6 +26,9 @@ int machine_client_connect_agent(const struct runtime_dir *dir, const char *name
 // Connects, calls one method and closes the connection.
 int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
                         json_t **result, struct error *err);
+// Presses the power button for "stop" or "host-shutdown". Returns 0, or -errno with a message.
+int machine_client_press(const struct runtime_dir *dir, const char *name, const char *reason,
+                         struct error *err);
 // Returns a pidfd for the process that listens at the machine's socket, or -1. The process may be
 // unresponsive. `pid` may be NULL.
 int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid);

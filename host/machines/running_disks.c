@@ -1,10 +1,12 @@
 #include "host/machines/running_disks.h"
 
 #include <fcntl.h>
+#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
+#include <sys/wait.h>
 
 #include "base/array.h"
 #include "base/cleanup.h"
@@ -17,7 +19,7 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
 
-enum { CONNECT_MS = 2000 };
+enum { CONNECT_MS = 2000, PROBE_SECONDS = 5 };
 
 // Whether the disk is a regular file of this host that no process has locked.
 static bool running_disks_is_unlocked(const struct disk_config *disk)
@@ -32,19 +34,6 @@ static bool running_disks_is_unlocked(const struct disk_config *disk)
     return !block_image_holder(fd, disk->read_only, holder, sizeof(holder));
 }
 
-int running_disks_check_same_files(const struct machine_config *running, struct error *err)
-{
-    for (unsigned i = 0; i < running->disk_count; i++) {
-        const struct disk_config *disk = &running->disks[i];
-        if (!disk->read_only && running_disks_is_unlocked(disk))
-            return error_set(err, ESTALE,
-                             "'%s' is no longer the file that the machine writes to: put that file "
-                             "back, or stop the machine, which saves a deleted file's data",
-                             disk->path);
-    }
-    return 0;
-}
-
 // ---- the files of the machine's process ----
 // They come from /proc, so the machine can't lie about them, and older versions needn't help.
 
@@ -54,7 +43,8 @@ struct open_file {
     struct stat st;
     int deleted; // a descriptor for reading if the file has no name any more, or -1
     char *former_path;
-    char *name; // as the kernel shows it, or NULL
+    char *name;    // as the kernel shows it, or NULL
+    char link[48]; // its path in /proc
 };
 
 struct open_files {
@@ -72,6 +62,7 @@ static void open_files_free(struct open_files *files)
     }
     free(files->list);
 }
+#define auto_open_files __attribute__((cleanup(open_files_free)))
 
 static bool open_files_have(const struct open_files *files, const struct stat *st)
 {
@@ -123,6 +114,7 @@ static void open_files_read(struct open_files *files, pid_t process)
         char name[PATH_MAX];
         const ssize_t length = readlinkat(directory, *number, name, sizeof(name));
         file.name = length > 0 ? strndup(name, (size_t)length) : NULL;
+        snprintf(file.link, sizeof(file.link), "%s/%.12s", path, *number);
         files->has_deleted |= file.deleted >= 0;
         files->list[files->count++] = file;
     }
@@ -238,10 +230,9 @@ void running_disks_open_deleted(struct control_client *machine,
                                 const struct machine_config *running,
                                 struct block_files deleted[MACHINE_DISKS_LIMIT])
 {
-    struct open_files files = {0};
+    auto_open_files struct open_files files = {0};
     open_files_read(&files, control_client_peer_pid(machine));
     running_disks_match(&files, running, deleted);
-    open_files_free(&files);
 }
 
 static bool running_disks_lacks_backing(struct open_files *files, const struct disk_config *disk)
@@ -256,7 +247,7 @@ json_t *running_disks_list_deleted(struct control_client *machine)
 {
     auto_config struct machine_config running = {0};
     struct block_files deleted[MACHINE_DISKS_LIMIT];
-    struct open_files files = {0};
+    auto_open_files struct open_files files = {0};
     json_auto_t *list = json_array();
     open_files_read(&files, control_client_peer_pid(machine));
     json_auto_t *record = files.has_deleted ? run_record_read(machine) : NULL;
@@ -270,7 +261,6 @@ json_t *running_disks_list_deleted(struct control_client *machine)
                 list, json_pack("{s:s, s:s}", "id", DISK_ID(disk->number), "path", disk->path));
         block_files_close(&deleted[i]);
     }
-    open_files_free(&files);
     return json_array_size(list) ? json_incref(list) : NULL;
 }
 
@@ -299,25 +289,82 @@ int running_disks_check_not_deleted(struct control_client *machine, const char *
 
 // ---- displaced disks ----
 
+static void open_files_read_machine(struct open_files *files, const struct runtime_dir *dir,
+                                    const char *name)
+{
+    pid_t pid = 0;
+    auto_close int process = machine_client_open_process(dir, name, &pid);
+    if (process >= 0)
+        open_files_read(files, pid);
+}
+
+// Whether the open file is still accessible, and differs from `current`. A child process checks
+// this, because the old mount may hang.
+static bool open_file_has_own_data(const struct open_file *file, const struct stat *current)
+{
+    int status = 0;
+    const pid_t child = fork();
+    if (child == 0) {
+        struct statx held;
+        alarm(PROBE_SECONDS);
+        if (statx(AT_FDCWD, file->link, AT_STATX_FORCE_SYNC, STATX_CTIME, &held) != 0)
+            _exit(errno != ESTALE && errno != ENOTCONN && errno != EIO);
+        _exit(held.stx_ctime.tv_sec != current->st_ctim.tv_sec ||
+              held.stx_ctime.tv_nsec != current->st_ctim.tv_nsec);
+    }
+    if (child < 0 || waitpid(child, &status, 0) != child)
+        return true;
+    return WIFSIGNALED(status) ? WTERMSIG(status) != SIGALRM : status != 0;
+}
+
+// Whether the process opened the file at `path` through an earlier mount. The inode number survives
+// a remount, but a copy on another file system can have the same number by chance.
+static bool running_disks_is_remounted(const struct open_files *files, const char *path)
+{
+    struct stat st;
+    if (stat(path, &st) != 0)
+        return false;
+    for (size_t i = 0; i < files->count; i++)
+        if (files->list[i].st.st_ino == st.st_ino && !open_file_has_own_data(&files->list[i], &st))
+            return true;
+    return false;
+}
+
+int running_disks_check_same_files(const struct runtime_dir *dir, const char *name,
+                                   const struct machine_config *running, struct error *err)
+{
+    auto_open_files struct open_files files = {0};
+    open_files_read_machine(&files, dir, name);
+    for (unsigned i = 0; i < running->disk_count; i++) {
+        const struct disk_config *disk = &running->disks[i];
+        if (!disk->read_only && running_disks_is_unlocked(disk) &&
+            !running_disks_is_remounted(&files, disk->path))
+            return error_set(err, ESTALE,
+                             "'%s' is no longer the file that the machine writes to: put that file "
+                             "back, or stop the machine, which saves a deleted file's data",
+                             disk->path);
+    }
+    return 0;
+}
+
 // Whether another file is at this path. The storage is only asked in doubt, because it may hang.
 static bool running_disks_is_displaced(const struct open_files *files, const char *path)
 {
     for (size_t i = 0; i < files->count; i++)
         if (files->list[i].name && strcmp(files->list[i].name, path) == 0)
             return false;
-    return files->count && access(path, F_OK) == 0 && running_disks_is_lost(files, path);
+    return files->count && access(path, F_OK) == 0 && running_disks_is_lost(files, path) &&
+           !running_disks_is_remounted(files, path);
 }
 
 void running_disks_warn_of_displaced(const struct runtime_dir *dir, const char *name)
 {
     auto_config struct machine_config running = {0};
     struct block_files deleted[MACHINE_DISKS_LIMIT];
-    struct control_client *machine = NULL;
-    struct open_files files = {0};
-    if (machine_client_connect(dir, name, CONNECT_MS, &machine, &(struct error){0}) != 0)
+    auto_open_files struct open_files files = {0};
+    open_files_read_machine(&files, dir, name);
+    if (!files.count)
         return;
-    open_files_read(&files, control_client_peer_pid(machine));
-    control_client_close(machine);
     run_record_describe_running(dir, name, &running);
     running_disks_match(&files, &running, deleted);
     for (unsigned i = 0; i < running.disk_count; i++) {
@@ -331,7 +378,6 @@ void running_disks_warn_of_displaced(const struct runtime_dir *dir, const char *
                     name, disk->path);
         block_files_close(&deleted[i]);
     }
-    open_files_free(&files);
 }
 
 struct held_devices running_disks_hold_devices(const struct machine_config *config)

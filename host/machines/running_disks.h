@@ -11,7 +11,9 @@
 // `running` is the description with which the machine runs. Returns -ESTALE with a message if
 // another file has taken the path of a disk that the machine writes to. Such a file lacks the
 // machine's lock. Don't call this while the machine migrates, because it then releases its locks.
-int running_disks_check_same_files(const struct machine_config *running, struct error *err);
+// The same file is accepted after a remount, even though its lock was lost.
+int running_disks_check_same_files(const struct runtime_dir *dir, const char *name,
+                                   const struct machine_config *running, struct error *err);
 
 // Keeps a machine's block devices open between its stop and its next start. Some devices vanish
 // with their last user, such as a loop device after `losetup -d`.

@@ -37,7 +37,8 @@ static int machine_snapshot_copy(const struct machine_snapshot *request,
                 ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze, err)
                 : snapshot_copy_stopped(&copy, err);
     r = snapshot_copy_end(&copy, r, err);
-    if (!r && (!client || running_disks_check_same_files(&descriptions.now, NULL) == 0))
+    if (!r && (!client || running_disks_check_same_files(request->dir, request->machine,
+                                                         &descriptions.now, NULL) == 0))
         saved_machine_note_files(request->runtime_dir, request->machine);
     if (!r && *descriptions.note && request->note)
         request->note(descriptions.note);
@@ -189,7 +190,7 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     int r = machine_location_require(request->runtime_dir, machine, NEED_CHANGE, err);
     // The restore would overwrite a file that the machine has never used.
     if (!r && is_known)
-        r = running_disks_check_same_files(&running, err);
+        r = running_disks_check_same_files(request->dir, machine, &running, err);
     if (r)
         return r;
     auto_close int record = -1;

@@ -302,7 +302,7 @@ static void press_power_button(void *opaque)
 {
     struct process *p = opaque;
     struct error err = {0};
-    if (machine_power_button(p->machine, &err) != 0)
+    if (machine_power_button(p->machine, BUTTON_CLIENT, &err) != 0)
         notify(p, err.message);
 }
 
@@ -339,7 +339,7 @@ static int process_shut_down(struct process *p, int number, struct error *err)
 {
     if (number == SIGTERM && !p->saving.is_offline && machine_state(p->machine) == MACHINE_PAUSED)
         machine_resume(p->machine, false, &(struct error){0});
-    return machine_power_button(p->machine, err);
+    return machine_power_button(p->machine, BUTTON_SIGNAL, err);
 }
 
 static void on_signal(uv_signal_t *handle, int number)
@@ -347,6 +347,8 @@ static void on_signal(uv_signal_t *handle, int number)
     struct process *p = handle->data;
     struct error err = {0};
     bool gently = number == SIGINT || number == SIGTERM;
+    if (!p->ending && !machine_button_update(p->machine))
+        p->button_pressed = false;
     if (number == SIGHUP && !p->request->foreground) {
         // No terminal has closed. The sender probably expects a daemon that reopens its log.
         log_info("SIGHUP is ignored: it kills only machines that have a terminal");
@@ -369,6 +371,8 @@ static void on_log_timer(uv_timer_t *timer)
 {
     struct process *p = timer->data;
     struct stat st;
+    if (!p->ending) // sharing this timer saves an idle machine another wake-up
+        control_check_disks(p->control);
     if (fstat(p->log_fd, &st) == 0 && st.st_size > LOG_LIMIT && ftruncate(p->log_fd, 0) == 0)
         log_warning("the log had reached %d bytes: older entries were discarded", LOG_LIMIT);
 }
@@ -423,7 +427,11 @@ static enum supervisor_report process_describe_end(const struct process *p, int 
     // A machine is killed when its command has ended, whatever the command's status is.
     const bool is_success =
         status == STATUS_OK || guest_hub_has_succeeded(machine_guest_hub(p->machine));
-    if (!control_was_asked_to_end(p->control) ||
+    const enum button_reason press = machine_button_update(p->machine);
+    const bool was_killed = control_was_killed(p->control);
+    if (!was_killed && button_reason_is_crash(press))
+        return SUPERVISOR_FAILED;
+    if ((!was_killed && press < BUTTON_CLIENT) ||
         (reason != MACHINE_STOP_POWER_OFF && reason != MACHINE_STOP_KILLED))
         return is_success ? SUPERVISOR_POWERED_OFF : SUPERVISOR_FAILED;
     machine_saving_try_record(&p->saving, MIGRATION_EVENT_USER_STOPPED);

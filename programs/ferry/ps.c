@@ -440,6 +440,8 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
     if (strcmp(output_text_of(machine, "state"), "paused") == 0 &&
         output_text_of(machine, "waits_for")[0])
         return "no space for a disk";
+    if (!lost && json_object_get(machine, "disk_problem"))
+        return output_text_of(machine, "disk_problem");
     if (!lost)
         return output_reason_of(machine, out);
     snprintf(out, size, "%.24s is lost", output_text(lost));

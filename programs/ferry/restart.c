@@ -28,7 +28,7 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
     const bool is_known = run_record_describe_running(dir, name, &running);
     struct machine_trial trial = {
         .runtime_dir = runtime_dir, .config = config, .predecessor = is_known ? &running : config};
-    if (is_known && running_disks_check_same_files(&running, err) != 0)
+    if (is_known && running_disks_check_same_files(dir, name, &running, err) != 0)
         return error_prefix(err, "'%s' runs on", name);
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     if (deleted)

@@ -42,6 +42,8 @@ static const struct option_spec options[] = {
     {0},
 };
 
+static const char *press_reason = "stop"; // changed by --at-shutdown
+
 // A guest that is still booting ignores its power button. So press it again until the machine ends.
 // Returns false on a timeout.
 static bool press_until_end(const struct runtime_dir *dir, const char *name, uint64_t timeout_ns)
@@ -54,7 +56,7 @@ static bool press_until_end(const struct runtime_dir *dir, const char *name, uin
             return true;
         timeout_ns -= again_ns;
         // Ignore errors: the machine may have ended or been paused since the first press.
-        machine_client_call(dir, name, "power-button", NULL, &err);
+        machine_client_press(dir, name, press_reason, &err);
         // Some guests have nothing that handles the button. The agent answers only if it refuses.
         if (++presses == 3)
             agent_link_call(&(struct common_options){.runtime_dir = dir->path}, name,
@@ -105,7 +107,7 @@ static bool stop_press_until_paused(const struct runtime_dir *dir, const char *n
         if (json_object_get(summary, "guest_has_ended"))
             return true;
         if (timeout_ns && polls % POLLS_PER_PRESS == 0)
-            machine_client_call(dir, name, "power-button", NULL, &(struct error){0});
+            machine_client_press(dir, name, press_reason, &(struct error){0});
         if (!retry_pause(&retry))
             return false;
     }
@@ -141,11 +143,11 @@ static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, 
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     if (deleted)
         return stop_with_deleted_disks(dir, runtime_dir, name, timeout_ns, how, err);
-    int r = machine_client_call(dir, name, "power-button", NULL, err);
+    int r = machine_client_press(dir, name, press_reason, err);
     // A paused guest has unwritten data, too. A machine that a migration holds refuses to resume.
     if (r == -EREMOTEIO && !stop_waits_for_space(dir, name) &&
         machine_client_call(dir, name, "resume", NULL, &(struct error){0}) == 0)
-        r = machine_client_call(dir, name, "power-button", NULL, err);
+        r = machine_client_press(dir, name, press_reason, err);
     *how = "stopped";
     if (r && (r != -EREMOTEIO || !stop_waits_for_space(dir, name)))
         return r;
@@ -329,6 +331,7 @@ static int stop_at_shutdown(const struct stop_options *o, struct error *err)
     int r = runtime_dir_open(&dir, o->vm.common.runtime_dir, err);
     if (r)
         return r;
+    press_reason = "host-shutdown";
     r = runtime_dir_list(&dir, add_running, &names, err);
     int status = stop_end_all(&dir, &names, o);
     struct retry retry = retry_begin(HANDOVER_MS, ENDING_POLL_MS);

@@ -62,6 +62,21 @@ python3 -c 'import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect(sys
     "$work/run2/$(machine_field once uuid)/control.sock"
 check "and stays off when it switches itself off afterwards" await machine_is once stopped
 
+# ---- unexpected shutdowns ----
+terminate() { kill -TERM "$(pgrep -of "/ferry-machine $(machine_field "$1" uuid) ")"; }
+quiet on 1 set once --host h2 && quiet on 1 start once && await is_fresh once
+epoch=$(machine_field once epoch)
+terminate once
+check "a guest that a signal shut down is restarted" await machine_runs_with once ".epoch > $epoch"
+quiet on 1 kill once
+await is_fresh web
+terminate web
+await was_pressed web
+quiet on 1 set web --any-host
+check "another one migrates during its shutdown" quiet on 1 migrate web h2
+echo '{"id": 1, "method": "power-button"}' | quiet socat -t 20 - "UNIX-CONNECT:$work/run2/$(machine_field web uuid)/control.sock"
+check "and is reported, because its policy is never to restart" await status_warns "'web' is stuck.*a signal shut it down"
+
 # ---- restores ----
 require "a machine has a disk" create db disks --disk data:1M
 quiet on 1 snapshot db good && quiet on 1 set db --memory 48M

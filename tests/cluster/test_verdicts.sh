@@ -35,6 +35,17 @@ all_is_fine() { status_is 0 && ! metrics | grep -q '^ferry_verdict' && last_even
 
 quiet create frozen --host h1
 signal STOP frozen # the agent needs a while to notice that
+truncate -s 1M "$shared/exported"
+qemu-nbd --format raw --read-only --persistent --shared 4 --socket "$shared/nbd.sock" "$shared/exported" &
+server=$!
+at_exit "kill -KILL $server"
+await test -S "$shared/nbd.sock"
+require "a guest has an NBD disk" quiet on 1 vm create reader --host h1 --wait --kernel "$guest" --append test=disks --memory 32M \
+    --disk "nbd+unix:///?socket=$shared/nbd.sock,ro"
+reader=$work/run1/$(machine_field reader uuid)
+await grep -q "disks ready" "$reader/console.log"
+kill -STOP $server
+echo "tag=1 do=list" | quiet socat - "UNIX-CONNECT:$reader/console.sock"
 quiet create once --host h1 --restart never
 signal KILL once
 check "a machine that its agent has given up is stuck" await all_say machine once stuck "isn't started again"
@@ -62,6 +73,13 @@ check "the host keeps its lease for its last machine" test "$(machine_field plai
 signal KILL plain
 check "when all have died, they start elsewhere" await machine_runs_off web h2 1
 check "except one without a deadline" await all_say machine plain stuck "declare-dead"
+
+# ---- a disk that hangs ----
+
+check "a guest that waits for its disk is stuck" await all_say machine reader stuck "disk0 is hanging"
+kill -CONT $server
+check "until the storage responds" await last_event_is machine reader fine
+quiet on 1 rm --force --yes reader
 
 # ---- a process that hangs ----
 

@@ -164,6 +164,7 @@ FORKS = {
     "programs/libvirt/domains/transient.c": (1, "the server itself, which waits for a machine's end"),
     "programs/libvirt/domains/vnc_port.c": (2, "the server itself, for a machine's VNC port, and for one viewer, whose bytes it passes on"),
     "programs/libvirt/domains/migration.c": (1, "executes ferry-machine"),
+    "host/machines/running_disks.c": (1, "calls statx() on storage that may hang, and exits"),
     "host/machines/supervisor.c": (1, "the part of a machine that stays outside the sandbox"),
     "host/provision/boot_reader.c": (2, "the command continues in the background, and executes ferry-machine"),
     "vmm/qcow2/qcow2_helper.c": (1, "enters a stricter filter, and executes a program"),

@@ -77,13 +77,17 @@ bool machine_is_in_doubt(const struct machine *machine)
 {
     return false;
 }
-int machine_power_button(struct machine *machine, struct error *why)
+int machine_power_button(struct machine *machine, enum button_reason reason, struct error *why)
 {
     return move_to(machine, MACHINE_RUNNING, MACHINE_RUNNING, why);
 }
-int machine_reboot(struct machine *machine, struct error *why)
+enum button_reason machine_button_update(struct machine *machine)
 {
-    return machine_power_button(machine, why);
+    return BUTTON_NONE;
+}
+void machine_describe_disk_problems(struct machine *machine, char *text, size_t size)
+{
+    text[0] = 0;
 }
 void machine_kill(struct machine *machine)
 {
@@ -215,11 +219,6 @@ int machine_set_link(struct machine *machine, const char *id, bool up, struct er
 json_t *machine_disk_sizes(const struct machine *machine)
 {
     return json_array();
-}
-
-uint64_t machine_disk_bytes(const struct machine *machine)
-{
-    return 1 << 20;
 }
 
 json_t *machine_list_devices(struct machine *machine)

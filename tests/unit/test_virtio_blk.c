@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "devices/block/block_image.h"
 #include "devices/block/change_map.h"
 #include "devices/virtio/pci_transport.h"
@@ -487,6 +488,43 @@ START_TEST(failed_reads_are_marked)
 }
 END_TEST
 
+// Runs a request, and returns the lasting error that the disk would report an hour later.
+static int error_after(uint32_t type, uint64_t sector, int failure)
+{
+    const uint64_t hour_ns = 3600 * NSEC_PER_SEC;
+    const uint32_t length = type == FLUSH ? 0 : SECTOR;
+    struct request r = prepare(type, sector, length);
+    disk.failure = failure;
+    run(&r, type, length);
+    ck_assert_int_eq(virtio_blk_lasting_error(blk, clock_monotonic_ns(), hour_ns), 0);
+    ck_assert_uint_eq(virtio_blk_oldest_request(blk), UINT64_MAX);
+    return virtio_blk_lasting_error(blk, clock_monotonic_ns() + hour_ns, hour_ns);
+}
+
+START_TEST(storage_errors_last_until_the_same_operation_succeeds)
+{
+    driver_start(&driver, ALL, 1, QUEUE_SIZE);
+    ck_assert_int_eq(error_after(OUT, SECTORS, 0), 0); // beyond the end of the disk
+    ck_assert_int_eq(error_after(OUT, 0, -EINVAL), 0);
+    ck_assert_int_eq(error_after(OUT, 0, -ESTALE), ESTALE);
+    ck_assert_int_eq(error_after(IN, 0, 0), ESTALE);
+    ck_assert_int_eq(error_after(FLUSH, 0, -EIO), EIO);
+    ck_assert_int_eq(error_after(OUT, 0, 0), EIO);
+    ck_assert_int_eq(error_after(FLUSH, 0, 0), 0);
+}
+END_TEST
+
+START_TEST(intermittent_errors_are_reported)
+{
+    driver_start(&driver, ALL, 1, QUEUE_SIZE);
+    const uint64_t start = clock_monotonic_ns();
+    error_after(OUT, 0, -EIO);
+    error_after(OUT, 0, -EIO);
+    error_after(OUT, 0, 0);
+    ck_assert_int_eq(virtio_blk_lasting_error(blk, start, 1), EIO);
+}
+END_TEST
+
 START_TEST(configuration_tells_the_topology)
 {
     uint64_t c = driver.device;
@@ -839,6 +877,8 @@ static Suite *make_suite(void)
     tcase_add_test(t, reset_after_a_lost_lease);
     tcase_add_test(t, failed_reads_are_marked);
     tcase_add_test(t, configuration_tells_the_topology);
+    tcase_add_test(t, storage_errors_last_until_the_same_operation_succeeds);
+    tcase_add_test(t, intermittent_errors_are_reported);
     tcase_add_test(t, latencies_are_counted);
     tcase_add_test(t, latency_buckets);
     tcase_add_test(t, limits_hold_requests_back);

@@ -7,6 +7,8 @@
 #include "base/clock.h"
 #include "base/control/control_server.h"
 #include "base/control/control_subscribers.h"
+#include "base/json_fields.h"
+#include "base/log.h"
 #include "base/text/hex.h"
 #include "base/text/text_list.h"
 #include "devices/pvpanic.h"
@@ -34,10 +36,11 @@ struct control {
     struct control_agent *agent;
     struct control_screen *screen;
     struct control_devices *devices;
-    bool asked_to_end;
+    bool was_killed;
     bool is_offline;
-    unsigned touches;    // see control_count_touch()
-    char waits_for[600]; // why the machine does not start yet; "" if it does not wait
+    unsigned touches;       // see control_count_touch()
+    char waits_for[600];    // why the machine does not start yet; "" if it does not wait
+    char disk_problem[600]; // as of the last control_check_disks()
 };
 
 // ---- a machine's state as JSON ----
@@ -57,6 +60,9 @@ json_t *control_exit_status(struct machine *machine)
     }
     if (status && reason == MACHINE_STOP_EXIT)
         json_object_set_new(status, "guest_code", json_integer(machine_exit_code(machine)));
+    const enum button_reason press = machine_button_update(machine);
+    if (press)
+        json_object_set_new(status, "power_button", json_string(button_reason_name(press)));
     const char *report = machine_crash_report(machine);
     if (status && report)
         json_object_set_new(status, "crash_report", json_string(report));
@@ -116,11 +122,12 @@ static json_t *machine_summary(const struct control *control)
                             json_boolean(machine_has_booted(control->machine)));
         json_object_set_new(summary, "disk_identities", control_list_disk_identities(config));
     }
-    if (summary)
-        json_object_set_new(summary, "disk_bytes",
-                            json_integer((json_int_t)machine_disk_bytes(control->machine)));
-    if (summary)
-        json_object_set_new(summary, "disk_sizes", machine_disk_sizes(control->machine));
+    json_t *sizes = machine_disk_sizes(control->machine);
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < json_array_size(sizes); i++)
+        bytes += (uint64_t)json_integer_value(json_array_get(sizes, i));
+    json_object_set_new(summary, "disk_bytes", json_integer((json_int_t)bytes));
+    json_object_set_new(summary, "disk_sizes", sizes);
     if (summary && machine_has_agent_port(control->machine))
         json_object_set_new(summary, "agent",
                             json_boolean(machine_agent_is_open(control->machine)));
@@ -133,6 +140,8 @@ static json_t *machine_summary(const struct control *control)
         control->waits_for[0] ? control->waits_for : machine_space_reason(control->machine);
     if (summary && waits_for)
         json_object_set_new(summary, "waits_for", json_string(waits_for));
+    if (control->disk_problem[0])
+        json_object_set_new(summary, "disk_problem", json_string(control->disk_problem));
     if (summary && machine_guest_has_ended(control->machine))
         json_object_set_new(summary, "guest_has_ended", json_true());
     if (summary && machine_is_in_doubt(control->machine))
@@ -141,10 +150,9 @@ static json_t *machine_summary(const struct control *control)
         json_object_set_new(summary, "has_owner", json_true());
     if (summary && control->is_offline)
         json_object_set_new(summary, "offline", json_true());
-    json_t *lost = machine_list_lost(control->machine);
+    json_auto_t *lost = machine_list_lost(control->machine);
     if (summary && json_array_size(lost))
         json_object_set(summary, "lost", lost);
-    json_decref(lost);
     return summary;
 }
 
@@ -265,6 +273,7 @@ static void lease_reinstate_machine(void *opaque, struct control_request *reques
 static void query(void *opaque, struct control_request *request, json_t *params)
 {
     struct control *control = opaque;
+    control_check_disks(control);
     control_request_reply(request, machine_summary(control));
 }
 
@@ -325,8 +334,8 @@ static void power_button(void *opaque, struct control_request *request, json_t *
 {
     struct control *control = opaque;
     struct error err = {0};
-    int r = machine_power_button(control->machine, &err);
-    control->asked_to_end = control->asked_to_end || r == 0;
+    const enum button_reason reason = button_reason_parse(json_field_text(params, "reason"));
+    int r = machine_power_button(control->machine, reason ? reason : BUTTON_CLIENT, &err);
     answer_state(control, request, r, &err);
 }
 
@@ -334,14 +343,15 @@ static void control_reboot(void *opaque, struct control_request *request, json_t
 {
     struct control *control = opaque;
     struct error err = {0};
-    answer_state(control, request, machine_reboot(control->machine, &err), &err);
+    answer_state(control, request, machine_power_button(control->machine, BUTTON_REBOOT, &err),
+                 &err);
 }
 
 static void control_kill_machine(void *opaque, struct control_request *request, json_t *params)
 {
     struct control *control = opaque;
     struct error none = {0};
-    control->asked_to_end = true;
+    control->was_killed = true;
     if (json_is_true(json_object_get(params, "keep_deleted_disks")))
         machine_finish(control->machine);
     else
@@ -349,9 +359,9 @@ static void control_kill_machine(void *opaque, struct control_request *request, 
     answer_state(control, request, 0, &none);
 }
 
-bool control_was_asked_to_end(const struct control *control)
+bool control_was_killed(const struct control *control)
 {
-    return control && control->asked_to_end;
+    return control && control->was_killed;
 }
 
 // {"socket": {"fd": N}, "scrollback": BYTES}: connects the socket to the console.
@@ -560,6 +570,18 @@ void control_set_waiting(struct control *control, const char *reason)
     snprintf(control->waits_for, sizeof(control->waits_for), "%s", reason ? reason : "");
     if (reason)
         control_event(control, "waiting", json_pack("{s:s}", "reason", reason));
+}
+
+void control_check_disks(struct control *control)
+{
+    char problem[sizeof(control->disk_problem)];
+    machine_describe_disk_problems(control->machine, problem, sizeof(problem));
+    if (strcmp(problem, control->disk_problem) == 0)
+        return;
+    strcpy(control->disk_problem, problem);
+    if (*problem)
+        log_warning("%s", problem);
+    control_event(control, "disk-problem", json_pack("{s:s}", "reason", problem));
 }
 
 void control_set_offline(struct control *control)

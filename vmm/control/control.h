@@ -47,8 +47,10 @@ struct machine_lease_name;
 int control_read_lease(const json_t *params, struct machine_lease_name *name, uint64_t *deadline_ns,
                        struct error *err);
 
-// Whether a client has pressed the power button or killed the machine.
-bool control_was_asked_to_end(const struct control *control);
+// Emits an event if a disk started failing or hanging, or recovered. Call it every few seconds.
+void control_check_disks(struct control *control);
+// Whether a client killed the machine.
+bool control_was_killed(const struct control *control);
 // Returns a new object that describes why and how a machine ended, for the event "stopped" and
 // exit.json.
 json_t *control_exit_status(struct machine *machine);

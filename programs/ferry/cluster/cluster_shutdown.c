@@ -174,7 +174,7 @@ static int cluster_shutdown_visit_guest(const char *name, bool alive, void *opaq
     const char *state = json_field_text(query, "state");
     if (strcmp(state, "running") == 0 && round->presses) {
         runtime_dir_note_stop_request(round->dir, name);
-        machine_client_call(round->dir, name, "power-button", NULL, &err);
+        machine_client_press(round->dir, name, "host-shutdown", &err);
     }
     // A process that doesn't answer, or has stopped its guest, is about to end.
     if (!query || strcmp(state, "running") == 0 || strcmp(state, "stopped") == 0)

@@ -71,6 +71,30 @@ check "which fails" not wait $!
 check "and the guest runs on" is_state moving running
 ferry rm --force --yes moving >/dev/null
 
+# ---- an unexpected shutdown counts as a crash, even after a migration ----
+press() { ask "$1" "{\"id\": 1, \"method\": \"power-button\", \"params\": {\"reason\": \"$2\"}}" >/dev/null; }
+was_restarted() { is_state "$1" running && ferry logs --previous "$1" 2>/dev/null | grep -q "power presses="; }
+require "a machine restarts on failure" run signaled power --restart on-failure
+await has_logged signaled "power ready"
+kill -TERM "$(pid_of signaled)"
+check "and after SIGTERM" await was_restarted signaled
+ferry rm --force --yes signaled >/dev/null
+
+require "a guest is slow to shut down" run late "power presses=2" --restart on-failure
+await has_logged late "power ready"
+press late host-shutdown
+await has_logged late "power presses=1"
+ferry inspect late >"$work/late.json"
+at_target receive --listen tcp://127.0.0.1:7001 --config "$work/late.json" --insecure --detach >/dev/null 2>&1
+check "it migrates while its host shuts down" ferry migrate late tcp://127.0.0.1:7001
+restarts_on_target() (
+    export FERRY_DATA_DIR="$work/far" FERRY_RUNTIME_DIR="$work/target"
+    press late client && await was_restarted late
+)
+check "the target restarts it after the shutdown" restarts_on_target
+at_target rm --force --yes late >/dev/null
+ferry rm --force --yes late >/dev/null
+
 # ---- a backup holds a stopped machine at boot ----
 require "a machine" run held power --restart always
 ferry kill held >/dev/null

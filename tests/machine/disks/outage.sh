@@ -1,0 +1,52 @@
+#!/bin/sh
+# test: check kvm namespaces
+# A machine reports storage that fails or hangs, and can be restarted after a remount.
+. tests/lib/machine.sh
+[ -w /dev/fuse ] || skip_all "storage outages" "no permission to open /dev/fuse"
+mkdir "$work/real" "$work/fails" "$work/hangs" "$work/copied" "$work/copy"
+
+serve() { # DIRECTORY
+    env -u LD_PRELOAD bindfs -f "$work/real" "$work/$1" &
+    server=$!
+    at_exit "kill -KILL $server 2>/dev/null; umount -l $work/$1 2>/dev/null"
+    await mountpoint -q "$work/$1"
+}
+has_logged() { ferry logs "$1" | grep -q "$2"; }
+boot() { run "$1" disks --disk "$work/$1/$1.raw,size=1M" && await has_logged "$1" "disks ready"; }
+guest_writes() {
+    echo "tag=1 do=write disk=disk0 at=8 count=8 value=7" | socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/console.sock" >/dev/null
+}
+ps_shows() { ferry ps | grep -q "$1"; }
+
+serve fails
+require "a machine has its disk on a file server" boot fails
+failing_server=$server
+serve hangs
+require "another one uses a second server" boot hangs
+kill -KILL "$failing_server"
+kill -STOP "$server"
+guest_writes fails
+guest_writes hangs
+check "ps reports failed writes with their cause" await ps_shows "^fails .*disk0 is failing: ."
+check "and a hanging write" await ps_shows "^hangs .*disk0 is hanging"
+says "so does info" 0 "*disk0 is hanging*" timeout 60 ferry info hangs
+says "and why" 0 "*disk0 is failing*" ferry why fails
+kill -CONT "$server"
+check "the report clears when the storage responds" await not ps_shows hanging
+
+umount -l "$work/fails"
+serve fails
+says "a restart accepts the remounted disk" 0 "warning: 'fails' was killed*" ferry restart fails --timeout 0
+await has_logged fails "disks ready"
+guest_writes fails
+check "the guest can write again" await has_logged fails "tag=1 errors=0"
+
+# The first files on two new tmpfs mounts have the same inode number.
+mount -t tmpfs none "$work/copied" && mount -t tmpfs none "$work/copy"
+at_exit "umount -l $work/copied $work/copy"
+truncate -s 1M "$work/copied/copied.raw"
+require "a machine has its disk on a tmpfs" boot copied
+cp -p "$work/copied/copied.raw" "$work/copy"
+umount -l "$work/copied" && mount --bind "$work/copy" "$work/copied"
+says "a restart rejects a copy that was mounted in its place" 1 "*no longer the file*" ferry restart copied --timeout 0
+finish
