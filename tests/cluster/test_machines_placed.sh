@@ -72,7 +72,8 @@ cat >"$work/f.json" <<JSON
 {"kernel": "images:guest.elf", "append": "test=idle", "memory": "64M",
  "placement": {"labels": ["web"], "host_labels": ["rack=b"], "rules": [{"away": "machine:one", "strict": true}]}}
 JSON
-on 1 vm create file -f "$work/f.json" --wait >/dev/null 2>"$work/output"
+on 1 vm create file -f "$work/f.json" --host h2 --wait >/dev/null 2>"$work/output"
+quiet on 1 set file --any-host
 check "a file says it too, and names its kernel by a pool" test "$(machine_field file host)" = h2
 check "show has what was requested" test "$(machine_field file 'placement.rules[0].away')" = machine:one
 check "a file of a local pool doesn't leave its host" sh -c \

@@ -35,15 +35,6 @@ struct vm_change {
     const struct machine_config *running; // points into `now`, or NULL if no guest is running
 };
 
-static void vm_set_warn_of_failover(const char *name, const json_t *result)
-{
-    if (json_is_true(json_object_get(result, "lacks_failover")))
-        fprintf(stderr,
-                "warning: '%s' has no failover yet, because its host hasn't confirmed the change "
-                "(see \"deadline\" in `ferry vm show %s`)\n",
-                name, name);
-}
-
 // ---- the record ----
 
 static int vm_set_read(struct vm_change *change, struct error *err)
@@ -112,7 +103,6 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
                               cluster_description_changes(&after, changed), "use_room",
                               change->set->use_room ? json_true() : NULL),
                     &result, err);
-    vm_set_warn_of_failover(change->name, result);
     if (!r)
         vm_set_report_saved(change, &after);
     return r;
@@ -270,9 +260,7 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
                             json_string(o->placement.host ? o->placement.host : ""));
     if (o->restart)
         json_object_set_new(params, "restart", json_string(vm_restart_policy(o->restart)));
-    const int r = daemon_call(&o->common, "vm.rules", params, &result, err);
-    vm_set_warn_of_failover(name, result);
-    return r;
+    return daemon_call(&o->common, "vm.rules", params, &result, err);
 }
 
 // ---- the command ----

@@ -55,7 +55,8 @@ ferryd --data "$work/store" --name here --listen-peer 127.0.0.1:0 --listen-clien
 ferryd=$!
 check "a cluster" await ferry cluster init
 await sh -c 'ferry cluster hosts | grep -q alive'
-check "a machine in it" ferry vm create shop --kernel /nowhere/kernel --stopped
+touch "$work/kernel"
+check "a machine in it" ferry vm create shop --kernel "$work/kernel" --stopped
 offers "ferry cluster drain " here
 offers "ferry vm migrate --to " here
 offers "ferry vm show s" shop
