@@ -15,14 +15,6 @@
 
 enum { SILENCE_MS = 30000 };
 
-static void tls_stream_take_socket(struct tls_stream *stream, int fd)
-{
-    int one = 1;
-    stream->fd = fd;
-    setsockopt(stream->fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
-    tcp_limit_silence(stream->fd, SILENCE_MS, true); // the guest behind a console may pause too
-}
-
 int tls_stream_connect(struct tls_stream *stream, const char *host, const char *port,
                        uint64_t deadline, struct error *err)
 {
@@ -34,7 +26,9 @@ int tls_stream_connect(struct tls_stream *stream, const char *host, const char *
         fd = tcp_connect(&found.addresses[i].any, found.addresses[i].length, deadline);
     if (fd < 0)
         return error_set_errno(err, -fd, "%s:%s: no connection", host, port);
-    tls_stream_take_socket(stream, fd);
+    stream->fd = fd;
+    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
+    tcp_limit_silence(fd, SILENCE_MS, true); // the guest behind a console may pause too
     return 0;
 }
 

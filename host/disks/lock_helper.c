@@ -97,7 +97,7 @@ static int lock_helper_start(const struct lock_helper_kind *kind, const struct d
         return error_set_errno(err, ENAMETOOLONG, "disk '%s'", disk->path);
     while (kinds[task.kind] != kind)
         task.kind++;
-    int socket, r = kind->prepare ? kind->prepare(&helper, err) : 0;
+    int socket, r = kind->prepare(&helper, err);
     if (r < 0)
         return r;
     const struct helper_request request = {.kind = kind->helper,
@@ -145,12 +145,12 @@ bool lock_helper_is_needed(const struct disk_config *disk)
 
 int lock_helper_check_added(const struct disk_config *disk, struct error *err)
 {
-    const struct lock_helper_kind *kind = disk->read_only ? NULL : lock_helper_find_kind(disk);
-    return kind && kind->needs_start ? error_refuse(err, "not-supported", ENOTSUP,
-                                                    "disk '%s' is locked with sanlock, so it can "
-                                                    "only be attached when the machine starts",
-                                                    disk->path)
-                                     : 0;
+    if (disk->read_only || !lock_helper_find_kind(disk))
+        return 0;
+    return error_refuse(
+        err, "not-supported", ENOTSUP,
+        "disk '%s' is locked with sanlock, so it can only be attached when the machine starts",
+        disk->path);
 }
 
 static int lock_helper_open_epoch(const struct disk_config *disk, int image_fd, bool create,

@@ -4,10 +4,9 @@
 // A managed machine claims each disk that it writes to for its epoch (vmm/disks/disk_epoch.h). For
 // an image file, it does so in the file IMAGE.epoch. For other disks it asks a lock helper: a small
 // separate process outside the machine's sandbox, which talks to the storage. There is one lock
-// helper for each disk. It is started before the machine enters its sandbox, or by the command that
-// adds the disk to a running machine. The helper's socket replaces the epoch file's descriptor, so
-// a start, a migration, hot-plug and a lost lease work in the same way with an epoch file and with
-// a helper.
+// helper for each disk. It is started before the machine enters its sandbox, so such a disk can't
+// be added to a running machine. The helper's socket replaces the epoch file's descriptor, so a
+// start, a migration and a lost lease work in the same way with an epoch file and with a helper.
 //
 //   machine -> helper   claim {uuid, epoch, most, create}   before the first I/O
 //   helper -> machine   0, or an error
@@ -44,10 +43,7 @@ struct lock_helper_kind {
     const struct helper_kind *helper; // the helper process; its `run` must be lock_helper_run()
     // Whether this kind of lock helper is responsible for the disk.
     bool (*serves)(const struct disk_config *disk);
-    // Only the process that will run the machine can call prepare(), so such a disk can't be added
-    // to a running machine.
-    bool needs_start;
-    // Optional. Runs before the lock helper's process exists, and sets `fd` for it. Returns 0
+    // Runs before the lock helper's process exists, and sets `fd` for it. Returns 0
     // or -errno with a message, which prevents the machine's start.
     int (*prepare)(struct lock_helper *helper, struct error *err);
 

@@ -114,7 +114,6 @@ HELPER_KIND(sanlock_lock_helper, .name = "ferry-sanlock", .variables = "SANLOCK_
 const struct lock_helper_kind lock_helper_sanlock = {
     .helper = &sanlock_lock_helper,
     .serves = sanlock_helper_serves,
-    .needs_start = true,
     .prepare = sanlock_helper_prepare,
     .claim = sanlock_helper_claim,
     .release = sanlock_helper_release,

@@ -31,7 +31,7 @@ says "without it, ferry says what is missing" 1 "*ferry-machine*make install*" "
 
 version=$(sed -n 's/^VERSION := //p' Makefile)
 check "packaging/debian/changelog is about this version" grep -q "^ferry ($version) " packaging/debian/changelog
-for script in packaging/debian/ferry.postrm packaging/debian/ferry.prerm; do
+for script in packaging/debian/ferry.p*; do
     check "$script" sh -n "$script"
 done
 # Each library that ferry loads when it needs it must be in the package's recommendations.

@@ -238,16 +238,6 @@ static int nbd_tls_secure(struct nbd_tls *t, const struct block_nbd_endpoint *en
                  : 0;
 }
 
-static int make_machine_end(struct nbd_tls *t, int *machine, struct error *err)
-{
-    int ends[2];
-    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) < 0)
-        return error_set_errno(err, errno, "TLS: creating a socket");
-    t->machine = ends[0];
-    *machine = ends[1];
-    return 0;
-}
-
 int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_endpoint *endpoint,
                   int *machine, struct error *err)
 {
@@ -259,8 +249,11 @@ int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_endpoint 
     t->server.fd = fd;
     t->machine = -1;
     int r = nbd_tls_secure(t, endpoint, err);
-    if (r == 0)
-        r = make_machine_end(t, machine, err);
+    int ends[2] = {-1, -1};
+    if (r == 0 && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) < 0)
+        r = error_set_errno(err, errno, "TLS: creating a socket");
+    t->machine = ends[0];
+    *machine = ends[1];
     if (r < 0)
         nbd_tls_end(t);
     else
