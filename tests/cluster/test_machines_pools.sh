@@ -47,7 +47,9 @@ check "it is deleted" on 1 vm delete web --wait
 check "and so are its disks" await sh -c "[ -z \"\$(ls '$work/pool')\" ]"
 
 on 1 vm create grows --wait --kernel "$guest" --append test=idle --memory 32M --disk data:1M --host h1 >"$work/output" 2>&1
+truncate -s 1M "$work/pool/origin"
 add_next_disk grows 'path: "data:added", base: "data:origin"'
+rm "$work/pool/origin"
 check "a restart needs the base of a new disk" refuses "couldn't start again.*origin" on 1 restart grows
 truncate -s 1M "$work/pool/origin"
 add_next_disk grows 'path: "data:nowhere/added", base: "data:origin"'
