@@ -4,6 +4,7 @@
 security=
 . tests/lib/hosts.sh
 . tests/lib/cluster_copies.sh
+use_own_pool "$work/pool"
 echo "a very secret password" >"$work/password"
 require "a host forms a cluster" hosts_start 1
 members=2
