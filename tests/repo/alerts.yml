@@ -71,7 +71,7 @@ tests:
             exp_annotations:
               summary: Host h3 is degraded
               description: >-
-                A pool fails there, or its disk is full. ferry cluster hosts
+                One of its pools is failing, or its disk is full. ferry cluster hosts
                 shows the problem.
 
   - name: room and CPUs are short for a moment, and later for good

@@ -805,7 +805,7 @@ int api_backup_restore(struct api_call *call)
     if (call->caller->tenant[0] &&
         (restore_is_declared_dead(call) || restore_accepts_settings(call)))
         return error_set(&call->err, EPERM,
-                         "a tenant can't declare a machine dead, nor accept settings");
+                         "a tenant can't declare a machine dead or accept settings");
     if (cluster_machine_check_pool(api_text(call, "pool"), &call->err))
         return -call->err.code;
     json_auto_t *hosts = NULL, *notes = json_array(),

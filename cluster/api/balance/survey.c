@@ -399,10 +399,9 @@ int survey_add_protection(struct api_call *call, const struct machine_entry *ent
         return survey_no_memory(call);
     json_auto_t *store = fate.reason[0] ? NULL : api_store_json(call, REQUEST_MEMBERS);
     if (!fate.reason[0] && !store)
-        return -call->err.code;
+        strcpy(fate.reason, "the cluster's store isn't responding");
     if (survey_store_needs(store, fate.host))
-        strcpy(fate.reason,
-               "the cluster would lose its majority, so it needs another voter or a witness");
+        strcpy(fate.reason, "the cluster would lose its majority. Add another voter or a witness");
     json_t *violations = json_array();
     const struct resource *tie = NULL;
     if (call->caller->tenant[0]) { // tenants must not learn about host paths and other machines

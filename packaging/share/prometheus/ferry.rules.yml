@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: Host {{ $labels.host }} is degraded
           description: >-
-            A pool fails there, or its disk is full. ferry cluster hosts
+            One of its pools is failing, or its disk is full. ferry cluster hosts
             shows the problem.
 
       - alert: FerryHostUnmanaged

@@ -21,7 +21,7 @@ static void cluster_storage_add_row(struct table *table, const json_t *row)
 const struct subcommand cluster_storage = {
     .name = "cluster storage",
     .arguments = "",
-    .summary = "Show which hosts have proved to share each pool",
+    .summary = "Show which hosts share each pool",
     .details = "A machine starts on another host only if both hosts have the same PROOF for the "
                "pools of its disks. Hosts get it\n"
                "by themselves, by seeing each other's locks on the file .ferry-storage. A host "
