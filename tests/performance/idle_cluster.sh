@@ -75,7 +75,7 @@ def put(key, value):
     ops.append({"put": key, "value": json.dumps(value)})
 for i in range(int(sys.argv[1])):
     u = str(uuid.UUID(int=i + 1))
-    put("ferry/machines/" + u, {"v": 1, "name": "m%d" % i, "wish": sys.argv[2], "restart": "always", "cpus": 1, "memory": 1 << 30, "wish_number": 1, "description": {"kernel": "/srv/vmlinuz", "cpus": 1, "memory": 1 << 30, "disks": [{"path": "/srv/m%d.img" % i}]}, "placement": {"labels": ["web"]}})
+    put("ferry/machines/" + u, {"v": 1, "name": "m%d" % i, "wish": sys.argv[2], "restart": "always", "cpus": 1, "memory": 1 << 30, "wish_number": 1, "description": {"cpus": 1, "memory": 1 << 30, "disks": [{"path": "nbd://storage/m%d" % i, "read_only": True}]}, "placement": {"labels": ["web"]}})
     put("ferry/owners/" + u, {"v": 1, "stage": "none", "host": "", "incarnation": 0, "epoch": 1,
         "usage": {"since_ms": 1, "stopped_ms": 1, "epoch": 1, "cpus": 1, "memory_mib": 1024, "disk_mib": 0}})
     put("ferry/states/" + u, {"v": 1, "state": "stopped", "host": "", "reason": "", "since_ms": 1, "restarts": 0})
