@@ -26,6 +26,16 @@ uint64_t json_field_number(const json_t *object, const char *name)
     return number > 0 ? (uint64_t)number : 0;
 }
 
+bool json_field_flag(const json_t *object, const char *name)
+{
+    return json_is_true(json_object_get(object, name));
+}
+
+void json_field_set_number(json_t *object, const char *name, uint64_t number)
+{
+    json_object_set_new(object, name, json_integer((json_int_t)number));
+}
+
 static bool json_is_text(const json_t *value, const char *text)
 {
     return json_is_string(value) && strcmp(json_string_value(value), text) == 0;

@@ -23,6 +23,10 @@ json_t *json_from_fields(const struct json_field *fields);
 const char *json_field_text(const json_t *object, const char *name);
 // Returns the whole number in a field, or 0 if it is missing, negative or something else.
 uint64_t json_field_number(const json_t *object, const char *name);
+// Returns true only if the field exists and is `true`.
+bool json_field_flag(const json_t *object, const char *name);
+// Sets a field to a whole number. Leaves the object unchanged if memory runs out.
+void json_field_set_number(json_t *object, const char *name, uint64_t number);
 
 // Whether a list has this string. Other values in it don't count.
 bool json_list_has(const json_t *list, const char *text);

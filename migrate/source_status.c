@@ -1,6 +1,7 @@
 // Describes a migration at its source (docs/reference/control.md, "The status of a migration").
 #include <stdio.h>
 
+#include "base/json_fields.h"
 #include "migrate/result.h"
 #include "migrate/source_internal.h"
 #include "vmm/machine_migration.h"
@@ -35,11 +36,6 @@ static json_t *source_list_disks(const struct migration_source *s)
     return disks;
 }
 
-static void source_status_set(json_t *status, const char *key, uint64_t number)
-{
-    json_object_set_new(status, key, json_integer((json_int_t)number));
-}
-
 // Returns for how long nothing was sent, as far as earlier requests for the status show. Returns 0
 // for a pause that is usual on a slow link.
 static uint64_t source_stalled_ns(struct migration_source *s, uint64_t sent, uint64_t now)
@@ -68,7 +64,7 @@ static void source_add_progress(struct migration_source *s, uint64_t now, json_t
     if (s->phase == PHASE_ROUNDS && atomic_load(&s->awaits_storage)) {
         json_object_set_new(status, "waits_for_storage", json_true());
     } else if (stalled_ns) {
-        source_status_set(status, "stalled_ms", stalled_ns / NSEC_PER_MSEC);
+        json_field_set_number(status, "stalled_ms", stalled_ns / NSEC_PER_MSEC);
         bandwidth = 0;
     }
     if (totals.round)
@@ -81,16 +77,16 @@ static void source_add_progress(struct migration_source *s, uint64_t now, json_t
     const bool is_stuck = s->convergence.is_stuck && s->phase != PHASE_COMPLETED;
     json_object_set_new(status, "converging", json_boolean(!is_stuck));
     if (!is_stuck)
-        source_status_set(status, "percent",
-                          s->phase == PHASE_COMPLETED ? 100 : s->progress.percent);
-    source_status_set(status, "pages", totals.pages);
-    source_status_set(status, "zero_pages", totals.zero_pages);
-    source_status_set(status, "bytes_per_second", bandwidth);
-    source_status_set(status, "remaining_bytes", shown->memory + shown->disks);
+        json_field_set_number(status, "percent",
+                              s->phase == PHASE_COMPLETED ? 100 : s->progress.percent);
+    json_field_set_number(status, "pages", totals.pages);
+    json_field_set_number(status, "zero_pages", totals.zero_pages);
+    json_field_set_number(status, "bytes_per_second", bandwidth);
+    json_field_set_number(status, "remaining_bytes", shown->memory + shown->disks);
     if (atomic_load(&s->uncompared))
-        source_status_set(status, "uncompared_bytes", atomic_load(&s->uncompared));
+        json_field_set_number(status, "uncompared_bytes", atomic_load(&s->uncompared));
     if (totals.round && s->disk_sender) {
-        source_status_set(status, "remaining_disk_bytes", shown->disks);
+        json_field_set_number(status, "remaining_disk_bytes", shown->disks);
         json_object_set_new(status, "disks", source_list_disks(s));
     }
 }
@@ -147,13 +143,13 @@ json_t *migration_source_status(struct migration_source *s)
     source_add_progress(s, end, status);
     json_object_set_new(status, "snapshots_sent",
                         json_boolean(atomic_load(&s->has_sent_snapshots)));
-    source_status_set(status, "dirty_bytes_per_second", s->dirty_rate);
-    source_status_set(status, "expected_downtime_us",
-                      s->convergence.expected_downtime_ns / NSEC_PER_USEC);
-    source_status_set(status, "allowed_downtime_us",
-                      s->convergence.grown_downtime_ns / NSEC_PER_USEC);
-    source_status_set(status, "disk_bytes_per_second_limit",
-                      s->convergence.storage_limit ?: s->convergence.disk_limit);
+    json_field_set_number(status, "dirty_bytes_per_second", s->dirty_rate);
+    json_field_set_number(status, "expected_downtime_us",
+                          s->convergence.expected_downtime_ns / NSEC_PER_USEC);
+    json_field_set_number(status, "allowed_downtime_us",
+                          s->convergence.grown_downtime_ns / NSEC_PER_USEC);
+    json_field_set_number(status, "disk_bytes_per_second_limit",
+                          s->convergence.storage_limit ?: s->convergence.disk_limit);
     json_object_set_new(status, "breaks_connections_of", broken_networks(s));
     if (s->phase == PHASE_COMPLETED && s->target_features & MIGRATE_FEATURE_COMMAND)
         json_object_set_new(status, "moves_command", json_boolean(s->params.moves_command));

@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "devices/virtio/virtio.h"
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_net.h"
@@ -14,11 +15,6 @@
 #include "vmm/machine_counters.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
-
-static void machine_stats_set_integer(json_t *object, const char *key, uint64_t value)
-{
-    json_object_set_new(object, key, json_integer((json_int_t)value));
-}
 
 static uint64_t resident_bytes(int statm_fd)
 {
@@ -34,15 +30,12 @@ static uint64_t resident_bytes(int statm_fd)
 static json_t *memory_stats(struct machine *m)
 {
     json_t *memory = json_object();
-    machine_stats_set_integer(memory, "size_bytes", m->config.memory);
-    machine_stats_set_integer(memory, "process_resident_bytes", resident_bytes(m->statm_fd));
+    json_field_set_number(memory, "size_bytes", m->config.memory);
+    json_field_set_number(memory, "process_resident_bytes", resident_bytes(m->statm_fd));
     if (m->stats_fd >= 0) {
-        machine_stats_set_integer(memory, "mapped_4k_pages",
-                                  kvm_statistic(m->stats_fd, "pages_4k"));
-        machine_stats_set_integer(memory, "mapped_2m_pages",
-                                  kvm_statistic(m->stats_fd, "pages_2m"));
-        machine_stats_set_integer(memory, "mapped_1g_pages",
-                                  kvm_statistic(m->stats_fd, "pages_1g"));
+        json_field_set_number(memory, "mapped_4k_pages", kvm_statistic(m->stats_fd, "pages_4k"));
+        json_field_set_number(memory, "mapped_2m_pages", kvm_statistic(m->stats_fd, "pages_2m"));
+        json_field_set_number(memory, "mapped_1g_pages", kvm_statistic(m->stats_fd, "pages_1g"));
     }
     return memory;
 }
@@ -52,11 +45,10 @@ static json_t *process_stats(const struct machine *m)
     struct rusage usage = {0};
     getrusage(RUSAGE_SELF, &usage);
     json_t *process = json_object();
-    machine_stats_set_integer(process, "cpu_ns", clock_read_ns(CLOCK_PROCESS_CPUTIME_ID));
-    machine_stats_set_integer(process, "page_faults",
-                              (uint64_t)(usage.ru_minflt + usage.ru_majflt));
-    machine_stats_set_integer(process, "storage_read_bytes", (uint64_t)usage.ru_inblock * 512);
-    machine_stats_set_integer(process, "migrations", m->earlier_counters != NULL);
+    json_field_set_number(process, "cpu_ns", clock_read_ns(CLOCK_PROCESS_CPUTIME_ID));
+    json_field_set_number(process, "page_faults", (uint64_t)(usage.ru_minflt + usage.ru_majflt));
+    json_field_set_number(process, "storage_read_bytes", (uint64_t)usage.ru_inblock * 512);
+    json_field_set_number(process, "migrations", m->earlier_counters != NULL);
     return process;
 }
 
@@ -68,13 +60,13 @@ static json_t *vcpu_stats(struct machine *m, struct vcpu *v)
         uint64_t count = atomic_load_explicit(&v->exits[reason], memory_order_relaxed);
         total += count;
         if (count)
-            machine_stats_set_integer(exits, vcpu_exit_name(reason), count);
+            json_field_set_number(exits, vcpu_exit_name(reason), count);
     }
-    machine_stats_set_integer(object, "index", v->index);
-    machine_stats_set_integer(object, "exits_total", total);
+    json_field_set_number(object, "index", v->index);
+    json_field_set_number(object, "exits_total", total);
     json_object_set_new(object, "exits", exits);
     if (v->stats_fd >= 0)
-        machine_stats_set_integer(object, "kvm_exits", kvm_statistic(v->stats_fd, "exits"));
+        json_field_set_number(object, "kvm_exits", kvm_statistic(v->stats_fd, "exits"));
     cpu_control_vcpu_stats(&m->cpu, v->index, object);
     return object;
 }
@@ -90,9 +82,9 @@ static json_t *latency_stats(const struct device *device, enum virtio_blk_latenc
         used--;
     for (unsigned i = 0; i < used; i++)
         json_array_append_new(buckets, json_integer((json_int_t)s.buckets[i]));
-    machine_stats_set_integer(object, "count", s.count);
-    machine_stats_set_integer(object, "bytes", s.bytes);
-    machine_stats_set_integer(object, "total_ns", s.total_ns);
+    json_field_set_number(object, "count", s.count);
+    json_field_set_number(object, "bytes", s.bytes);
+    json_field_set_number(object, "total_ns", s.total_ns);
     json_object_set_new(object, "log2_us", buckets);
     return object;
 }
@@ -104,9 +96,9 @@ static void add_disk_stats(json_t *object, const struct device *device)
     json_object_set_new(latency, "writes", latency_stats(device, VIRTIO_BLK_WRITES));
     json_object_set_new(latency, "flushes", latency_stats(device, VIRTIO_BLK_FLUSHES));
     json_object_set_new(object, "latency", latency);
-    machine_stats_set_integer(object, "errors", virtio_blk_errors(device));
-    machine_stats_set_integer(object, "waiting", virtio_blk_waiting(device));
-    machine_stats_set_integer(object, "throttled", virtio_blk_throttled(device));
+    json_field_set_number(object, "errors", virtio_blk_errors(device));
+    json_field_set_number(object, "waiting", virtio_blk_waiting(device));
+    json_field_set_number(object, "throttled", virtio_blk_throttled(device));
 }
 
 static void add_net_stats(json_t *object, const struct device *device)
@@ -116,7 +108,7 @@ static void add_net_stats(json_t *object, const struct device *device)
     json_object_set_new(object, "drops",
                         json_pack("{s:I, s:I}", "received", (json_int_t)drops.received, "sent",
                                   (json_int_t)drops.sent));
-    machine_stats_set_integer(object, "throttled", virtio_net_throttled(device));
+    json_field_set_number(object, "throttled", virtio_net_throttled(device));
 }
 
 static json_t *device_stats(struct machine *m, struct device *device)
@@ -132,11 +124,11 @@ static json_t *device_stats(struct machine *m, struct device *device)
         if (!virtio_device_counters(device, i, &c))
             continue;
         json_t *queue = json_object();
-        machine_stats_set_integer(queue, "requests", c.requests);
-        machine_stats_set_integer(queue, "bytes", c.bytes);
-        machine_stats_set_integer(queue, "notifications", c.notifications);
-        machine_stats_set_integer(queue, "interrupts", c.interrupts);
-        machine_stats_set_integer(queue, "suppressed", c.suppressed);
+        json_field_set_number(queue, "requests", c.requests);
+        json_field_set_number(queue, "bytes", c.bytes);
+        json_field_set_number(queue, "notifications", c.notifications);
+        json_field_set_number(queue, "interrupts", c.interrupts);
+        json_field_set_number(queue, "suppressed", c.suppressed);
         json_array_append_new(queues, queue);
     }
     json_object_set_new(object, "queues", queues);
@@ -156,8 +148,8 @@ json_t *machine_stats(struct machine *m)
     for (struct device *d = m->devices; d; d = d->next)
         json_array_append_new(devices, device_stats(m, d));
     json_object_set_new(stats, "state", json_string(machine_state_name(m->state)));
-    machine_stats_set_integer(stats, "time_us", clock_realtime_ns() / NSEC_PER_USEC);
-    machine_stats_set_integer(stats, "uptime_ns", machine_counters_uptime_ns(m));
+    json_field_set_number(stats, "time_us", clock_realtime_ns() / NSEC_PER_USEC);
+    json_field_set_number(stats, "uptime_ns", machine_counters_uptime_ns(m));
     json_object_set_new(stats, "process", process_stats(m));
     if (m->space)
         json_object_set_new(stats, "waits_for", json_string(machine_space_reason(m)));

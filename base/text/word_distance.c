@@ -1,13 +1,9 @@
 #include "base/text/word_distance.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 enum { WORD_LIMIT = 64 };
-
-static unsigned least_of(unsigned a, unsigned b)
-{
-    return a < b ? a : b;
-}
 
 unsigned word_distance(const char *a, const char *b)
 {
@@ -21,10 +17,9 @@ unsigned word_distance(const char *a, const char *b)
         unsigned *row = rows[i % 3], *above = rows[(i + 2) % 3], *before = rows[(i + 1) % 3];
         row[0] = i;
         for (unsigned j = 1; j <= n; j++) {
-            row[j] =
-                least_of(least_of(above[j], row[j - 1]) + 1, above[j - 1] + (a[i - 1] != b[j - 1]));
+            row[j] = MIN(MIN(above[j], row[j - 1]) + 1, above[j - 1] + (a[i - 1] != b[j - 1]));
             if (i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1])
-                row[j] = least_of(row[j], before[j - 2] + 1);
+                row[j] = MIN(row[j], before[j - 2] + 1);
         }
     }
     return rows[m % 3][n];

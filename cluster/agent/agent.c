@@ -589,7 +589,7 @@ static enum agent_action step_without_process(struct step *s)
 
 static enum agent_action step_deadline(struct step *s)
 {
-    enum deadline_action action = deadline_step(s->view, s->owner, s->local);
+    enum deadline_action action = deadline_step(s->owner, s->local);
     if (action == DEADLINE_KEEP)
         return AGENT_WAIT;
     if (action == DEADLINE_LIFT)

@@ -17,23 +17,11 @@ bool deadline_machine_is_bound(const struct machine_record *machine, const char 
     return bound;
 }
 
-// After a migration to a host of an older version, the deadline could never be restored.
-static bool deadline_all_hosts_can_lift(const struct record_view *view)
-{
-    for (size_t i = 0; i < view->host_count; i++) {
-        const struct host_entry *host = &view->hosts[i];
-        if (host->host.mod && host->host.format < FORMAT_LIFTS && !host->status.fenced)
-            return false;
-    }
-    return true;
-}
-
-enum deadline_action deadline_step(const struct record_view *view, const struct owner_record *owner,
-                                   const struct local_view *local)
+enum deadline_action deadline_step(const struct owner_record *owner, const struct local_view *local)
 {
     if (!local->ran || !local->can_lift || local->lease_revision > owner->mod)
         return DEADLINE_KEEP;
-    bool lifts = local->is_bound && deadline_all_hosts_can_lift(view);
+    bool lifts = local->is_bound;
     if (!owner->unbounded)
         return lifts ? DEADLINE_FORBID_TAKEOVER : DEADLINE_KEEP;
     // A process that has accepted DEADLINE_LIMIT at this revision refuses any older call to lift

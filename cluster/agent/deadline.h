@@ -24,5 +24,5 @@ enum deadline_action {
 };
 
 // Returns the next step for a live process with the epoch of `owner`, outside of migrations.
-enum deadline_action deadline_step(const struct record_view *view, const struct owner_record *owner,
+enum deadline_action deadline_step(const struct owner_record *owner,
                                    const struct local_view *local);

@@ -1,6 +1,7 @@
 #include "cluster/records/quota.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/json_fields.h"
 #include "base/net/net_reach.h"
@@ -150,11 +151,6 @@ static void add_labels(json_t *labels, const char *placement)
     }
 }
 
-static uint64_t larger(uint64_t a, uint64_t b)
-{
-    return a > b ? a : b;
-}
-
 // Adds one machine. Its pending sizes already count, because they can take effect at any time.
 // Returns whether the size of one of its disks is unknown.
 static bool quota_add_machine(json_t *use, const struct machine_record *machine, bool exists,
@@ -169,8 +165,8 @@ static bool quota_add_machine(json_t *use, const struct machine_record *machine,
         quota_add(use, "disk", disk_size(&description, &unknown));
     }
     if (runs) {
-        quota_add(use, "cpus", larger(machine->cpus, machine->next_cpus));
-        quota_add(use, "memory", larger(machine->memory, machine->next_memory));
+        quota_add(use, "cpus", MAX(machine->cpus, machine->next_cpus));
+        quota_add(use, "memory", MAX(machine->memory, machine->next_memory));
         add_labels(json_object_get(use, "labels"), machine->placement);
     }
     return unknown;

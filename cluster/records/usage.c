@@ -5,17 +5,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
-
-static uint64_t later(uint64_t a, uint64_t b)
-{
-    return a > b ? a : b;
-}
-
-static uint64_t earlier(uint64_t a, uint64_t b)
-{
-    return a < b ? a : b;
-}
 
 // ---- changes of the owner record ----
 
@@ -38,7 +29,7 @@ static uint64_t lost_at(const struct record_view *view, const struct owner_recor
 
 static void usage_stop(struct usage *usage, uint64_t stopped_ms, uint64_t now)
 {
-    usage->stopped_ms = stopped_ms ? later(earlier(stopped_ms, now), usage->since_ms) : now;
+    usage->stopped_ms = stopped_ms ? MAX(MIN(stopped_ms, now), usage->since_ms) : now;
 }
 
 // Writes the record of an interval that ends now, unless nothing was used in it.
@@ -91,7 +82,7 @@ void usage_follow(const struct record_view *view, struct change *change,
     entry = entry ? entry : &created;
     report = report ? report : &nothing;
     struct usage usage = entry->owner.usage;
-    uint64_t now = later(view->time_ms, later(usage.since_ms, usage.stopped_ms));
+    uint64_t now = MAX(view->time_ms, MAX(usage.since_ms, usage.stopped_ms));
     bool deleted = put->remove || entry->tombstone.mod || find_put(change, RECORD_TOMBSTONE);
     bool runs = !deleted && put->value.owner.stage == OWNER_STARTED && !put->value.owner.offline;
     if (usage.since_ms && !usage.stopped_ms && (report->ended || !runs))
@@ -151,7 +142,7 @@ struct usage usage_now(const struct record_view *view, const struct owner_record
     struct usage usage = owner->usage;
     uint64_t lost = lost_at(view, owner);
     if (usage.since_ms && !usage.stopped_ms && lost)
-        usage.stopped_ms = later(lost, usage.since_ms);
+        usage.stopped_ms = MAX(lost, usage.since_ms);
     return usage;
 }
 
@@ -193,8 +184,8 @@ int usage_month_parse(const char *text, int *month)
 // Returns the length of the overlap of two time spans.
 static uint64_t common(uint64_t from, uint64_t to, uint64_t other_from, uint64_t other_to)
 {
-    from = later(from, other_from);
-    to = earlier(to, other_to);
+    from = MAX(from, other_from);
+    to = MIN(to, other_to);
     return to > from ? to - from : 0;
 }
 
@@ -203,7 +194,7 @@ void usage_sum_add(struct usage_month_record *sum, const struct usage *usage, ui
 {
     uint64_t from = usage_month_begin(month), to = usage_month_begin(month + 1);
     uint64_t stopped = usage->stopped_ms ? usage->stopped_ms : end_ms;
-    uint64_t ran = common(usage->since_ms, earlier(stopped, end_ms), from, to);
+    uint64_t ran = common(usage->since_ms, MIN(stopped, end_ms), from, to);
     sum->machine += ran;
     sum->cpus += ran * usage->cpus;
     sum->memory += ran * usage->memory_mib;
@@ -241,7 +232,7 @@ void usage_fold(const struct record *interval, const struct record *sum, int old
         struct usage_record *rest = &change_put(change, RECORD_USAGE, interval->key.name)->usage;
         *rest = *old;
         rest->usage.since_ms = next;
-        rest->usage.stopped_ms = later(old->usage.stopped_ms, next);
+        rest->usage.stopped_ms = MAX(old->usage.stopped_ms, next);
     }
     if (month < oldest)
         return;

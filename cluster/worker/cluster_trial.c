@@ -12,11 +12,6 @@
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/runtime_dir.h"
 
-static bool cluster_trial_flag(const json_t *request, const char *key)
-{
-    return json_is_true(json_object_get(request, key));
-}
-
 // The run record also has the devices that were plugged in, and the port for `ferry ssh`.
 static int cluster_trial_describe_predecessor(const json_t *request, const char *name,
                                               struct machine_config *predecessor, struct error *err)
@@ -25,12 +20,12 @@ static int cluster_trial_describe_predecessor(const json_t *request, const char 
     int r = runtime_dir_open(&dir, json_field_text(request, "runtime_dir"), err);
     if (r)
         return r;
-    const bool is_known = cluster_trial_flag(request, "runs_here") &&
+    const bool is_known = json_field_flag(request, "runs_here") &&
                           run_record_describe_running(&dir, name, predecessor);
     if (!is_known)
         r = machine_config_read(predecessor, json_object_get(request, "description"), ORIGIN_HOST,
                                 err);
-    else if (cluster_trial_flag(request, "has_locks"))
+    else if (json_field_flag(request, "has_locks"))
         r = running_disks_check_same_files(&dir, name, predecessor, err);
     runtime_dir_close(&dir);
     return r;
@@ -69,16 +64,16 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, const char
     struct machine_trial trial = {
         .runtime_dir = json_field_text(request, "runtime_dir"),
         .config = &next,
-        .predecessor_is_elsewhere = !cluster_trial_flag(request, "runs_here"),
+        .predecessor_is_elsewhere = !json_field_flag(request, "runs_here"),
         .is_managed = true,
         .memory_file = memory_file,
         .new_disks = (unsigned)json_field_number(request, "next_new_disks")};
     int r = machine_config_read(&next, json_object_get(request, "next"), ORIGIN_HOST, err);
-    if (!r && cluster_trial_flag(request, "runs")) {
+    if (!r && json_field_flag(request, "runs")) {
         r = cluster_trial_describe_predecessor(request, next.name, &predecessor, err);
         trial.predecessor = &predecessor;
     }
-    if (cluster_trial_flag(request, "disks_only")) {
+    if (json_field_flag(request, "disks_only")) {
         *result = json_pack("{s:s}", "replaced", r == -ESTALE ? err->message : "");
         return 0;
     }

@@ -18,34 +18,25 @@
 #include "devices/block/rbd_address.h"
 #include "vmm/helpers/helper.h"
 
-static const struct lock_helper_kind *const kinds[] = {&lock_helper_sanlock};
-enum { KINDS = sizeof(kinds) / sizeof(kinds[0]), IO_CHECK_MS = 20 };
+enum { IO_CHECK_MS = 20 };
 
-static const struct lock_helper_kind *lock_helper_find_kind(const struct disk_config *disk)
+static const struct lock_helper_kind *lock_helper_kind(void)
 {
-    for (unsigned i = 0; i < KINDS; i++)
-        if (kinds[i]->serves(disk))
-            return kinds[i];
-    return NULL;
+    return &lock_helper_sanlock;
 }
 
 // ---- the lock helper's process ----
 
-struct task {
-    unsigned kind; // index into kinds[]
-    char path[PATH_MAX];
-};
-
 // Returns whether the machine has the disk now.
-static bool answer_claim(int socket, const struct task *task, struct lock_helper *helper,
+static bool answer_claim(int socket, struct lock_helper *helper,
                          const struct lock_helper_request *request)
 {
     struct lock_helper_answer answer = {.id = request->id};
-    int r = kinds[task->kind]->claim(helper, request, &answer.error);
+    int r = lock_helper_kind()->claim(helper, request, &answer.error);
     if (r < 0 && !answer.error.code)
         error_set_errno(&answer.error, -r, "claiming disk '%s'", helper->path);
     if (r < 0)
-        kinds[task->kind]->release(helper);
+        lock_helper_kind()->release(helper);
     send(socket, &answer, sizeof(answer), MSG_NOSIGNAL);
     return r == 0;
 }
@@ -61,8 +52,7 @@ void lock_helper_await_last_io(const char *path)
 
 int lock_helper_run(void *arguments, struct error *err)
 {
-    const struct task *task = arguments;
-    struct lock_helper helper = {.path = task->path, .fd = HELPER_FIRST_FD};
+    struct lock_helper helper = {.path = arguments, .fd = HELPER_FIRST_FD};
     struct lock_helper_request request;
     uint64_t claimed = 0; // the machine's last epoch for this disk
     bool has_disk = false;
@@ -71,38 +61,34 @@ int lock_helper_run(void *arguments, struct error *err)
             // An earlier claim may have succeeded after the machine stopped waiting for the answer,
             // so also accept the epoch of that claim.
             request.most = disk_epoch_most(request.epoch, request.most, claimed);
-            has_disk = answer_claim(HELPER_SOCKET, task, &helper, &request);
+            has_disk = answer_claim(HELPER_SOCKET, &helper, &request);
             if (has_disk)
                 claimed = request.epoch;
         } else if (has_disk) {
-            kinds[task->kind]->release(&helper);
+            lock_helper_kind()->release(&helper);
             has_disk = false;
         }
     }
     if (has_disk) {
         lock_helper_await_last_io(helper.path);
-        kinds[task->kind]->release(&helper);
+        lock_helper_kind()->release(&helper);
     }
     return 0;
 }
 
 // ---- the machine's process, before its sandbox ----
 
-static int lock_helper_start(const struct lock_helper_kind *kind, const struct disk_config *disk,
-                             struct error *err)
+static int lock_helper_start(const struct disk_config *disk, struct error *err)
 {
     struct lock_helper helper = {.path = disk->path, .fd = -1};
-    struct task task = {0};
-    if (snprintf(task.path, sizeof(task.path), "%s", disk->path) >= (int)sizeof(task.path))
+    if (strlen(disk->path) >= PATH_MAX)
         return error_set_errno(err, ENAMETOOLONG, "disk '%s'", disk->path);
-    while (kinds[task.kind] != kind)
-        task.kind++;
-    int socket, r = kind->prepare(&helper, err);
+    int socket, r = lock_helper_kind()->prepare(&helper, err);
     if (r < 0)
         return r;
-    const struct helper_request request = {.kind = kind->helper,
-                                           .arguments = &task,
-                                           .size = sizeof(task),
+    const struct helper_request request = {.kind = lock_helper_kind()->helper,
+                                           .arguments = disk->path,
+                                           .size = strlen(disk->path) + 1,
                                            .fds = {helper.fd},
                                            .fd_count = 1};
     r = helper_start(&request, &socket, err);
@@ -140,12 +126,12 @@ static int open_local_epoch(const struct disk_config *disk, bool create, struct 
 
 bool lock_helper_is_needed(const struct disk_config *disk)
 {
-    return lock_helper_find_kind(disk);
+    return lock_helper_kind()->serves(disk);
 }
 
 int lock_helper_check_added(const struct disk_config *disk, struct error *err)
 {
-    if (disk->read_only || !lock_helper_find_kind(disk))
+    if (disk->read_only || !lock_helper_is_needed(disk))
         return 0;
     return error_refuse(
         err, "not-supported", ENOTSUP,
@@ -167,12 +153,11 @@ static int lock_helper_open_epoch(const struct disk_config *disk, int image_fd, 
 int lock_helper_open(const struct disk_config *disk, int image_fd, bool create, bool is_added,
                      struct error *err)
 {
-    const struct lock_helper_kind *kind = lock_helper_find_kind(disk);
     int r = is_added ? lock_helper_check_added(disk, err) : 0;
     if (r)
         return r;
-    if (kind)
-        return lock_helper_start(kind, disk, err);
+    if (lock_helper_is_needed(disk))
+        return lock_helper_start(disk, err);
     if (rbd_address_is(disk->path))
         return helper_rbd_open_lock_socket(image_fd, err);
     if (disk->is_local && is_device(image_fd))
@@ -183,7 +168,7 @@ int lock_helper_open(const struct disk_config *disk, int image_fd, bool create, 
 int lock_helper_try(const struct disk_config *disk, bool is_new, struct error *err)
 {
     struct error why = {0};
-    if (lock_helper_find_kind(disk) || rbd_address_is(disk->path))
+    if (lock_helper_is_needed(disk) || rbd_address_is(disk->path))
         return 0;
     auto_close int image = path_open(disk->path, O_PATH | O_CLOEXEC, 0);
     auto_close int epoch = disk->is_local && is_device(image)

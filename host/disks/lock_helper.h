@@ -13,8 +13,8 @@
 //   machine -> helper   release                             paused for a migration, or lease lost
 //   (socket closed)    release, once the last I/O has ended
 //
-// To add a kind of storage, write one file with a struct lock_helper_kind, and name it in the table
-// of lock_helper.c. **A lock helper must be fail-safe**: if it dies, hangs or loses its lock, the
+// The only struct lock_helper_kind is for sanlock, but tests substitute one that needs no
+// sanlock daemon. **A lock helper must be fail-safe**: if it dies, hangs or loses its lock, the
 // machine must not be able to write to a disk that the next owner already has. Each kind says in a
 // comment why that holds.
 //

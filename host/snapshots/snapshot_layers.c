@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
 #include "base/bytes.h"
@@ -14,11 +15,6 @@
 #include "host/images/sparse.h"
 
 enum { BLOCK = BLOCK_READER_BLOCK, PIECE = BLOCK_READER_PIECE };
-
-static uint64_t layers_least(uint64_t a, uint64_t b)
-{
-    return a < b ? a : b;
-}
 
 // ---- files ----
 
@@ -158,11 +154,11 @@ static int layers_write(int fd, const uint8_t *buffer, uint64_t offset, uint64_t
 {
     int r = 0;
     for (uint64_t at = 0, end; at < length && !r; at = end) {
-        bool zero = bytes_are_zero(buffer + at, layers_least(BLOCK, length - at));
+        bool zero = bytes_are_zero(buffer + at, MIN(BLOCK, length - at));
         for (end = at + BLOCK; end < length; end += BLOCK)
-            if (bytes_are_zero(buffer + end, layers_least(BLOCK, length - end)) != zero)
+            if (bytes_are_zero(buffer + end, MIN(BLOCK, length - end)) != zero)
                 break;
-        end = layers_least(end, length);
+        end = MIN(end, length);
         r = zero ? file_range_zero(fd, end - at, offset + at)
                  : file_range_write(fd, buffer + at, end - at, offset + at);
     }
@@ -243,9 +239,9 @@ static int layers_store_differences(struct block_layer *layer, const uint8_t *no
     int r = 0;
     for (uint64_t at = 0, end; at < length && !r; at = end + block) {
         for (end = at; end < length; end += block)
-            if (memcmp(now + end, before + end, layers_least(block, length - end)) == 0)
+            if (memcmp(now + end, before + end, MIN(block, length - end)) == 0)
                 break;
-        end = layers_least(end, length);
+        end = MIN(end, length);
         block_map_mark(&layer->map, offset + at, end - at);
         r = layers_write(layer->fd, now + at, offset + at, end - at);
     }
@@ -262,8 +258,8 @@ static size_t layers_find_data(struct block_reader *a, struct block_reader *b, u
     if (!length_a && !length_b)
         return 0;
     uint64_t end = in_a < in_b ? in_a + length_a : in_b + length_b;
-    *offset = layers_least(in_a, in_b) / block * block;
-    return layers_least((end + block - 1) / block * block, a->size) - *offset;
+    *offset = MIN(in_a, in_b) / block * block;
+    return MIN((end + block - 1) / block * block, a->size) - *offset;
 }
 
 static int layers_compare_all(struct snapshot_layers *below, struct block_reader *disk,

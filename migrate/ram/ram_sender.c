@@ -13,6 +13,7 @@
 #include "base/wait_ready.h"
 #include "migrate/protocol.h"
 #include "migrate/ram/stream_policy.h"
+#include "vmm/dirty_log.h"
 #include "vmm/used_pages.h"
 
 enum {
@@ -134,17 +135,12 @@ static void read_touched(const struct ram_sender *s, struct piece *p)
         memset(p->touched, 0xff, sizeof(p->touched));
 }
 
-static bool bit(const uint64_t *words, unsigned i)
-{
-    return words[i / 64] >> i % 64 & 1;
-}
-
 // Counts those of some pages of the piece that this round has to read.
 static int64_t count_pages(const struct piece *p, unsigned first, unsigned end)
 {
     int64_t count = 0;
     for (unsigned i = first; i < end; i++)
-        count += bit(p->words, i) && bit(p->touched, i);
+        count += page_bit(p->words, i) && page_bit(p->touched, i);
     return count;
 }
 
@@ -152,12 +148,12 @@ enum page_kind { PAGE_SKIP, PAGE_ZERO, PAGE_FULL };
 
 static enum page_kind classify(const struct piece *p, const uint8_t *hva, unsigned i)
 {
-    if (!bit(p->words, i))
+    if (!page_bit(p->words, i))
         return PAGE_SKIP;
-    if (bit(p->touched, i) &&
+    if (page_bit(p->touched, i) &&
         memcmp(hva + (size_t)i * GUEST_PAGE_SIZE, zero_page, GUEST_PAGE_SIZE) != 0)
         return PAGE_FULL;
-    return bit(p->nonzero, i) ? PAGE_ZERO : PAGE_SKIP;
+    return page_bit(p->nonzero, i) ? PAGE_ZERO : PAGE_SKIP;
 }
 
 static int send_full(struct stream *t, uint64_t gpa, const uint8_t *hva, unsigned count)

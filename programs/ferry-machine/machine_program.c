@@ -27,11 +27,6 @@ struct parsed_request {
     struct grants grants; // its `devices` are the description
 };
 
-static bool machine_program_flag(const json_t *object, const char *key)
-{
-    return json_is_true(json_object_get(object, key));
-}
-
 static const char *text_of(const json_t *object, const char *key)
 {
     return json_string_value(json_object_get(object, key));
@@ -66,7 +61,7 @@ static int machine_program_read_lease(const json_t *object, struct machine_lease
         .deadline_ns = json_field_number(object, "deadline_ns"),
         .begin_until_ns = json_field_number(object, "begin_until_ns"),
         .new_disks = (unsigned)json_field_number(object, "new_disks")};
-    bool unbounded = machine_program_flag(object, "unbounded");
+    bool unbounded = json_field_flag(object, "unbounded");
     bool has_limit = lease->deadline_ns || (unbounded && json_object_get(object, "begin_until_ns"));
     bool complete =
         uuid && uuid_parse(uuid, &lease->uuid) == 0 && lease->epoch && has_limit &&
@@ -134,24 +129,24 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
     struct start_request *request = &parsed->request;
     *request = (struct start_request){.runtime_dir = text_of(document, "runtime_dir"),
                                       .command = text_of(document, "command"),
-                                      .foreground = machine_program_flag(document, "foreground"),
+                                      .foreground = json_field_flag(document, "foreground"),
                                       .boot_files = text_of(document, "boot_files"),
-                                      .load_whole = machine_program_flag(document, "load_whole"),
-                                      .keep_clock = machine_program_flag(document, "keep_clock"),
-                                      .is_clone = machine_program_flag(document, "is_clone"),
-                                      .force = machine_program_flag(document, "force"),
-                                      .save = machine_program_flag(document, "save"),
-                                      .again = machine_program_flag(document, "again"),
-                                      .paused = machine_program_flag(document, "paused"),
-                                      .offline = machine_program_flag(document, "offline"),
+                                      .load_whole = json_field_flag(document, "load_whole"),
+                                      .keep_clock = json_field_flag(document, "keep_clock"),
+                                      .is_clone = json_field_flag(document, "is_clone"),
+                                      .force = json_field_flag(document, "force"),
+                                      .save = json_field_flag(document, "save"),
+                                      .again = json_field_flag(document, "again"),
+                                      .paused = json_field_flag(document, "paused"),
+                                      .offline = json_field_flag(document, "offline"),
                                       .record = (int)json_field_number(document, "record"),
                                       .observer = (int)json_field_number(document, "observer"),
                                       .lease = lease ? &parsed->lease : NULL,
                                       .expected = &parsed->expected,
-                                      .sandbox_off = machine_program_flag(document, "sandbox_off")};
+                                      .sandbox_off = json_field_flag(document, "sandbox_off")};
     request->timeout_ns = json_field_number(document, "timeout_ns");
-    request->awaits_client = machine_program_flag(document, "awaits_client");
-    request->no_command = machine_program_flag(document, "no_command");
+    request->awaits_client = json_field_flag(document, "awaits_client");
+    request->no_command = json_field_flag(document, "no_command");
     if (!request->command) {
         request->started = machine_program_on_started;
         request->opaque = parsed->answer;
@@ -177,7 +172,7 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
 static int machine_program_start_new(struct parsed_request *parsed, struct error *err)
 {
     struct machine_config *config = &parsed->grants.devices;
-    bool checked = machine_program_flag(parsed->document, "checked");
+    bool checked = json_field_flag(parsed->document, "checked");
     int r = checked ? 0 : image_check_disks(config, err);
     if (!r)
         r = start_request_manage(config, parsed->request.lease, err);
@@ -244,7 +239,7 @@ static int machine_program_receive(const struct parsed_request *parsed, const js
 {
     struct receiver receiver = {.listen = text_of(settings, "listen"),
                                 .token = text_of(settings, "token"),
-                                .insecure = machine_program_flag(settings, "insecure"),
+                                .insecure = json_field_flag(settings, "insecure"),
                                 .tls_certificate = text_of(settings, "certificate"),
                                 .tls_key = text_of(settings, "key"),
                                 .tls_ca = text_of(settings, "ca"),
@@ -252,11 +247,11 @@ static int machine_program_receive(const struct parsed_request *parsed, const js
                                 .new_disks = text_of(settings, "new_disks"),
                                 .new_disks_size = json_field_number(settings, "disk_bytes"),
                                 .snapshots_size = json_field_number(settings, "snapshot_bytes"),
-                                .allow_images = machine_program_flag(settings, "allow_images"),
-                                .keep = machine_program_flag(settings, "keep"),
-                                .detach = machine_program_flag(settings, "detach"),
-                                .stdio = machine_program_flag(settings, "stdio"),
-                                .is_for_peer = machine_program_flag(settings, "is_for_peer"),
+                                .allow_images = json_field_flag(settings, "allow_images"),
+                                .keep = json_field_flag(settings, "keep"),
+                                .detach = json_field_flag(settings, "detach"),
+                                .stdio = json_field_flag(settings, "stdio"),
+                                .is_for_peer = json_field_flag(settings, "is_for_peer"),
                                 .request = parsed->request};
     return parsed->request.command ? receiver_command_run(&receiver, err)
                                    : machine_program_listen(&receiver, parsed->answer, err);
@@ -292,7 +287,7 @@ static int machine_program_start(struct parsed_request *parsed, struct error *er
         return machine_program_receive(parsed, settings, err);
     // Only ferryd's requests say whether the machine's disks are being restored.
     bool is_ferryds = parsed->request.lease && !json_object_get(document, "grants") &&
-                      !machine_program_flag(document, "checked");
+                      !json_field_flag(document, "checked");
     if (is_ferryds && machine_program_check_disks(parsed, state, err))
         return STATUS_FAILED;
     if (is_ferryds && parsed->request.is_clone && snapshot)

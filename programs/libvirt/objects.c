@@ -6,19 +6,15 @@
 
 #include "base/cleanup.h"
 #include "base/files/data_dir.h"
+#include "base/json_fields.h"
 #include "host/machines/saved_machine.h"
 
 enum { OBJECT_NAME_LIMIT = 240, OBJECT_XML_LIMIT = 1 << 20 };
 
-bool object_is(const json_t *object, const char *flag)
-{
-    return json_is_true(json_object_get(object, flag));
-}
-
 int object_check_active(struct libvirt_call *call, const struct object_kind *kind,
                         const json_t *object, bool wanted)
 {
-    return object_is(object, "active") == wanted
+    return json_field_flag(object, "active") == wanted
                ? 0
                : libvirt_fail(call, LIBVIRT_WRONG_STATE, "%s '%s' is %s", kind->noun,
                               json_field_text(object, "name"),
@@ -54,8 +50,9 @@ json_t *objects_find_argument(struct libvirt_call *call, const struct object_kin
 // The flags come in pairs, such as "inactive" and "active". A pair without a set bit selects all.
 static bool object_is_selected(const json_t *object, uint32_t flags)
 {
-    const bool has_second[] = {object_is(object, "active"), !object_is(object, "persistent"),
-                               !object_is(object, "autostart")};
+    const bool has_second[] = {json_field_flag(object, "active"),
+                               !json_field_flag(object, "persistent"),
+                               !json_field_flag(object, "autostart")};
     for (unsigned i = 0; i < 3; i++, flags >>= 2)
         if (flags & 3 && !(flags & 1u << has_second[i]))
             return false;
@@ -101,7 +98,7 @@ int objects_answer(struct libvirt_call *call, const struct object_kind *kind, co
                                : objects_find_argument(call, kind, all);
     if (!object)
         return -EINVAL;
-    return flags[query] ? libvirt_reply_u32(call, object_is(object, flags[query]))
+    return flags[query] ? libvirt_reply_u32(call, json_field_flag(object, flags[query]))
                         : object_reply(call, object);
 }
 

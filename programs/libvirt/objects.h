@@ -43,7 +43,6 @@ json_t *objects_define(struct libvirt_call *call, const struct object_kind *kind
 #define OBJECTS_DIRECTORY ".libvirt"
 int objects_lock(struct libvirt_call *call);
 
-bool object_is(const json_t *object, const char *flag);
 int object_check_active(struct libvirt_call *call, const struct object_kind *kind,
                         const json_t *object, bool wanted);
 // Adds the reference to the object to the reply, and returns 0.

@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "vmm/cpu/kvm_statistics.h"
 #include "vmm/cpu/vcpu.h"
@@ -342,18 +343,13 @@ void cpu_control_throttle(struct cpu_control *c, unsigned thousandths)
 
 // ---- statistics ----
 
-static void cpu_control_set_integer(json_t *object, const char *key, uint64_t value)
-{
-    json_object_set_new(object, key, json_integer((json_int_t)value));
-}
-
 json_t *cpu_control_stats(struct cpu_control *c)
 {
     json_t *object = json_object();
     json_object_set_new(object, "backend", json_string(cpu_backend_names[c->backend]));
-    cpu_control_set_integer(object, "cap", c->settings.machine.cap);
+    json_field_set_number(object, "cap", c->settings.machine.cap);
     pthread_mutex_lock(&c->lock);
-    cpu_control_set_integer(object, "throttled", c->throttled);
+    json_field_set_number(object, "throttled", c->throttled);
     pthread_mutex_unlock(&c->lock);
     return object;
 }
@@ -374,15 +370,15 @@ static void slicer_stats(struct slicer *slicer, unsigned index, json_t *object)
 {
     struct slicer_numbers n;
     slicer_numbers(slicer, index, &n);
-    cpu_control_set_integer(object, "share", n.share);
-    cpu_control_set_integer(object, "runs", n.runs);
-    cpu_control_set_integer(object, "checks", n.checks);
-    cpu_control_set_integer(object, "sleeps", n.sleeps);
-    cpu_control_set_integer(object, "revoked", n.revoked);
-    cpu_control_set_integer(object, "waits", n.waits);
-    cpu_control_set_integer(object, "wakes", n.wakes);
-    cpu_control_set_integer(object, "wake_p50_us", wait_at(&n, n.wakes, 500));
-    cpu_control_set_integer(object, "wake_p99_us", wait_at(&n, n.wakes, 990));
+    json_field_set_number(object, "share", n.share);
+    json_field_set_number(object, "runs", n.runs);
+    json_field_set_number(object, "checks", n.checks);
+    json_field_set_number(object, "sleeps", n.sleeps);
+    json_field_set_number(object, "revoked", n.revoked);
+    json_field_set_number(object, "waits", n.waits);
+    json_field_set_number(object, "wakes", n.wakes);
+    json_field_set_number(object, "wake_p50_us", wait_at(&n, n.wakes, 500));
+    json_field_set_number(object, "wake_p99_us", wait_at(&n, n.wakes, 990));
 }
 
 void cpu_control_vcpu_stats(struct cpu_control *c, unsigned index, json_t *object)
@@ -391,17 +387,17 @@ void cpu_control_vcpu_stats(struct cpu_control *c, unsigned index, json_t *objec
     char affinity[1024];
     const struct vcpu *v = &c->vcpus->list[index];
     cpu_settings_resolve(&c->settings, index, &params);
-    cpu_control_set_integer(object, "weight", params.weight);
-    cpu_control_set_integer(object, "slice_us", params.slice / 1000);
+    json_field_set_number(object, "weight", params.weight);
+    json_field_set_number(object, "slice_us", params.slice / 1000);
     if (c->settings.vcpu[index].cap)
-        cpu_control_set_integer(object, "cap", c->settings.vcpu[index].cap);
+        json_field_set_number(object, "cap", c->settings.vcpu[index].cap);
     if (c->settings.vcpu[index].has_affinity || c->settings.machine.has_affinity)
         json_object_set_new(
             object, "affinity",
             json_string(cpu_list_format(&params.affinity, affinity, sizeof(affinity))));
-    cpu_control_set_integer(object, "cpu_ns", vcpu_cpu_time_ns(v));
-    cpu_control_set_integer(object, "run_delay_ns", vcpu_run_delay_ns(v));
-    cpu_control_set_integer(object, "ferry_steal_ns", cpu_time_total(c->vcpus->cpu_time, index));
+    json_field_set_number(object, "cpu_ns", vcpu_cpu_time_ns(v));
+    json_field_set_number(object, "run_delay_ns", vcpu_run_delay_ns(v));
+    json_field_set_number(object, "ferry_steal_ns", cpu_time_total(c->vcpus->cpu_time, index));
     pthread_mutex_lock(&c->lock);
     if (c->slicer)
         slicer_stats(c->slicer, index, object);

@@ -255,8 +255,7 @@ static const char *backup_job_admit(struct api_call *call, const json_t *options
 {
     const char *keep = json_field_text(options, "keep");
     *entry = api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
-    if (!*entry || api_check_format(call, FORMAT_BACKUPS, "backups") ||
-        (keep[0] && backup_check_keep(keep, &call->err)) ||
+    if (!*entry || (keep[0] && backup_check_keep(keep, &call->err)) ||
         time_zone_check(json_field_text(options, "zone"), &call->err) ||
         backup_repository_find(call, json_field_text(options, "location"), repository) ||
         backup_repository_check_machine(call, repository, &(*entry)->machine) ||

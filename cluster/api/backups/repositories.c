@@ -83,8 +83,7 @@ static int backup_repository_admit(struct api_call *call, struct record *record)
 {
     const struct repository_record *repository = &record->value.repository;
     const char *tenant = api_text(call, "tenant");
-    if (api_check_format(call, FORMAT_BACKUPS, "backups") ||
-        (tenant && api_check_tenant(call, tenant)) ||
+    if ((tenant && api_check_tenant(call, tenant)) ||
         backup_repository_read(call, api_text(call, "location"), record))
         return -call->err.code;
     if (tenant && repository->mod && strcmp(tenant, repository->tenant) != 0)
@@ -198,8 +197,7 @@ int api_backup_schedule_set(struct api_call *call, struct change *change)
                                        json_field_text(call->params, "zone")};
     const char *keep = api_text(call, "keep");
     char name[RECORD_NAME_SIZE];
-    if (api_check_format(call, FORMAT_BACKUPS, "backups") ||
-        backup_times_check(&times, &call->err) || (keep && backup_check_keep(keep, &call->err)) ||
+    if (backup_times_check(&times, &call->err) || (keep && backup_check_keep(keep, &call->err)) ||
         backup_schedule_locate(call, change, name))
         return -call->err.code;
     if (call->caller->tenant[0] && times.every_ms < BACKUP_HOUR_MS)

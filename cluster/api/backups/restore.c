@@ -812,8 +812,7 @@ int api_backup_restore(struct api_call *call)
                 *cards = config_members_pick(call->params, CONFIG_NETS);
     auto_config struct machine_config asked = {0};
     if (machine_config_read(&asked, cards, record_rules_origin(call), &call->err) ||
-        api_read_hosts(call) || api_check_format(call, FORMAT_BACKUPS, "backups") ||
-        api_step(call, "cluster.hosts", json_object(), &hosts))
+        api_read_hosts(call) || api_step(call, "cluster.hosts", json_object(), &hosts))
         return -call->err.code;
     struct restoring restoring = {
         .machine = {.desired = DESIRED_RUNNING, .restart = CLUSTER_RESTART_ON_FAILURE},

@@ -319,8 +319,7 @@ static int api_clone_admit(struct cloning *cloning)
     const struct machine_entry *entry =
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
     char name[RECORD_NAME_SIZE];
-    if (!entry || api_check_format(call, FORMAT_PENDING, "pending changes for clones") ||
-        api_snapshots_check_state(entry, &call->err))
+    if (!entry || api_snapshots_check_state(entry, &call->err))
         return -call->err.code;
     cloning->original = entry->machine;
     memcpy(cloning->uuid, entry->uuid, UUID_TEXT_SIZE);

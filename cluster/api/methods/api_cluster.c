@@ -21,6 +21,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/loads.h"
 #include "cluster/records/machine_counts.h"
+#include "cluster/records/networks.h"
 #include "cluster/records/restored.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/records/storage_proofs.h"
@@ -248,7 +249,7 @@ static void add_witnesses(json_t *list, const struct record_view *view, const js
 // users.
 static json_t *host_for_tenants(const struct host_entry *host)
 {
-    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    json_auto_t *facts = networks_facts_of(host);
     json_t *pools = json_array(), *pool;
     size_t i;
     json_array_foreach (json_object_get(facts, "pools"), i, pool)

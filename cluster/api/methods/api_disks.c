@@ -8,6 +8,7 @@
 #include "cluster/api/reach.h"
 #include "cluster/records/disk_users.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/networks.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/pools/pools.h"
@@ -16,7 +17,7 @@
 static int api_disks_ask_worker(struct api_call *call, const struct host_entry *host,
                                 const char *action, bool needs_users)
 {
-    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    json_auto_t *facts = networks_facts_of(host);
     // Whoever asks for the users of one file knows the host's own machines.
     const char *runtime_dir = api_text(call, "file") || !needs_users ? "" : call->api->dir->path;
     json_auto_t *task = disk_users_describe(&call->view, call->api->host, facts, runtime_dir);

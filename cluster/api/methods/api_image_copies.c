@@ -10,6 +10,7 @@
 #include "cluster/images/image_context.h"
 #include "cluster/images/image_wire.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/networks.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/images/catalogue.h"
 #include "host/images/pieces.h"
@@ -239,7 +240,7 @@ static int api_image_add_jobs(struct api_call *call, const json_t *hosts, const 
 
 static bool api_image_host_has_labels(const struct host_entry *host, const json_t *labels)
 {
-    json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
+    json_auto_t *facts = networks_facts_of(host);
     const json_t *label;
     size_t i;
     json_array_foreach (labels, i, label) {
@@ -259,13 +260,10 @@ static int api_image_choose_hosts(struct api_call *call, json_t *chosen)
         const struct host_entry *host = record_view_host(&call->view, json_string_value(name));
         if (!host || !host->host.mod)
             return api_refuse_host(call, json_string_value(name));
-        if (host->host.format < FORMAT_IMAGES)
-            return error_set(&call->err, ENOTSUP,
-                             "host '%s' runs an older version of ferry: upgrade it", host->name);
     }
     for (i = 0; i < call->view.host_count; i++) {
         const struct host_entry *host = &call->view.hosts[i];
-        if (host->host.format >= FORMAT_IMAGES &&
+        if (host->host.mod &&
             (json_array_size(named) ? json_list_has(named, host->name) : !host->status.fenced) &&
             api_image_host_has_labels(host, json_object_get(call->params, "host_labels")))
             json_array_append_new(chosen, json_string(host->name));

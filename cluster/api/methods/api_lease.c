@@ -48,9 +48,6 @@ int api_cluster_set(struct api_call *call, struct change *change)
     const bool changes_placement = api_lease_set_placement(call, &settings);
     if (r < 0 || (r && settings.failsafe == call->view.settings.failsafe && !changes_placement))
         return r;
-    // An older host would forget these settings, and reports no load.
-    if (changes_placement && api_check_format(call, FORMAT_BACKUPS, "balancing and keeps no room"))
-        return -call->err.code;
     if (json_is_true(failsafe) && settings_check_failsafe(&settings, &call->err))
         return -call->err.code;
     change_compare(change, RECORD_SETTINGS, "", settings.mod);

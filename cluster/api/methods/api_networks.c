@@ -107,15 +107,10 @@ int api_network_show(struct api_call *call)
 
 // ---- the request for a new network ----
 
-static bool api_network_flag(const struct api_call *call, const char *name)
-{
-    return json_is_true(json_object_get(call->params, name));
-}
-
 static int api_network_check_request(struct api_call *call)
 {
     const char *name = api_text(call, "network"), *uplink = api_text(call, "uplink");
-    const bool needs_addresses = api_text(call, "subnet") || api_network_flag(call, "nat");
+    const bool needs_addresses = api_text(call, "subnet") || json_field_flag(call->params, "nat");
     struct error *err = &call->err;
     if (!network_name_is_valid(name))
         return error_set(err, EINVAL,
@@ -130,7 +125,7 @@ static int api_network_check_request(struct api_call *call)
         return error_set(err, EINVAL,
                          "on an uplink, your own network gives the addresses and the way out: "
                          "leave out the subnet and NAT");
-    if (api_network_flag(call, "no_dhcp") && needs_addresses)
+    if (json_field_flag(call->params, "no_dhcp") && needs_addresses)
         return error_set(err, EINVAL, "without DHCP, a cluster's network has no subnet and no NAT");
     return 0;
 }
@@ -162,8 +157,8 @@ static int api_network_check_tunnel(struct api_call *call, struct network_record
 static int api_network_read_request(struct api_call *call, struct network_record *network)
 {
     *network = (struct network_record){
-        .nat = api_network_flag(call, "nat"),
-        .encrypted = !api_text(call, "uplink") && !api_network_flag(call, "no_encryption"),
+        .nat = json_field_flag(call->params, "nat"),
+        .encrypted = !api_text(call, "uplink") && !json_field_flag(call->params, "no_encryption"),
         .vlan = (uint32_t)api_number(call, "vlan", 0),
         .mtu = (uint32_t)api_number(call, "mtu", ETHERMTU),
     };
@@ -203,10 +198,6 @@ static int api_network_check_hosts(struct api_call *call, const char *name)
     for (size_t i = 0; i < call->view.host_count; i++) {
         const struct host_entry *host = &call->view.hosts[i];
         json_auto_t *facts = networks_facts_of(host);
-        if (facts && host->host.format < FORMAT_NETWORKS)
-            return error_set(&call->err, EBUSY,
-                             "host '%s' runs an older version: upgrade all hosts first",
-                             host->name);
         if (json_list_has(json_object_get(facts, "nets"), name) &&
             !json_object_get(json_object_get(facts, "cluster_nets"), name))
             return error_refuse(
@@ -302,7 +293,7 @@ static int api_network_settle(struct api_call *call, void *opaque)
     int r = api_network_check_hosts(call, name);
     if (!r)
         r = api_network_check_unused(call, "choose another name, or ");
-    return r || network->uplink[0] || api_network_flag(call, "no_dhcp")
+    return r || network->uplink[0] || json_field_flag(call->params, "no_dhcp")
                ? r
                : api_network_set_subnet(call, network);
 }

@@ -14,11 +14,6 @@
 
 enum { POLL_MS = 200, TRIALS = 3 };
 
-static bool api_power_flag(const struct api_call *call, const char *name)
-{
-    return json_is_true(json_object_get(call->params, name));
-}
-
 // Returns NULL with an error if the machine doesn't exist, or is being deleted.
 static const struct machine_entry *api_power_find(struct api_call *call)
 {
@@ -55,7 +50,8 @@ static int api_power_force_start(struct api_call *call, const struct machine_ent
 int api_vm_start(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_power_find(call);
-    if (!entry || api_power_force_start(call, entry, api_power_flag(call, "force"), change))
+    if (!entry ||
+        api_power_force_start(call, entry, json_field_flag(call->params, "force"), change))
         return -call->err.code;
     // Such a restore ends with a stop, which would undo this start.
     if (entry->machine.desired == DESIRED_RUNNING &&
@@ -104,9 +100,6 @@ int api_vm_stop(struct api_call *call, struct change *change)
         entry->machine.desired == DESIRED_STOPPED && !machine_is_given_up(entry);
     if (is_stopped && !owner_is_for_guest(&entry->owner))
         return 1;
-    if (json_object_get(call->params, "timeout_ns") &&
-        api_check_format(call, FORMAT_RESTARTS, "timeouts for single stops"))
-        return -call->err.code;
     struct machine_record *machine = api_vm_edit(entry, change);
     if (!is_stopped) {
         machine_record_set_desired(machine, DESIRED_STOPPED);
@@ -157,7 +150,7 @@ static int api_power_verify_snapshot(struct api_call *call, struct restart_plan 
                          {"name", json_string(plan->uuid)},
                          {"snapshot", json_string(plan->snapshot)},
                          {"restore", json_true()},
-                         {"partial", json_boolean(api_power_flag(call, "force"))},
+                         {"partial", json_boolean(json_field_flag(call->params, "force"))},
                          {may_continue ? "keep_description" : NULL, json_true()},
                          {0}}),
                      &result);
@@ -188,7 +181,7 @@ static int api_power_choose_mode(struct api_call *call, const struct machine_rec
                                  struct restart_plan *plan)
 {
     json_auto_t *list = NULL;
-    plan->mode = api_power_flag(call, "disks_only") ? RESTORE_AND_STOP : RESTORE_AND_START;
+    plan->mode = json_field_flag(call->params, "disks_only") ? RESTORE_AND_STOP : RESTORE_AND_START;
     if (!plan->snapshot || plan->mode == RESTORE_AND_STOP ||
         (machine->desired == DESIRED_RUNNING && machine->restore_mode != RESTORE_AND_STOP))
         return 0;
@@ -216,16 +209,16 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
     plan->mod = entry->machine.mod;
     plan->desired_version = entry->machine.desired_version;
     plan->is_outdated = false;
-    if (api_check_format(call, FORMAT_RESTARTS, "restart requests") ||
-        api_power_choose_mode(call, &entry->machine, plan))
+    if (api_power_choose_mode(call, &entry->machine, plan))
         return -call->err.code;
     if (plan->snapshot && api_power_verify_snapshot(call, plan))
         return -call->err.code;
     struct machine_entry restarted = *entry; // borrows the strings
     restarted.machine.restore_mode = plan->mode;
-    plan->trial = (struct restart_trial){.is_restore = plan->snapshot,
-                                         .is_tried_on_own_host = plan->snapshot,
-                                         .needs_answer = !api_power_flag(call, "no_trial")};
+    plan->trial =
+        (struct restart_trial){.is_restore = plan->snapshot,
+                               .is_tried_on_own_host = plan->snapshot,
+                               .needs_answer = !json_field_flag(call->params, "no_trial")};
     if (api_restart_try(call, &restarted, &plan->trial))
         return -call->err.code;
     if (plan->trial.obstacle.code)
@@ -268,7 +261,7 @@ static int api_power_begin_restore(struct api_call *call, const struct machine_e
         return 0;
     }
     snprintf(machine->restore, sizeof(machine->restore), "%s", plan->file);
-    machine->restore_force = api_power_flag(call, "force");
+    machine->restore_force = json_field_flag(call->params, "force");
     free(call->text);
     machine->path_policy = call->text =
         path_policy_update(&entry->machine, machine, api_trust_level(call));
@@ -340,7 +333,7 @@ int api_vm_restore(struct api_call *call)
     if (file && (strlen(file) >= RECORD_FILES_SIZE || (file[0] != '/' && !pool_name_length(file))))
         return error_set(&call->err, EINVAL,
                          "'%.60s': give the snapshot as an absolute path, or as POOL:FILE", file);
-    if (file && api_power_flag(call, "disks_only"))
+    if (file && json_field_flag(call->params, "disks_only"))
         return error_set(&call->err, EINVAL, "a file has no disks: name a snapshot");
     return api_power_restart(call, &(struct restart_plan){.snapshot = snapshot, .file = file});
 }

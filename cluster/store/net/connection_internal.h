@@ -23,7 +23,7 @@ struct connection {
     uv_getaddrinfo_t resolving;
     uv_write_t writing;
     uv_shutdown_t shutting;
-    bool connected, ready, closing, in_flight, reading, paused, resolving_now, in_callback;
+    bool connected, ready, closing, in_flight, reading, paused, resolving_now;
     bool is_unauthenticated, heard; // it isn't identified yet; it has sent something
     bool takes_turns;               // see connection_take_turns()
     bool goes_first;                // the same

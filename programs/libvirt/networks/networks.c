@@ -54,7 +54,7 @@ static int virtual_network_add(const char *name, void *all)
     json_auto_t *state = NULL;
     json_t *object = virtual_network_describe(name);
     network_inspect(name, &state, &(struct error){0});
-    json_object_set(object, "active", json_boolean(object_is(state, "up")));
+    json_object_set(object, "active", json_boolean(json_field_flag(state, "up")));
     json_array_append_new(all, object);
     return 0;
 }
@@ -251,14 +251,14 @@ static int virtual_network_start(struct libvirt_call *call, json_t *object)
 static int virtual_network_stop(struct libvirt_call *call, json_t *object)
 {
     int (*stop)(const char *, struct error *) =
-        object_is(object, "persistent") ? network_down : network_remove;
+        json_field_flag(object, "persistent") ? network_down : network_remove;
     return object_check_active(call, &network_kind, object, true)
                ?: stop(json_field_text(object, "own_name"), call->err);
 }
 
 static int virtual_network_undefine(struct libvirt_call *call, json_t *object)
 {
-    if (!object_is(object, "active"))
+    if (!json_field_flag(object, "active"))
         return network_remove(json_field_text(object, "own_name"), call->err);
     json_object_set(object, "persistent", json_false());
     json_object_set(object, "autostart", json_false());
@@ -267,7 +267,7 @@ static int virtual_network_undefine(struct libvirt_call *call, json_t *object)
 
 static int virtual_network_set_autostart(struct libvirt_call *call, json_t *object)
 {
-    if (!object_is(object, "persistent"))
+    if (!json_field_flag(object, "persistent"))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the network is transient: define it first");
     json_object_set(object, "autostart", json_boolean(call->arguments[1].number));
     return virtual_network_save(call, object);
@@ -394,7 +394,7 @@ static int virtual_network_define(struct libvirt_call *call)
         return r;
     json_object_update_new(object, json_pack("{s:s, s:O, s:b, s:b}", "own_name", network.name,
                                              "reserved", reserved, "persistent", !starts,
-                                             "autostart", object_is(object, "autostart")));
+                                             "autostart", json_field_flag(object, "autostart")));
     if (range)
         json_object_set(object, "range", range);
     else

@@ -56,7 +56,7 @@ int storage_pools_save(struct libvirt_call *call, const struct storage_pools *po
     size_t i;
     int r = 0;
     json_array_foreach (pools->all, i, pool)
-        if (object_is(pool, "active") || object_is(pool, "persistent"))
+        if (json_field_flag(pool, "active") || json_field_flag(pool, "persistent"))
             r |= json_array_append(kept, pool);
     json_auto_t *document = json_pack("{s:i, s:O}", "version", POOLS_VERSION, "pools", kept);
     auto_free char *text = r ? NULL : json_dumps(document, JSON_INDENT(2));
@@ -142,7 +142,7 @@ struct pool_space {
 static struct pool_space pool_measure(const json_t *pool)
 {
     struct free_space space;
-    if (!object_is(pool, "active") ||
+    if (!json_field_flag(pool, "active") ||
         free_space_measure(-1, json_field_text(pool, "path"), &space) != 0)
         return (struct pool_space){0};
     return (struct pool_space){space.size, space.size - space.unused, space.unused};
@@ -151,7 +151,7 @@ static struct pool_space pool_measure(const json_t *pool)
 static int pool_get_info(struct libvirt_call *call, json_t *pool)
 {
     const struct pool_space space = pool_measure(pool);
-    xdr_put_u32(call->reply, object_is(pool, "active") ? POOL_RUNNING : 0);
+    xdr_put_u32(call->reply, json_field_flag(pool, "active") ? POOL_RUNNING : 0);
     xdr_put_u64(call->reply, space.capacity);
     xdr_put_u64(call->reply, space.allocation);
     return libvirt_reply_u64(call, space.available);
@@ -228,7 +228,7 @@ static int pool_refresh(struct libvirt_call *call, json_t *pool)
 
 static int pool_check_stopped(struct libvirt_call *call, const json_t *pool)
 {
-    return object_is(pool, "active")
+    return json_field_flag(pool, "active")
                ? libvirt_fail(call, LIBVIRT_WRONG_STATE,
                               "storage pool '%s' is active: stop it first (virsh pool-destroy)",
                               json_field_text(pool, "name"))
@@ -250,7 +250,7 @@ static int pool_undefine(struct libvirt_call *call, json_t *pool)
 // libvirtd has this code here, unlike for domains and networks.
 static int pool_set_autostart(struct libvirt_call *call, json_t *pool)
 {
-    return object_is(pool, "persistent")
+    return json_field_flag(pool, "persistent")
                ? pool_set(call, pool, "autostart", call->arguments[1].number)
                : libvirt_fail(call, LIBVIRT_INTERNAL, "the pool is transient: define it first");
 }

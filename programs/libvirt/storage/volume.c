@@ -121,7 +121,7 @@ enum volume_format volume_declared_format(const struct storage *storage, const c
     const json_t *record = volume_find_record(storage, path);
     if (!json_object_get(record, "qcow2"))
         return VOLUME_UNKNOWN;
-    return object_is(record, "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
+    return json_field_flag(record, "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
 }
 
 // Whether the file is meant to be a qcow2 image, whatever it contains now.

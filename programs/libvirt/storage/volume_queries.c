@@ -53,7 +53,7 @@ static int volume_lookup_by_path(struct libvirt_call *call)
         return r;
     const json_t *pool = storage_pools_find_file(&pools, given);
     volume_path(pool, basename(given), path);
-    return object_is(pool, "active") && volume_exists(path)
+    return json_field_flag(pool, "active") && volume_exists(path)
                ? volume_reply(call, pool, path)
                : libvirt_fail(call, LIBVIRT_NO_VOLUME, "no storage vol with matching path '%s'",
                               given);
