@@ -25,6 +25,13 @@ static inline void cleanup_close(const int *fd)
         close(*fd);
 }
 
+// Closes a descriptor unless it is negative, and sets it to -1 so that it can't be closed twice.
+static inline void descriptor_close(int *fd)
+{
+    cleanup_close(fd);
+    *fd = -1;
+}
+
 static inline void cleanup_closedir(DIR *const *dir)
 {
     if (*dir)

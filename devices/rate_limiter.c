@@ -4,6 +4,7 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 
 void rate_limiter_init(struct rate_limiter *l, struct io_thread *thread,
@@ -107,9 +108,7 @@ void rate_limiter_stop(struct rate_limiter *l)
 
 void rate_limiter_destroy(struct rate_limiter *l)
 {
-    if (l->timer_fd >= 0)
-        close(l->timer_fd);
-    l->timer_fd = -1;
+    descriptor_close(&l->timer_fd);
 }
 
 uint64_t rate_limiter_throttled(const struct rate_limiter *l)

@@ -11,6 +11,7 @@
 #include <sys/time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/net/connector.h"
 #include "base/net/host_port.h"
@@ -256,9 +257,7 @@ void channel_close(struct channel *channel)
 {
     channel_tls_close(channel->tls);
     channel->tls = NULL;
-    if (channel->fd >= 0)
-        close(channel->fd);
-    channel->fd = -1;
+    descriptor_close(&channel->fd);
 }
 
 int channel_secure(struct channel *channel, const struct tls_credentials *credentials, bool server,

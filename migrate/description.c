@@ -144,10 +144,10 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
 int migrate_description_encode(const struct migrate_description *d, struct byte_writer *w,
                                struct error *err)
 {
-    json_t *object = json_pack("{s:s, s:i, s:[I, I], s:o, s:o}", "version", FERRY_VERSION,
-                               "streams", (int)d->streams, "images", (json_int_t)d->image_size[0],
-                               (json_int_t)d->image_size[1], "disks", disks_to_json(d), "machine",
-                               description_machine_to_json(&d->config));
+    json_auto_t *object = json_pack(
+        "{s:s, s:i, s:[I, I], s:o, s:o}", "version", FERRY_VERSION, "streams", (int)d->streams,
+        "images", (json_int_t)d->image_size[0], (json_int_t)d->image_size[1], "disks",
+        disks_to_json(d), "machine", description_machine_to_json(&d->config));
     bool complete = json_object_update_new(object, migrate_processor_to_json(&d->cpuid)) == 0;
     if (d->config.lineage.restores &&
         json_object_set_new(object, "restored", machine_lineage_to_json(&d->config.lineage)) != 0)
@@ -160,7 +160,6 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
         json_object_set_new(object, "moves_command", json_string(d->moves_command)) != 0)
         complete = false;
     char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
-    json_decref(object);
     if (text)
         byte_writer_bytes(w, text, strlen(text));
     int rc = !text || w->failed ? error_set_errno(err, ENOMEM, "describing the machine") : 0;
@@ -251,19 +250,14 @@ int migrate_description_decode(struct migrate_description *d, const void *data, 
 {
     memset(d, 0, sizeof(*d));
     json_error_t why;
-    json_t *object = json_loadb(data, length, JSON_REJECT_DUPLICATES, &why);
-    if (!object || !json_is_object(json_object_get(object, "machine"))) {
-        json_decref(object);
+    json_auto_t *object = json_loadb(data, length, JSON_REJECT_DUPLICATES, &why);
+    if (!object || !json_is_object(json_object_get(object, "machine")))
         return error_set(err, EPROTO, "the description of the machine is invalid: %s",
                          object ? "it contains no machine" : why.text);
-    }
     int rc = machine_config_init(&d->config);
-    if (rc < 0) {
-        json_decref(object);
+    if (rc < 0)
         return error_set_errno(err, -rc, "reading the description of the machine");
-    }
     rc = description_decode(d, object, err);
-    json_decref(object);
     if (rc < 0) {
         migrate_description_free(d);
         error_prefix(err, "the source's description of the machine");

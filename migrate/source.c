@@ -9,6 +9,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/filter/thread_filter.h"
 #include "base/ids.h"
@@ -305,9 +306,7 @@ static void source_on_finished(uv_async_t *finished)
     uv_timer_stop(s->watchdog);
     // No connection follows. A guest that takes over this process later must not find the
     // connector.
-    if (s->params.connector >= 0)
-        close(s->params.connector);
-    s->params.connector = -1;
+    descriptor_close(&s->params.connector);
     // Only at the end: a client that reads "failed" may start the next migration at once.
     if (s->phase != PHASE_IN_DOUBT)
         source_set_phase(s, s->result == 0 ? PHASE_COMPLETED : PHASE_FAILED);
@@ -317,9 +316,7 @@ static void source_on_finished(uv_async_t *finished)
 
 void migration_params_free(struct migration_params *params)
 {
-    if (params->connector >= 0)
-        close(params->connector);
-    params->connector = -1;
+    descriptor_close(&params->connector);
     if (params->commands > 0)
         close(params->commands);
     params->commands = 0;

@@ -8,6 +8,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/text/text_list.h"
@@ -213,11 +214,8 @@ int machine_add_net(struct machine *m, json_t *net, const int *fds, unsigned fd_
         rc = machine_devices_add_net(m, index, err);
     if (rc == 0)
         rc = finish_add(m, id, err);
-    for (unsigned i = 0; i < MACHINE_NET_QUEUES_LIMIT; i++) {
-        if (m->files.net_fds[index][i] >= 0)
-            close(m->files.net_fds[index][i]);
-        m->files.net_fds[index][i] = -1;
-    }
+    for (unsigned i = 0; i < MACHINE_NET_QUEUES_LIMIT; i++)
+        descriptor_close(&m->files.net_fds[index][i]);
     if (rc < 0) {
         machine_config_remove_net(&m->config, index);
         return rc;

@@ -126,9 +126,7 @@ int runtime_dir_open(struct runtime_dir *dir, const char *path, struct error *er
 
 void runtime_dir_close(struct runtime_dir *dir)
 {
-    if (dir->fd >= 0)
-        close(dir->fd);
-    dir->fd = -1;
+    descriptor_close(&dir->fd);
 }
 
 // The name is older than the term "run queue". It must stay: machines of versions before and after
@@ -503,11 +501,10 @@ int runtime_machine_write_exit(const struct runtime_machine *machine, const json
     if (r) {
         // Without the crash report and the counters, the text fits into the reserved space. The log
         // also has the report, if there was space for it.
-        json_t *shorter = json_copy((json_t *)status);
+        json_auto_t *shorter = json_copy((json_t *)status);
         json_object_del(shorter, "crash_report");
         json_object_del(shorter, "stats");
         r = shorter ? overwrite_json(fd, shorter) : r;
-        json_decref(shorter);
     }
     if (close(fd) != 0 && !r)
         r = -errno;

@@ -193,13 +193,11 @@ static int control_client_refuse_outdated(const struct control_client *client, s
 static int control_client_take_hello(struct control_client *client, uint64_t limit,
                                      struct error *err)
 {
-    json_t *message = NULL;
+    json_auto_t *message = NULL;
     size_t size;
     int r = next_message(client, limit, &message, &size);
-    if (r) {
-        json_decref(message);
+    if (r)
         return control_client_describe(client, r, err);
-    }
     const json_t *refused = json_object_get(message, "refused");
     const char *why = json_string_value(json_object_get(refused, "message"));
     const char *protocol =
@@ -220,7 +218,6 @@ static int control_client_take_hello(struct control_client *client, uint64_t lim
         client->peer = "the daemon";
     client->is_outdated =
         control_server_is_outdated(json_string_value(json_object_get(hello, "server")));
-    json_decref(message);
     return r;
 }
 

@@ -400,10 +400,9 @@ static void message_handle(struct connection *connection, json_t *message)
 
 static void fail_line(struct connection *connection, const char *code, const char *text)
 {
-    json_t *message =
+    json_auto_t *message =
         json_pack("{s:n, s:{s:s, s:s}}", "id", "error", "code", code, "message", text);
     append_line(connection, message);
-    json_decref(message);
 }
 
 static void line_handle(struct connection *connection, const char *line, size_t length)

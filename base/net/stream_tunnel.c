@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/net/tcp.h"
@@ -66,9 +67,7 @@ static void tunnel_queue_frame(struct tunnel *t, const struct tunnel_slot *slot,
 
 static void tunnel_slot_disconnect(struct tunnel_slot *slot)
 {
-    if (slot->fd >= 0)
-        close(slot->fd);
-    slot->fd = -1;
+    descriptor_close(&slot->fd);
 }
 
 static void tunnel_slot_free(struct tunnel_slot *slot)

@@ -11,10 +11,8 @@
 void oom_score_open(struct oom_score *score)
 {
     *score = (struct oom_score){.fd = open("/proc/self/oom_score_adj", O_RDWR | O_CLOEXEC)};
-    if (score->fd >= 0 && read(score->fd, score->usual, sizeof(score->usual) - 1) <= 0) {
-        close(score->fd);
-        score->fd = -1;
-    }
+    if (score->fd >= 0 && read(score->fd, score->usual, sizeof(score->usual) - 1) <= 0)
+        descriptor_close(&score->fd);
 }
 
 void oom_score_raise(const struct oom_score *score)

@@ -237,11 +237,8 @@ static int end_of(const struct confined_program *p, pid_t child, int r, struct e
 
 static void close_pipe(int *ends)
 {
-    for (int i = 0; i < 2; i++) {
-        if (ends[i] >= 0)
-            close(ends[i]);
-        ends[i] = -1;
-    }
+    for (int i = 0; i < 2; i++)
+        descriptor_close(&ends[i]);
 }
 
 static int run_as(struct confined_program *p, uid_t user, struct error *err)

@@ -8,6 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/net/byte_pump.h"
 #include "base/net/resolve.h"
 #include "base/net/tcp.h"
@@ -125,9 +126,7 @@ void tls_stream_end(struct tls_stream *stream)
     if (stream->session)
         gnutls_deinit(stream->session);
     stream->session = NULL;
-    if (stream->fd >= 0)
-        close(stream->fd);
-    stream->fd = -1;
+    descriptor_close(&stream->fd);
 }
 
 // Reads or writes a plain socket. The other side takes some time, so reading waits first.

@@ -132,12 +132,11 @@ static void listen_to(struct arbiter_listener *listener, struct control_client *
         return;
     sleeper_add(&listener->thread.sleeper, control_client_descriptor(client));
     while (!atomic_load(&listener->thread.stop)) {
-        json_t *event = NULL;
+        json_auto_t *event = NULL;
         int r = control_client_next_event(client, 0, &event, &err);
         const char *name = json_string_value(json_object_get(event, "event"));
         if (name && strcmp(name, "migration.ask") == 0)
             arbiter_listener_answer(listener, client, json_object_get(event, "data"));
-        json_decref(event);
         if (r && r != -ETIMEDOUT)
             return;
         if (r)

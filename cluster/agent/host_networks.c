@@ -126,10 +126,8 @@ static size_t describe_cards(const struct machine_entry *entry, const char *netw
 static bool has_text(int directory, const char *name, const char *text, size_t length)
 {
     char old[LINES_SIZE];
-    int fd = openat(directory, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+    auto_close int fd = openat(directory, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     ssize_t n = fd < 0 ? -1 : read(fd, old, sizeof(old));
-    if (fd >= 0)
-        close(fd);
     return n == (ssize_t)length && memcmp(old, text, length) == 0;
 }
 

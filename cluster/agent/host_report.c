@@ -101,7 +101,7 @@ void host_report_prepare(struct agent_driver *driver)
         return;
     driver->facts_at = now;
     atomic_store(&driver->lease->data_full, host_report_disk_is_full(driver->lease->data));
-    json_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);
+    json_auto_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);
     host_storage_add_errors(&driver->storage, with_pools);
     host_pools_list_failed(with_pools, driver->options->about.failed_pools);
     json_auto_t *clusters = other_cluster_names(driver->clusters);
@@ -110,7 +110,6 @@ void host_report_prepare(struct agent_driver *driver)
     json_auto_t *whole = host_networks_add(with_pools);
     network_driver_add_facts(&driver->networks, whole);
     char *facts = json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
-    json_decref(with_pools);
     if (facts) {
         free(driver->options->about.facts);
         driver->options->about.facts = facts;

@@ -117,12 +117,10 @@ static bool start_lock_is_held(const struct local_machines *machines, const char
     struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
     char name[64];
     start_lock_name(uuid, name);
-    int fd = openat(machines->dir.fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    auto_close int fd = openat(machines->dir.fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0)
         return errno != ENOENT;
-    bool held = fcntl(fd, F_OFD_GETLK, &lock) != 0 || lock.l_type != F_UNLCK;
-    close(fd);
-    return held;
+    return fcntl(fd, F_OFD_GETLK, &lock) != 0 || lock.l_type != F_UNLCK;
 }
 
 static bool start_is_under_way(const struct local_machines *machines, const char *uuid)
@@ -664,10 +662,10 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
     char through[PATH_MAX];
     bool departs =
         host_is_cluster(migration->target) && local_outbound_path(machines, uuid, through) == 0;
-    json_t *params = json_pack("{s:I, s:s, s:s*, s:s, s:s}", "epoch", (json_int_t)epoch, "to",
-                               departs ? "tcp://127.0.0.1:1" : migration->address, "host",
-                               departs ? migration->target : NULL, "token", migration->token,
-                               "migration_id", migration->id);
+    json_auto_t *params = json_pack("{s:I, s:s, s:s*, s:s, s:s}", "epoch", (json_int_t)epoch, "to",
+                                    departs ? "tcp://127.0.0.1:1" : migration->address, "host",
+                                    departs ? migration->target : NULL, "token", migration->token,
+                                    "migration_id", migration->id);
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;
     if (snapshots >= 0 && client)
@@ -696,7 +694,6 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
                                 KILL_TIMEOUT_MS, NULL, err);
     if (r && r != -EREMOTEIO)
         local_link_close(machines, uuid);
-    json_decref(params);
     for (unsigned i = 0; i < fd_count; i++)
         close(fds[i]);
     return r;
@@ -723,7 +720,7 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
                      char reason[RECORD_TEXT_SIZE])
 {
     struct error err;
-    json_t *status = NULL;
+    json_auto_t *status = NULL;
     phase[0] = reason[0] = 0;
     int r = local_call(machines, uuid, "migrate.status", NULL, CALL_TIMEOUT_MS, &status, &err);
     if (r == -EREMOTEIO)
@@ -735,7 +732,6 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
         if (!text)
             describe_progress(status, reason);
     }
-    json_decref(status);
 }
 
 bool local_knows_migration(struct local_machines *machines, const char *uuid, const char *id)

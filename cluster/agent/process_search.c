@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/array.h"
+#include "base/cleanup.h"
 #include "base/sandbox/sandbox_user.h"
 #include "host/machines/machine_program.h"
 #include "vmm/machine_lock.h"
@@ -175,7 +176,7 @@ pid_t process_search_socket(const struct process_search *search, const char *uui
     pid_t pid =
         search->host && uuid_parse(uuid, &id) == 0 ? machine_lock_holder(search->host, &id) : 0;
     snprintf(path, sizeof(path), "/proc/%d/fd", (int)pid);
-    DIR *all = pid ? opendir(path) : NULL;
+    auto_closedir DIR *all = pid ? opendir(path) : NULL;
     out[0] = 0;
     while (all && !out[0] && (entry = readdir(all))) {
         ssize_t n = readlinkat(dirfd(all), entry->d_name, to, sizeof(to) - 1);
@@ -183,8 +184,6 @@ pid_t process_search_socket(const struct process_search *search, const char *uui
         if (strstr(to, "/control.sock"))
             snprintf(out, LOCAL_SOCKET_PATH_LIMIT, "%s/%.16s", path, entry->d_name);
     }
-    if (all)
-        closedir(all);
     return pid;
 }
 

@@ -106,7 +106,8 @@ static json_t *parameter(const struct api_field *field, const char *name, const 
 // Parameters are in the path, a header, the query (GET), or the body.
 static json_t *operation_parameters(const struct api_method_entry *method, json_t *body)
 {
-    json_t *list = json_array(), *properties = json_object(), *required = json_array();
+    json_auto_t *properties = json_object(), *required = json_array();
+    json_t *list = json_array();
     bool reads = strcmp(method->verb, "GET") == 0;
     for (const struct api_field *field = method->params; field && field->name; field++) {
         bool tag = strcmp(field->name, "revision") == 0;
@@ -135,8 +136,6 @@ static json_t *operation_parameters(const struct api_method_entry *method, json_
                                                "application/json", "schema", "type", "object",
                                                "properties", properties, "required", required,
                                                "additionalProperties", 0));
-    json_decref(properties);
-    json_decref(required);
     return list;
 }
 

@@ -184,8 +184,7 @@ static void heartbeat_serve_ferryd(struct heartbeat *heartbeat)
         if (n > 0) {
             heartbeat_take_input(heartbeat, kind, fd);
         } else if (n != -ECONNRESET) { // after ECONNRESET, ferryd's last inputs can still be read
-            close(heartbeat->link);
-            heartbeat->link = -1;
+            descriptor_close(&heartbeat->link);
             heartbeat_renew_now(heartbeat);
         }
     }

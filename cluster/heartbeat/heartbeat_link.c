@@ -59,8 +59,7 @@ static void heartbeat_link_close(struct heartbeat_link *link)
 {
     if (link->fd < 0)
         return;
-    close(link->fd);
-    link->fd = -1;
+    descriptor_close(&link->fd);
     if (!link->runtime_dir)
         pthread_join(link->thread, NULL);
 }

@@ -111,11 +111,9 @@ bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *
 
 static bool are_equal_limits(const char *a, const char *b)
 {
-    json_t *one = a ? json_loads(a, 0, NULL) : NULL, *other = b ? json_loads(b, 0, NULL) : NULL;
-    bool equal = one == other || json_equal(one, other);
-    json_decref(one);
-    json_decref(other);
-    return equal;
+    json_auto_t *one = a ? json_loads(a, 0, NULL) : NULL,
+                *other = b ? json_loads(b, 0, NULL) : NULL;
+    return one == other || json_equal(one, other);
 }
 
 // Whether client_host_may_replace() reads the old record. Decoding it for all kinds would be slow.
@@ -378,7 +376,7 @@ enum store_status member_request_host_renew(struct member *member, const struct 
 {
     struct member_record record;
     const struct tls_subject *subject = member_client_subject(request->client);
-    char *certificate = NULL;
+    auto_free char *certificate = NULL;
     size_t length;
     uint64_t id;
     const uint8_t *csr = byte_reader_blob(body, CERTIFICATE_TEXT_MAX, &length);
@@ -400,6 +398,5 @@ enum store_status member_request_host_renew(struct member *member, const struct 
         return status;
     struct byte_writer *w = member_begin_answer(member);
     byte_writer_string(w, certificate);
-    free(certificate);
     return member_answer(request, w);
 }

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
 #include "base/tls/certificates.h"
@@ -181,7 +182,7 @@ enum store_status member_request_client_sign(struct member *member, const struct
                                              struct byte_reader *body)
 {
     struct client_record record = {.made = clock_realtime_ns() / NSEC_PER_SEC};
-    char *certificate = NULL;
+    auto_free char *certificate = NULL;
     size_t length;
     if (!byte_reader_string(body, record.name, sizeof(record.name)) || !name_is_free(record.name))
         return STORE_INVALID;
@@ -198,7 +199,7 @@ enum store_status member_request_client_sign(struct member *member, const struct
         return STORE_BUSY;
     record.id |= 1; // 0 means none
     record.ends = record.made + seconds;
-    char *csr = strndup((const char *)bytes, length);
+    auto_free char *csr = strndup((const char *)bytes, length);
     char unit[TLS_NAME_SIZE];
     format_unit(&record, unit);
     struct certificate_subject subject = {
@@ -209,8 +210,6 @@ enum store_status member_request_client_sign(struct member *member, const struct
         record.certificate = store_string(certificate);
         status = propose_client(member, request, &record);
     }
-    free(certificate);
-    free(csr);
     return status;
 }
 

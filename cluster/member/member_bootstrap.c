@@ -15,6 +15,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
 #include "base/ids.h"
@@ -195,14 +196,11 @@ static int bootstrap_take_certificate(struct member *member, struct byte_reader 
     const uint8_t *ca = byte_reader_blob(answer, CERTIFICATE_TEXT_MAX, &ca_length);
     if (!own || !ca)
         return error_set(err, EBADMSG, "the answer is malformed");
-    char *own_text = strndup((const char *)own, own_length);
-    char *ca_text = strndup((const char *)ca, ca_length);
-    int r = own_text && ca_text
-                ? member_write_host_tls(member->options.directory, ca_text, own_text, key, err)
-                : error_set(err, ENOMEM, "out of memory");
-    free(own_text);
-    free(ca_text);
-    return r;
+    auto_free char *own_text = strndup((const char *)own, own_length);
+    auto_free char *ca_text = strndup((const char *)ca, ca_length);
+    return own_text && ca_text
+               ? member_write_host_tls(member->options.directory, ca_text, own_text, key, err)
+               : error_set(err, ENOMEM, "out of memory");
 }
 
 // If the cluster uses etcd, the answer also has etcd's location.
@@ -213,7 +211,7 @@ static int take_etcd(struct member *member, struct byte_reader *answer,
     if (member->is_client_host || !byte_reader_left(answer))
         return 0;
     const uint8_t *text = byte_reader_blob(answer, ETCD_LOCATION_MAX, &length);
-    json_t *location = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
+    json_auto_t *location = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
     if (!location)
         return error_set(err, EBADMSG, "the answer is malformed");
     struct etcd_file file;
@@ -223,7 +221,6 @@ static int take_etcd(struct member *member, struct byte_reader *answer,
     if (!r)
         r = etcd_file_save(&file, member->options.directory, err);
     etcd_file_free(&file);
-    json_decref(location);
     return r;
 }
 

@@ -13,6 +13,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/log.h"
 #include "base/tls/certificates.h"
 #include "base/tls/tls.h"
@@ -123,18 +124,16 @@ static char *member_renew_make(struct member *member, uint64_t id, const char *r
 static void member_renew_ask(struct member *member)
 {
     struct error err = {0};
-    char *request = NULL;
+    auto_free char *request = NULL;
     if (certificate_request_for(member->options.tls_key, member->self.name, &request, &err)) {
         log_warning("renewing this host's certificate: %s", err.message);
         return;
     }
-    char *certificate = member_renew_make(member, member->id, request);
+    auto_free char *certificate = member_renew_make(member, member->id, request);
     struct peer *peer = certificate ? NULL : member_peer_with_ca(member);
     member_renew_take(member, certificate);
     if (peer)
         member_peer_send_text(peer, PROTOCOL_CERTIFICATE_WANTED, request);
-    free(certificate);
-    free(request);
 }
 
 bool member_renew_take_frame(struct member *member, uint64_t from, struct peer *peer, uint16_t type,
@@ -148,18 +147,16 @@ bool member_renew_take_frame(struct member *member, uint64_t from, struct peer *
         return false;
     if (!member->options.own_tls || !peer)
         return true;
-    char *text = strndup((const char *)bytes, size);
+    auto_free char *text = strndup((const char *)bytes, size);
     if (text && type == PROTOCOL_CERTIFICATE) {
         member_renew_take(member, text);
     } else if (text && member_peer_may_get(peer, type, member_ticks_of(member, 1))) {
         // Signing occupies the loop for about a millisecond, so each peer can only ask once a
         // second.
-        char *certificate = member_renew_make(member, from, text);
+        auto_free char *certificate = member_renew_make(member, from, text);
         if (certificate)
             member_peer_send_text(peer, PROTOCOL_CERTIFICATE, certificate);
-        free(certificate);
     }
-    free(text);
     return true;
 }
 

@@ -214,19 +214,15 @@ static enum trust_level path_policy_level_after(const json_t *old, const char *k
 char *path_policy_update(const struct machine_record *before, const struct machine_record *after,
                          enum trust_level caller)
 {
-    json_t *old = list_names(before), *names = list_names(after), *path_policy = json_object(),
-           *value;
+    json_auto_t *old = list_names(before), *names = list_names(after), *path_policy = json_object();
+    json_t *value;
     const char *key;
     json_object_foreach (names, key, value) {
         const enum trust_level trust = path_policy_level_after(old, key, caller);
         if (trust > TRUST_OPERATOR)
             json_object_set_new(path_policy, key, json_string(trust_level_names[trust]));
     }
-    char *text = json_dumps(path_policy, JSON_COMPACT | JSON_SORT_KEYS);
-    json_decref(old);
-    json_decref(names);
-    json_decref(path_policy);
-    return text;
+    return json_dumps(path_policy, JSON_COMPACT | JSON_SORT_KEYS);
 }
 
 // Whether the policy has a level that the one before lacks. A description that this version can't
@@ -256,14 +252,13 @@ bool path_policy_is_kept(const struct machine_record *before, const struct machi
 {
     if (!path_policy_is_readable(after) && path_policy_has_grown(before, after))
         return false;
-    json_t *old = list_names(before), *names = list_names(after), *value;
+    json_auto_t *old = list_names(before), *names = list_names(after);
+    json_t *value;
     const char *key;
     bool kept = true;
     json_object_foreach (names, key, value) {
         kept = kept && json_integer_value(value) <= json_integer_value(json_object_get(old, key));
     }
-    json_decref(old);
-    json_decref(names);
     return kept;
 }
 
@@ -309,16 +304,14 @@ static const char *strip_directory(const char *path, const char *directory)
 static bool contains(const json_t *offer, const char *whole)
 {
     const char *path = json_string_value(json_object_get(offer, "path"));
-    char *directory = path && *path == '/' ? realpath(path, NULL) : NULL;
-    bool found = directory && strip_directory(whole, directory);
-    free(directory);
-    return found;
+    auto_free char *directory = path && *path == '/' ? realpath(path, NULL) : NULL;
+    return directory && strip_directory(whole, directory);
 }
 
 void path_policy_protect(json_t *facts, const char *file)
 {
     json_t *directories = json_object_get(facts, "directories"), *pool;
-    char *whole = file ? realpath(file, NULL) : NULL;
+    auto_free char *whole = file ? realpath(file, NULL) : NULL;
     size_t i;
     for (i = json_array_size(directories); whole && i-- > 0;) {
         const json_t *directory = json_array_get(directories, i);
@@ -336,7 +329,6 @@ void path_policy_protect(json_t *facts, const char *file)
                   json_string_value(json_object_get(pool, "name")), file);
         json_object_set_new(pool, "closed", json_true());
     }
-    free(whole);
 }
 
 // Returns the length of `directory`, or -errno with a message.

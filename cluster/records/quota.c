@@ -248,7 +248,7 @@ static int quota_check(const struct record_view *view, const char *uuid,
 {
     bool exists = entry && entry->machine.mod, owned = entry && owner_is_for_guest(&entry->owner);
     json_auto_t *others = quota_use(view, after->tenant, limits, uuid);
-    json_t *now = json_deep_copy(others), *then = json_deep_copy(others);
+    json_auto_t *now = json_deep_copy(others), *then = json_deep_copy(others);
     // For the use before the change, only the desired state counts. An owner doesn't prove that the
     // quota was reserved, because a manager may have assigned the machine just after it was
     // stopped.
@@ -262,8 +262,6 @@ static int quota_check(const struct record_view *view, const char *uuid,
                       "tenant '%s' has a limit for disks, so the size of each disk must be known: "
                       "give --disk-size, or size= with --disk",
                       after->tenant);
-    json_decref(now);
-    json_decref(then);
     return r;
 }
 

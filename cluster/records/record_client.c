@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 
 static const enum record_kind view_kinds[] = {
@@ -738,9 +739,9 @@ enum change_outcome record_client_commit(struct record_client *records, const st
 void record_client_commit_all(struct record_client *records, const struct change *changes,
                               size_t count, enum change_outcome *outcomes)
 {
-    struct encoded_change *encoded = calloc(count, sizeof(*encoded));
-    struct store_txn *txns = calloc(count, sizeof(*txns));
-    struct store_result *results = calloc(count, sizeof(*results));
+    auto_free struct encoded_change *encoded = calloc(count, sizeof(*encoded));
+    auto_free struct store_txn *txns = calloc(count, sizeof(*txns));
+    auto_free struct store_result *results = calloc(count, sizeof(*results));
     struct error err;
     size_t ready = 0;
     if (encoded && txns && results && !record_client_open_client(records, &err))
@@ -756,9 +757,6 @@ void record_client_commit_all(struct record_client *records, const struct change
         if (encoded)
             encoded_change_free(&encoded[i]);
     }
-    free(encoded);
-    free(txns);
-    free(results);
 }
 
 int record_client_report_copy(struct record_client *records, const char *host, const char *address,

@@ -121,7 +121,7 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
     if (!seed.name || !name_is_valid(seed.name) || !seed.user || !seed_user_is_valid(seed.user))
         return error_set(err, EINVAL, "\"image\": its \"seed\" must have \"name\" and \"user\"");
     const char **keys = list_keys(json_object_get(object, "keys"));
-    char *data = encoded ? strdup(encoded) : NULL;
+    auto_free char *data = encoded ? strdup(encoded) : NULL;
     size_t length = data ? strlen(data) : 0;
     int r = !keys || (encoded && !data) ? error_set(err, ENOMEM, "out of memory") : 0;
     if (!r && data && base64_decode((uint8_t *)data, &length) != 0)
@@ -132,7 +132,6 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
     if (!r)
         r = seed_write(&seed, path, err);
     free(keys);
-    free(data);
     return r;
 }
 

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/text/base64.h"
 #include "host/images/catalogue.h"
@@ -196,18 +197,16 @@ int cluster_machine_choose_directory(const struct cluster_machine *machine, char
 
 static json_t *cluster_machine_encode(const char *data, size_t length)
 {
-    char *text = malloc(BASE64_SIZE(length) + 1);
+    auto_free char *text = malloc(BASE64_SIZE(length) + 1);
     if (!text)
         return NULL;
     base64_encode((const uint8_t *)data, length, text);
-    json_t *encoded = json_string(text);
-    free(text);
-    return encoded;
+    return json_string(text);
 }
 
 static int add_user_data(json_t *seed, const char *path, struct error *err)
 {
-    char *data = NULL;
+    auto_free char *data = NULL;
     size_t length = 0;
     int r = login_read_user_data(path, &data, &length, err);
     if (r)
@@ -219,7 +218,6 @@ static int add_user_data(json_t *seed, const char *path, struct error *err)
                       path, USER_DATA_LIMIT >> 10);
     else if (json_object_set_new(seed, "user_data", cluster_machine_encode(data, length)) != 0)
         r = error_set(err, ENOMEM, "out of memory");
-    free(data);
     return r;
 }
 
@@ -396,7 +394,7 @@ json_t *cluster_machine_describe(struct cluster_machine *machine, const char *na
                                  struct error *err)
 {
     struct machine_config *config = &machine->config;
-    json_t *image = NULL;
+    json_auto_t *image = NULL;
     snprintf(config->name, sizeof(config->name), "%s", name);
     if (uuid_generate_random(&config->uuid)) { // a placeholder; ferryd chooses the real one
         error_set(err, EIO, "getrandom() failed");
@@ -410,7 +408,6 @@ json_t *cluster_machine_describe(struct cluster_machine *machine, const char *na
     auto_description struct cluster_description description = {0};
     if (!r)
         r = cluster_description_make(&description, config, image, err);
-    json_decref(image);
     if (!r && is_common)
         r = cluster_description_omit(&description, CONFIG_CPU_MODEL, err);
     json_t *object = r ? NULL : cluster_description_to_json(&description);

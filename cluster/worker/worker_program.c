@@ -173,11 +173,10 @@ static int worker_answer(int (*ask)(json_t *params, json_t **result, struct erro
     json_t *result = NULL;
     // NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): each task has `run` or `ask`
     int r = ask(params, &result, err);
-    json_t *answer = r ? json_pack("{s:i, s:s}", "code", err->code, "text", err->message)
-                       : json_pack("{s:o}", "result", result);
+    json_auto_t *answer = r ? json_pack("{s:i, s:s}", "code", err->code, "text", err->message)
+                            : json_pack("{s:o}", "result", result);
     *err = (struct error){0}; // the error is in the answer
     r = json_file_write(STDOUT_FILENO, answer);
-    json_decref(answer);
     return r ? error_set(err, EIO, "the answer can't be written") : 0;
 }
 
@@ -203,8 +202,8 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"images", .ask = worker_list_images}};
     struct error err = {0};
     json_error_t why;
-    json_t *object = file ? json_load_file(file, JSON_REJECT_DUPLICATES, &why)
-                          : json_file_read(STDIN_FILENO, JSON_REJECT_DUPLICATES, &why);
+    json_auto_t *object = file ? json_load_file(file, JSON_REJECT_DUPLICATES, &why)
+                               : json_file_read(STDIN_FILENO, JSON_REJECT_DUPLICATES, &why);
     if (!object)
         error_set(&err, EINVAL, "%s: %s", file ? file : "the request", why.text);
     else if (strcmp(task, "make") == 0)
@@ -212,7 +211,6 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
     for (size_t i = 0; i < sizeof(tasks) / sizeof(tasks[0]) && object; i++)
         if (strcmp(task, tasks[i].name) == 0)
             tasks[i].run ? tasks[i].run(object, &err) : worker_answer(tasks[i].ask, object, &err);
-    json_decref(object);
     if (err.code)
         fprintf(stderr, "%s\n", err.message);
     return err.code ? STATUS_FAILED : STATUS_OK;

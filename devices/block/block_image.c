@@ -10,16 +10,14 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/retry.h"
 
 void block_files_close(struct block_files *files)
 {
-    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
-        if (files->fds[i] >= 0)
-            close(files->fds[i]);
-        files->fds[i] = -1;
-    }
+    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++)
+        descriptor_close(&files->fds[i]);
 }
 
 int block_files_duplicate(const struct block_files *files, struct block_files *copy)

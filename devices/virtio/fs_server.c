@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "devices/virtio/vhost_user.h"
 
 // Each request has two descriptors of its own: what virtiofsd reads, and what it writes.
@@ -90,17 +91,10 @@ int fs_server_open(struct fs_server *s, const struct fs_server_files *files)
     return 0;
 }
 
-static void fs_server_close_one(int *fd)
-{
-    if (*fd >= 0)
-        close(*fd);
-    *fd = -1;
-}
-
 void fs_server_disconnect(struct fs_server *s)
 {
-    fs_server_close_one(&s->files.socket);
-    fs_server_close_one(&s->files.helper);
+    descriptor_close(&s->files.socket);
+    descriptor_close(&s->files.helper);
     s->in_flight = 0;
 }
 
@@ -113,9 +107,9 @@ void fs_server_close(struct fs_server *s)
 {
     fs_server_unmap(s);
     fs_server_disconnect(s);
-    fs_server_close_one(&s->files.memory);
-    fs_server_close_one(&s->files.kick);
-    fs_server_close_one(&s->files.call);
+    descriptor_close(&s->files.memory);
+    descriptor_close(&s->files.kick);
+    descriptor_close(&s->files.call);
 }
 
 // ---- requests ----

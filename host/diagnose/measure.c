@@ -125,7 +125,8 @@ json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t in
                     struct error *err)
 {
     const bool is_glance = interval_ns <= WHY_GLANCE_NS;
-    json_t *answer = NULL, *after = NULL, *before = why_measure(dir, name, is_glance, err);
+    json_auto_t *after = NULL, *before = why_measure(dir, name, is_glance, err);
+    json_t *answer = NULL;
     if (before) {
         clock_sleep_ns(interval_ns);
         after = why_measure(dir, name, is_glance, err);
@@ -141,7 +142,5 @@ json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t in
                            "findings", why_analyse(name, before, after));
     if (answer)
         why_add_previous_run(dir, name, after, json_object_get(answer, "findings"));
-    json_decref(before);
-    json_decref(after);
     return answer;
 }

@@ -75,9 +75,7 @@ int image_store_open(struct image_store *store, const char *path, struct error *
 
 void image_store_close(struct image_store *store)
 {
-    if (store->fd >= 0)
-        close(store->fd);
-    store->fd = -1;
+    descriptor_close(&store->fd);
 }
 
 int image_store_lock(const struct image_store *store, struct error *err)
@@ -214,9 +212,7 @@ int image_store_open_image(const struct image_store *store, const char *digest, 
 
 void image_release(struct image *image)
 {
-    if (image->lock >= 0)
-        close(image->lock);
-    image->lock = -1;
+    descriptor_close(&image->lock);
 }
 
 struct digest_search {

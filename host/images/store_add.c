@@ -171,7 +171,7 @@ struct record_search {
 static int check_image(const char *entry, void *opaque)
 {
     struct record_search *search = opaque;
-    json_t *json;
+    json_auto_t *json = NULL;
     if (!image_digest_is_valid(entry) ||
         image_store_open_image(search->store, entry, search->image, &json, NULL) != 0)
         return 0;
@@ -181,7 +181,6 @@ static int check_image(const char *entry, void *opaque)
         (torrent && strcmp(torrent, json_field_text(json, "torrent")) == 0) ||
         strcmp(entry, search->record->image.digest) == 0 ||
         (checksum && search->record->checksum && strcmp(checksum, search->record->checksum) == 0);
-    json_decref(json);
     if (!found)
         image_release(search->image);
     return found;
@@ -190,13 +189,12 @@ static int check_image(const char *entry, void *opaque)
 static int store_add_check_source(const char *entry, void *opaque)
 {
     struct record_search *search = opaque;
-    json_t *json;
+    json_auto_t *json = NULL;
     if (!image_digest_is_valid(entry) ||
         image_store_open_image(search->store, entry, search->image, &json, NULL) != 0)
         return 0;
     const char *source = json_string_value(json_object_get(json, "source"));
     bool found = source && strcmp(source, search->record->source) == 0;
-    json_decref(json);
     image_release(search->image);
     return found;
 }

@@ -246,7 +246,7 @@ static int await_removal(struct control_client *client, const char *id, uint64_t
     uint64_t limit = clock_monotonic_ns() + timeout_ns;
     for (;;) {
         uint64_t now = clock_monotonic_ns();
-        json_t *event = NULL;
+        json_auto_t *event = NULL;
         int r = now >= limit
                     ? -ETIMEDOUT
                     : control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
@@ -261,7 +261,6 @@ static int await_removal(struct control_client *client, const char *id, uint64_t
         const char *which = json_string_value(json_object_get(data, "id"));
         bool found = r == 0 && name && which && strcmp(name, "device-removed") == 0 &&
                      strcmp(which, id) == 0;
-        json_decref(event);
         if (r || found)
             return r;
     }

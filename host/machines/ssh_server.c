@@ -38,7 +38,7 @@ bool ssh_server_is_reachable(const struct machine_config *config)
 static bool find_address(const struct machine_config *config, unsigned index,
                          struct in_addr *address)
 {
-    json_t *network;
+    json_auto_t *network = NULL;
     uint8_t mac[6];
     char text[NET_MAC_TEXT_SIZE];
     if (network_inspect(config->nets[index].interface, &network, NULL) != 0)
@@ -47,9 +47,7 @@ static bool find_address(const struct machine_config *config, unsigned index,
     net_mac_format(mac, text);
     const json_t *machine = json_list_find(json_object_get(network, "machines"), "mac", text);
     const char *key = config->nets[index].rules.address ? "ip" : "address";
-    bool found = inet_pton(AF_INET, json_field_text(machine, key), address) == 1;
-    json_decref(network);
-    return found;
+    return inet_pton(AF_INET, json_field_text(machine, key), address) == 1;
 }
 
 bool ssh_server_find(const void *opaque, struct sockaddr_in *server)

@@ -87,8 +87,7 @@ static int macvtap_open_queues(unsigned queues, int *fds, struct error *err)
             continue;
         r = error_set_errno(err, errno, "opening its device");
         while (i-- > 0) {
-            close(fds[i]);
-            fds[i] = -1;
+            descriptor_close(&fds[i]);
         }
         break;
     }

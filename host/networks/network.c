@@ -77,8 +77,7 @@ int network_lock(bool waits, struct error *err)
     while (fd >= 0 && flock(fd, waits ? LOCK_EX : LOCK_EX | LOCK_NB) != 0) {
         if (errno == EINTR || (errno == EAGAIN && retry_pause(&retry)))
             continue;
-        close(fd);
-        fd = -1;
+        descriptor_close(&fd);
     }
     return fd >= 0 ? fd : error_set_errno(err, r ? -r : errno, "locking '%s'", path);
 }

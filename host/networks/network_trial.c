@@ -26,9 +26,7 @@ int network_try_connect(const char *name, const struct network_card *card, unsig
         return error_prefix(err, "network '%s'", name);
     if (network_links_try(tap, err) == 0)
         return 0;
-    for (unsigned i = 0; i < queues; i++) {
-        close(fds[i]);
-        fds[i] = -1;
-    }
+    for (unsigned i = 0; i < queues; i++)
+        descriptor_close(&fds[i]);
     return error_prefix(err, "network '%s'", name);
 }

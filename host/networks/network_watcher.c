@@ -148,10 +148,8 @@ static void watcher_work(void)
         poll(fds, 3, is_done ? -1 : RETRY_MS);
         if (fds[1].revents && read(files, events, sizeof(events)) > 0 && !watcher_is_dismissed())
             clock_sleep_ns(RELAY_END_MS * NSEC_PER_MSEC);
-        if (fds[2].revents) {
-            close(standby);
-            standby = -1;
-        }
+        if (fds[2].revents)
+            descriptor_close(&standby);
     }
 }
 

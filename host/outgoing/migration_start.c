@@ -6,6 +6,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/log.h"
 #include "base/tls/certificates.h"
 #include "host/guest/command_forwarder.h"
@@ -27,11 +28,9 @@ static int migration_keys_make_certificate(const struct certificate_pair *ca, co
     int r = certificate_make_request(name, out, err);
     if (r)
         return r;
-    char *request = out->certificate;
+    auto_free char *request = out->certificate;
     out->certificate = NULL;
-    r = certificate_sign(ca, request, &subject, &out->certificate, err);
-    free(request);
-    return r;
+    return certificate_sign(ca, request, &subject, &out->certificate, err);
 }
 
 static int migration_keys_keep(struct migration_keys *keys, unsigned index, const char *text,

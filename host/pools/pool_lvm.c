@@ -376,11 +376,10 @@ static int pool_lvm_list(const struct pool *pool, const struct pool_visitor *vis
 
 static int pool_lvm_space(const struct pool *pool, struct pool_space *out, struct error *err)
 {
-    json_t *groups = pool_lvm_report("vgs", "vg_size,vg_free", group_of(pool), err);
+    json_auto_t *groups = pool_lvm_report("vgs", "vg_size,vg_free", group_of(pool), err);
     const json_t *group = json_array_get(groups, 0);
     *out = (struct pool_space){.size = pool_lvm_number_of(group, "vg_size"),
                                .free = pool_lvm_number_of(group, "vg_free")};
-    json_decref(groups);
     return groups ? 0 : -err->code;
 }
 

@@ -122,14 +122,13 @@ static int pool_rbd_create(const struct pool *pool, const char *volume, uint64_t
         return error_set(err, EINVAL, "'%s' is not a name for an image of Ceph", volume);
     snprintf(bytes, sizeof(bytes), "%lluB", (unsigned long long)size);
     const char *const with_size[] = {"--size", bytes, "--no-progress", NULL};
-    json_t *image = pool_rbd_describe(pool, volume, &why);
+    json_auto_t *image = pool_rbd_describe(pool, volume, &why);
     int made = image ? 0 : pool_rbd_run(pool, make, volume, with_size, NULL, err);
     if (!image)
         image = pool_rbd_describe(pool, volume, &why);
     if (!image)
         return made ? made : error_set(err, why.code, "%s", why.message);
     uint64_t present = (uint64_t)json_integer_value(json_object_get(image, "size"));
-    json_decref(image);
     int r = machine ? set_mark(pool, volume, machine, err) : 0;
     return r || present >= size ? r : pool_rbd_run(pool, resize, volume, with_size, NULL, err);
 }

@@ -242,7 +242,7 @@ void volumes_print_space(const json_t *facts)
             r = pool.type->space(&pool, &space, &err);
         if (!r && !json_object_get(object, "type")) // a directory
             r = storage_marker_check_writable(pool.path, &err);
-        json_t *line = json_pack("{s:O}", "name", json_object_get(object, "name"));
+        json_auto_t *line = json_pack("{s:O}", "name", json_object_get(object, "name"));
         if (r) {
             json_object_set_new(line, "error", json_string(err.message));
         } else {
@@ -252,6 +252,5 @@ void volumes_print_space(const json_t *facts)
         json_dumpf(line, stdout, JSON_COMPACT);
         putchar('\n');
         fflush(stdout);
-        json_decref(line);
     }
 }

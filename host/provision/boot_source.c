@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "host/images/image_format.h"
 #include "host/machines/host_path.h"
@@ -50,7 +51,7 @@ int boot_source_recognise(const char *text, const struct machine_config *config,
     char resolved[PATH_MAX];
     if (host_path_resolve(text, config, resolved, err) != 0)
         return -err->code;
-    int fd = path_open(resolved, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+    auto_close int fd = path_open(resolved, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
     if (fd < 0 && errno == ENOENT && is_image_name(text)) {
         *source = BOOT_SOURCE_IMAGE;
         return 0;
@@ -77,6 +78,5 @@ int boot_source_recognise(const char *text, const struct machine_config *config,
         r = error_set(err, EINVAL, "'%s' is neither a file nor a block device", text);
     else
         r = recognise_content(fd, S_ISBLK(st.st_mode), text, source, err);
-    close(fd);
     return r;
 }

@@ -55,9 +55,8 @@ static int await_size(struct control_client *client, uint64_t wait_ns, json_t **
                              units_format_size(output_number_of(*status, "current_bytes"), current,
                                                sizeof(current)));
         }
-        json_t *event = NULL;
+        json_auto_t *event = NULL;
         r = control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
-        json_decref(event);
         if (r == -ETIMEDOUT)
             r = 0; // check the size one last time
         if (r == 0) {

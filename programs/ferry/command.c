@@ -27,7 +27,7 @@ static int command_call_method(const struct subcommand *command, struct common_o
                                struct error *err)
 {
     const struct method_command *calls = command->calls;
-    json_t *result = NULL;
+    json_auto_t *result = NULL;
     // A command that does nothing else has `calls`.
     // NOLINTNEXTLINE(clang-analyzer-core.NullDereference)
     int r = daemon_call(options, calls->method, json_incref(options->params), &result, err);
@@ -42,7 +42,6 @@ static int command_call_method(const struct subcommand *command, struct common_o
         output_json(json_array_get(list, 0));
     else
         output_list(list, options, calls->columns, calls->add_row);
-    json_decref(result);
     return 0;
 }
 

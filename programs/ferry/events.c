@@ -5,6 +5,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/units.h"
 #include "cluster/api/streams/daemon_client.h"
@@ -50,11 +51,11 @@ static void events_print_one(const json_t *event, int format)
     }
     json_t *data = json_object_get(event, "data");
     json_object_del(data, "stats"); // too long for a line of text
-    char *text = json_object_size(data) ? json_dumps(data, JSON_COMPACT | JSON_ENSURE_ASCII) : NULL;
+    auto_free char *text =
+        json_object_size(data) ? json_dumps(data, JSON_COMPACT | JSON_ENSURE_ASCII) : NULL;
     printf("%s %s%s%s\n", output_text_of(event, "time"), output_text_of(event, "event"),
            text ? " " : "", text ? text : "");
     fflush(stdout);
-    free(text);
 }
 
 static int events_follow_here(const struct runtime_dir *dir, const char *name, void *opaque,
@@ -68,11 +69,10 @@ static int events_follow_here(const struct runtime_dir *dir, const char *name, v
     r = control_client_call(client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                             err);
     while (!r && !ferror(stdout)) {
-        json_t *event = NULL;
+        json_auto_t *event = NULL;
         r = control_client_next_event(client, -1, &event, err);
         if (!r)
             events_print_one(event, o->common.format);
-        json_decref(event);
     }
     control_client_close(client);
     return r == -ECONNRESET ? 0 : r; // the machine has ended

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
@@ -43,8 +44,8 @@ static int exec_read_input(json_t **input, struct error *err)
 {
     size_t length = 0;
     ssize_t n = 1;
-    uint8_t *bytes = malloc(INPUT_LIMIT + 1);
-    char *text = malloc(BASE64_SIZE((size_t)INPUT_LIMIT) + 1);
+    auto_free uint8_t *bytes = malloc(INPUT_LIMIT + 1);
+    auto_free char *text = malloc(BASE64_SIZE((size_t)INPUT_LIMIT) + 1);
     int r = bytes && text ? 0 : error_set(err, ENOMEM, "out of memory");
     while (r == 0 && n != 0 && length <= INPUT_LIMIT) {
         n = read(STDIN_FILENO, bytes + length, INPUT_LIMIT + 1 - length);
@@ -60,8 +61,6 @@ static int exec_read_input(json_t **input, struct error *err)
         base64_encode(bytes, length, text);
         *input = json_string(text);
     }
-    free(bytes);
-    free(text);
     return r;
 }
 

@@ -186,14 +186,12 @@ static int migrate_watch(struct control_client *client, json_t **end, struct err
     struct migration_progress_display display = {0};
     int r;
     for (;;) {
-        json_t *event = NULL, *status = NULL;
+        json_auto_t *event = NULL, *status = NULL;
         r = control_client_next_event(client, PROGRESS_MS, &event, err);
         if (r == 0 && strcmp(output_text_of(event, "event"), "migration") == 0) {
             *end = json_incref(json_object_get(event, "data"));
-            json_decref(event);
             break;
         }
-        json_decref(event);
         if (r < 0 && r != -ETIMEDOUT && r != -EINTR)
             break;
         if (interrupted) {
@@ -206,7 +204,6 @@ static int migrate_watch(struct control_client *client, json_t **end, struct err
         if (control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
                                 err) == 0)
             migration_progress_show(&display, status);
-        json_decref(status);
     }
     migration_progress_end(&display, *end);
     return r;
@@ -471,7 +468,7 @@ static void migrate_await_handover(int record, const char *name, json_t *end)
 static int migrate_finish(struct control_client *client, const char *name, int pid_fd, int record,
                           bool command_stays, const struct migrate_options *o, struct error *err)
 {
-    json_t *end = NULL;
+    json_auto_t *end = NULL;
     int r = migrate_watch(client, &end, err);
     if (r < 0) {
         await_process(pid_fd);
@@ -486,7 +483,6 @@ static int migrate_finish(struct control_client *client, const char *name, int p
     if (has_phase(end, "completed") && !command_stays)
         migrate_await_handover(o->command, name, end);
     int status = print_end(name, end, o->vm.common.format);
-    json_decref(end);
     *err = (struct error){0}; // the error has been printed already
     return status == STATUS_OK ? 0 : -ECANCELED;
 }
@@ -602,7 +598,8 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
     auto_close int record = -1;
     if (saved_machine_path(o->vm.common.runtime_dir, name, MIGRATION_RECORD, path, NULL) == 0)
         record = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
-    int pid_fd = *client ? (int)syscall(SYS_pidfd_open, control_client_peer_pid(*client), 0) : -1;
+    auto_close int pid_fd =
+        *client ? (int)syscall(SYS_pidfd_open, control_client_peer_pid(*client), 0) : -1;
     if (r == 0)
         r = control_client_call(*client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                                 err);
@@ -619,8 +616,6 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
         r = migrate_await_connection(*client, err);
     if (r == 0 && o->vm.offline && !o->detach)
         ssh_target_await_end(&target);
-    if (pid_fd >= 0)
-        close(pid_fd);
     ssh_target_close(&target);
     return r;
 }
@@ -646,7 +641,7 @@ static void migrate_print_status(const char *name, const json_t *status, int for
 static int migrate_show_status(const struct runtime_dir *dir, const char *name, int format,
                                struct error *err)
 {
-    json_t *status = NULL;
+    json_auto_t *status = NULL;
     struct control_client *client = NULL;
     int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
     if (!r) {
@@ -659,10 +654,9 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
     // The machine's socket closes a moment before its process ends.
     bool ends = r == -EAGAIN || r == -ECONNRESET;
     if (r == -ESRCH || (ends && machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS))) {
-        json_t *end = runtime_dir_read_exit(dir, name);
+        json_auto_t *end = runtime_dir_read_exit(dir, name);
         status = json_incref(json_object_get(end, "migration")
                                  ?: json_object_get(end, "incoming_migration"));
-        json_decref(end);
         r = status ? 0 : r;
     }
     auto_close int command = command_record_open(dir, name);
@@ -670,7 +664,6 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
         json_object_set_new(status, "phase", json_string("handover"));
     if (!r)
         migrate_print_status(name, status, format);
-    json_decref(status);
     return r;
 }
 
@@ -731,7 +724,7 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
 {
     struct migrate_options *o = opaque;
     const char *method = o->status ? "vm.migration" : "vm.cancel_migration";
-    json_t *status = NULL;
+    json_auto_t *status = NULL;
     if (o->to)
         o->vm.host = o->to;
     if (!o->status && !o->vm.cancel) {
@@ -747,7 +740,6 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
         migrate_print_status(name, status, o->vm.common.format);
     else if (!r)
         output_name(name, "cancelling", o->vm.common.format);
-    json_decref(status);
     return r;
 }
 

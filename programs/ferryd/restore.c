@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
 #include "base/tls/certificates.h"
@@ -31,14 +32,12 @@ static int restore_put(struct state_machine *machine, const struct record_key *k
 {
     char name[RECORD_KEY_SIZE];
     record_key_format(key, name);
-    char *text = record_encode(key->kind, value, 0);
+    auto_free char *text = record_encode(key->kind, value, 0);
     if (!text)
         return -ENOMEM;
     struct store_op op = {
         .kind = STORE_PUT, .key = store_string(name), .value = store_string(text)};
-    int r = restore_apply(machine, &op);
-    free(text);
-    return r;
+    return restore_apply(machine, &op);
 }
 
 // Returns a generation that is larger than all earlier ones, even if the same backup is restored
@@ -199,7 +198,7 @@ int restore_cluster(const struct member_options *options, const char *path, stru
     struct member_record self = {.desired_role = options->desired_role};
     const uint8_t *snapshot;
     size_t length;
-    uint8_t *bytes = backup_read(path, &snapshot, &length, err);
+    auto_free uint8_t *bytes = backup_read(path, &snapshot, &length, err);
     if (!bytes)
         return -err->code;
     member_fill_record(options, &self);
@@ -208,6 +207,5 @@ int restore_cluster(const struct member_options *options, const char *path, stru
     if (!r)
         r = member_restore(options->directory, options->etcd, &self, snapshot, length,
                            restore_change, &restoring, err);
-    free(bytes);
     return r;
 }

@@ -172,9 +172,8 @@ static void drop_line(struct agent_client *c, size_t length)
 static int send_command(struct agent_client *c, const char *command, json_t *arguments,
                         uint64_t deadline, struct error *err)
 {
-    json_t *request = json_pack("{s:s, s:o*}", "execute", command, "arguments", arguments);
+    json_auto_t *request = json_pack("{s:s, s:o*}", "execute", command, "arguments", arguments);
     char *text = request ? json_dumps(request, JSON_COMPACT) : NULL;
-    json_decref(request);
     if (!text)
         return error_set(err, ENOMEM, "out of memory");
     int r = send_all(c, text, strlen(text), deadline, err);
@@ -198,11 +197,10 @@ static int synchronize(struct agent_client *c, uint64_t deadline, struct error *
         if (r)
             break;
         const char *start = memrchr(c->buffer, 0xff, length);
-        json_t *answer =
+        json_auto_t *answer =
             start ? json_loadb(start + 1, length - (size_t)(start + 1 - c->buffer), 0, NULL) : NULL;
         const json_t *value = json_object_get(answer, "return");
         bool found = json_is_integer(value) && json_integer_value(value) == id;
-        json_decref(answer);
         drop_line(c, length);
         if (found)
             return 0;
@@ -245,12 +243,10 @@ int agent_client_call(struct agent_client *c, const char *command, json_t *argum
     if (r)
         return r;
     // jansson limits the depth.
-    json_t *answer = json_loadb(c->buffer, length, 0, NULL);
+    json_auto_t *answer = json_loadb(c->buffer, length, 0, NULL);
     drop_line(c, length);
-    r = answer ? agent_client_read_answer(command, answer, result, err)
-               : error_set(err, EPROTO, "the guest agent's answer is not JSON");
-    json_decref(answer);
-    return r;
+    return answer ? agent_client_read_answer(command, answer, result, err)
+                  : error_set(err, EPROTO, "the guest agent's answer is not JSON");
 }
 
 // ---- addresses ----

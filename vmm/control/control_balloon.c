@@ -38,7 +38,7 @@ static void on_wait_over(uv_timer_t *timer)
 
 static void notify_subscribers(struct control_balloon *b)
 {
-    json_t *status = machine_balloon_status(b->machine);
+    json_auto_t *status = machine_balloon_status(b->machine);
     json_int_t current = json_integer_value(json_object_get(status, "current_bytes"));
     if (status && current != b->reported) {
         b->reported = current;
@@ -47,7 +47,6 @@ static void notify_subscribers(struct control_balloon *b)
                                 json_object_get(status, "current_bytes"), "target_bytes",
                                 json_object_get(status, "target_bytes")));
     }
-    json_decref(status);
 }
 
 static void on_pause_over(uv_timer_t *timer)

@@ -6,6 +6,7 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/log.h"
@@ -56,9 +57,7 @@ int cpu_control_prepare(const struct cpu_settings *settings, unsigned vcpus,
 
 void cpu_control_unprepare(struct cpu_prepared *prepared)
 {
-    if (prepared->run_queue_fd >= 0)
-        close(prepared->run_queue_fd);
-    prepared->run_queue_fd = -1;
+    descriptor_close(&prepared->run_queue_fd);
     cpu_cgroup_destroy(prepared->cgroup);
     prepared->cgroup = NULL;
 }

@@ -5,6 +5,7 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "vmm/layout.h"
 
 static const struct {
@@ -128,9 +129,7 @@ int kvm_create_chips(const struct kvm *kvm, struct error *err)
 
 void kvm_close(struct kvm *kvm)
 {
-    if (kvm->vm_fd >= 0)
-        close(kvm->vm_fd);
-    kvm->vm_fd = -1;
+    descriptor_close(&kvm->vm_fd);
 }
 
 int kvm_set_slot(const struct kvm *kvm, uint32_t slot, uint32_t flags, uint64_t gpa, void *hva,

@@ -145,8 +145,7 @@ const struct disk_config *machine_disks_find_deleted(const struct machine *m)
 
 void machine_disk_close(struct machine *m, unsigned index)
 {
-    cleanup_close(&m->base_fds[index]);
-    m->base_fds[index] = -1;
+    descriptor_close(&m->base_fds[index]);
     int *const fds[] = {&m->lock_fds[index], &m->map_fds[index]};
     for (unsigned i = 0; i < 2; i++) {
         if (*fds[i] < 0)
@@ -154,8 +153,7 @@ void machine_disk_close(struct machine *m, unsigned index)
         // The kernel keeps a ring's registered file open for some time after the ring was closed.
         // The explicit unlock releases the disk at once.
         block_image_unlock(*fds[i]);
-        close(*fds[i]);
-        *fds[i] = -1;
+        descriptor_close(fds[i]);
     }
 }
 

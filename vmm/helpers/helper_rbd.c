@@ -16,6 +16,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/retry.h"
@@ -124,9 +125,7 @@ static void helper_rbd_release(struct rbd_helper *h)
 
 static void close_lock_socket(struct rbd_helper *h)
 {
-    if (h->lock_socket >= 0)
-        close(h->lock_socket);
-    h->lock_socket = -1;
+    descriptor_close(&h->lock_socket);
 }
 
 static void serve_lock_socket(struct rbd_helper *h)
@@ -245,8 +244,7 @@ int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, s
     r = helper_await_connection(*socket, OPEN_MS, err);
     if (r < 0) {
         error_prefix(err, "disk '%s'", path);
-        close(*socket);
-        *socket = -1;
+        descriptor_close(socket);
     }
     return r;
 }

@@ -78,12 +78,6 @@ struct user_net_helper {
     int ender;                     // the client that waits for the end, or -1
 };
 
-static void helper_user_net_close(int *fd)
-{
-    cleanup_close(fd);
-    *fd = -1;
-}
-
 // A machine of a cluster has its UUID as its name.
 static bool helper_user_net_is_of_cluster(const struct user_net_helper *h)
 {
@@ -277,7 +271,7 @@ static int helper_user_net_start_engine(struct user_net_helper *h, struct error 
     helper_user_net_tell_relay(h, USER_REQUEST_ENGINE_CALLS, h->engine.socket);
     // This process may have root's rights, so it reads nothing from an engine that has seen a
     // frame.
-    helper_user_net_close(&h->engine.socket);
+    descriptor_close(&h->engine.socket);
     return 0;
 }
 
@@ -441,7 +435,7 @@ static bool helper_user_net_listen(struct user_net_helper *h)
         h->listener = local_socket_listen(early, &(struct error){0});
         if (h->listener >= 0 && rename(early, h->path) != 0) {
             unlink(early);
-            helper_user_net_close(&h->listener);
+            descriptor_close(&h->listener);
         }
     }
     return h->listener >= 0;
@@ -456,9 +450,9 @@ static void helper_user_net_stop_forwarding(struct user_net_helper *h)
 static void helper_user_net_release_machine(struct user_net_helper *h)
 {
     helper_send(h->guard, "", 1, -1);
-    helper_user_net_close(&h->guard);
-    helper_user_net_close(&h->control);
-    helper_user_net_close(&h->machine_end);
+    descriptor_close(&h->guard);
+    descriptor_close(&h->control);
+    descriptor_close(&h->machine_end);
 }
 
 // Returns zeroes if the relay doesn't answer in time.
@@ -688,7 +682,7 @@ static void helper_user_net_serve_client(struct user_net_helper *h)
 // The pause keeps a guard that can't start from using a whole CPU.
 static void helper_user_net_replace_guard(struct user_net_helper *h)
 {
-    helper_user_net_close(&h->guard);
+    descriptor_close(&h->guard);
     wait_ready(h->control, POLLIN, clock_monotonic_ns() + HELPER_PAUSE_MS * NSEC_PER_MSEC);
 }
 
@@ -729,13 +723,13 @@ static void helper_user_net_end_both(struct user_net_helper *h)
         helper_user_net_log_end(h);
     helper_child_close(&h->relay);
     port_forwards_mark(&h->mark, h->arguments->machine_path, false);
-    helper_user_net_close(&h->machine_end);
+    descriptor_close(&h->machine_end);
     helper_user_net_end_engine(h);
     helper_user_net_stop_forwarding(h);
     if (h->listener >= 0)
         unlink(h->path);
-    helper_user_net_close(&h->listener);
-    helper_user_net_close(&h->ender);
+    descriptor_close(&h->listener);
+    descriptor_close(&h->ender);
 }
 
 // Requests are refused meanwhile, so that a migration doesn't wait for a relay that isn't there.

@@ -156,8 +156,7 @@ static int qcow2_server_stop(struct qcow2_server *server, struct error *err)
     if (server->connection < 0)
         return 0;
     shutdown(server->connection, SHUT_RDWR); // qemu-nbd then writes its caches, and ends
-    close(server->connection);
-    server->connection = -1;
+    descriptor_close(&server->connection);
     kill(server->process.pid, SIGCONT);
     // Without a time limit: a second server must never write beside the first one.
     return qcow2_program_wait(&server->process, err);

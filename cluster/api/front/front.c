@@ -176,8 +176,7 @@ static int front_run_process(struct front *front, struct error *err)
         return -err->code;
     if (web_process_start(front->listener, only_metrics, &child, err))
         return -err->code;
-    close(front->listener);
-    front->listener = -1;
+    descriptor_close(&front->listener);
     int r = sleeper_add(&front->supervisor.sleeper, child.socket);
     for (unsigned i = 0; !r && i < web_channel_count(only_metrics); i++)
         r = front_channel_open(front, child.socket);

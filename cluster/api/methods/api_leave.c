@@ -81,12 +81,11 @@ int api_cluster_leave(struct api_call *call)
                          "this host is starting, or it is a witness. To remove a witness, run "
                          "`ferry cluster remove %s` on another host",
                          call->api->host);
-    json_t *answer = api_store_json(call, REQUEST_MEMBERS);
+    json_auto_t *answer = api_store_json(call, REQUEST_MEMBERS);
     const json_t *members = json_object_get(answer, "members");
     if (!answer)
         return -call->err.code;
     int r = api_check_removal(call, members, call->api->host);
-    json_decref(answer);
     if (!r)
         r = api_leave_prepare(call);
     if (r)

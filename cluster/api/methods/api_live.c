@@ -184,11 +184,10 @@ int api_vm_log(struct api_call *call)
                                   (json_int_t)api_number(call, "tail", LOG_LINES)));
     if (fd < 0)
         return fd;
-    char *text = read_output(call, fd, CALL_MS, &length);
+    auto_free char *text = read_output(call, fd, CALL_MS, &length);
     close(fd);
     if (text)
         call->result = json_pack("{s:o}", "text", guest_string(text, length));
-    free(text);
     return text ? 0 : -call->err.code;
 }
 

@@ -346,12 +346,10 @@ static const char *opposite_of(const char *method)
 // Calls the cancelling method through api_run(), so that its usual checks apply.
 static int call_opposite(struct api_call *call, const struct operation_record *operation)
 {
-    json_t *result, *params = operation->uuid[0] ? json_pack("{s:s}", "name", operation->uuid)
-                                                 : json_pack("{s:s}", "host", operation->name);
-    int r = api_run(call->caller, opposite_of(operation->method), params, &result, &call->err);
-    json_decref(params);
-    json_decref(result);
-    return r;
+    json_auto_t *result = NULL;
+    json_auto_t *params = operation->uuid[0] ? json_pack("{s:s}", "name", operation->uuid)
+                                             : json_pack("{s:s}", "host", operation->name);
+    return api_run(call->caller, opposite_of(operation->method), params, &result, &call->err);
 }
 
 int api_operation_cancel(struct api_call *call)

@@ -98,11 +98,10 @@ int api_cluster_tenant_set(struct api_call *call, struct change *change)
     if (quota_check_limits(changes, &call->err))
         return -call->err.code;
     const struct tenant_entry *entry = record_view_tenant(&call->view, name);
-    json_t *limits = entry ? limits_of(entry) : json_object();
+    json_auto_t *limits = entry ? limits_of(entry) : json_object();
     api_tenants_merge(limits, changes);
     free(call->text);
     call->text = json_dumps(limits, JSON_COMPACT | JSON_SORT_KEYS);
-    json_decref(limits);
     if (!call->text)
         return error_set(&call->err, ENOMEM, "out of memory");
     if (entry && entry->tenant.limits && strcmp(entry->tenant.limits, call->text) == 0)

@@ -159,7 +159,7 @@ int history_add(const char *directory, const char *name, const struct series_col
 
 void history_remove_old(const char *directory, uint64_t now_ms)
 {
-    DIR *list = opendir(directory);
+    auto_closedir DIR *list = opendir(directory);
     if (!list)
         return;
     for (const struct dirent *entry; (entry = readdir(list));) {
@@ -168,7 +168,6 @@ void history_remove_old(const char *directory, uint64_t now_ms)
             S_ISREG(st.st_mode) && st.st_mtime + HISTORY_KEPT_SECONDS < (time_t)(now_ms / 1000))
             unlinkat(dirfd(list), entry->d_name, 0);
     }
-    closedir(list);
 }
 
 // ---- reading ----

@@ -8,6 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/control/control_server.h"
 #include "base/json_fields.h"
 #include "base/net/byte_pump.h"
@@ -63,11 +64,10 @@ static void control_proxy_answer(const json_t *request, json_t *result, const ch
                                  const struct error *err)
 {
     json_t *id = json_object_get(request, "id");
-    json_t *line = err ? json_pack("{s:O*, s:{s:s, s:s}}", "id", id, "error", "code", code,
-                                   "message", err->message)
-                       : json_pack("{s:O*, s:O}", "id", id, "result", result);
+    json_auto_t *line = err ? json_pack("{s:O*, s:{s:s, s:s}}", "id", id, "error", "code", code,
+                                        "message", err->message)
+                            : json_pack("{s:O*, s:O}", "id", id, "result", result);
     control_proxy_send_line(line);
-    json_decref(line);
 }
 
 // Waits for a byte from the caller. Until then nothing may follow the answer, because the caller
@@ -132,7 +132,7 @@ static int control_proxy_connect_ssh(struct control_proxy *proxy, json_t *reques
 static int control_proxy_connect_screen(struct control_proxy *proxy, json_t *request,
                                         struct error *err)
 {
-    int fd = screen_client_vnc(proxy->machine, proxy->name, err);
+    auto_close int fd = screen_client_vnc(proxy->machine, proxy->name, err);
     if (fd < 0)
         return fd;
     json_auto_t *result = json_object();
@@ -140,7 +140,6 @@ static int control_proxy_connect_screen(struct control_proxy *proxy, json_t *req
     if (await_caller())
         byte_pump_stdio(fd);
     proxy->over = true;
-    close(fd);
     return 0;
 }
 
@@ -150,7 +149,7 @@ static int send_snapshot(struct control_proxy *proxy, json_t *request, struct er
     json_auto_t *result = NULL;
     bool is_own = proxy->fd >= 0;
     directory = directory && directory[0] == '/' ? directory : "/var/tmp";
-    int fd = is_own ? proxy->fd : open(directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
+    auto_close int fd = is_own ? proxy->fd : open(directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
     proxy->fd = -1;
     if (fd < 0)
         return error_set_errno(err, errno,
@@ -164,7 +163,6 @@ static int send_snapshot(struct control_proxy *proxy, json_t *request, struct er
         if (!is_own)
             snapshot_stream_send(fd, stdout);
     }
-    close(fd);
     return r;
 }
 
@@ -385,10 +383,9 @@ int control_proxy_serve_machine(const struct runtime_dir *dir, const char *name,
     if (!r && proxy.input)
         control_proxy_serve(&proxy);
     if (r) { // the caller gets the error instead of the hello
-        json_t *line =
+        json_auto_t *line =
             json_pack("{s:{s:s, s:s}}", "refused", "code", "failed", "message", err->message);
         control_proxy_send_line(line);
-        json_decref(line);
     }
     free(proxy.input);
     control_client_close(proxy.machine);

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "base/files/file_range.h"
 
 enum { HEADER = 16, CHUNK = 1 << 18, SILENCE_MS = 60000 };
@@ -34,7 +35,7 @@ static int send_part(int fd, off_t at, off_t end, char *buffer, FILE *out)
 int snapshot_stream_send(int fd, FILE *out)
 {
     struct stat st;
-    char *buffer = malloc(CHUNK);
+    auto_free char *buffer = malloc(CHUNK);
     int r = 0;
     if (!buffer)
         r = -ENOMEM;
@@ -45,7 +46,6 @@ int snapshot_stream_send(int fd, FILE *out)
         r = send_part(fd, (off_t)at, (off_t)(at + length), buffer, out);
     if (!r)
         r = send_header((uint64_t)st.st_size, 0, out);
-    free(buffer);
     return fflush(out) && !r ? -EPIPE : r;
 }
 
@@ -96,9 +96,7 @@ static int snapshot_stream_receive_parts(struct control_client *client, int fd, 
 
 int snapshot_stream_receive(struct control_client *client, int fd, struct error *err)
 {
-    char *buffer = malloc(CHUNK);
-    int r = buffer ? snapshot_stream_receive_parts(client, fd, buffer, err)
-                   : error_set(err, ENOMEM, "out of memory");
-    free(buffer);
-    return r;
+    auto_free char *buffer = malloc(CHUNK);
+    return buffer ? snapshot_stream_receive_parts(client, fd, buffer, err)
+                  : error_set(err, ENOMEM, "out of memory");
 }

@@ -608,14 +608,12 @@ void streams_call(void *opaque, struct control_request *request, json_t *params)
         stream_end(stream, "invalid-params", err.message);
         return;
     }
-    json_t *question = make_question(params);
+    json_auto_t *question = make_question(params);
     if (strcmp(stream->host, streams->host) == 0) {
         serve_here(stream, question);
-        json_decref(question);
         return;
     }
     stream->question = question ? json_dumps(question, JSON_COMPACT) : NULL;
-    json_decref(question);
     stream->protocol =
         strcmp(json_field_text(params, "what"), "ferryd") == 0 ? PROTOCOL_CONTROL : PROTOCOL_STREAM;
     stream->connection = stream->question

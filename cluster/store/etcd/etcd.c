@@ -122,13 +122,12 @@ static bool take_lines(struct etcd_call *call)
     const uint8_t *end;
     while (!call->cancelled && (end = memchr(call->in.data + used, '\n', call->in.length - used))) {
         size_t length = (size_t)(end - (call->in.data + used));
-        json_t *object = json_loadb((const char *)call->in.data + used, length, 0, NULL);
+        json_auto_t *object = json_loadb((const char *)call->in.data + used, length, 0, NULL);
         const json_t *result = json_object_get(object, "result");
         bool last = !object || json_object_get(object, "error"); // etcd_take_end() reports an error
         understood = object != NULL;
         if (result)
             etcd_report(call, result);
-        json_decref(object);
         if (last)
             break;
         used += length + 1;

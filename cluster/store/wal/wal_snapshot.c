@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/crc32c.h"
 
 static const char snapshot_magic[8] = {'F', 'E', 'R', 'R', 'Y', 'S', 'N', 'P'};
@@ -229,12 +230,10 @@ static int table_read(struct wal_snapshot_reader *r, uint32_t expected)
     // Check the length against the file size before allocating memory for it.
     if (r->length > size || size - r->length != WAL_BLOCK + count * 4)
         return -EBADMSG;
-    uint8_t *bytes = malloc(count ? count * 4 : 1);
+    auto_free uint8_t *bytes = malloc(count ? count * 4 : 1);
     r->table = malloc(count ? count * sizeof(*r->table) : 1);
-    if (!bytes || !r->table) {
-        free(bytes);
+    if (!bytes || !r->table)
         return -ENOMEM;
-    }
     size_t got;
     error =
         r->files->read(r->files->context, r->file, WAL_BLOCK + r->length, bytes, count * 4, &got);
@@ -242,7 +241,6 @@ static int table_read(struct wal_snapshot_reader *r, uint32_t expected)
         error = -EBADMSG;
     for (uint64_t i = 0; !error && i < count; i++)
         r->table[i] = bytes_get_u32(bytes + i * 4);
-    free(bytes);
     return error;
 }
 

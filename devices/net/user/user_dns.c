@@ -198,8 +198,7 @@ static ssize_t user_query_find_answer(struct user_dns *dns, struct user_query *q
         const unsigned code = n > 0 ? buffer[PREFIX + 3] & 15 : 0;
         const bool has_failed = code && code != NAME_ERROR && i + 1 < q->server_count;
         if (n < 0 || has_failed) {
-            cleanup_close(&q->servers[i].fd);
-            q->servers[i].fd = -1;
+            descriptor_close(&q->servers[i].fd);
         } else if (n == 0) {
             is_waiting = true;
         } else if (!code || !is_waiting || age_ms >= PATIENCE_MS) {

@@ -327,8 +327,7 @@ static void user_links_answer_waiter(struct user_links *links)
         return;
     if (target)
         (void)!write(links->waiter, "", 1);
-    close(links->waiter);
-    links->waiter = -1;
+    descriptor_close(&links->waiter);
 }
 
 // ---- direct links ----
@@ -572,10 +571,8 @@ void user_links_flush(struct user_relay *r)
             link->is_shut_down = true;
         }
     }
-    if (links->listener >= 0 && r->now >= links->listener_deadline) {
-        close(links->listener);
-        links->listener = -1;
-    }
+    if (links->listener >= 0 && r->now >= links->listener_deadline)
+        descriptor_close(&links->listener);
     user_links_answer_waiter(links);
 }
 

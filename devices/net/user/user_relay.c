@@ -424,8 +424,7 @@ static void user_relay_depart(struct user_relay *r, int buffered)
     user_relay_resend(r, up, buffered);
     user_link_send(up, USER_LINK_DEPARTED, r->id, NULL, 0);
     user_stream_close(&r->machine);
-    cleanup_close(&r->unread);
-    r->unread = -1;
+    descriptor_close(&r->unread);
     // Only the relay beside the machine follows the flows of other hosts.
     for (size_t i = 0; i < r->flows.count; i++)
         if (r->flows.entries[i].origin != r->id)
@@ -445,8 +444,7 @@ static void user_relay_open_machine(struct user_relay *r, int fd)
 static void user_relay_replace_engine(struct user_relay *r, int fd)
 {
     user_stream_close(&r->engine);
-    cleanup_close(&r->calls);
-    r->calls = -1;
+    descriptor_close(&r->calls);
     user_ports_clear(&r->ports);
     user_datagrams_clear(r);
     user_dns_clear(&r->dns);

@@ -73,19 +73,12 @@ static int ssh_target_start(struct ssh_target *t, struct error *err)
     return r ? error_set_errno(err, -r, "starting ssh") : 0;
 }
 
-static void ssh_target_close_fd(int *fd)
-{
-    if (*fd >= 0)
-        close(*fd);
-    *fd = -1;
-}
-
 // Returns the exit status of ssh, or -1.
 static int ssh_target_log_out(struct ssh_target *t)
 {
     int status = 0;
-    ssh_target_close_fd(&t->stream);
-    ssh_target_close_fd(&t->tunnel);
+    descriptor_close(&t->stream);
+    descriptor_close(&t->tunnel);
     int r = program_wait_within(t->ssh, END_MS, &status);
     t->ssh = 0;
     return !r && WIFEXITED(status) ? WEXITSTATUS(status) : -1;
@@ -222,7 +215,7 @@ static int ssh_target_start_tunnel(struct ssh_target *t, struct error *err)
     const struct helper_request request = {
         .kind = &tunnel_helper, .fds = {t->stream, listener}, .fd_count = 2};
     int r = helper_start(&request, &t->tunnel, err);
-    ssh_target_close_fd(&t->stream);
+    descriptor_close(&t->stream);
     return r;
 }
 
@@ -274,7 +267,7 @@ void ssh_target_close(struct ssh_target *t)
     if (!t->login.host)
         return;
     for (size_t i = 0; i < sizeof(fds) / sizeof(fds[0]); i++)
-        ssh_target_close_fd(fds[i]);
+        descriptor_close(fds[i]);
     if (t->ssh > 0 && !t->answer) // ssh may still be asking for a password, and ignores SIGTERM
         kill(t->ssh, SIGALRM);
     migration_keys_close(&t->keys);

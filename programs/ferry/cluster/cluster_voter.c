@@ -74,7 +74,8 @@ static int voter(const struct subcommand *command, void *values, struct error *e
         return options_usage_error(command, "add HOST..., remove HOST..., or replace OLD NEW");
     if (replace && strcmp(arguments[1], arguments[2]) == 0)
         return options_usage_error(command, "'%s' can't be replaced by itself", arguments[1]);
-    json_t *result = NULL, *added = json_array(), *removed = json_array();
+    json_auto_t *added = json_array(), *removed = json_array();
+    json_t *result = NULL;
     for (int i = 1; arguments[i]; i++)
         json_array_append_new(remove || (replace && i == 1) ? removed : added,
                               json_string(arguments[i]));
@@ -86,8 +87,6 @@ static int voter(const struct subcommand *command, void *values, struct error *e
         json_decref(result);
     else
         output_answer(result, o->common.format, cluster_print_voters);
-    json_decref(added);
-    json_decref(removed);
     return r;
 }
 

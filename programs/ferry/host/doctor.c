@@ -164,10 +164,9 @@ static void doctor_examine_host(const struct runtime_dir *dir, json_t *findings,
 static void doctor_print_json(const struct doctor_summary *summary, json_t *findings)
 {
     json_t *ring0 = summary->ring0_known ? json_boolean(summary->ring0_native) : json_null();
-    json_t *object = json_pack("{s:b, s:o, s:o}", "kvm_usable", summary->kvm_usable, "ring0_native",
-                               ring0, "findings", findings);
+    json_auto_t *object = json_pack("{s:b, s:o, s:o}", "kvm_usable", summary->kvm_usable,
+                                    "ring0_native", ring0, "findings", findings);
     output_json(object);
-    json_decref(object);
 }
 
 // ---- the report of --self-test: `findings` is a list for JSON, or NULL to print text ----

@@ -45,10 +45,9 @@ static json_t *image_to_json(const struct image *image)
 void image_print(const struct image *image, const char *state, int format)
 {
     if (format == OUTPUT_JSON) {
-        json_t *object = image_to_json(image);
+        json_auto_t *object = image_to_json(image);
         json_object_set_new(object, "state", json_string(state));
         output_json_line(object);
-        json_decref(object);
     } else if (*image->name) {
         printf("%s\n", image->name);
     } else {

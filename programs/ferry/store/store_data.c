@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/units.h"
 #include "programs/ferry/store/store.h"
 #include "programs/ferry/text/output.h"
@@ -130,14 +131,12 @@ static int store_data_put(const struct subcommand *command, struct store_options
 {
     char **arguments = o->common.arguments;
     struct store_op op = {.kind = STORE_PUT, .key = store_string(arguments[0]), .lease = o->lease};
-    uint8_t *from_input = NULL;
+    auto_free uint8_t *from_input = NULL;
     if (arguments[1] && strcmp(arguments[1], "-") != 0)
         op.value = store_string(arguments[1]);
     else
         op.value.data = from_input = store_data_read_all(stdin, &op.value.length);
-    int status = run_one(client, o, &op, err);
-    free(from_input);
-    return status;
+    return run_one(client, o, &op, err);
 }
 
 static const struct option_spec put_options[] = {
@@ -310,7 +309,7 @@ static int txn_main(const struct subcommand *command, struct store_options *o,
                     struct store_client *client, struct error *err)
 {
     struct store_result result;
-    struct store_txn_decoded *parsed = calloc(1, sizeof(*parsed));
+    auto_free struct store_txn_decoded *parsed = calloc(1, sizeof(*parsed));
     json_auto_t *object = json_loadf(stdin, JSON_ALLOW_NUL, NULL);
     int status =
         parsed && object && parse_txn(object, parsed)
@@ -320,7 +319,6 @@ static int txn_main(const struct subcommand *command, struct store_options *o,
         output_answer(json_result(&result), OUTPUT_JSON, NULL);
         store_result_free(&result);
     }
-    free(parsed);
     return status;
 }
 

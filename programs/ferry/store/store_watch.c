@@ -12,10 +12,9 @@
 static void print_event(const struct store_options *o, bool gone, const struct store_key_value *kv)
 {
     if (o->common.format == OUTPUT_JSON) {
-        json_t *object = store_json_key_value(kv);
+        json_auto_t *object = store_json_key_value(kv);
         json_object_set_new(object, "event", json_string(gone ? "del" : "put"));
         output_json_line(object);
-        json_decref(object);
         return;
     }
     printf("%" PRIu64 "\t%s\t", kv->mod_revision, gone ? "del" : "put");

@@ -214,8 +214,7 @@ static void connect_ssh(struct view *v)
     v->greeted = false;
     if (v->ssh >= 0 && connect(v->ssh, (struct sockaddr *)&address, sizeof(address)) != 0 &&
         errno != EINPROGRESS) {
-        close(v->ssh);
-        v->ssh = -1;
+        descriptor_close(&v->ssh);
     }
 }
 
@@ -246,9 +245,7 @@ static bool await_greeting(struct view *v)
     } else {
         clock_sleep_ns(STEP_MS * NSEC_PER_MSEC);
     }
-    if (v->ssh >= 0)
-        close(v->ssh);
-    v->ssh = -1;
+    descriptor_close(&v->ssh);
     return false;
 }
 
