@@ -36,6 +36,17 @@ void json_field_set_number(json_t *object, const char *name, uint64_t number)
     json_object_set_new(object, name, json_integer((json_int_t)number));
 }
 
+json_t *json_list_split(const char *text, char separator)
+{
+    json_t *list = json_array();
+    while (text && *text) {
+        const char *end = strchrnul(text, separator);
+        json_array_append_new(list, json_stringn(text, (size_t)(end - text)));
+        text = *end ? end + 1 : end;
+    }
+    return list;
+}
+
 static bool json_is_text(const json_t *value, const char *text)
 {
     return json_is_string(value) && strcmp(json_string_value(value), text) == 0;

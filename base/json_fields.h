@@ -28,6 +28,9 @@ bool json_field_flag(const json_t *object, const char *name);
 // Sets a field to a whole number. Leaves the object unchanged if memory runs out.
 void json_field_set_number(json_t *object, const char *name, uint64_t number);
 
+// Splits `text` into a new list of strings, which the caller owns. The list is empty if `text` is
+// NULL or empty. Returns NULL if memory runs out.
+json_t *json_list_split(const char *text, char separator);
 // Whether a list has this string. Other values in it don't count.
 bool json_list_has(const json_t *list, const char *text);
 // The same for a value of any type.

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/bytes.h"
-#include "base/log.h"
 
 enum {
     // Ports, from 0xcf8 on.

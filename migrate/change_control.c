@@ -4,7 +4,6 @@
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
 #include "vmm/disks/machine_changes.h"
-#include "vmm/machine_hotplug.h"
 #include "vmm/machine_migration.h"
 
 enum { LIMIT_MS = 10000 }; // so that a backup that hangs or was killed doesn't slow the guest

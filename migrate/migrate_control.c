@@ -15,7 +15,6 @@
 #include "migrate/source.h"
 #include "migrate/target.h"
 #include "vmm/disks/machine_space.h"
-#include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
 #include "vmm/used_pages.h"

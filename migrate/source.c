@@ -15,7 +15,6 @@
 #include "base/ids.h"
 #include "base/log.h"
 #include "migrate/source_internal.h"
-#include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"

@@ -111,9 +111,6 @@ void source_set_phase(struct migration_source *s, enum phase phase);
 // -errno and the reason if the migration was cancelled or a time limit has passed; 0 otherwise.
 int source_interruption(struct migration_source *s, struct error *err);
 
-// Describes a failed exchange with the target, with the target's own reason if it sent one.
-int source_exchange_error(struct migration_source *s, int code, const char *what,
-                          struct error *err);
 int source_send(struct migration_source *s, uint32_t type, const struct byte_writer *w,
                 struct error *err);
 // Reads the reason of a REFUSE, ABORT or NOT_STARTED.

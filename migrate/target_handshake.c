@@ -6,7 +6,6 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "base/log.h"
 #include "base/net/tcp.h"
 #include "migrate/acceptor.h"
 #include "migrate/target_internal.h"

@@ -164,8 +164,9 @@ static int find_below(const char *directory, const char *name, char out[PATH_MAX
     const struct open_how how = {.flags = O_PATH | O_CLOEXEC,
                                  .resolve = RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS};
     char link[40];
-    int top = open(directory, O_PATH | O_DIRECTORY | O_CLOEXEC);
-    int fd = top < 0 ? -1 : (int)syscall(SYS_openat2, top, *name ? name : ".", &how, sizeof(how));
+    auto_close int top = open(directory, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    auto_close int fd =
+        top < 0 ? -1 : (int)syscall(SYS_openat2, top, *name ? name : ".", &how, sizeof(how));
     ssize_t n = -1;
     if (fd >= 0 && fstat(fd, st) == 0) {
         snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
@@ -173,10 +174,6 @@ static int find_below(const char *directory, const char *name, char out[PATH_MAX
     }
     if (n >= 0)
         out[n] = 0;
-    if (fd >= 0)
-        close(fd);
-    if (top >= 0)
-        close(top);
     return n > 0 && n < PATH_MAX - 1 ? 0 : -1;
 }
 

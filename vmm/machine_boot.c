@@ -13,7 +13,6 @@
 #include "vmm/boot/boot_files.h"
 #include "vmm/boot/boot_image.h"
 #include "vmm/boot/smbios_tables.h"
-#include "vmm/layout.h"
 #include "vmm/machine_internal.h"
 
 // A file's contents in private memory. Accessing a mapping of the file itself could fault if

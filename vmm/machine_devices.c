@@ -5,7 +5,6 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/block_rings.h"

@@ -12,7 +12,6 @@
 #include "base/log.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/machine_internal.h"
-#include "vmm/machine_migration.h"
 
 struct machine_lease {
     struct machine *machine;

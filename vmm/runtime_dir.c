@@ -608,7 +608,7 @@ bool runtime_dir_remove_empty(const struct runtime_dir *dir, const char *name)
 
 int runtime_dir_is_alive(const struct runtime_dir *dir, const char *name)
 {
-    int lock_fd = open_lock(dir, name);
+    auto_close int lock_fd = open_lock(dir, name);
     if (lock_fd == -ENOENT) {
         int fd = open_machine_dir(dir, name);
         if (fd < 0)
@@ -624,9 +624,7 @@ int runtime_dir_is_alive(const struct runtime_dir *dir, const char *name)
     }
     if (lock_fd < 0)
         return lock_fd;
-    bool alive = lock_is_held(lock_fd);
-    close(lock_fd);
-    return alive;
+    return lock_is_held(lock_fd);
 }
 
 bool runtime_dir_may_run(const struct runtime_dir *dir, const char *name)
@@ -756,8 +754,8 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
 {
     char end[8192];
     const char *word = NULL;
-    int fd = open_machine_dir(dir, name);
-    int log_fd = fd < 0 ? -1 : regular_file_open(fd, log);
+    auto_close int fd = open_machine_dir(dir, name);
+    auto_close int log_fd = fd < 0 ? -1 : regular_file_open(fd, log);
     off_t length = log_fd < 0 ? 0 : lseek(log_fd, 0, SEEK_END);
     off_t from = length > (off_t)sizeof(end) - 1 ? length - (off_t)sizeof(end) + 1 : 0;
     ssize_t n = log_fd < 0 ? 0 : pread(log_fd, end, sizeof(end) - 1, from);
@@ -771,10 +769,6 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
             out, RUNTIME_DEATH_SIZE,
             "died without a message: it was killed (by kill -9, or by the kernel when memory ran "
             "out: see dmesg), or its host went down");
-    if (log_fd >= 0)
-        close(log_fd);
-    if (fd >= 0)
-        close(fd);
     return log_fd >= 0;
 }
 

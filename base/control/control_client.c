@@ -11,6 +11,7 @@
 #include "base/control/control_server.h"
 #include "base/control/descriptor_message.h"
 #include "base/control/local_socket.h"
+#include "base/json_fields.h"
 #include "base/tls/tls_stream.h"
 #include "base/wait_ready.h"
 
@@ -223,12 +224,7 @@ static int control_client_take_hello(struct control_client *client, uint64_t lim
 
 bool control_client_has_feature(const struct control_client *client, const char *feature)
 {
-    size_t i;
-    json_t *name;
-    json_array_foreach (client->features, i, name)
-        if (strcmp(json_string_value(name) ? json_string_value(name) : "", feature) == 0)
-            return true;
-    return false;
+    return json_list_has(client->features, feature);
 }
 
 // Receives the hello and returns the client. Closes the client on failure.

@@ -65,14 +65,9 @@ static void tunnel_queue_frame(struct tunnel *t, const struct tunnel_slot *slot,
 
 // ---- connections ----
 
-static void tunnel_slot_disconnect(struct tunnel_slot *slot)
-{
-    descriptor_close(&slot->fd);
-}
-
 static void tunnel_slot_free(struct tunnel_slot *slot)
 {
-    tunnel_slot_disconnect(slot);
+    descriptor_close(&slot->fd);
     free(slot->ring);
     slot->ring = NULL;
 }
@@ -138,7 +133,7 @@ static void tunnel_slot_read(struct tunnel *t, struct tunnel_slot *slot)
         slot->credit -= (size_t)n;
         tunnel_queue_frame(t, slot, FRAME_DATA, (size_t)n);
     } else if (n <= 0 && !tunnel_must_wait(n)) {
-        tunnel_slot_disconnect(slot);
+        descriptor_close(&slot->fd);
     }
 }
 

@@ -26,11 +26,6 @@ enum { SURVEY_BYTES_LIMIT = 256 << 10 };
 #define PENDING_NS  (5 * NSEC_PER_SEC)   // how long a new proof waits for the other hosts
 #define ATTEMPT_NS  (600 * NSEC_PER_SEC) // between comparisons of locks that have failed
 
-static bool host_storage_flag(const json_t *object, const char *name)
-{
-    return json_is_true(json_object_get(object, name));
-}
-
 static bool host_storage_is_pool(const char *key)
 {
     const size_t length = pool_name_length(key);
@@ -187,7 +182,7 @@ static void host_storage_want_file(json_t *request, const json_t *directories, c
     const json_t *one = json_object_get(request, key), *old = storage_old_entry(directories, name);
     json_auto_t *file = json_copy(use);
     if (json_object_get(json_object_get(directories, key), "marker")) {
-        if (host_storage_flag(one, "local"))
+        if (json_field_flag(one, "local"))
             return;
         json_object_del(file, "is_new"); // a change would needlessly restart the worker
     } else if (old) {
@@ -207,7 +202,7 @@ static void host_storage_plan_round(json_t *one, const json_t *entry, const json
     const char *marker = json_field_text(entry, holds ? "marker" : "sees"), *name;
     const char *own = json_field_text(entry, "proof");
     json_t *round = json_object_get(json_object_get(summary, "rounds"), marker), *proof;
-    if (!round || host_storage_flag(one, "local"))
+    if (!round || json_field_flag(one, "local"))
         return;
     json_auto_t *seek = json_array();
     json_object_foreach (json_object_get(summary, "proofs"), name, proof) {
@@ -251,11 +246,11 @@ static json_t *host_storage_plan(const struct host_storage *storage, json_t *dir
     json_object_foreach (request, key, value) {
         const json_t *entry = json_object_get(directories, key);
         const json_t *summary = json_object_get(storage->survey, key);
-        if (host_storage_flag(entry, "adopt"))
+        if (json_field_flag(entry, "adopt"))
             json_object_set_new(value, "adopt", json_true());
         else if (host_storage_is_pool(key) && !json_object_get(entry, "marker"))
             json_object_set_new(value, "is_taken",
-                                json_boolean(summary && !host_storage_flag(value, "local")));
+                                json_boolean(summary && !json_field_flag(value, "local")));
         host_storage_plan_round(value, entry, summary, host);
         if (!json_object_get(entry, "marker")) // so a marker of another host starts the worker
             json_object_set_new(value, "knows",
@@ -302,7 +297,7 @@ static bool host_storage_is_known(const json_t *entry, const json_t *one, const 
     if (json_object_get(entry, "marker"))
         return strcmp(json_field_text(entry, "marker"), marker) == 0 &&
                !host_storage_sees_copy(entry, line);
-    if (!host_storage_flag(one, "is_taken"))
+    if (!json_field_flag(one, "is_taken"))
         return true;
     bool is_in_use = false;
     const char *id;
@@ -331,7 +326,7 @@ static void host_storage_take_marker(json_t *entry, const json_t *line)
 static bool host_storage_is_shared(const json_t *entry, const json_t *summary)
 {
     const json_t *proofs = json_object_get(summary, "proofs");
-    return host_storage_flag(json_object_get(proofs, json_field_text(entry, "proof")), "shared");
+    return json_field_flag(json_object_get(proofs, json_field_text(entry, "proof")), "shared");
 }
 
 static void host_storage_take_line(struct host_storage *storage, json_t *directories,
@@ -345,7 +340,7 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
     json_t *entry = json_object_get(directories, key);
     const json_t *summary = json_object_get(storage->survey, key);
     const bool stays_shared =
-        !host_storage_flag(one, "local") && host_storage_is_shared(entry, summary);
+        !json_field_flag(one, "local") && host_storage_is_shared(entry, summary);
     const bool has_moved = json_object_get(entry, "marker") && !stays_shared &&
                            (strcmp(json_field_text(entry, "marker"), marker) != 0 ||
                             host_storage_sees_copy(entry, line)) &&
@@ -356,7 +351,7 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
         entry = json_object_get(directories, key);
     }
     json_object_set(entry, "directory", json_object_get(one, "directory"));
-    json_object_set_new(entry, "local", json_boolean(host_storage_flag(one, "local")));
+    json_object_set_new(entry, "local", json_boolean(json_field_flag(one, "local")));
     json_object_del(entry, "exempt");
     json_object_del(entry, "error");
     json_object_del(entry, "sees");
@@ -398,14 +393,14 @@ static void host_storage_settle(struct host_storage *storage, json_t *directorie
     const char *key;
     json_t *entry;
     json_object_foreach (directories, key, entry) {
-        if (!host_storage_flag(entry, "pending"))
+        if (!json_field_flag(entry, "pending"))
             continue;
         const json_t *summary = json_object_get(storage->survey, key);
         const bool is_compared =
             json_object_get(json_object_get(summary, "proofs"), json_field_text(entry, "proof")) &&
-            !host_storage_flag(summary, "open") &&
+            !json_field_flag(summary, "open") &&
             !json_object_get(json_object_get(summary, "rounds"), json_field_text(entry, "marker"));
-        if (is_late || is_compared || host_storage_flag(entry, "local"))
+        if (is_late || is_compared || json_field_flag(entry, "local"))
             json_object_set_new(entry, "pending", json_false());
         is_pending = true;
     }
@@ -547,8 +542,8 @@ bool host_storage_is_awaited(const struct host_storage *storage, const char *uui
         const json_t *entry = json_object_get(storage->directories, key);
         const bool is_examined =
             json_object_get(entry, "marker") && json_object_get(storage->tried, key);
-        if (host_storage_flag(file, "is_new") &&
-            (host_storage_flag(entry, "pending") || (!is_examined && storage->is_busy)))
+        if (json_field_flag(file, "is_new") &&
+            (json_field_flag(entry, "pending") || (!is_examined && storage->is_busy)))
             return true;
     }
     return false;

@@ -8,7 +8,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "cluster/agent/agent_driver.h"
 #include "cluster/records/disk_users.h"
@@ -167,18 +166,16 @@ int preparation_remove(struct preparation *preparation, struct local_machines *m
 int preparation_undo(struct preparation *preparation, struct local_machines *machines,
                      const struct machine_entry *entry, json_t *users, struct error *err)
 {
-    json_t *removal = describe_removal(machines, entry->tombstone.files);
+    json_auto_t *removal = describe_removal(machines, entry->tombstone.files);
     const struct disk_expectation expected = {.record = entry->tombstone.disks};
     if (json_object_update_missing(removal, users) != 0 ||
         json_object_update_new(removal,
                                json_pack("{s:s, s:o}", "keys", entry->tombstone.volumes, "expected",
-                                         disk_expectation_to_json(&expected))) != 0) {
-        json_decref(removal);
+                                         disk_expectation_to_json(&expected))) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    }
     if (strncmp(entry->tombstone.reason, TOMBSTONE_DEPARTED, strlen(TOMBSTONE_DEPARTED)) == 0)
         json_object_set_new(removal, "departed", json_true());
-    return preparation_remove(preparation, machines, entry->uuid, removal, err);
+    return preparation_remove(preparation, machines, entry->uuid, json_incref(removal), err);
 }
 
 json_t *preparation_read_users(struct agent_driver *driver)

@@ -5,7 +5,6 @@
 
 #include "base/json_fields.h"
 #include "host/clones/clone_identity.h"
-#include "host/machines/machine_options.h"
 #include "host/pools/pools.h"
 
 // The user data is left out, because cloud-init would run it again on disks that are set up

@@ -2,21 +2,11 @@
 #include <ctype.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/tokens.h"
 
 // ---- schemas ----
-
-static json_t *values_schema(const char *values)
-{
-    json_t *list = json_array();
-    while (*values) {
-        size_t length = strcspn(values, "|");
-        json_array_append_new(list, json_stringn(values, length));
-        values += length + (values[length] == '|');
-    }
-    return list;
-}
 
 static json_t *object_schema(const struct api_field *fields, bool closed);
 
@@ -45,7 +35,7 @@ static json_t *schema_of(const struct api_field *field, bool closed)
     if (field->help[0])
         json_object_set_new(schema, "description", json_string(field->help));
     if (field->values)
-        json_object_set_new(schema, "enum", values_schema(field->values));
+        json_object_set_new(schema, "enum", json_list_split(field->values, '|'));
     if (field->type == API_STRINGS)
         json_object_set_new(schema, "items", json_pack("{s:s}", "type", "string"));
     if (field->type == API_INTEGERS)

@@ -8,7 +8,6 @@
 
 #include "base/log.h"
 #include "base/share.h"
-#include "cluster/member/member.h"
 #include "cluster/member/subject.h"
 #include "cluster/store/client/protocol.h"
 #include "cluster/store/net/bridge.h"

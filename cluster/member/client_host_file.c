@@ -8,7 +8,6 @@
 #include <unistd.h>
 
 #include "base/text/hex.h"
-#include "cluster/member/host_files.h"
 #include "cluster/records/host_directory.h"
 
 static const char head[] = "ferry-client-host 1";

@@ -11,7 +11,6 @@
 
 #include "base/clock.h"
 #include "base/secret_digest.h"
-#include "base/text/hex.h"
 #include "base/tls/certificates.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"

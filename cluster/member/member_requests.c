@@ -2,7 +2,6 @@
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/membership.h"
-#include "cluster/member/subject.h"
 
 enum store_status member_propose_txn(struct member *member, const struct store_txn *txn,
                                      const struct request *request)

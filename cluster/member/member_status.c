@@ -11,7 +11,6 @@
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_certificates.h"
-#include "cluster/member/member_peers.h"
 #include "cluster/member/membership.h"
 
 static enum store_status answer_json(struct member *member, const struct request *request,

@@ -5,7 +5,6 @@
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
 #include "cluster/member/member_clients_internal.h"
-#include "cluster/member/subject.h"
 #include "cluster/member/watch_filter.h"
 #include "cluster/records/records.h"
 

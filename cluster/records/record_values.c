@@ -639,15 +639,13 @@ static json_t *encode_field(const struct field *field, const void *at)
 
 static json_t *encode_fields(const struct field *fields, const void *base)
 {
-    json_t *object = json_object();
+    json_auto_t *object = json_object();
     for (const struct field *field = fields; field->name; field++) {
         json_t *value = encode_field(field, (const char *)base + field->offset);
-        if (!object || json_object_set_new(object, field->name, value) != 0) {
-            json_decref(object);
+        if (!object || json_object_set_new(object, field->name, value) != 0)
             return NULL;
-        }
     }
-    return object;
+    return json_incref(object);
 }
 
 static int invalid_field(const struct field *field, struct error *err)

@@ -5,7 +5,6 @@
 #include <string.h>
 #include <time.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
 #include "base/ids.h"

@@ -3,7 +3,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/json_fields.h"
 #include "base/text/text_list.h"
 #include "cluster/worker/cluster_copy.h"
 #include "host/pools/pools.h"

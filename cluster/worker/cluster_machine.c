@@ -265,7 +265,7 @@ static int describe_image(struct cluster_machine *machine, json_t **image, struc
     struct machine_config *config = &machine->config;
     struct image_version version;
     char directory[PATH_MAX];
-    json_t *seed = NULL;
+    json_auto_t *seed = NULL;
     int r = cluster_machine_check_pool(machine->pool, err);
     if (!r)
         r = cluster_machine_choose_directory(machine, directory, err);
@@ -286,12 +286,10 @@ static int describe_image(struct cluster_machine *machine, json_t **image, struc
         config->disks[0].cache = machine->options.disk_cache;
     if (!r)
         r = describe_seed(config, &machine->options.login, &seed, err);
-    if (r) {
-        json_decref(seed);
+    if (r)
         return r;
-    }
     *image = cluster_machine_image_json(&version);
-    json_object_set_new(*image, "seed", seed);
+    json_object_set(*image, "seed", seed);
     if (machine->options.disk_size)
         json_object_set_new(*image, "disk_size",
                             json_integer((json_int_t)machine->options.disk_size));

@@ -26,7 +26,6 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_trial.h"
-#include "host/pools/pools.h"
 #include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshot_source.h"

@@ -7,7 +7,6 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
-#include "base/cleanup.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/options.h"

@@ -1,7 +1,6 @@
 // Takes files that are known to be damaged out of a repository, so that no new backup depends on
 // them (docs/internals/backups.md#damage).
 #include "host/backups/backup.h"
-#include "host/backups/backup_programs.h"
 #include "host/backups/repository.h"
 
 static int backup_open_and_list(struct backup *backup, const struct backup_target *target,

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/cleanup.h"
-#include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"

@@ -10,10 +10,8 @@
 #include "host/machines/copy_identity.h"
 #include "host/machines/image_name.h"
 #include "host/machines/machine_files.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
-#include "host/snapshots/snapshot_description.h"
 
 static int clone_use_own_file(const struct new_clone *c, char **member, const char *file,
                               struct error *err)

@@ -7,7 +7,6 @@
 #include "host/guest/guest_identity.h"
 #include "host/guest/guest_requests.h"
 #include "host/machines/copy_identity.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
 #include "vmm/helpers/port_forward.h"
 

@@ -23,7 +23,6 @@
 #include "host/machines/image_name.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_descriptions.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
@@ -42,11 +41,11 @@ json_t *template_stamp_file(const char *path)
 // ---- directories and locks ----
 
 static int template_entry_path(const struct clone_template *t, const char *entry,
-                               char out[PATH_MAX], struct error *err)
+                               char out[PATH_MAX])
 {
     return snprintf(out, PATH_MAX, "%s/" TEMPLATES_DIRECTORY "/%s", t->root, entry) < PATH_MAX
                ? 0
-               : error_set(err, ENAMETOOLONG, "'%s' is too long", t->root);
+               : -ENAMETOOLONG;
 }
 
 static void template_release(struct clone_template *t)
@@ -78,8 +77,8 @@ static int template_lock_key(const struct clone_template *t, const json_t *key, 
 {
     char path[PATH_MAX];
     auto_free char *text = json_dumps(key, JSON_SORT_KEYS);
-    if (!text || template_entry_path(t, "", path, NULL) || data_dir_create(path) ||
-        template_entry_path(t, "lock", path, NULL))
+    if (!text || template_entry_path(t, "", path) || data_dir_create(path) ||
+        template_entry_path(t, "lock", path))
         return -EIO;
     struct flock range = {.l_type = F_WRLCK, .l_start = crc32c(0, text, strlen(text)), .l_len = 1};
     int fd = open(path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
@@ -114,7 +113,7 @@ static int template_create_directory(struct clone_template *t,
     for (int i = 0; i < ATTEMPTS && r == -ENOENT && !(r = random_bytes(bytes, sizeof(bytes)));
          i++) {
         hex_format(bytes, sizeof(bytes), t->id);
-        r = template_entry_path(t, t->id, t->directory, NULL) ?: data_dir_create(t->directory) ?: template_hold(t);
+        r = template_entry_path(t, t->id, t->directory) ?: data_dir_create(t->directory) ?: template_hold(t);
     }
     t->is_new = r == 0;
     t->janitor = r ? 0 : janitor_start(template_clean, t);
@@ -147,8 +146,8 @@ static bool template_try(struct clone_template *t, const char *id, const json_t 
     json_object_del(record, "template");
     t->description = record;
     if (!json_equal(key, json_object_get(t->facts, "key")) ||
-        inventory_templates_is_expired(t->facts) ||
-        template_entry_path(t, id, t->directory, NULL) || template_hold(t))
+        inventory_templates_is_expired(t->facts) || template_entry_path(t, id, t->directory) ||
+        template_hold(t))
         return false;
     json_auto_t *stamps = template_stamp_files(t);
     return json_equal(stamps, json_object_get(t->facts, "files"));
@@ -158,7 +157,7 @@ static bool template_search(struct clone_template *t, const json_t *key)
 {
     char path[PATH_MAX];
     auto_free char **ids =
-        template_entry_path(t, "", path, NULL) ? NULL : directory_names(AT_FDCWD, path);
+        template_entry_path(t, "", path) ? NULL : directory_names(AT_FDCWD, path);
     for (char **id = ids; id && *id; id++) {
         if (template_try(t, *id, key)) {
             futimens(t->lock, NULL);

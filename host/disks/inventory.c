@@ -9,7 +9,6 @@
 #include "base/array.h"
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
-#include "base/files/regular_file.h"
 #include "base/json_record.h"
 #include "devices/block/block_nbd.h"
 #include "devices/pci.h"

@@ -2,7 +2,6 @@
 
 #include <libgen.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/guest_link/file_tree.h"
 

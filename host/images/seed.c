@@ -178,29 +178,24 @@ static json_t *make_vendor_data(const struct seed *seed)
 {
     json_auto_t *configuration = make_configuration(seed);
     char *text = json_dumps(configuration, JSON_COMPACT);
-    json_t *parts = json_pack("[{s:s, s:s}, {s:s, s:s+++}]", "type", "text/cloud-config", "content",
-                              text, "type", "text/cloud-boothook", "content", seed_login_script,
-                              "prepare_login ", seed->user, "\n");
+    json_auto_t *parts = json_pack("[{s:s, s:s}, {s:s, s:s+++}]", "type", "text/cloud-config",
+                                   "content", text, "type", "text/cloud-boothook", "content",
+                                   seed_login_script, "prepare_login ", seed->user, "\n");
     free(text);
-    if (seed->is_of_clone && json_array_append_new(parts, seed_make_machine_id_part(seed)) != 0) {
-        json_decref(parts);
+    if (seed->is_of_clone && json_array_append_new(parts, seed_make_machine_id_part(seed)) != 0)
         return NULL;
-    }
     if (seed->has_program &&
         json_array_append_new(parts,
                               json_pack("{s:s, s:s+++}", "type", "text/cloud-boothook", "content",
-                                        seed_program_script(), "start ", seed->user, "\n")) != 0) {
-        json_decref(parts);
+                                        seed_program_script(), "start ", seed->user, "\n")) != 0)
         return NULL;
-    }
     if (!seed->share_count)
-        return parts;
+        return json_incref(parts);
     char *mounts = make_mount_script(seed);
     json_t *part = json_pack("{s:s, s:s?}", "type", "text/cloud-boothook", "content", mounts);
     free(mounts);
     if (mounts && json_array_append_new(parts, part) == 0)
-        return parts;
-    json_decref(parts);
+        return json_incref(parts);
     return NULL;
 }
 
@@ -241,7 +236,7 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
     auto_free char *metadata = format_json("", make_metadata(seed));
     auto_free char *network = format_json("", make_network(seed));
     auto_free char *vendor_data = format_json("#cloud-config-archive\n", make_vendor_data(seed));
-    uint8_t *image = NULL;
+    auto_free uint8_t *image = NULL;
     size_t length, program_length;
     const void *program = seed_program(&program_length);
     if (metadata && network && vendor_data) {
@@ -256,10 +251,8 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
         image = iso9660_create("CIDATA", files,
                                sizeof(files) / sizeof(files[0]) - !seed->has_program, &length);
     }
-    int r = image ? seed_write_image(path, image, length, err)
-                  : error_set(err, ENOMEM, "creating the seed '%s': out of memory", path);
-    free(image);
-    return r;
+    return image ? seed_write_image(path, image, length, err)
+                 : error_set(err, ENOMEM, "creating the seed '%s': out of memory", path);
 }
 
 int seed_write_early_script(const char *script, const char *path, struct error *err)

@@ -25,7 +25,6 @@
 #include "host/disks/qcow2_contents.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_files.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"

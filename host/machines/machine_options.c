@@ -10,7 +10,6 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/text/text_list.h"
-#include "devices/block/block_nbd.h"
 #include "vmm/boot/boot_disk.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/cpu/cpu_model.h"
@@ -39,10 +38,8 @@ static bool is_linux(const char *path)
 {
     enum { HEADER = 0x202 };
     char magic[4] = {0};
-    int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0); // a FIFO would block
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0); // a FIFO would block
     ssize_t n = fd < 0 ? -1 : pread(fd, magic, sizeof(magic), HEADER);
-    if (fd >= 0)
-        close(fd);
     return n == sizeof(magic) && memcmp(magic, "HdrS", sizeof(magic)) == 0;
 }
 

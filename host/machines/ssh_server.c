@@ -13,9 +13,7 @@
 #include "base/wait_ready.h"
 #include "devices/net/net_mac.h"
 #include "host/machines/login.h"
-#include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
-#include "host/machines/running_machine.h"
 #include "host/networks/network.h"
 #include "vmm/helpers/port_forward.h"
 

@@ -86,9 +86,8 @@ static int macvtap_open_queues(unsigned queues, int *fds, struct error *err)
         if (fds[i] >= 0)
             continue;
         r = error_set_errno(err, errno, "opening its device");
-        while (i-- > 0) {
+        while (i-- > 0)
             descriptor_close(&fds[i]);
-        }
         break;
     }
     return r;

@@ -19,7 +19,6 @@
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
-#include "devices/net/net_mac.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_dns.h"
 #include "host/networks/network_firewall.h"

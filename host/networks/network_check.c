@@ -8,7 +8,6 @@
 #include "host/networks/host_filter.h"
 #include "host/networks/network_firewall.h"
 #include "host/networks/network_internal.h"
-#include "host/networks/network_links.h"
 #include "host/networks/network_ports.h"
 #include "host/networks/network_probe.h"
 #include "host/networks/network_rules.h"

@@ -4,7 +4,6 @@
 #include <linux/netfilter.h>
 #include <string.h>
 
-#include "base/cleanup.h"
 #include "base/crc32c.h"
 #include "base/json_fields.h"
 #include "base/net/net_reach.h"

@@ -65,17 +65,15 @@ static json_t *boot_cache_list_keys(const struct login_keys *given)
 // Scripts and variables needn't be valid UTF-8.
 static json_t *boot_cache_list_texts(const char *const *texts)
 {
-    json_t *list = json_array();
+    json_auto_t *list = json_array();
     for (; texts && *texts; texts++) {
         const size_t length = strlen(*texts);
         auto_free char *text = malloc(2 * length + 1);
-        if (!text || json_array_append_new(list, json_string(hex_format((const uint8_t *)*texts,
-                                                                        length, text))) != 0) {
-            json_decref(list);
+        if (!text || json_array_append_new(
+                         list, json_string(hex_format((const uint8_t *)*texts, length, text))) != 0)
             return NULL;
-        }
     }
-    return list;
+    return json_incref(list);
 }
 
 // The key has the whole description, so that no future setting can be forgotten.

@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/files/data_dir.h"
 #include "base/json_fields.h"
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"

@@ -6,7 +6,6 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "host/disks/disk_files.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
 

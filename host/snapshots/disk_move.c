@@ -8,7 +8,6 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
-#include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"

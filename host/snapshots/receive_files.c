@@ -12,7 +12,6 @@
 #include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshot_tree.h"
-#include "host/snapshots/snapshots_internal.h"
 #include "host/snapshots/transfer_internal.h"
 #include "vmm/config/guest_hardware.h"
 

@@ -6,13 +6,10 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/cleanup.h"
-#include "base/files/file_range.h"
 #include "devices/block/block_overlay.h"
 #include "host/images/image_store.h"
 #include "host/machines/copy_identity.h"
 #include "host/machines/login.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
 #include "host/snapshots/snapshot_description.h"

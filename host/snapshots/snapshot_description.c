@@ -5,13 +5,11 @@
 #include <string.h>
 #include <sys/stat.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "host/machines/disk_growth.h"
 #include "host/machines/machine_files.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_seal.h"

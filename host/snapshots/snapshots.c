@@ -14,7 +14,6 @@
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/files/confined_path.h"
-#include "base/files/data_dir.h"
 #include "base/files/directory_names.h"
 #include "base/files/file_stamp.h"
 #include "base/json_fields.h"

@@ -16,7 +16,6 @@
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/snapshot/snapshot_format.h"
 #include "migrate/write_back.h"
-#include "vmm/machine_hotplug.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
 #include "vmm/used_pages.h"

@@ -10,7 +10,6 @@
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/sync_directory.h"
-#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/process/fatal_signal.h"
 #include "base/sandbox/sandbox.h"

@@ -13,7 +13,6 @@
 #include "base/units.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_memory.h"

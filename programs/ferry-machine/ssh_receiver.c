@@ -19,7 +19,6 @@
 #include "base/process/run_program.h"
 #include "host/machines/host_path.h"
 #include "host/machines/incoming_check.h"
-#include "host/machines/machine_options.h"
 #include "host/machines/peer_request.h"
 #include "host/snapshots/snapshots.h"
 #include "migrate/channel.h"

@@ -52,12 +52,11 @@ static int api(const struct subcommand *command, void *values, struct error *err
     if (!method || !api_method_is_served(method))
         return options_usage_error(
             command, "there is no method '%s': `ferry cluster api` lists them", *words);
-    json_t *result = NULL, *params = json_object();
-    if (api_read_params(method, words + 1, params, err)) {
-        json_decref(params);
+    json_auto_t *params = json_object();
+    json_t *result = NULL;
+    if (api_read_params(method, words + 1, params, err))
         return options_usage_error(command, "%s", err->message);
-    }
-    int r = daemon_call(common, method->name, params, &result, err);
+    int r = daemon_call(common, method->name, json_incref(params), &result, err);
     if (!r)
         output_answer(result, common->format, NULL);
     return r;

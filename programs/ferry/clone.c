@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/cleanup.h"
-#include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "host/clones/clone.h"
 #include "host/machines/login.h"
@@ -17,7 +16,6 @@
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/cluster/vm_clone.h"
-#include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/kill.h"
 #include "programs/ferry/text/output.h"

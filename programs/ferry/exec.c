@@ -67,17 +67,14 @@ static int exec_read_input(json_t **input, struct error *err)
 static int exec_start_command(const struct common_options *common, char **arguments,
                               bool interactive, json_int_t *pid, struct error *err)
 {
-    json_t *input = NULL, *result = NULL, *list = json_array();
+    json_auto_t *input = NULL, *result = NULL, *list = json_array();
     int r = interactive ? exec_read_input(&input, err) : 0;
     for (char **argument = arguments + 2; *argument && r == 0; argument++)
         if (json_array_append_new(list, json_string(*argument)) != 0)
             r = error_set(err, EINVAL, "the argument '%s' is not valid UTF-8", *argument);
-    if (r) {
-        json_decref(input);
-        json_decref(list);
+    if (r)
         return r;
-    }
-    json_t *command = json_pack("{s:s, s:o, s:b, s:o*}", "path", arguments[1], "arg", list,
+    json_t *command = json_pack("{s:s, s:O, s:b, s:O*}", "path", arguments[1], "arg", list,
                                 "capture-output", 1, "input-data", input);
     // The agent answers when it has all of the input.
     r = command ? agent_link_call(common, arguments[0], "guest-exec", command, AGENT_OUTPUT_MS,
@@ -86,7 +83,6 @@ static int exec_start_command(const struct common_options *common, char **argume
     *pid = json_integer_value(json_object_get(result, "pid"));
     if (r == 0 && *pid <= 0)
         r = error_set(err, EPROTO, "the guest agent's answer is invalid");
-    json_decref(result);
     return r;
 }
 

@@ -1,7 +1,6 @@
 // ferry inspect
 #include <stdio.h>
 
-#include "base/text/text_list.h"
 #include "host/machines/next_start.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"

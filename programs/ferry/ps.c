@@ -24,7 +24,6 @@
 #include "programs/ferry/access/agent_access.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_access.h"
-#include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/port.h"
 #include "programs/ferry/ps.h"

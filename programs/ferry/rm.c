@@ -13,7 +13,6 @@
 #include "host/guest/command_record.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/machine_client.h"
-#include "host/machines/machine_kill.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/supervisor.h"
 #include "host/snapshots/snapshots.h"

@@ -20,7 +20,6 @@
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/commands.h"
-#include "programs/ferry/options/cpu_options.h"
 #include "programs/ferry/options/set_options.h"
 #include "programs/ferry/report/set_report.h"
 #include "programs/ferry/start.h"

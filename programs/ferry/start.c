@@ -7,7 +7,6 @@
 #include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_command.h"
-#include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/vm.h"

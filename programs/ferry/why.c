@@ -69,16 +69,14 @@ static int why_elsewhere(int fd, void *opaque, struct error *err)
 {
     char *text = NULL;
     size_t length = 0;
-    json_t *answer = bounded_read(fd, CONTROL_LINE_LIMIT, &text, &length) == 0
-                         ? json_loadb(text, length, 0, NULL)
-                         : NULL;
+    json_auto_t *answer = bounded_read(fd, CONTROL_LINE_LIMIT, &text, &length) == 0
+                              ? json_loadb(text, length, 0, NULL)
+                              : NULL;
     free(text);
     close(fd);
-    if (!json_is_object(answer)) {
-        json_decref(answer);
+    if (!json_is_object(answer))
         return error_set(err, EPROTO, "the machine's host has sent no result");
-    }
-    return why_finish(opaque, answer, err);
+    return why_finish(opaque, json_incref(answer), err);
 }
 
 static int why_in_cluster(const char *name, void *opaque, struct error *err)

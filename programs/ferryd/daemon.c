@@ -8,7 +8,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/confined_path.h"
@@ -163,19 +162,17 @@ static uint64_t memory_of_host(void)
 // Copies the facts that the operator gave, and adds those about the CPU.
 static int take_facts(struct host_daemon *daemon, const json_t *given, struct error *err)
 {
-    json_t *facts = given ? json_deep_copy(given) : json_object();
+    json_auto_t *facts = given ? json_deep_copy(given) : json_object();
     int r = facts ? facts_add_cpu(facts, err) : error_set(err, ENOMEM, "out of memory");
-    if (r) {
-        json_decref(facts);
+    if (r)
         return r;
-    }
     // Keep machines from reading the key files. The cluster's own keys need no rule, because their
     // directory is marked as private.
     if (!daemon->options.own_tls)
         path_policy_protect(facts, daemon->options.key);
     path_policy_protect(facts, daemon->options.web_key);
     json_decref(daemon->options.facts);
-    daemon->options.facts = facts;
+    daemon->options.facts = json_incref(facts);
     return 0;
 }
 

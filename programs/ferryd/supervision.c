@@ -4,7 +4,6 @@
 #include <stdio.h>
 
 #include "base/clock.h"
-#include "base/log.h"
 
 // Watchdog pings per watchdog timeout.
 enum { SIGNS_IN_TIME = 3 };

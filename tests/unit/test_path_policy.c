@@ -14,7 +14,7 @@ static json_t *make_facts(void)
     json_t *facts =
         json_loads("{\"pools\": [{\"name\": \"disks\", \"path\": \"/srv/disks\", \"shared\": true},"
                    "{\"name\": \"san\", \"type\": \"lvm\", \"path\": \"/dev/vg0\"},"
-                   "{\"name\": \"far\", \"type\": \"nbd\", \"path\": \"nbd://10.0.0.1?x=1\"}]}",
+                   "{\"name\": \"far\", \"type\": \"nbd\", \"path\": \"nbd://10.0.0.1\"}]}",
                    0, NULL);
     ck_assert_int_eq(path_policy_add_directory(facts, "operator=/srv/iso/,ro", &err), 0);
     ck_assert_int_eq(path_policy_add_directory(facts, "operator=/srv/vm", &err), 0);
@@ -59,7 +59,7 @@ static const struct {
     {"\"disks\": [{\"path\": \"disks:a\", \"format\": \"qcow2\", \"backing\": [\"/etc/shadow\"]}]",
      "operator", NULL},
     {"\"disks\": [{\"path\": \"san:web\"}]", "operator", "/dev/vg0/web"},
-    {"\"disks\": [{\"path\": \"far:web\"}]", "operator", "nbd://10.0.0.1/web?x=1"},
+    {"\"disks\": [{\"path\": \"far:web\"}]", "operator", "nbd://10.0.0.1/web"},
     {"\"disks\": [{\"path\": \"far:web?socket=/run/x\"}]", "operator", NULL},
     {"\"disks\": [{\"path\": \"nbd://10.0.0.1/web\"}]", "operator", NULL},
     {"\"disks\": [{\"path\": \"nbd://10.0.0.1/web\"}]", "local", "nbd://10.0.0.1/web"},

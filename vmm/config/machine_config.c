@@ -12,7 +12,6 @@
 #include "devices/net/net_mac.h"
 #include "devices/virtio/virtio_vsock.h"
 #include "vmm/config/machine_config_internal.h"
-#include "vmm/config/machine_limits.h"
 #include "vmm/layout.h"
 
 // The command line has 64 KiB below 1 MiB, including its terminating zero (vmm/layout.h). "_PORT"

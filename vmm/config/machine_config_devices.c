@@ -216,14 +216,12 @@ json_t *disk_config_to_json(const struct disk_config *disk)
 
 json_t *config_write_disks(const struct machine_config *config)
 {
-    json_t *array = json_array();
+    json_auto_t *array = json_array();
     for (unsigned i = 0; i < config->disk_count; i++) {
-        if (json_array_append_new(array, disk_config_to_json(&config->disks[i])) != 0) {
-            json_decref(array);
+        if (json_array_append_new(array, disk_config_to_json(&config->disks[i])) != 0)
             return NULL;
-        }
     }
-    return array;
+    return json_incref(array);
 }
 
 static const char *const net_kind_names[] = {[NET_TAP] = "tap",
@@ -368,18 +366,6 @@ int config_read_nets(struct machine_config *config, const json_t *value, struct 
     return config_read_list(config, value, config_read_net, err);
 }
 
-// Writes a list with commas as an array.
-static json_t *write_list(const char *list)
-{
-    json_t *array = json_array();
-    while (list && *list) {
-        size_t length = strcspn(list, ",");
-        json_array_append_new(array, json_stringn(list, length));
-        list += length + (list[length] == ',');
-    }
-    return array;
-}
-
 json_t *net_config_to_json(const struct net_config *net)
 {
     static const uint8_t derived[6];
@@ -394,9 +380,9 @@ json_t *net_config_to_json(const struct net_config *net)
                                  json_string(net->interface));
         r |= json_object_set_new(object, "queues", json_integer(net->queues));
     } else if (net->kind == NET_USER) {
-        r |= json_object_set_new(object, "forward", write_list(net->forwards));
+        r |= json_object_set_new(object, "forward", json_list_split(net->forwards, ','));
         if (net->allow)
-            r |= json_object_set_new(object, "allow", write_list(net->allow));
+            r |= json_object_set_new(object, "allow", json_list_split(net->allow, ','));
     } else {
         r |= json_object_set_new(object, "path", json_string(net->interface));
         r |= json_object_set_new(object, "listen", json_boolean(net->listens));
@@ -404,7 +390,7 @@ json_t *net_config_to_json(const struct net_config *net)
     if (net->kind == NET_NAMED)
         card_rules_to_json(&net->rules, object);
     if (net->kind == NET_NAMED && net->forwards)
-        r |= json_object_set_new(object, "forward", write_list(net->forwards));
+        r |= json_object_set_new(object, "forward", json_list_split(net->forwards, ','));
     if (!machine_limits_are_none(&net->limits))
         r |= json_object_set_new(object, "limits", machine_limits_to_json(&net->limits));
     if (net->link_down)
@@ -416,14 +402,12 @@ json_t *net_config_to_json(const struct net_config *net)
 
 json_t *config_write_nets(const struct machine_config *config)
 {
-    json_t *array = json_array();
+    json_auto_t *array = json_array();
     for (unsigned i = 0; i < config->net_count; i++) {
-        if (json_array_append_new(array, net_config_to_json(&config->nets[i])) != 0) {
-            json_decref(array);
+        if (json_array_append_new(array, net_config_to_json(&config->nets[i])) != 0)
             return NULL;
-        }
     }
-    return array;
+    return json_incref(array);
 }
 
 // ---- origins ----

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/wait_ready.h"
 
 enum {
     // The agent keeps up to 16 MiB of each output of a command, and sends them as Base64.
@@ -71,18 +72,10 @@ void agent_client_close(struct agent_client *c)
 static int agent_client_await(const struct agent_client *c, short events, uint64_t deadline,
                               struct error *err)
 {
-    struct pollfd state = {.fd = c->fd, .events = events};
-    for (;;) {
-        uint64_t now = clock_monotonic_ns();
-        int left_ms = now < deadline ? (int)((deadline - now) / NSEC_PER_MSEC) + 1 : 0;
-        int n = poll(&state, 1, left_ms);
-        if (n > 0)
-            return 0;
-        if (n < 0 && errno != EINTR)
-            return error_set_errno(err, errno, "waiting for the guest agent");
-        if (n == 0 && clock_monotonic_ns() >= deadline)
-            return error_set(err, ETIMEDOUT, "the guest agent doesn't answer");
-    }
+    int r = wait_ready(c->fd, events, deadline);
+    if (r == -ETIMEDOUT)
+        return error_set(err, ETIMEDOUT, "the guest agent doesn't answer");
+    return r ? error_set_errno(err, -r, "waiting for the guest agent") : 0;
 }
 
 static int agent_client_connection_ended(struct error *err)

@@ -18,7 +18,6 @@
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/disks/variables_owner.h"
-#include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"

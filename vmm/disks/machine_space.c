@@ -7,7 +7,6 @@
 
 #include "base/log.h"
 #include "vmm/machine_internal.h"
-#include "vmm/machine_migration.h"
 
 // Time until the next attempt. It doubles each time.
 enum { FIRST_WAIT_MS = 500, WAIT_LIMIT_MS = 30000 };

@@ -21,7 +21,6 @@
 #include "base/control/descriptor_message.h"
 #include "base/retry.h"
 #include "base/sandbox/helper_process.h"
-#include "devices/block/block_nbd.h"
 #include "devices/block/rbd_library.h"
 #include "devices/block/rbd_server.h"
 #include "vmm/disks/disk_epoch.h"
@@ -123,16 +122,11 @@ static void helper_rbd_release(struct rbd_helper *h)
     rbd_server_continue(&h->server, false);
 }
 
-static void close_lock_socket(struct rbd_helper *h)
-{
-    descriptor_close(&h->lock_socket);
-}
-
 static void serve_lock_socket(struct rbd_helper *h)
 {
     struct lock_helper_request request;
     if (!lock_helper_receive(h->lock_socket, &request))
-        close_lock_socket(h);
+        descriptor_close(&h->lock_socket);
     else if (request.action == LOCK_HELPER_CLAIM)
         helper_rbd_claim(h, &request);
     else
@@ -147,7 +141,7 @@ static bool receive_lock_socket(struct rbd_helper *h)
     ssize_t n = descriptor_message_receive(h->control, text, sizeof(text), &fd, 0);
     if (n <= 0)
         return false;
-    close_lock_socket(h);
+    descriptor_close(&h->lock_socket);
     h->lock_socket = fd;
     rbd_server_lock_on_request(&h->server); // before its first claim the machine writes nothing
     return true;

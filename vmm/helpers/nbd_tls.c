@@ -10,10 +10,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/bytes.h"
 #include "base/clock.h"
 #include "base/net/byte_pump.h"
-#include "base/text/hex.h"
 #include "base/tls/gnutls_library.h"
 #include "base/tls/tls_stream.h"
 

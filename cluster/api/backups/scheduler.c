@@ -9,7 +9,6 @@
 #include "cluster/api/backups/backups.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/store/client/store_backup.h"
-#include "cluster/worker/cluster_copy.h"
 #include "host/backups/backup.h"
 #include "vmm/config/cluster_description.h"
 

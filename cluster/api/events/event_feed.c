@@ -9,7 +9,6 @@
 #include "base/array.h"
 #include "base/background.h"
 #include "base/clock.h"
-#include "base/log.h"
 #include "cluster/api/events/events.h"
 
 enum { RETRY_MS = 200 };

@@ -6,7 +6,6 @@
 #include "base/tls/certificates.h"
 #include "cluster/api/methods.h"
 #include "cluster/member/member.h"
-#include "cluster/store/client/store_admin.h"
 
 enum { SECONDS_OF_A_YEAR = 365 * 24 * 3600 };
 

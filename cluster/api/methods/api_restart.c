@@ -15,7 +15,6 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/quota.h"
 #include "cluster/records/storage_proofs.h"
-#include "host/machines/machine_trial.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 

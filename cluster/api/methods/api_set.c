@@ -6,7 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "cluster/agent/deadline.h"
@@ -14,7 +13,6 @@
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/record_rules.h"
 #include "cluster/records/constraints.h"
-#include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/machine_slots.h"

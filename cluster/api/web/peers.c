@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/log.h"
 #include "base/net/tcp.h"
 #include "cluster/api/web/web_internal.h"
 #include "cluster/store/net/connection.h"

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/log.h"
@@ -51,10 +52,9 @@ struct etcd_change etcd_copy_change_in(const char *prefix, const json_t *answer)
     const json_t *object = json_array_get(json_object_get(answer, "kvs"), 0);
     struct etcd_change change = {0};
     struct store_key_value kv;
-    uint8_t *buffer = NULL;
+    auto_free uint8_t *buffer = NULL;
     if (object && etcd_key_value(prefix, object, &kv, &buffer) == 0)
         change = change_of(kv.mod_revision, kv.value);
-    free(buffer);
     return change;
 }
 
@@ -263,16 +263,14 @@ static int etcd_copy_take_event(struct etcd_copy *copy, const json_t *event, str
     struct mvcc *mvcc = &current(copy)->mvcc;
     const char *type = json_string_value(json_object_get(event, "type"));
     struct store_key_value kv;
-    uint8_t *buffer;
+    auto_free uint8_t *buffer = NULL;
     int r = etcd_key_value(copy->prefix, json_object_get(event, "kv"), &kv, &buffer);
     uint64_t revision = r ? 0 : kv.mod_revision;
     if (!r && !etcd_copy_is_continued(copy, &kv))
         r = -ESTALE;
     // A member of etcd that lags behind can also send older changes than it was asked for.
-    if (r || revision <= batch->before) {
-        free(buffer);
+    if (r || revision <= batch->before)
         return r;
-    }
     if (revision > copy->through) {
         // The previous revision is complete.
         if (copy->through > mvcc->revision && batch->sub)
@@ -285,7 +283,6 @@ static int etcd_copy_take_event(struct etcd_copy *copy, const json_t *event, str
         r = key && mvcc_newest(key) ? mvcc_delete(mvcc, revision, batch->sub++, key) : 0;
     else
         r = mvcc_put(mvcc, revision, batch->sub++, kv.key, kv.value, 0, NULL);
-    free(buffer);
     return r;
 }
 

@@ -4,7 +4,6 @@
 #include <sys/param.h>
 #include <sys/socket.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/net/curl_library.h"

@@ -1,7 +1,6 @@
 #include "host/backups/restic/index.h"
 
 #include "base/array.h"
-#include "base/cleanup.h"
 #include "host/backups/restic/scan.h"
 
 enum { INDEX_FILE_LIMIT = 256 << 20, BLOBS_LIMIT = 1 << 28, FIRST_TABLE_SIZE = 1024 };

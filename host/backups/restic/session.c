@@ -18,7 +18,8 @@ enum {
     KEY_FIELD_SIZE = 1024,
 };
 
-struct restic_session restic_session_copy(const struct restic_session *session)
+// Returns a session for another thread.
+static struct restic_session restic_session_copy(const struct restic_session *session)
 {
     struct restic_session copy = {.storage = session->storage, .key = session->key};
     copy.storage.connection = NULL;
@@ -57,9 +58,10 @@ static int session_fetch(struct restic_session *session, const char *folder,
     return restic_id_compare(&found, id) ? session_explain(folder, id, -EBADMSG, err) : 0;
 }
 
-int restic_session_load(struct restic_session *session, const char *folder,
-                        const struct restic_id *id, size_t limit, struct byte_reader *text,
-                        struct error *err)
+// Loads a file of at most `limit` bytes. `text` is valid until the session's next use.
+static int restic_session_load(struct restic_session *session, const char *folder,
+                               const struct restic_id *id, size_t limit, struct byte_reader *text,
+                               struct error *err)
 {
     int r = session_fetch(session, folder, id, limit, err);
     if (r)
@@ -75,8 +77,9 @@ int restic_session_load(struct restic_session *session, const char *folder,
     return session_explain(folder, id, r, err);
 }
 
-int restic_session_save(struct restic_session *session, const char *folder, const void *text,
-                        size_t length, struct restic_id *id, struct error *err)
+// Compresses, encrypts and saves JSON text, and returns the new file's name in *id.
+static int restic_session_save(struct restic_session *session, const char *folder, const void *text,
+                               size_t length, struct restic_id *id, struct error *err)
 {
     struct byte_writer *out = &session->stored;
     byte_writer_reset(out);

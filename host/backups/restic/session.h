@@ -18,8 +18,6 @@ struct restic_session {
     struct byte_writer stored, plain; // buffers for the last file or blob
 };
 
-// Returns a session for another thread.
-struct restic_session restic_session_copy(const struct restic_session *session);
 void restic_session_free(struct restic_session *session);
 
 // Finds the master key, and checks the repository's version. *derived is what scrypt has made of
@@ -28,15 +26,8 @@ void restic_session_free(struct restic_session *session);
 int restic_session_open(struct restic_session *session, const char *password,
                         struct restic_key *derived, struct error *err);
 
-// Compresses, encrypts and saves JSON text, and returns the new file's name in *id.
-int restic_session_save(struct restic_session *session, const char *folder, const void *text,
-                        size_t length, struct restic_id *id, struct error *err);
 int restic_session_save_json(struct restic_session *session, const char *folder,
                              const json_t *object, struct restic_id *id, struct error *err);
-// Loads a file of at most `limit` bytes. `text` is valid until the session's next use.
-int restic_session_load(struct restic_session *session, const char *folder,
-                        const struct restic_id *id, size_t limit, struct byte_reader *text,
-                        struct error *err);
 
 struct restic_visit {
     const char *folder;

@@ -58,7 +58,7 @@ static int write_keys(int box, const struct published_image *image, const char *
                       struct error *err)
 {
     bool any = false;
-    int ring = openat(box, "keys", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    auto_close int ring = openat(box, "keys", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     int r = ring < 0 ? error_set_errno(err, errno, "creating a key ring") : 0;
     for (int i = 0; i < KEYS_LIMIT && image->keys[i] && !r; i++) {
         r = add_key(ring, image->keys[i], err);
@@ -66,8 +66,6 @@ static int write_keys(int box, const struct published_image *image, const char *
         if (r == -ENOENT)
             r = 0;
     }
-    if (ring >= 0)
-        close(ring);
     return !r && !any ? refuse_without_key(image, what, err) : r;
 }
 

@@ -5,7 +5,6 @@
 
 #include "base/clock.h"
 #include "programs/ferry/access/agent_access.h"
-#include "programs/ferry/command.h"
 
 enum {
     THREADS = 16,

@@ -119,7 +119,7 @@ static void backups_add_row(struct table *table, const json_t *summary)
     table_add(table, "%s", output_text_of(summary, "repository"));
 }
 
-void backups_print_list(const json_t *list, const struct common_options *common)
+static void backups_print_list(const json_t *list, const struct common_options *common)
 {
     static const struct table_column columns[] = {
         {.title = "ID"},

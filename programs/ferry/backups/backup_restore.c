@@ -4,7 +4,6 @@
 
 #include "base/json_fields.h"
 #include "base/process/terminal.h"
-#include "base/units.h"
 #include "host/backups/backup_hosts.h"
 #include "host/machines/host_path.h"
 #include "host/machines/machine_spawn.h"

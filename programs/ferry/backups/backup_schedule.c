@@ -13,7 +13,6 @@
 #include "programs/ferry/backups/in_cluster.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/command.h"
-#include "programs/ferry/command_group.h"
 #include "programs/ferry/text/output.h"
 
 struct schedule_options {

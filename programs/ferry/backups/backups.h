@@ -93,4 +93,3 @@ int backups_drop_schedules(const char *runtime_dir, const char *name, struct err
 void backups_print_made(const json_t *summary, int format);
 // Prints "NAME: backup ID of DATE " and `outcome`, or the summary as JSON.
 void backups_print(const json_t *summary, const char *outcome, int format);
-void backups_print_list(const json_t *list, const struct common_options *common);

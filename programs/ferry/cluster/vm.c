@@ -8,7 +8,6 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
-#include "base/ids.h"
 #include "cluster/records/records.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_net.h"

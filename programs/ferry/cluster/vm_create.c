@@ -236,7 +236,8 @@ static json_t *vm_create_describe(struct create_options *o, const char *name, st
 
 static int vm_create_machine(struct create_options *o, const char *name, struct error *err)
 {
-    json_t *result = NULL, *params = json_pack("{s:s}", "name", name);
+    json_auto_t *params = json_pack("{s:s}", "name", name);
+    json_t *result = NULL;
     int r = vm_create_check_name(name, err);
     if (!r && o->machine.image)
         add_own_keys(&o->machine.options.login);
@@ -244,10 +245,8 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         r = request_description(o, params, err);
     else if (!r && json_object_set_new(params, "description", vm_create_describe(o, name, err)))
         r = -err->code;
-    if (r) {
-        json_decref(params);
+    if (r)
         return r;
-    }
     json_object_set_new(params, "start", json_boolean(!o->stopped));
     if (json_object_size(o->placement.constraints))
         json_object_set(params, "placement", o->placement.constraints);
@@ -265,10 +264,9 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         json_object_set_new(params, "tenant", json_string(o->tenant));
     if (o->dry_run) {
         output_json(params);
-        json_decref(params);
         return 0;
     }
-    r = daemon_call(&o->vm.common, "vm.create", params, &result, err);
+    r = daemon_call(&o->vm.common, "vm.create", json_incref(params), &result, err);
     char full[DAEMON_NAME_SIZE];
     snprintf(full, sizeof(full), "%s%s%s", o->tenant ? o->tenant : "", o->tenant ? "/" : "", name);
     if (o->machine.image && !o->vm.timeout)

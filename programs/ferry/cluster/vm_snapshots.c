@@ -3,8 +3,6 @@
 #include <fcntl.h>
 #include <string.h>
 
-#include "base/cleanup.h"
-#include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "cluster/api/streams/snapshot_stream.h"
 #include "host/snapshots/disk_export.h"

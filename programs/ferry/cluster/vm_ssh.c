@@ -9,7 +9,6 @@
 #include "base/net/byte_pump.h"
 #include "base/retry.h"
 #include "host/images/seed.h"
-#include "host/machines/ssh_server.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/access/machine_link.h"
 #include "programs/ferry/text/output.h"

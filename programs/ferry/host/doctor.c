@@ -3,7 +3,6 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/json_fields.h"
 #include "base/text/wrapped_text.h"
 #include "host/diagnose/host_facts.h"
 #include "host/diagnose/self_test.h"

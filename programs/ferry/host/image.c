@@ -8,7 +8,6 @@
 #include "base/cleanup.h"
 #include "host/images/catalogue.h"
 #include "host/machines/saved_machine.h"
-#include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_image.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/text/output.h"
@@ -211,17 +210,16 @@ static int cli_image_search(const struct subcommand *command, void *values, stru
     const struct common_options *common = values;
     const char *text = common->arguments[0] ? common->arguments[0] : "", *name;
     auto_catalogue struct catalogue catalogue = {0};
-    json_t *entry, *found = json_object();
+    json_auto_t *found = json_object();
+    json_t *entry;
     int r = catalogue_load(&catalogue, err);
-    if (r) {
-        json_decref(found);
+    if (r)
         return r;
-    }
     json_object_foreach (catalogue.images, name, entry) {
         if (strstr(name, text) || strcasestr(output_text_of(entry, "title"), text))
             json_object_set(found, name, entry);
     }
-    output_answer(found, common->format, image_print_found);
+    output_answer(json_incref(found), common->format, image_print_found);
     return 0;
 }
 

@@ -11,7 +11,6 @@
 #include "host/snapshots/disk_export.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/vm_snapshots.h"
-#include "programs/ferry/command.h"
 #include "programs/ferry/text/output.h"
 
 struct export_options {

@@ -7,7 +7,6 @@
 #include "host/machines/host_path.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
-#include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/cluster_access.h"

@@ -9,7 +9,6 @@
 #include "host/machines/machine_descriptions.h"
 #include "host/machines/next_start.h"
 #include "host/snapshots/disk_export.h"
-#include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/freeze_access.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"

@@ -7,7 +7,6 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/cleanup.h"
 #include "base/process/run_program.h"
 #include "base/process/terminal.h"
 #include "host/machines/forwarding.h"
@@ -16,7 +15,6 @@
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/machine_snapshot.h"
 #include "host/snapshots/snapshot_clone.h"
-#include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_export.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/daemon_access.h"

@@ -213,9 +213,8 @@ static void connect_ssh(struct view *v)
     v->ssh_begin = clock_monotonic_ns();
     v->greeted = false;
     if (v->ssh >= 0 && connect(v->ssh, (struct sockaddr *)&address, sizeof(address)) != 0 &&
-        errno != EINPROGRESS) {
+        errno != EINPROGRESS)
         descriptor_close(&v->ssh);
-    }
 }
 
 // Both sides may send their greeting first.

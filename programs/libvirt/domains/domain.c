@@ -8,7 +8,6 @@
 #include "base/clock.h"
 #include "base/crc32c.h"
 #include "base/files/replace_file.h"
-#include "devices/net/net_mac.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_location.h"
 #include "host/machines/running_machine.h"

@@ -2,7 +2,6 @@
 #include <ctype.h>
 #include <errno.h>
 
-#include "base/cleanup.h"
 #include "base/text/hex.h"
 #include "base/units.h"
 #include "host/images/import/appliance_rules.h"

@@ -2,7 +2,6 @@
 #include <inttypes.h>
 
 #include "devices/net/net_mac.h"
-#include "programs/libvirt/domains/definition.h"
 #include "programs/libvirt/domains/variables.h"
 #include "programs/libvirt/networks/networks.h"
 

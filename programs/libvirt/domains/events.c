@@ -4,7 +4,6 @@
 #include <signal.h>
 #include <sys/socket.h>
 
-#include "base/cleanup.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "programs/libvirt/procedures.h"

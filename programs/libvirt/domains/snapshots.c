@@ -12,7 +12,6 @@
 #include "host/snapshots/snapshots.h"
 #include "programs/libvirt/domains/domain_xml.h"
 #include "programs/libvirt/domains/vnc_port.h"
-#include "programs/libvirt/objects.h"
 #include "programs/libvirt/procedures.h"
 
 enum {

@@ -13,7 +13,6 @@
 #include "base/net/byte_pump.h"
 #include "base/process/process_spawn.h"
 #include "base/retry.h"
-#include "base/wait_ready.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/screen_client.h"
 #include "migrate/channel.h"

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/cleanup.h"
-#include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
 #include "base/process/run_program.h"
 #include "host/disks/disk_files.h"
