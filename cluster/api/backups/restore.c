@@ -177,10 +177,10 @@ static int restore_decide_known(struct restoring *restoring)
                          "'%s' may come back with host '%s', and with newer disks: `ferry vm why` "
                          "has the steps that replace it, and --name restores a copy",
                          name, entry->owner.holder.host);
-    return error_refuse(
-        &call->err, "exists", EEXIST,
-        "there is a machine named '%s': restore a copy with --name, or delete the machine first",
-        name);
+    return error_refuse(&call->err, "exists", EEXIST,
+                        "there is a machine named '%s': restore a copy with --name, or first "
+                        "remove the machine with `ferry rm --keep-disks`",
+                        name);
 }
 
 // Missing records don't prove that the original is gone: it may be in another cluster.

@@ -252,8 +252,10 @@ static int disk_move_run(const struct subcommand *command, void *values, struct 
     if (r == -ENOENT && disk_is_in_cluster(common, common->arguments[0]))
         return error_set(err, ENOTSUP,
                          "a cluster's machines don't have `ferry disk move`: use `ferry migrate "
-                         "NAME HOST --offline` for another host, or `ferry disk export` and `ferry "
-                         "set --disk` for another path");
+                         "NAME HOST --offline` for another host. For another pool, stop the "
+                         "machine, back it up, and run "
+                         "`ferry rm NAME --keep-disks` (which deletes its snapshots) and `ferry vm "
+                         "backup restore NAME --pool POOL --accept-settings`");
     if (!r)
         output_name(path, "moved", common->format);
     return r;
