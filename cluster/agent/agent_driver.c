@@ -507,7 +507,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
     agent_slot_explain_silence(slot);
-    agent_slot_explain_storage(slot);
+    agent_slot_explain_storage(slot, host_storage_missing_file(&driver->storage, slot->uuid));
     hung_starts_check(driver, slot);
     stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     agent_slot_report_storage(slot, &driver->storage);

@@ -117,7 +117,7 @@ void agent_slot_explain_silence(struct agent_slot *slot)
                  "process with `ferry kill`");
 }
 
-void agent_slot_explain_storage(struct agent_slot *slot)
+void agent_slot_explain_storage(struct agent_slot *slot, const char *missing_file)
 {
     struct local_report *report = &slot->report;
     if (report->view.process != LOCAL_LOST)
@@ -129,6 +129,11 @@ void agent_slot_explain_storage(struct agent_slot *slot)
         snprintf(report->reason, sizeof(report->reason),
                  "it runs, but can't start again or migrate while the ferryd.conf of its host "
                  "lacks the local pool of its disks");
+    else if (*missing_file && report->view.process == LOCAL_LIVE && !report->is_blocked)
+        snprintf(report->reason, sizeof(report->reason),
+                 MISSING_FILE_REASON
+                 " '%.80s' no longer exists: put it back, or remove it with `ferry set`",
+                 missing_file);
     else
         return;
     report->is_blocked = true;

@@ -22,7 +22,7 @@
 enum { ENTRIES_LIMIT = 1000, KEY_LIMIT = 256, OUTPUT_LIMIT = 1 << 20 };
 enum { SURVEY_BYTES_LIMIT = 256 << 10 };
 #define INTERVAL_NS (60 * NSEC_PER_SEC)
-#define RETRY_NS    (10 * NSEC_PER_SEC)  // the interval while a marker is missing
+#define RETRY_NS    (10 * NSEC_PER_SEC)  // the interval while a marker or a file is missing
 #define PENDING_NS  (5 * NSEC_PER_SEC)   // how long a new proof waits for the other hosts
 #define ATTEMPT_NS  (600 * NSEC_PER_SEC) // between comparisons of locks that have failed
 
@@ -66,14 +66,16 @@ static void host_storage_learn_hosts(struct host_storage *storage, const struct 
     storage->publishes_survey = publishes;
 }
 
-// Adds the files that one of the machine's configurations has in this host's pools.
-static void host_storage_list_files(json_t *files, const struct record_view *all,
+// Adds the files that one of the machine's configurations has in this host's pools, and sets
+// `needed` to the names of those that should already exist.
+static void host_storage_list_files(json_t *files, json_t *needed, const struct record_view *all,
                                     const struct machine_entry *entry, const char *text,
                                     const char *host, const json_t *facts)
 {
     const bool is_holder = strcmp(whereabouts_holder(&entry->owner), host) == 0;
     auto_whereabouts struct whereabouts where = {0};
     whereabouts_declared(&where, all, entry, text, host);
+    json_array_clear(needed);
     for (const struct resource *one = where.resources; one < where.resources + where.count; one++) {
         const json_t *pool = whereabouts_pool_of(facts, one->name);
         char path[PATH_MAX];
@@ -83,6 +85,8 @@ static void host_storage_list_files(json_t *files, const struct record_view *all
         if (one->kind & RESOURCES_DATA && (is_holder || one->is_new))
             json_object_set_new(file, "is_new", json_boolean(one->is_new));
         json_object_set_new(files, one->name, file);
+        if (!one->is_new && one->kind != RESOURCE_VARIABLES)
+            json_array_append_new(needed, json_string(one->name));
     }
 }
 
@@ -100,11 +104,12 @@ static json_t *host_storage_learn_machine(const struct host_storage *storage,
     json_t *known = json_object_get(storage->uses, entry->uuid);
     if (json_field_number(known, "version") == version)
         return json_incref(known);
-    json_t *files = json_object();
-    host_storage_list_files(files, all, entry, entry->machine.description, host, facts);
+    json_t *files = json_object(), *needed = json_array();
+    host_storage_list_files(files, needed, all, entry, entry->machine.description, host, facts);
     if (entry->machine.next)
-        host_storage_list_files(files, all, entry, entry->machine.next, host, facts);
-    return json_pack("{s:I, s:o}", "version", (json_int_t)version, "files", files);
+        host_storage_list_files(files, needed, all, entry, entry->machine.next, host, facts);
+    return json_pack("{s:I, s:I, s:o, s:o}", "version", (json_int_t)version, "since",
+                     (json_int_t)clock_boottime_ns(), "files", files, "needed", needed);
 }
 
 // Whether a host or a machine's record still relies on a directory's proof from 0.4.0. A client
@@ -329,6 +334,29 @@ static bool host_storage_is_shared(const json_t *entry, const json_t *summary)
     return json_field_flag(json_object_get(proofs, json_field_text(entry, "proof")), "shared");
 }
 
+// Updates each machine's "missing" file for one pool. A worker that is older than the machine's
+// records may have looked before the file was created.
+static void host_storage_take_missing(struct host_storage *storage, const char *key,
+                                      const json_t *missing)
+{
+    const char *uuid;
+    json_t *use, *name;
+    size_t i;
+    json_object_foreach (storage->uses, uuid, use) {
+        if (!missing || json_field_number(use, "since") > storage->started_at)
+            continue;
+        json_array_foreach (json_object_get(use, "needed"), i, name) {
+            const char *text = json_string_value(name);
+            const json_t *file = json_object_get(json_object_get(use, "files"), text);
+            if (json_object_get(missing, storage_file_id(text).text))
+                json_object_set(use, "missing", name);
+            else if (strcmp(json_field_text(file, "key"), key) == 0 &&
+                     json_equal(json_object_get(use, "missing"), name))
+                json_object_del(use, "missing");
+        }
+    }
+}
+
 static void host_storage_take_line(struct host_storage *storage, json_t *directories,
                                    const json_t *line, bool is_reinstalled)
 {
@@ -367,8 +395,10 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
     } else if (marker[0]) {
         host_storage_take_marker(entry, line);
     }
-    if (!json_object_get(entry, "error"))
+    if (!json_object_get(entry, "error")) {
         json_object_set(entry, "outside", json_object_get(line, "outside"));
+        host_storage_take_missing(storage, key, json_object_get(line, "missing"));
+    }
     json_object_del(entry, "adopt");
     json_object_del(entry, "knows");
     if (!json_object_get(entry, "marker"))
@@ -471,7 +501,8 @@ static bool host_storage_any_has(json_t *objects, const char *name)
 
 static bool host_storage_is_due(const struct host_storage *storage, uint64_t now)
 {
-    const bool fails = host_storage_any_has(storage->directories, "error");
+    const bool fails = host_storage_any_has(storage->directories, "error") ||
+                       host_storage_any_has(storage->uses, "missing");
     if (storage->process.pid)
         return now - storage->started_at > INTERVAL_NS;
     return now - storage->started_at > (fails ? RETRY_NS : INTERVAL_NS);
@@ -549,6 +580,11 @@ bool host_storage_is_awaited(const struct host_storage *storage, const char *uui
     return false;
 }
 
+const char *host_storage_missing_file(const struct host_storage *storage, const char *uuid)
+{
+    return json_field_text(json_object_get(storage->uses, uuid), "missing");
+}
+
 void host_storage_add_errors(const struct host_storage *storage, json_t *facts)
 {
     json_t *pool;
@@ -563,6 +599,7 @@ void host_storage_add_errors(const struct host_storage *storage, json_t *facts)
 void host_storage_forget_paths(struct host_storage *storage)
 {
     json_object_clear(storage->uses);
+    json_object_clear(storage->request); // restarts the worker
     storage->polled_version = 0;
 }
 

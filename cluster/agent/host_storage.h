@@ -20,7 +20,9 @@ struct host_storage {
     uint64_t hosts_version; // of the records from which the survey was made
     uint64_t polled_version;
     bool publishes_survey;
-    json_t *uses;    // by machine: {"version", "files": {NAME: {"key", "path", "is_new"}}}
+    // By machine: {"version", "since", "files": {NAME: {"key", "path", "is_new"}}, "needed":
+    // [NAME], "missing": NAME}
+    json_t *uses;
     json_t *keys;    // the set of keys that need an entry, besides this host's pools
     json_t *request; // of the last worker
     json_t *tried;   // the set of keys for which that worker has printed a result
@@ -39,8 +41,11 @@ void host_storage_learn(struct host_storage *storage, const struct record_view *
 // Starts the worker when it is due, and takes its results.
 void host_storage_poll(struct host_storage *storage, const struct host_entry *self,
                        const json_t *facts);
-// Whether the pool of a new disk of this machine still waits for its marker or its proof.
+// Whether the pool of a new disk of this machine is still waiting for its marker or its proof.
 bool host_storage_is_awaited(const struct host_storage *storage, const char *uuid);
+// Returns a file that the machine's next start needs, but that disappeared from its shared pool, or
+// "". The string is valid until the next call that changes `storage`.
+const char *host_storage_missing_file(const struct host_storage *storage, const char *uuid);
 // Adds "error" to those pools of the facts whose directory lacks its marker.
 void host_storage_add_errors(const struct host_storage *storage, json_t *facts);
 // Makes the next poll resolve all paths again, because the host's pools may have changed.

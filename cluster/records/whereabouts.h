@@ -8,6 +8,9 @@
 #include "cluster/records/view.h"
 #include "vmm/config/cluster_description.h"
 
+// How a running machine's state reports a file that disappeared. The file's name follows.
+#define MISSING_FILE_REASON "it can't restart or fail over, because"
+
 // A purpose is a set of these bits: the kinds of resources that an operation uses.
 enum resource_kind {
     RESOURCE_DISK = 1,    // a writable disk that backups include

@@ -24,16 +24,18 @@ struct examination {
     bool has_thread;
 };
 
-// Returns a new set of the requested files that aren't on the pool's own storage.
-static json_t *cluster_storage_find_outside(const json_t *request)
+// Returns a new object with the sets of requested files that are "outside" the pool's own storage,
+// and that are "missing".
+static json_t *cluster_storage_examine_files(const json_t *request)
 {
-    json_t *outside = json_object(), *file;
-    const char *id;
-    json_object_foreach (json_object_get(request, "files"), id, file)
-        if (!storage_marker_covers(json_field_text(request, "directory"),
-                                   json_field_text(file, "path")))
-            json_set_change(outside, id, true);
-    return outside;
+    json_t *outside = json_object(), *missing = json_object(), *file;
+    const char *directory = json_field_text(request, "directory"), *id;
+    json_object_foreach (json_object_get(request, "files"), id, file) {
+        const char *path = json_field_text(file, "path");
+        json_set_change(outside, id, !storage_marker_covers(directory, path));
+        json_set_change(missing, id, access(path, F_OK) != 0 && errno == ENOENT);
+    }
+    return json_pack("{s:o, s:o}", "outside", outside, "missing", missing);
 }
 
 static bool cluster_storage_may_create(int directory, const json_t *request)
@@ -59,11 +61,11 @@ static bool cluster_storage_may_create(int directory, const json_t *request)
 }
 
 static void cluster_storage_print(const char *key, const struct storage_marker *marker,
-                                  const char *error, const char *proof, json_t *outside)
+                                  const char *error, const char *proof, json_t *files)
 {
-    json_auto_t *line =
-        json_pack("{s:s, s:s, s:s, s:s*, s:s*, s:O*}", "key", key, "marker", marker->id, "stamp",
-                  marker->stamp, "error", error, "proof", proof, "outside", outside);
+    json_auto_t *line = json_pack("{s:s, s:s, s:s, s:s*, s:s*}", "key", key, "marker", marker->id,
+                                  "stamp", marker->stamp, "error", error, "proof", proof);
+    json_object_update(line, files);
     auto_free char *text = line ? json_dumps(line, JSON_COMPACT) : NULL;
     if (text)
         printf("%s\n", text);
@@ -114,9 +116,9 @@ static void *cluster_storage_examine_one(void *opaque)
     if (fd == -ENOENT && directory >= 0 && cluster_storage_may_create(directory, e->request) &&
         storage_marker_create(directory) == 0)
         fd = storage_marker_open(directory, O_RDONLY, &marker);
-    json_auto_t *outside = directory < 0 ? NULL : cluster_storage_find_outside(e->request);
+    json_auto_t *files = directory < 0 ? NULL : cluster_storage_examine_files(e->request);
     cluster_storage_print(e->key, &marker, fd < 0 && fd != -ENOENT ? strerror(-fd) : NULL, NULL,
-                          outside);
+                          files);
     if (fd >= 0 && (json_object_get(e->request, "hold") || json_object_get(e->request, "seek")))
         cluster_storage_compare_locks(e, directory);
     return NULL;

@@ -26,6 +26,16 @@ create() { # NAME KERNEL OPTION...
 runs_on() { machine_runs_with "$1" ".host == \"$2\" and .deadline == $3"; }
 restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; }
 
+# ---- a file disappears from a shared pool ----
+cp "$own.2/isos/a.iso" "$shared/tidied.iso"
+require "a machine has a shared ISO" create tidied "$guest" --disk shared:tidied.iso,ro
+reports_iso() { kill -HUP "$(ferryd_pid 2)" && sleep 0.5 && on 1 cluster status 2>&1 | grep "tidied.iso' no longer exists"; }
+mv "$shared/tidied.iso" "$shared/old.iso"
+check "the status reports that it's missing" await reports_iso
+mv "$shared/old.iso" "$shared/tidied.iso"
+check "until it's back" await not reports_iso
+quiet on 1 rm --force --yes tidied
+
 # ---- migrations and drains ----
 require "a machine has an undeclared kernel and ISO" create booted "$own/boot/kernel" --disk "$own/isos/a.iso,ro"
 require "one has a shared disk and such an ISO" create stopped "$guest" --disk shared:1M --disk "$own/isos/b.iso,ro"

@@ -397,6 +397,8 @@ int survey_add_protection(struct api_call *call, const struct machine_entry *ent
     if (survey_begin(&survey, call, &started) ||
         room_play_fate(survey.placement, started.uuid, &fate))
         return survey_no_memory(call);
+    if (!fate.reason[0] && strstr(entry->state.reason, MISSING_FILE_REASON))
+        snprintf(fate.reason, sizeof(fate.reason), "%s", entry->state.reason);
     json_auto_t *store = fate.reason[0] ? NULL : api_store_json(call, REQUEST_MEMBERS);
     if (!fate.reason[0] && !store)
         strcpy(fate.reason, "the cluster's store isn't responding");
