@@ -326,8 +326,8 @@ static void host_storage_take_marker(json_t *entry, const json_t *line)
         json_object_del(entry, "inherits");
 }
 
-// Whether other hosts have the storage that this host has accepted. Then neither a new installation
-// nor a new path makes this host accept another one, from which its machines would start.
+// Whether other hosts have the storage that this host has accepted. If so, even a new installation
+// doesn't make this host accept other storage, from which its machines would start.
 static bool host_storage_is_shared(const json_t *entry, const json_t *summary)
 {
     const json_t *proofs = json_object_get(summary, "proofs");
@@ -369,12 +369,11 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
     const json_t *summary = json_object_get(storage->survey, key);
     const bool stays_shared =
         !json_field_flag(one, "local") && host_storage_is_shared(entry, summary);
-    const bool has_moved = json_object_get(entry, "marker") && !stays_shared &&
-                           (strcmp(json_field_text(entry, "marker"), marker) != 0 ||
-                            host_storage_sees_copy(entry, line)) &&
-                           (is_reinstalled || !json_equal(json_object_get(entry, "directory"),
-                                                          json_object_get(one, "directory")));
-    if (!entry || has_moved) {
+    const bool is_replaced = json_object_get(entry, "marker") && !stays_shared &&
+                             (strcmp(json_field_text(entry, "marker"), marker) != 0 ||
+                              host_storage_sees_copy(entry, line)) &&
+                             is_reinstalled;
+    if (!entry || is_replaced) {
         json_object_set_new(directories, key, json_object());
         entry = json_object_get(directories, key);
     }

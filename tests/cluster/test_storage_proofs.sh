@@ -123,6 +123,12 @@ invariant "and the machine still waits" eval '! runs_on db h1 false'
 mv "$work/copy" "$work/older" && mv "$work/newer" "$work/copy"
 check "with the storage, it starts" await runs_on db h1 false
 
+cp -a "$work/copy" "$work/moved"
+sed -i "s|=$work/copy|=$work/moved|" "$work/facts1"
+restart_ferryd 1
+check "a new path doesn't make a host accept a copy" await eval 'states data: | grep -q ^missing'
+says "so its machine doesn't restart from it" 1 "*is a copy of the cluster's storage*" on 1 restart db
+
 check "no machine ran twice" check_traces
 passing || on 1 cluster storage | cat - "$work/output" | sed 's/^/# /'
 finish
