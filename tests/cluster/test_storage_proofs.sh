@@ -128,6 +128,7 @@ sed -i "s|=$work/copy|=$work/moved|" "$work/facts1"
 restart_ferryd 1
 check "a new path doesn't make a host accept a copy" await eval 'states data: | grep -q ^missing'
 says "so its machine doesn't restart from it" 1 "*is a copy of the cluster's storage*" on 1 restart db
+says "and it can't be adopted while the machine runs" 1 "*'db' is still using the original*" on 1 cluster adopt-storage h1 data
 
 check "no machine ran twice" check_traces
 passing || on 1 cluster storage | cat - "$work/output" | sed 's/^/# /'

@@ -457,8 +457,8 @@ START_TEST(a_deleted_machine_takes_only_its_own_known_disks)
     json_auto_t *made = scene_parse(
         "{'uuid': '" WEB
         "', 'keys': 'disk 0a1b2c3d', 'disks': ['@'], 'expected': {'record': {'epoch': 5}},"
-        "'pools': [{'name': 'p', 'type': 'dir', 'path': '~/pool'}], 'directory': "
-        "'~/pool/web-99999999'}");
+        "'pools': [{'name': 'p', 'type': 'dir', 'path': '~/pool'}], 'directories': "
+        "['~/pool/web-99999999']}");
     json_object_update_new(made, scene_parse(row->change ? row->change : "{}"));
     cluster_disk_remove(made, &err);
     cluster_disk_remove(made, &err);

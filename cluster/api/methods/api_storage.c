@@ -7,8 +7,10 @@
 #include "base/json_fields.h"
 #include "cluster/api/methods.h"
 #include "cluster/records/host_health.h"
+#include "cluster/records/machine_counts.h"
 #include "cluster/records/storage_proofs.h"
 #include "cluster/records/whereabouts.h"
+#include "host/disks/storage_marker.h"
 
 static const char *api_storage_state_of(const json_t *entry, const json_t *summary)
 {
@@ -116,6 +118,30 @@ static json_t *api_storage_list_lost(const struct record_view *view, const char 
     return lost;
 }
 
+// A running machine keeps writing to the original storage, so adopting a copy would lose its data.
+static int api_storage_require_unused(struct api_call *call, const char *host, const char *key)
+{
+    auto_whereabouts struct whereabouts where = {0};
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        const char *state = machine_state_of(&call->view, entry);
+        if (strcmp(entry->owner.host, host) != 0 ||
+            (strcmp(state, "running") != 0 && strcmp(state, "paused") != 0))
+            continue;
+        whereabouts_declared(&where, &call->view, entry, entry->machine.description, host);
+        for (unsigned k = 0; k < where.count; k++) {
+            const json_t *pool = whereabouts_pool_of(where.facts, where.resources[k].name);
+            if (where.resources[k].kind & RESOURCES_DATA &&
+                strcmp(storage_key_of(pool).text, key) == 0)
+                return error_set(&call->err, EBUSY,
+                                 "cannot adopt a copy of the pool while '%s' is still using the "
+                                 "original. Stop the pool's machines and update the copy first",
+                                 entry->machine.name);
+        }
+    }
+    return 0;
+}
+
 static int api_storage_fill_adoption(struct api_call *call, struct change *change)
 {
     const char *name = api_text(call, "host");
@@ -135,6 +161,9 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
         return error_set(&call->err, ENOENT,
                          "host '%s' has no storage '%.200s' (`ferry cluster storage` lists it)",
                          name, key);
+    if (strcmp(json_field_text(json_object_get(directories, key), "error"), STORAGE_IS_COPY) == 0 &&
+        api_storage_require_unused(call, name, key))
+        return -call->err.code;
     json_object_set_new(directories, key,
                         json_pack("{s:O, s:O*, s:b, s:O}", "directory", directory, "outside",
                                   json_object_get(json_object_get(directories, key), "outside"),
