@@ -19,12 +19,11 @@ _Static_assert(offsetof(struct execution_trace, slots) == EXECUTION_TRACE_HEADER
 static void execution_trace_read_boot_id(char *out, size_t size)
 {
     memset(out, 0, size);
-    int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
+    auto_close int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return;
     if (read(fd, out, size - 1) < 0)
         out[0] = 0;
-    close(fd);
 }
 
 // The first process writes the header. The lock makes the others wait for it.
@@ -43,52 +42,25 @@ static int execution_trace_prepare(int fd, const struct uuid *uuid, struct execu
     return flock(fd, LOCK_UN) < 0 ? -errno : 0;
 }
 
-static int execution_trace_check(const struct execution_trace *file, const char *path,
-                                 struct error *err)
-{
-    if (memcmp(file->magic, EXECUTION_TRACE_MAGIC, sizeof(file->magic)) == 0)
-        return 0;
-    return error_set(err, EBADMSG, "'%s' is not an execution trace", path);
-}
-
 int execution_trace_open(struct execution_trace **file, const char *directory,
                          const struct uuid *uuid, struct error *err)
 {
     char path[PATH_MAX], text[UUID_TEXT_SIZE];
     snprintf(path, sizeof(path), "%s/%s.trace", directory, uuid_format(uuid, text));
-    int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    auto_close int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0)
         return error_set_errno(err, errno, "execution trace '%s'", path);
-    void *bytes = mmap(NULL, sizeof(**file), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    struct execution_trace *bytes =
+        mmap(NULL, sizeof(**file), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     int r = bytes == MAP_FAILED ? -errno : execution_trace_prepare(fd, uuid, bytes);
-    close(fd);
-    if (r < 0) {
+    if (r < 0)
         error_set_errno(err, -r, "execution trace '%s'", path);
-    } else {
-        r = execution_trace_check(bytes, path, err);
+    else if (memcmp(bytes->magic, EXECUTION_TRACE_MAGIC, sizeof(bytes->magic)) != 0)
+        r = error_set(err, EBADMSG, "'%s' is not an execution trace", path);
+    else
         *file = bytes;
-    }
     if (r < 0 && bytes != MAP_FAILED)
         munmap(bytes, sizeof(**file));
-    return r;
-}
-
-int execution_trace_open_path(const struct execution_trace **file, const char *path,
-                              struct error *err)
-{
-    struct stat st;
-    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return error_set_errno(err, errno, "execution trace '%s'", path);
-    if (fstat(fd, &st) < 0 || st.st_size < (off_t)sizeof(**file))
-        return error_set(err, EBADMSG, "'%s' is not an execution trace", path);
-    void *bytes = mmap(NULL, sizeof(**file), PROT_READ, MAP_SHARED, fd, 0);
-    if (bytes == MAP_FAILED)
-        return error_set_errno(err, errno, "execution trace '%s'", path);
-    *file = bytes;
-    int r = execution_trace_check(*file, path, err);
-    if (r < 0)
-        execution_trace_close(*file);
     return r;
 }
 

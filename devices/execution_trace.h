@@ -49,9 +49,6 @@ struct execution_trace {
 // Maps DIRECTORY/UUID.trace, and creates it if it does not exist. Returns 0 or -errno.
 int execution_trace_open(struct execution_trace **file, const char *directory,
                          const struct uuid *uuid, struct error *err);
-// Maps an existing file for reading. Returns 0 or -errno.
-int execution_trace_open_path(const struct execution_trace **file, const char *path,
-                              struct error *err);
 // `file` may be NULL.
 void execution_trace_close(const struct execution_trace *file);
 // Returns a new slot, or NULL if `file` is NULL or full. Any thread may call it.

@@ -542,11 +542,6 @@ static int machine_refuse(const struct machine *m, const char *what, struct erro
     return error_set(err, EBUSY, "can't %s: the machine is %s", what, machine_state_name(m->state));
 }
 
-static int refuse_without_lease(struct error *err)
-{
-    return error_set(err, ETIMEDOUT, "can't start: the machine's lease has run out");
-}
-
 // ---- for migrations and snapshots ----
 
 void machine_hold(struct machine *m, bool on)
@@ -613,16 +608,16 @@ void machine_migrated(struct machine *m)
 // Starts the vCPU threads and applies the limits of their CPU time.
 static int start_vcpus(struct machine *m, struct error *err)
 {
+    if (m->state != MACHINE_CREATED)
+        return machine_refuse(m, "start", err);
+    if (!lease_holds(&m->lease))
+        return error_set(err, ETIMEDOUT, "can't start: the machine's lease has run out");
     int rc = vcpus_start(&m->vcpus, err);
     return rc < 0 ? rc : cpu_control_started(&m->cpu, err);
 }
 
 int machine_start_loaded(struct machine *m, bool running, struct error *err)
 {
-    if (m->state != MACHINE_CREATED)
-        return machine_refuse(m, "start", err);
-    if (!lease_holds(&m->lease))
-        return refuse_without_lease(err);
     int rc = start_vcpus(m, err);
     if (rc < 0)
         return rc;
@@ -690,10 +685,6 @@ int machine_set_cpu_time(struct machine *m, const struct cpu_settings *settings,
 
 int machine_start(struct machine *m, struct error *err)
 {
-    if (m->state != MACHINE_CREATED)
-        return machine_refuse(m, "start", err);
-    if (!lease_holds(&m->lease))
-        return refuse_without_lease(err);
     int rc = start_vcpus(m, err);
     if (rc < 0)
         return rc;

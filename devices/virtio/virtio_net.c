@@ -426,19 +426,16 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
         return error_set(err, EINVAL, "network card '%s': 1 to %d queue pairs", env->id,
                          NET_QUEUE_PAIRS_LIMIT);
     struct virtio_net *net = calloc(1, sizeof(*net));
-    struct net_receiver *receivers = calloc(pairs, sizeof(*receivers));
-    int r = -ENOMEM;
-    if (!net || !receivers) {
-        error_set(err, ENOMEM, "network card '%s': out of memory", env->id);
-        free(receivers);
+    struct net_receiver *receivers = net ? calloc(pairs, sizeof(*receivers)) : NULL;
+    if (!receivers) {
         free(net);
-        return r;
+        return error_set(err, ENOMEM, "network card '%s': out of memory", env->id);
     }
     net->receivers = receivers;
     net->backend = config->backend;
     rate_limiter_init(&net->receive_limiter, env->io_thread, receive_on, net);
     rate_limiter_init(&net->send_limiter, env->io_thread, send_on, net);
-    r = rate_limiter_set(&net->receive_limiter, &config->limits);
+    int r = rate_limiter_set(&net->receive_limiter, &config->limits);
     if (r == 0)
         r = rate_limiter_set(&net->send_limiter, &config->limits);
     if (r < 0) {

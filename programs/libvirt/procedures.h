@@ -24,5 +24,9 @@ extern const struct libvirt_procedure libvirt_volume_change_procedures[];
 const struct libvirt_procedure *libvirt_procedure_find(uint32_t number);
 // Returns the name of a procedure that ferry doesn't serve, or NULL if it is too new.
 const char *libvirt_procedure_name_missing(uint32_t number);
-// Prints docs/reference/libvirt.md.
-void libvirt_procedures_print(FILE *out);
+
+struct libvirt_subject {
+    const char *title;
+    const struct libvirt_procedure *table;
+};
+extern const struct libvirt_subject libvirt_subjects[]; // the last entry has no table

@@ -5,10 +5,15 @@
 //   - two processes ran, or wrote to the disks, at the same time or in another order than that of
 //     their epochs;
 //   - a process went on with its old memory after another one had run.
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <unistd.h>
 
+#include "base/cleanup.h"
 #include "devices/execution_trace.h"
 
 // What one process did under one epoch.
@@ -124,10 +129,11 @@ static unsigned check_memory(const struct tenure *list, unsigned count)
 
 static int check_file(const char *path)
 {
-    const struct execution_trace *file;
-    struct error err = {0};
-    if (execution_trace_open_path(&file, path, &err) < 0) {
-        fprintf(stderr, "trace_check: %s\n", err.message);
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    const struct execution_trace *file = mmap(NULL, sizeof(*file), PROT_READ, MAP_SHARED, fd, 0);
+    if (file == MAP_FAILED || lseek(fd, 0, SEEK_END) < (off_t)sizeof(*file) ||
+        memcmp(file->magic, EXECUTION_TRACE_MAGIC, sizeof(file->magic)) != 0) {
+        fprintf(stderr, "trace_check: '%s' is not an execution trace\n", path);
         return 2;
     }
     struct tenure *list = calloc(TENURES_LIMIT, sizeof(*list));

@@ -17,7 +17,10 @@ static void fuzz_index(struct byte_reader in)
         if (blob->pack || blob->length < RESTIC_OVERHEAD ||
             restic_index_find(&index, &blob->id, blob->is_tree) != blob)
             abort();
-    restic_index_free(&index);
+    free(index.packs.entries);
+    free(index.reports.entries);
+    free(index.blobs);
+    free(index.table);
 }
 
 static void fuzz_tree(struct byte_reader in)

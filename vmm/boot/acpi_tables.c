@@ -64,7 +64,7 @@ enum {
     NMI_LINT = 1,
 };
 
-static uint8_t acpi_tables_checksum(const uint8_t *bytes, size_t length)
+uint8_t acpi_tables_checksum(const uint8_t *bytes, size_t length)
 {
     uint8_t sum = 0;
     for (size_t i = 0; i < length; i++)

@@ -32,3 +32,5 @@ struct acpi_tables {
 };
 int acpi_tables_build(const struct acpi_tables_config *config, struct acpi_tables *tables,
                       struct error *err);
+// Returns the byte that brings the sum of these bytes to zero. SMBIOS uses the same checksum.
+uint8_t acpi_tables_checksum(const uint8_t *bytes, size_t length);

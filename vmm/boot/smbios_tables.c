@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/bytes.h"
+#include "vmm/boot/acpi_tables.h"
 #include "vmm/layout.h"
 
 enum {
@@ -91,14 +92,6 @@ static void write_chassis(struct tables *t)
     smbios_tables_end(t, strings, 1);
 }
 
-static uint8_t smbios_tables_checksum(const uint8_t *bytes, size_t length)
-{
-    uint8_t sum = 0;
-    for (size_t i = 0; i < length; i++)
-        sum = (uint8_t)(sum + bytes[i]);
-    return (uint8_t)-sum;
-}
-
 static void build_anchor(uint8_t anchor[ANCHOR_SIZE], const struct tables *t, uint32_t address)
 {
     memset(anchor, 0, ANCHOR_SIZE);
@@ -113,8 +106,8 @@ static void build_anchor(uint8_t anchor[ANCHOR_SIZE], const struct tables *t, ui
     bytes_put_u16(anchor + ANCHOR_STRUCTURES, (uint16_t)t->count);
     anchor[30] = 0x28;
     anchor[ANCHOR_MIDDLE_CHECKSUM] =
-        smbios_tables_checksum(anchor + ANCHOR_MIDDLE, ANCHOR_SIZE - ANCHOR_MIDDLE);
-    anchor[ANCHOR_CHECKSUM] = smbios_tables_checksum(anchor, ANCHOR_SIZE);
+        acpi_tables_checksum(anchor + ANCHOR_MIDDLE, ANCHOR_SIZE - ANCHOR_MIDDLE);
+    anchor[ANCHOR_CHECKSUM] = acpi_tables_checksum(anchor, ANCHOR_SIZE);
 }
 
 // Builds the tables for this address. The caller frees t->w, also on failure.

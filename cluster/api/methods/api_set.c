@@ -374,31 +374,32 @@ static int fill_cpu_time(struct api_call *call, struct change *change)
     return change_record(call, entry, &now, &next, change);
 }
 
-int api_set_cpu_time(struct api_call *call)
+static int api_set_commit(struct api_call *call, int (*fill)(struct api_call *, struct change *))
 {
     struct machine_record changed = {0};
     call->read = api_read_tenant;
     call->changed = &changed;
-    int r = api_change(call, fill_cpu_time);
+    int r = api_change(call, fill);
     api_set_free_texts(&changed);
     return r;
+}
+
+int api_set_cpu_time(struct api_call *call)
+{
+    return api_set_commit(call, fill_cpu_time);
 }
 
 // ---- vm.set ----
 
 int api_vm_set(struct api_call *call)
 {
-    struct machine_record changed = {0};
-    call->read = api_read_tenant;
-    call->changed = &changed;
     // A tenant's forbidden request is refused whatever the state of the machine is.
     const enum config_origin origin = record_rules_origin(call);
     int r = config_origin_check(origin, json_object_get(call->params, "now"), &call->err);
     if (!r)
         r = config_origin_check(origin, json_object_get(call->params, "next"), &call->err);
     if (!r)
-        r = api_change(call, api_set_fill_set);
-    api_set_free_texts(&changed);
+        r = api_set_commit(call, api_set_fill_set);
     if (!r && config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS)
         api_set_await_deadline(call);
     return r;
@@ -452,12 +453,7 @@ static int api_ports_fill(struct api_call *call, struct change *change)
 
 int api_vm_ports(struct api_call *call)
 {
-    struct machine_record changed = {0};
-    call->read = api_read_tenant;
-    call->changed = &changed;
-    int r = api_change(call, api_ports_fill);
-    api_set_free_texts(&changed);
-    return r;
+    return api_set_commit(call, api_ports_fill);
 }
 
 // ---- vm.rules ----

@@ -126,10 +126,7 @@ static json_t *etcd_txn_op_request(const char *prefix, const struct store_op *op
 
 static bool has_writes(const struct store_op *ops, size_t count)
 {
-    for (size_t i = 0; i < count; i++)
-        if (ops[i].kind != STORE_RANGE)
-            return true;
-    return false;
+    return !store_txn_is_read_only(&(struct store_txn){.then = ops, .then_count = count});
 }
 
 // The last operation rewrites the change key, or reads it if nothing else is written. So the answer

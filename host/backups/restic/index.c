@@ -59,14 +59,6 @@ static void index_remove_last(struct restic_index *index)
     *index_probe(index, &blob->id, blob->is_tree) = 0;
 }
 
-void restic_index_free(struct restic_index *index)
-{
-    free(index->packs.entries);
-    free(index->reports.entries);
-    free(index->blobs);
-    free(index->table);
-}
-
 // ---- index files ----
 
 static struct restic_blob index_parse_blob(struct byte_reader *in)

@@ -33,7 +33,6 @@ int restic_index_load(struct restic_index *index, struct restic_session *session
                       struct error *err);
 // Adds the blobs of one index file. Returns 0, -EBADMSG or -ENOMEM.
 int restic_index_parse(struct restic_index *index, struct byte_reader *in);
-void restic_index_free(struct restic_index *index);
 // Returns NULL, or a pointer that is valid until the next addition.
 const struct restic_blob *restic_index_find(const struct restic_index *index,
                                             const struct restic_id *id, bool is_tree);
