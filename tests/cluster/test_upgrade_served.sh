@@ -56,6 +56,7 @@ for name in kept moved named; do
     check "'$name' moves to the serving host and stops" eval "step migrate $name && step stop $name"
 done
 inside 1 pkill -f "^$ferry serve-disks $work/"
+rm "$work"/kept1/*.owner "$work"/moved/*.owner
 printf precious | dd of="$(echo "$work"/kept1/kept-????????)" conv=notrunc status=none
 cp -a "$work/moved/." "$work/nfs"
 for i in 1 2; do
