@@ -211,7 +211,7 @@ static int decode_sizes(struct migrate_description *d, const json_t *object, str
     bool has_second = d->config.initrd || firmware_needs_vga(&d->config);
     if (d->image_size[0] == 0 || (d->image_size[1] != 0) != has_second)
         return error_set(err, EPROTO,
-                         "the sizes of the machine's images don't match its description");
+                         "the source can't read the machine's boot files: restart the machine");
     return 0;
 }
 

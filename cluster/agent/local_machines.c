@@ -220,9 +220,9 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
 {
     json_auto_t *end = runtime_dir_read_exit(&machines->dir, uuid);
     const char *reason = json_string_value(json_object_get(end, "reason"));
-    static const char *const clean[][2] = {{"power-off", "the guest switched itself off"},
-                                           {"reboot", "the guest stopped it with a reset"},
-                                           {"exit", "the guest ended it"}};
+    static const char *const clean[][2] = {{"power-off", "the guest powered off"},
+                                           {"reboot", "the guest rebooted"},
+                                           {"exit", "the guest exited"}};
     const struct local_spawn *spawn = find_spawn(machines, uuid);
     report->view.epoch = (uint64_t)json_integer_value(json_object_get(end, "epoch"));
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(end, "stopped_ns"));
@@ -234,9 +234,9 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
                 reason = clean[i][1];
             }
         const enum button_reason press = button_reason_parse(json_field_text(end, "power_button"));
-        // The note covers kills, and 0.4.0 processes, which don't report the reason for a press.
+        // Any client can press for a stop, so only the note shows that the agent did.
         report->view.has_ended_on_request =
-            press >= BUTTON_STOP || runtime_dir_has_ended_on_request(&machines->dir, uuid);
+            press == BUTTON_HOST_SHUTDOWN || runtime_dir_has_ended_on_request(&machines->dir, uuid);
         report->view.is_unexpected_shutdown =
             report->view.end == END_CLEAN && button_reason_is_crash(press);
         if (report->view.is_unexpected_shutdown)

@@ -199,7 +199,7 @@ static void note_error(struct virtio_blk *blk, const struct block_request *block
               strerror(-block->result), (int)(ERRORS_APART_NS / NSEC_PER_SEC));
 }
 
-// Reads, writes and flushes recover separately, because the host's page cache can serve one kind
+// Writes and flushes recover separately, because the host's page cache can serve one kind
 // while another keeps failing. Misaligned requests and failed discards don't indicate an outage.
 static void blk_track_health(struct virtio_blk *blk, const struct block_request *block, bool failed)
 {
@@ -214,7 +214,7 @@ static void blk_track_health(struct virtio_blk *blk, const struct block_request 
         blk->first_error_ns = now;
     blk->last_error = -block->result;
     blk->last_error_ns = now;
-    blk->failing |= kind;
+    blk->failing |= kind & ~(1u << BLOCK_READ); // a read error expires, because no data was lost
 }
 
 static void blk_mark_changed(struct virtio_blk *blk, uint64_t offset, uint64_t length)

@@ -110,7 +110,8 @@ json_t *why_analyse(const char *name, const json_t *before, const json_t *after)
     why_check_devices(&why);
     const char *problem = json_field_text(why.stats, "disk_problem");
     if (*problem)
-        why_add(&why, "disk-problem", 1, "check the disk's storage", "Its %s.", problem);
+        why_add(&why, "disk-problem", 1, "repair the storage, then run `ferry restart`", "%s.",
+                problem);
     why_check_memory(&why);
     if (!json_array_size(why.findings))
         why_add_nothing(&why);

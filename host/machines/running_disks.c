@@ -1,25 +1,24 @@
 #include "host/machines/running_disks.h"
 
 #include <fcntl.h>
-#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
-#include <sys/wait.h>
 
 #include "base/array.h"
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
 #include "base/json_fields.h"
+#include "base/process/run_program.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
 
-enum { CONNECT_MS = 2000, PROBE_SECONDS = 5 };
+enum { CONNECT_MS = 2000, PROBE_MS = 5000 };
 
 // Whether the disk is a regular file of this host that no process has locked.
 static bool running_disks_is_unlocked(const struct disk_config *disk)
@@ -99,12 +98,12 @@ static void open_files_read(struct open_files *files, pid_t process)
     for (char **number = numbers; number && *number; number++) {
         struct open_file file = {.deleted = -1};
         struct statx cached; // a file server that hangs must not block `ferry ps`
-        if (statx(directory, *number, AT_STATX_DONT_SYNC, STATX_TYPE | STATX_INO | STATX_NLINK,
-                  &cached) != 0 ||
+        if (statx(directory, *number, AT_STATX_DONT_SYNC, STATX_BASIC_STATS, &cached) != 0 ||
             !S_ISREG(cached.stx_mode))
             continue;
         file.st.st_dev = makedev(cached.stx_dev_major, cached.stx_dev_minor);
         file.st.st_ino = cached.stx_ino;
+        file.st.st_mtime = cached.stx_mtime.tv_sec;
         if (open_files_have(files, &file.st))
             continue;
         if (array_reserve(files->list, files->count, files->capacity))
@@ -306,26 +305,25 @@ static bool open_file_has_own_data(const struct open_file *file, const struct st
     const pid_t child = fork();
     if (child == 0) {
         struct statx held;
-        alarm(PROBE_SECONDS);
         if (statx(AT_FDCWD, file->link, AT_STATX_FORCE_SYNC, STATX_CTIME, &held) != 0)
             _exit(errno != ESTALE && errno != ENOTCONN && errno != EIO);
         _exit(held.stx_ctime.tv_sec != current->st_ctim.tv_sec ||
               held.stx_ctime.tv_nsec != current->st_ctim.tv_nsec);
     }
-    if (child < 0 || waitpid(child, &status, 0) != child)
-        return true;
-    return WIFSIGNALED(status) ? WTERMSIG(status) != SIGALRM : status != 0;
+    const int r = child < 0 ? -errno : program_wait_within(child, PROBE_MS, &status);
+    return r != -ETIMEDOUT && (r || status);
 }
 
 // Whether the process opened the file at `path` through an earlier mount. The inode number survives
-// a remount, but a copy on another file system can have the same number by chance.
+// a remount, but an outdated snapshot or replica of the file system has the same number.
 static bool running_disks_is_remounted(const struct open_files *files, const char *path)
 {
     struct stat st;
     if (stat(path, &st) != 0)
         return false;
     for (size_t i = 0; i < files->count; i++)
-        if (files->list[i].st.st_ino == st.st_ino && !open_file_has_own_data(&files->list[i], &st))
+        if (files->list[i].st.st_ino == st.st_ino && files->list[i].st.st_mtime <= st.st_mtime &&
+            !open_file_has_own_data(&files->list[i], &st))
             return true;
     return false;
 }

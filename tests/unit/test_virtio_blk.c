@@ -506,6 +506,7 @@ START_TEST(storage_errors_last_until_the_same_operation_succeeds)
     driver_start(&driver, ALL, 1, QUEUE_SIZE);
     ck_assert_int_eq(error_after(OUT, SECTORS, 0), 0); // beyond the end of the disk
     ck_assert_int_eq(error_after(OUT, 0, -EINVAL), 0);
+    ck_assert_int_eq(error_after(IN, 0, -EIO), 0); // a read error expires
     ck_assert_int_eq(error_after(OUT, 0, -ESTALE), ESTALE);
     ck_assert_int_eq(error_after(IN, 0, 0), ESTALE);
     ck_assert_int_eq(error_after(FLUSH, 0, -EIO), EIO);

@@ -35,7 +35,10 @@ kill -CONT "$server"
 check "the report clears when the storage responds" await not ps_shows hanging
 
 umount -l "$work/fails"
+touch -d yesterday "$work/real/fails.raw"
 serve fails
+says "a restart rejects an older version of the disk" 1 "*no longer the file*" ferry restart fails --timeout 0
+touch "$work/fails/fails.raw"
 says "a restart accepts the remounted disk" 0 "warning: 'fails' was killed*" ferry restart fails --timeout 0
 await has_logged fails "disks ready"
 guest_writes fails
