@@ -540,7 +540,7 @@ static const struct api_field disk_file_fields[] = {
     {"state", API_STRING, "", .values = "current|detached|old|diverged|incomplete|unknown"},
     {"path", API_STRING, "the path as written in machine descriptions"},
     {"base", API_STRING, "the base image of an overlay, or \"\""},
-    {"local", API_BOOLEAN, "only this host can access the file"},
+    {"local", API_BOOLEAN, "the file isn't on shared storage"},
     {"made_by", API_STRING, "", .values = "ferry|user"},
     {"read_only", API_BOOLEAN, ""},
     {"missing", API_BOOLEAN, "the file doesn't exist"},

@@ -8,22 +8,24 @@
 #include "cluster/worker/cluster_inventory.h"
 #include "host/pools/pools.h"
 
+#define CHOOSE_HOST "Choose the machine's host with --host"
+
 struct file_search {
-    struct api_call call; // has its own view, with all hosts
-    const struct machine_record *machine;
-    const char *uuid;
-    const char *host; // the host that must have the files, or ""
-    bool is_fixed;    // the machine was already tied to that host
+    struct api_call call;              // has its own view, with all hosts
+    const struct machine_entry *entry; // as edited
+    const char *text;                  // its newest configuration
+    const char *host;                  // the host that must have the files, or ""
+    bool is_fixed;                     // the machine was already tied to that host
 };
 
 // Returns the file's state on a host, or FILE_UNKNOWN with the reason in search->call.err.
 static enum file_state named_file_probe(struct file_search *search, const char *host,
-                                        const struct resource *file, bool release)
+                                        const struct resource *file)
 {
     json_auto_t *result = NULL;
     api_step(&search->call, "disk.probe",
-             json_pack("{s:s, s:s, s:s*, s:s*}", "host", host, "path", file->name, "origins",
-                       search->machine->path_policy, "heir", release ? search->uuid : NULL),
+             json_pack("{s:s, s:s, s:s*}", "host", host, "path", file->name, "origins",
+                       search->entry->machine.path_policy),
              &result);
     return (enum file_state)json_field_number(result, "state");
 }
@@ -32,34 +34,62 @@ static enum file_state named_file_probe(struct file_search *search, const char *
 static int named_file_find(struct file_search *search, const struct resource *file,
                            struct error *err)
 {
-    if (search->is_fixed && named_file_probe(search, search->host, file, false) != FILE_MISSING)
+    if (search->is_fixed && named_file_probe(search, search->host, file) != FILE_MISSING)
         return 0;
     for (size_t i = 0; i < search->call.view.host_count; i++) {
         const struct host_entry *host = &search->call.view.hosts[i];
         json_auto_t *facts = json_loads(host->host.facts, 0, NULL);
-        if (!json_is_false(json_object_get(whereabouts_pool_of(facts, file->name), "shared")))
+        if (!whereabouts_is_local(facts, file->name))
             continue;
-        const enum file_state state = named_file_probe(search, host->name, file, false);
-        // A file that a machine left behind doesn't reserve its name on another machine's host.
-        if (state == FILE_MISSING || (search->is_fixed && state == FILE_CLAIMED))
+        const enum file_state state = named_file_probe(search, host->name, file);
+        // Neither an unreachable host nor another machine's file blocks a machine that has a host.
+        if (state == FILE_MISSING ||
+            (search->is_fixed && (state == FILE_CLAIMED || state == FILE_UNKNOWN)))
             continue;
         if (state == FILE_UNKNOWN)
-            return error_set(err, EBUSY,
-                             "host '%s' might have it, but can't be asked (%.200s). Choose the "
-                             "machine's host with --host",
+            return error_set(err, EBUSY, "host '%s' couldn't be checked (%.200s). " CHOOSE_HOST,
                              host->name, search->call.err.message);
         if (search->host[0] && strcmp(search->host, host->name) != 0)
             return error_set(err, EINVAL,
-                             "it's on host '%s', but host '%s' also has files of this machine. "
-                             "Choose the machine's host with --host",
+                             "it's on host '%s', while '%s' has a copy or other files that the "
+                             "machine needs. " CHOOSE_HOST,
                              host->name, search->host);
         search->host = host->name;
     }
     return 0;
 }
 
-// Returns the file's state or -errno. A host that can't be asked doesn't block the change, because
-// the start checks the file again.
+// Fails if hosts see different writable files in a pool that is declared as shared. Starts with
+// this host, and skips the hosts that have the same proof as the first one that responds.
+static int named_file_compare(struct file_search *search, unsigned index, struct error *err)
+{
+    const struct record_view *view = &search->call.view;
+    auto_whereabouts struct whereabouts there = {0};
+    const struct resource *file = &there.resources[index];
+    char proof[DISK_PROOFS_SIZE] = "";
+    bool is_found = false, is_split = false;
+    for (size_t i = 0; i <= view->host_count; i++) {
+        const char *host = i ? view->hosts[i - 1].name : search->call.api->host;
+        whereabouts_declared(&there, view, search->entry, search->text, host);
+        if (!file->proof || !whereabouts_pool_of(there.facts, file->name) ||
+            strcmp(file->proof, proof) == 0)
+            continue;
+        const enum file_state state = named_file_probe(search, host, file);
+        const bool has_proof = state != FILE_UNKNOWN && strcmp(file->proof, DISK_NO_PROOF) != 0;
+        is_found |= state >= FILE_PRESENT;
+        is_split |= state == FILE_MISSING || (has_proof && proof[0]);
+        if (has_proof && !proof[0])
+            snprintf(proof, sizeof(proof), "%s", file->proof);
+    }
+    if (!is_found || !is_split)
+        return 0;
+    return error_set(
+        err, EINVAL,
+        "its pool is declared as shared, but the hosts see different files in it. " CHOOSE_HOST
+        ", mount the pool on every host, or declare it as `local`");
+}
+
+// A host that can't be asked doesn't block the change, because the start checks the file again.
 static int named_file_check(struct file_search *search, const struct resource *file,
                             const struct disk_config *disk, struct error *err)
 {
@@ -67,53 +97,66 @@ static int named_file_check(struct file_search *search, const struct resource *f
     const char *host = search->host[0] ? search->host : search->call.api->host;
     const bool is_created =
         file->kind == RESOURCE_VARIABLES || (disk && (disk->size || disk->base));
-    enum file_state state = named_file_probe(search, host, file, false);
+    enum file_state state = named_file_probe(search, host, file);
     // Read-only files may have been copied to only some of the hosts.
     for (size_t i = 0; i < view->host_count && !search->host[0] && !is_created; i++)
         if (state == FILE_MISSING && view->hosts[i].host.mod)
-            state = named_file_probe(search, view->hosts[i].name, file, false);
+            state = named_file_probe(search, view->hosts[i].name, file);
     if (state == FILE_MISSING && !is_created)
-        return error_set(err, EINVAL,
-                         "No such file on host '%s'. Copy it there, or choose the host that has "
-                         "it with --host",
-                         host);
+        return error_set(
+            err, EINVAL,
+            "it doesn't exist on host '%s'. Copy it there, or choose the host that has "
+            "it with --host",
+            host);
     if (state == FILE_QCOW2 && disk && !disk->base && !disk->is_raw)
         return error_set(err, EINVAL,
                          "it looks like a qcow2 image, but a cluster needs raw disks. Convert it "
                          "with `qemu-img convert -O raw`, or add ,format=raw if it's raw");
-    return state;
+    return 0;
 }
 
-// Clears the kind of each resource that needs no check, including the files that ferry will create
-// under names that it generated. Returns whether one of the old resources ties the machine.
-static bool named_files_select(struct whereabouts *where, const struct whereabouts *old,
-                               const char *name)
+// Whether ferry named the file and will create it: a new volume, or a file beside an image's disk.
+static bool named_file_is_generated(const struct cluster_description *description,
+                                    const struct resource *file, const char *name)
 {
-    bool is_tied = false;
-    for (unsigned i = 0; i < where->count; i++) {
-        struct resource *file = &where->resources[i];
-        const bool is_generated =
-            tombstone_is_named_for(file->name, name) &&
-            (where->description.image ||
-             (file->disk >= 0 && where->description.config.disks[file->disk].size));
-        bool is_old = false;
-        for (unsigned k = 0; k < old->count; k++)
-            is_old |= strcmp(old->resources[k].name, file->name) == 0;
-        is_tied |= is_old && file->class != RESOURCE_SHARED;
-        if (is_old || is_generated || file->kind & (RESOURCE_SOCKET | RESOURCE_NIC) ||
+    const size_t length = strcspn(file->name, "/");
+    if (!tombstone_is_named_for(file->name, name))
+        return false;
+    if (!file->name[length])
+        return file->disk >= 0 && description->config.disks[file->disk].size;
+    return description->image &&
+           strncmp(file->name, machine_config_first_disk(&description->config), length) == 0;
+}
+
+static bool named_files_include(const struct whereabouts *where, const char *name)
+{
+    for (unsigned i = 0; i < where->count; i++)
+        if (strcmp(where->resources[i].name, name) == 0)
+            return true;
+    return false;
+}
+
+// Leaves only the files that need a check in `where`, and only the resources that the machine keeps
+// in `old`, by clearing the kinds of all others.
+static void named_files_select(struct whereabouts *where, struct whereabouts *old, const char *name)
+{
+    for (struct resource *file = where->resources; file < where->resources + where->count; file++)
+        if (named_files_include(old, file->name) || file->kind & (RESOURCE_SOCKET | RESOURCE_NIC) ||
+            named_file_is_generated(&where->description, file, name) ||
             (file->name[0] != '/' && !pool_name_length(file->name)))
             file->kind = 0;
-    }
-    return is_tied;
+    for (unsigned i = 0; i < old->count; i++)
+        if (!named_files_include(where, old->resources[i].name))
+            old->resources[i].kind = 0;
 }
 
 static int named_files_locate(struct file_search *search, const struct whereabouts *where,
                               struct error *err)
 {
     const struct resource *files = where->resources;
-    int states[RESOURCES_LIMIT] = {0};
-    for (unsigned i = 0; i < where->count && !search->machine->host[0]; i++)
-        if (files[i].kind && named_file_find(search, &files[i], err))
+    for (unsigned i = 0; i < where->count && !search->entry->machine.host[0]; i++)
+        if ((files[i].kind && named_file_find(search, &files[i], err)) ||
+            (files[i].kind & RESOURCES_DATA && named_file_compare(search, i, err)))
             return error_prefix(err, "cannot use '%s'", files[i].name);
     for (unsigned i = 0; i < where->count && !search->host[0]; i++)
         if (files[i].kind && !files[i].pool[0])
@@ -122,14 +165,9 @@ static int named_files_locate(struct file_search *search, const struct whereabou
         const struct disk_config *disk = files[i].kind & (RESOURCES_DISKS | RESOURCE_ISO)
                                              ? &where->description.config.disks[files[i].disk]
                                              : NULL;
-        states[i] = files[i].kind ? named_file_check(search, &files[i], disk, err) : 0;
-        if (states[i] < 0)
+        if (files[i].kind && named_file_check(search, &files[i], disk, err))
             return error_prefix(err, "cannot use '%s'", files[i].name);
     }
-    for (unsigned i = 0; i < where->count; i++)
-        if (states[i] == FILE_CLAIMED && files[i].kind & RESOURCES_DISKS)
-            named_file_probe(search, search->host[0] ? search->host : search->call.api->host,
-                             &files[i], true);
     return 0;
 }
 
@@ -146,13 +184,40 @@ static void named_files_set_holder(const struct machine_entry *entry, const stru
     own_disks_set_holder(&change->puts[i].value.owner, host);
 }
 
+// Makes search->host the holder if a new file ties the machine to it. A holder needs no proof, so
+// that host must already have the data of a machine that has run.
+static int named_files_bind(const struct file_search *search, const struct whereabouts *where,
+                            struct whereabouts *old, struct change *change, struct error *err)
+{
+    const struct owner_record *owner = &search->entry->owner;
+    const struct host_entry *host = record_view_host(&search->call.view, search->host);
+    const char *current = owner->stage == OWNER_NONE ? old->holder : owner->host;
+    auto_whereabouts struct whereabouts there = {0};
+    whereabouts_declared(&there, &search->call.view, search->entry, search->text, search->host);
+    named_files_select(&there, old, search->entry->machine.name);
+    const struct resource *tie = whereabouts_tie(&there, RESOURCES_ALL);
+    if (!host || !tie)
+        return 0;
+    if (!owner->ran || (owner->stage == OWNER_NONE && !whereabouts_tie(old, RESOURCES_ALL) &&
+                        whereabouts_judge(old, host, RESOURCES_DATA, NULL) == WHEREABOUTS_HAS))
+        named_files_set_holder(search->entry, host, change);
+    else if (strcmp(current, host->name) != 0 && !where->resources[tie - there.resources].is_waived)
+        return error_set(err, EINVAL,
+                         "cannot use '%s' on host '%s': the machine is on '%s'. Migrate it first",
+                         tie->name, host->name, current);
+    return 0;
+}
+
 int named_files_check(struct api_call *call, const struct machine_entry *entry,
                       const struct machine_record *after, struct change *change)
 {
     const struct machine_record *before = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     auto_whereabouts struct whereabouts old = {0}, where = {0};
-    struct file_search search = {.machine = after, .uuid = entry->uuid, .host = after->host};
+    struct machine_entry edited = *entry;
+    edited.machine = *after;
+    struct file_search search = {
+        .entry = &edited, .text = after->next ?: after->description, .host = after->host};
     const struct record_view *view = &search.call.view;
     api_call_open(&search.call, call->api, call->records.timeout_ns);
     search.call.caller = &call->api->here;
@@ -162,20 +227,14 @@ int named_files_check(struct api_call *call, const struct machine_entry *entry,
     if (owner->ran || !after->host[0] || strcmp(before->host, after->host) == 0)
         whereabouts_declared(&old, view, entry, before->next ?: before->description, NULL);
     const char *declarer = after->host[0] ? after->host : call->api->host;
-    whereabouts_declared(&where, view, entry, after->next ?: after->description,
-                         old.holder[0] ? NULL : declarer);
-    const bool is_tied = named_files_select(&where, &old, after->name);
+    whereabouts_declared(&where, view, &edited, search.text, old.holder[0] ? NULL : declarer);
+    named_files_select(&where, &old, after->name);
+    const bool is_tied = whereabouts_tie(&old, RESOURCES_ALL);
     if (!search.host[0])
         search.host = is_tied && owner->stage == OWNER_NONE ? old.holder : owner->host;
     search.is_fixed = search.host[0];
-    if (!r)
-        r = named_files_locate(&search, &where, &call->err);
-    if (!r && search.host[0] && (!owner->ran || !search.is_fixed)) {
-        whereabouts_declared(&where, view, entry, after->next ?: after->description, search.host);
-        named_files_select(&where, &old, after->name);
-        if (whereabouts_tie(&where, RESOURCES_ALL))
-            named_files_set_holder(entry, record_view_host(view, search.host), change);
-    }
+    r = r ?: named_files_locate(&search, &where, &call->err);
+    r = r ?: named_files_bind(&search, &where, &old, change, &call->err);
     api_call_close(&search.call);
     return r;
 }

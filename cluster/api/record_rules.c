@@ -264,8 +264,9 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
                            !record_rules_same_text(before->next, after->next) ||
                            !record_rules_same_text(before->placement, after->placement);
     const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
+    const bool is_changed = is_edited || strcmp(before->host, after->host) != 0;
     // The trial of a restart that is under way doesn't hold for the new record.
-    if (is_edited || strcmp(before->host, after->host) != 0)
+    if (is_changed)
         put->value.machine.end.host[0] = 0;
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
     if (!r && (is_edited || starts))
@@ -283,7 +284,8 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
         r = api_reserve(call, put->key.name, after, change);
     }
     // Clones, restored machines and arriving machines only have files that ferry chose.
-    if (!r && call->method && text_list_has("vm.create vm.set vm.rules", ' ', call->method->name))
+    if (!r && is_changed && call->method &&
+        text_list_has("vm.create vm.set vm.rules", ' ', call->method->name))
         r = named_files_check(call, entry, after, change);
     return r;
 }

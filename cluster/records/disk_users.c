@@ -21,13 +21,17 @@ static json_t *disk_users_add_use(struct disk_request *request, const struct mac
                                   const char *path)
 {
     char file[PATH_MAX];
-    if (!path || !path[0] ||
-        path_policy_resolve(request->facts, entry->machine.path_policy, path, file, NULL, NULL) !=
-            0)
+    if (!path || !path[0])
         return NULL;
-    json_t *use = json_pack(
-        "{s:s, s:s, s:s, s:b}", "machine", entry->uuid, "path", path, "file", file, "local",
-        json_is_false(json_object_get(whereabouts_pool_of(request->facts, path), "shared")));
+    if (path_policy_resolve(request->facts, entry->machine.path_policy, path, file, NULL, NULL)) {
+        const json_t *machine = json_object_get(request->machines, entry->uuid);
+        json_object_set(json_object_get(machine, "unresolved"), strchr(path, ':'), json_true());
+        return NULL;
+    }
+    json_t *use = json_pack("{s:s, s:s, s:s, s:b}", "machine", entry->uuid, "path", path, "file",
+                            file, "local", whereabouts_is_local(request->facts, path));
+    if (path[0] == '/' && !whereabouts_pool_of(request->facts, path))
+        json_object_set(use, "pinned", json_true());
     if (json_array_append_new(request->uses, use) == 0)
         return use;
     request->is_incomplete = true;
@@ -75,6 +79,7 @@ static void disk_users_add_machine(struct disk_request *request, const struct re
         {"home", json_boolean(!expected.holder[0])},
         {"alive", json_boolean(is_alive)},
         {"busy", json_boolean(is_busy)},
+        {"unresolved", json_object()},
         {"deleted", json_boolean(entry->tombstone.mod)},
         {0},
     });

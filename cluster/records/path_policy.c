@@ -507,11 +507,10 @@ int path_policy_resolve_description(const json_t *facts, const char *path_policy
         // cover backing files.
         if (disk->is_qcow2)
             return disk_config_refuse_qcow2(disk->path, "a cluster", err);
-        const json_t *pool = whereabouts_pool_of(facts, disk->path);
-        disk->is_local = pool && !json_is_true(json_object_get(pool, "shared"));
+        disk->is_local = whereabouts_is_local(facts, disk->path);
         // The pool has already created this volume (facts_list_volumes()). Remove the size, so that
         // the machine doesn't try to create the disk itself.
-        if (pool && json_object_get(pool, "type"))
+        if (json_object_get(whereabouts_pool_of(facts, disk->path), "type"))
             disk->size = 0;
     }
     struct machine_config *config = &description->config;

@@ -33,6 +33,11 @@ const json_t *whereabouts_pool_of(const json_t *facts, const char *path)
     return found;
 }
 
+bool whereabouts_is_local(const json_t *facts, const char *path)
+{
+    return json_is_false(json_object_get(whereabouts_pool_of(facts, path), "shared"));
+}
+
 static json_t *whereabouts_pool_word(const json_t *pool)
 {
     return json_sprintf("%s=%s", json_field_text(pool, "name"), json_field_text(pool, "path"));

@@ -121,3 +121,5 @@ void whereabouts_free_offer(struct host_offer *offer);
 
 // Returns the innermost pool in a host's facts that contains "POOL:FILE" or a plain path, or NULL.
 const json_t *whereabouts_pool_of(const json_t *facts, const char *path);
+// Whether that pool exists and isn't shared.
+bool whereabouts_is_local(const json_t *facts, const char *path);

@@ -150,11 +150,13 @@ static int backup_worker_save_machine(struct backup_worker *worker, json_t *mach
     const char *keep = json_field_text(options, "keep");
     struct snapshot_op *op = &worker->op;
     json_object_set(machine, "freeze", json_object_get(options, "freeze"));
+    // A running machine supplies its own data, so it can be rescued even if its pool was wiped.
+    const bool runs = json_is_true(json_object_get(machine, "runs"));
+    if (runs)
+        json_object_del(machine, "storage");
     int r = snapshot_op_open(op, machine, err);
     if (!r)
-        r = snapshot_op_prepare_disks(op, err);
-    if (!r && json_is_true(json_object_get(machine, "runs")))
-        r = snapshot_op_connect(op, err);
+        r = runs ? snapshot_op_connect(op, err) : snapshot_op_prepare_disks(op, err);
     if (!r)
         r = backup_worker_read_machine(worker, options, err);
     json_auto_t *rules = json_object();

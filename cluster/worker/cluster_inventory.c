@@ -53,16 +53,10 @@ struct finding {
     bool is_stranded;   // such a directory where its machine no longer has a disk
 };
 
-static bool survey_flag(const json_t *object, const char *name)
-{
-    return json_is_true(json_object_get(object, name));
-}
-
 // ---- finding files ----
 
 // Returns NULL if out of memory, or if the name isn't UTF-8.
-static json_t *survey_add(const struct survey *survey, const char *path, const char *file,
-                          bool is_local)
+static json_t *survey_add(struct survey *survey, const char *path, const char *file, bool is_local)
 {
     char inode[48];
     struct stat st = {0};
@@ -105,7 +99,7 @@ static void survey_add_marked(struct survey *survey, const json_t *pool, const c
                  strchr(path, ':') + 1) >= (int)sizeof(file) ||
         path_confine(file, strlen(json_field_text(pool, "path"))) != 0)
         return;
-    json_t *entry = survey_add(survey, path, file, !survey_flag(pool, "shared"));
+    json_t *entry = survey_add(survey, path, file, !json_field_flag(pool, "shared"));
     json_object_set_new(entry, "marked", json_true());
     json_object_set_new(entry, "snapshots", json_boolean(has_snapshots));
     if (!made_for)
@@ -160,7 +154,7 @@ static void survey_add_volume(void *opaque, const struct pool_volume *volume)
     const struct volume_scan *scan = opaque;
     char path[PATH_MAX], machine[UUID_TEXT_SIZE];
     snprintf(path, sizeof(path), "%s:%s", json_field_text(scan->pool, "name"), volume->name);
-    json_t *entry = survey_add(scan->survey, path, "", !survey_flag(scan->pool, "shared"));
+    json_t *entry = survey_add(scan->survey, path, "", !json_field_flag(scan->pool, "shared"));
     json_object_update_new(
         entry, json_pack("{s:s, s:b, s:s, s:O, s:I}", "file", volume->name, "marked", true,
                          "made_for", uuid_format(&volume->machine, machine), "pool", scan->pool,
@@ -198,10 +192,10 @@ static int survey_collect(struct survey *survey, struct error *err)
     json_t *use, *pool;
     size_t i;
     json_array_foreach (json_object_get(survey->request, "uses"), i, use) {
-        if (measures && !survey_flag(use, "local"))
+        if (measures && !json_field_flag(use, "local"))
             continue;
         json_t *entry = survey_add(survey, json_field_text(use, "path"),
-                                   json_field_text(use, "file"), survey_flag(use, "local"));
+                                   json_field_text(use, "file"), json_field_flag(use, "local"));
         if (json_array_append(json_object_get(entry, "uses"), use) != 0)
             return error_set(err, ENOMEM, "out of memory");
     }
@@ -233,7 +227,7 @@ static void finding_choose_machine(struct finding *f, const struct survey *surve
         uuid_format(&f->evidence.machine, claimant);
     json_array_foreach (json_object_get(f->entry, "uses"), i, use) {
         bool has_claimed = strcmp(json_field_text(use, "machine"), claimant) == 0;
-        bool is_home = survey_flag(survey_machine_of(survey, use), "home");
+        bool is_home = json_field_flag(survey_machine_of(survey, use), "home");
         if (json_object_get(use, "number") && (has_claimed || (!f->use && is_home)))
             f->use = use;
     }
@@ -250,7 +244,7 @@ static void finding_choose_machine(struct finding *f, const struct survey *surve
 static bool survey_is_elsewhere(const struct survey *survey, const json_t *use)
 {
     const json_t *expected = json_object_get(survey_machine_of(survey, use), "expected");
-    return survey_flag(use, "writes") && survey_flag(use, "local") &&
+    return json_field_flag(use, "writes") && json_field_flag(use, "local") &&
            json_field_text(expected, "holder")[0];
 }
 
@@ -275,29 +269,34 @@ static bool finding_is_stranded(const struct finding *f, const struct survey *su
     char machine[UUID_TEXT_SIZE], parent[PATH_MAX], other[PATH_MAX];
     const json_t *use;
     size_t i;
-    if (!f->has_snapshots || !f->machine || !survey_flag(f->entry, "local"))
+    if (!f->has_snapshots || !f->machine || !json_field_flag(f->entry, "local") ||
+        json_object_size(json_object_get(f->machine, "unresolved")))
         return false;
     uuid_format(&f->machine_uuid, machine);
     snprintf(parent, sizeof(parent), "%s", f->file);
     const char *directory = dirname(parent);
     json_array_foreach (json_object_get(survey->request, "uses"), i, use) {
         snprintf(other, sizeof(other), "%s", json_field_text(use, "file"));
-        if (strcmp(json_field_text(use, "machine"), machine) == 0 && survey_flag(use, "writes") &&
-            inventory_is_same_file(dirname(other), directory))
+        if (strcmp(json_field_text(use, "machine"), machine) == 0 &&
+            json_field_flag(use, "writes") && inventory_is_same_file(dirname(other), directory))
             return false;
     }
     return true;
 }
 
 // Whether the file's machine needs it although no description names it: the machine's present
-// snapshots, or a copy that is arriving.
+// snapshots, a copy that is arriving, or a disk whose pool may have been renamed.
 static bool finding_is_in_use(const struct finding *f)
 {
-    const bool is_busy = survey_flag(f->machine, "busy");
+    const bool is_busy = json_field_flag(f->machine, "busy");
     if (f->has_snapshots)
         return f->machine && !f->is_stranded &&
-               (is_busy || survey_flag(f->machine, "home") || !survey_flag(f->entry, "local"));
-    return is_busy && f->evidence.copy == DISK_COPY_INCOMPLETE;
+               (is_busy || json_field_flag(f->machine, "home") ||
+                !json_field_flag(f->entry, "local"));
+    if (f->evidence.copy)
+        return is_busy && f->evidence.copy == DISK_COPY_INCOMPLETE;
+    const char *file = strchr(json_field_text(f->entry, "path"), ':');
+    return json_object_get(json_object_get(f->machine, "unresolved"), file);
 }
 
 // Returns the names of the machines that need the file, as a new array.
@@ -310,7 +309,7 @@ static json_t *finding_list_users(const struct finding *f, const struct survey *
         json_array_append(users, json_object_get(f->machine, "name"));
     json_array_foreach (json_object_get(f->entry, "uses"), i, use) {
         const json_t *machine = survey_machine_of(survey, use);
-        if ((!survey_is_elsewhere(survey, use) || survey_flag(machine, "busy")) &&
+        if ((!survey_is_elsewhere(survey, use) || json_field_flag(machine, "busy")) &&
             !json_list_has(users, json_field_text(machine, "name")))
             json_array_append(users, json_object_get(machine, "name"));
     }
@@ -330,7 +329,7 @@ static enum disk_state finding_state_of_stray(const struct finding *f)
         return disk_rules_state_of_copy(evidence->change);
     bool is_detached = evidence->status == DISK_EVIDENCE_UNCLAIMED ||
                        (evidence->status == DISK_EVIDENCE_CLAIMED && f->machine && !evidence->copy);
-    return is_detached ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
+    return is_detached && !finding_is_in_use(f) ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
 }
 
 static struct snapshot_home finding_snapshot_home(const struct finding *f)
@@ -357,7 +356,7 @@ static void finding_judge_volume(struct finding *f)
 {
     f->status.st_size = (off_t)json_field_number(f->entry, "size");
     f->facts.made_by_ferry = true;
-    f->facts.state = f->machine ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
+    f->facts.state = f->machine && !finding_is_in_use(f) ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
 }
 
 // Volumes on servers and in volume groups can't be examined without their programs.
@@ -373,7 +372,7 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
 {
     *f = (struct finding){.entry = entry,
                           .file = json_field_text(entry, "file"),
-                          .has_snapshots = survey_flag(entry, "snapshots")};
+                          .has_snapshots = json_field_flag(entry, "snapshots")};
     if (finding_is_file(f)) {
         if (!lock)
             disk_epoch_examine(f->file, &f->evidence);
@@ -407,9 +406,9 @@ static bool finding_is_listed(const struct finding *f)
 {
     if (f->has_snapshots && f->facts.state == DISK_STATE_CURRENT)
         return false; // `ferry snapshot ls` lists these
-    if (f->use && survey_flag(f->machine, "home"))
-        return !f->is_missing || !survey_flag(f->use, "new");
-    return !f->is_missing && (f->is_copy || survey_flag(f->entry, "marked"));
+    if (f->use && json_field_flag(f->machine, "home"))
+        return !f->is_missing || !json_field_flag(f->use, "new");
+    return !f->is_missing && (f->is_copy || json_field_flag(f->entry, "marked"));
 }
 
 // ---- list ----
@@ -419,11 +418,11 @@ static void finding_check_current(const struct finding *f, struct error *problem
 {
     const struct disk_config disk = {.path = (char *)f->file,
                                      .number = (unsigned)json_field_number(f->use, "number")};
-    const bool is_new = survey_flag(f->use, "new");
+    const bool is_new = json_field_flag(f->use, "new");
     const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
     if (f->is_missing)
         error_set(problem, ENOENT, "the file is missing: is its file system mounted?");
-    else if (!survey_flag(f->use, "writes") || !finding_is_file(f))
+    else if (!json_field_flag(f->use, "writes") || !finding_is_file(f))
         return;
     else if (disk_evidence_judge_start(&f->evidence, &f->expected, slot) ==
              DISK_VERDICT_UNCLAIMABLE)
@@ -503,9 +502,10 @@ static json_t *finding_describe(const struct finding *f, const struct survey *su
         {"state", json_string(disk_state_names[f->facts.state])},
         {"path", json_string(path)},
         {"base", json_string(is_attached ? json_field_text(f->use, "base") : "")},
-        {"local", json_boolean(survey_flag(f->entry, "local"))},
+        {"local",
+         json_boolean(json_field_flag(f->use, "pinned") || json_field_flag(f->entry, "local"))},
         {"made_by", json_string(f->facts.made_by_ferry ? "ferry" : "user")},
-        {"read_only", json_boolean(f->use && !survey_flag(f->use, "writes"))},
+        {"read_only", json_boolean(f->use && !json_field_flag(f->use, "writes"))},
         {"missing", json_boolean(f->is_missing)},
         {"size_bytes", json_integer(f->status.st_size)},
         {"stored_bytes", json_integer(f->status.st_blocks * 512)},
@@ -539,29 +539,22 @@ static int survey_list(const struct survey *survey, json_t **result, struct erro
     return 0;
 }
 
-// With "heir", another machine's detached disk loses its epoch file, so that the heir can claim it.
 static int survey_probe(const struct survey *survey, json_t **result, struct error *err)
 {
     const char *file = json_field_text(survey->request, "file");
-    const char *heir = json_string_value(json_object_get(survey->request, "heir"));
     if (path_rules_apply(json_object_get(survey->request, "rules"), err))
         return -err->code;
-    auto_close int lock = -1, fd = path_open(file, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
-    struct finding f;
+    auto_close int fd = path_open(file, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    struct disk_evidence evidence;
     const bool is_file =
         file[0] == '/' && fnmatch("/dev/!(shm)/*", file, FNM_EXTMATCH | FNM_PATHNAME) != 0;
     if (fd < 0 && (fd != -ENOENT || (file[0] && !is_file)))
         return error_set_errno(err, -fd, "'%s'", file); // a volume may only be inactive
-    if (finding_make(&f, survey, survey_add(survey, file, file, false), heir ? &lock : NULL, err))
-        return -err->code;
-    if (heir && f.facts.state == DISK_STATE_DETACHED && !f.facts.is_needed &&
-        f.machine != json_object_get(survey->machines, heir) &&
-        disk_files_delete_side_file(file, ".epoch", err))
-        return -err->code;
-    const enum file_state state = fd < 0                                       ? FILE_MISSING
-                                  : f.evidence.status == DISK_EVIDENCE_CLAIMED ? FILE_CLAIMED
-                                  : image_format_of(fd) == IMAGE_FORMAT_QCOW2  ? FILE_QCOW2
-                                                                               : FILE_PRESENT;
+    disk_epoch_examine(file, &evidence);
+    const enum file_state state = fd < 0                                      ? FILE_MISSING
+                                  : evidence.status == DISK_EVIDENCE_CLAIMED  ? FILE_CLAIMED
+                                  : image_format_of(fd) == IMAGE_FORMAT_QCOW2 ? FILE_QCOW2
+                                                                              : FILE_PRESENT;
     *result = json_pack("{s:i}", "state", state);
     return 0;
 }
@@ -669,7 +662,7 @@ static int survey_outdate(const struct survey *survey, json_t **result, struct e
         return error_set(err, EINVAL,
                          "'%s' isn't a copy of a disk that another host has: its state is '%s'",
                          path, disk_state_names[f.facts.state]);
-    if (!disk || f.expected.is_restored || !survey_flag(f.machine, "alive"))
+    if (!disk || f.expected.is_restored || !json_field_flag(f.machine, "alive"))
         return error_set(err, EBUSY,
                          "nothing proves that host '%s' has a newer copy of '%s': start or restart "
                          "the machine there first",
@@ -689,8 +682,8 @@ static int survey_outdate(const struct survey *survey, json_t **result, struct e
 static bool finding_may_be_pruned(struct finding *f, const struct survey *survey)
 {
     f->facts.is_requested =
-        f->is_copy && f->facts.state == DISK_STATE_OLD && survey_flag(survey->request, "old") &&
-        survey_flag(f->machine, "alive") &&
+        f->is_copy && f->facts.state == DISK_STATE_OLD && json_field_flag(survey->request, "old") &&
+        json_field_flag(f->machine, "alive") &&
         !(f->has_snapshots && survey_has_file(survey, f->machine, finding_is_in_doubt));
     return finding_is_listed(f) && !disk_rules_refuse_deletion(&f->facts);
 }
@@ -721,7 +714,7 @@ static int survey_prune(const struct survey *survey, json_t **result, struct err
         json_t *path = json_object_get(entry, "path");
         if (only && !json_equal(only, path))
             continue;
-        if (survey_flag(survey->request, "dry_run")) {
+        if (json_field_flag(survey->request, "dry_run")) {
             struct finding f;
             finding_make(&f, survey, entry, NULL, NULL);
             if (finding_may_be_pruned(&f, survey))
@@ -765,7 +758,7 @@ static struct old_copy *survey_list_old_copies(const struct survey *survey, cons
     json_object_foreach (survey->files, key, entry) {
         const char *path = json_field_text(entry, "path");
         struct finding f;
-        if (!survey_flag(entry, "local") || pool_name_length(path) != strlen(pool) ||
+        if (!json_field_flag(entry, "local") || pool_name_length(path) != strlen(pool) ||
             strncmp(path, pool, strlen(pool)) != 0)
             continue;
         finding_make(&f, survey, entry, NULL, NULL);
@@ -774,7 +767,7 @@ static struct old_copy *survey_list_old_copies(const struct survey *survey, cons
             copies[count++] = (struct old_copy){.entry = entry,
                                                 .bytes = (uint64_t)f.status.st_blocks * 512,
                                                 .left_at = f.status.st_ctime,
-                                                .returns = survey_flag(f.machine, "returns")};
+                                                .returns = json_field_flag(f.machine, "returns")};
     }
     qsort(copies, count, sizeof(*copies), old_copy_compare);
     return copies;

@@ -20,9 +20,11 @@ enum file_state { FILE_UNKNOWN, FILE_MISSING, FILE_PRESENT, FILE_CLAIMED, FILE_Q
 //   pools      this host's pools, as listed in its facts
 //   machines   by UUID: "name", "epoch", "expected" (host/disks/disk_evidence.h), and the flags
 //              "home" (this host is its home), "alive" (its holder is alive) and "busy" (it is in
-//              use here, or migrates), "deleted" and "returns" (its receiver is about to start)
+//              use here, or migrates), "deleted" and "returns" (its receiver is about to start).
+//              "unresolved" has the key ":FILE" for each POOL:FILE whose pool is missing here
 //   uses       each file that a machine names: "machine", "path" as in the description, "file" on
-//              this host and "local". Its present disks also have "number", "writes", "new", "base"
+//              this host, "local", and "pinned" if it's in no pool. Its current disks also have
+//              "number", "writes", "new", "base"
 //   runtime_dir   that of ferryd, for finding the host's own machines; optional
 //
 // Returns 0, or -errno with a message.

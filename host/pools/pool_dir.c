@@ -330,8 +330,8 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     // Use the open descriptor from here on, because a guest that can write to the pool could
     // replace the directory with a symbolic link.
     snprintf(opened, sizeof(opened), "/proc/self/fd/%d", fd);
-    if (!pool_dir_has(opened, mark))
-        return error_set(err, EPERM, "'%s' wasn't made for this machine", directory);
+    if (!pool_dir_has(opened, mark)) // an earlier machine with the same name created it
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", directory);
     int r = pool_dir_remove_disks(opened, removal, err);
     if (!r && pool_dir_has(opened, "/disk"))
         return 0; // the other files belong to the first disk

@@ -5,10 +5,10 @@ security=
 . tests/lib/hosts.sh
 
 export FERRY_DATA_DIR="$work/ferry1" FERRY_IMAGE_DIR="$work/images1" # as for the ferryd of h1
-mkdir "$work/all" "$work/own1" "$work/own2"
+mkdir "$work/all" "$work/own1" "$work/own2" "$work/split1" "$work/split2"
 for i in 1 2; do
     mount -t tmpfs -o size=24m pool "$work/own$i" || skip_all "the whole script" "no right to mount"
-    facts "$i" --host-pool "all=$work/all" --host-pool "own=$work/own$i,local"
+    facts "$i" --host-pool "all=$work/all" --host-pool "own=$work/own$i,local" --host-pool "split=$work/split$i"
 done
 at_exit "umount -l $work/own1 $work/own2"
 require "two hosts form a cluster" hosts_start 2 1
@@ -62,15 +62,26 @@ check "a machine names a disk in another host's pool" create erp --disk own:erp.
 says "and runs there" 0 h2 machine_field erp host
 says "disk ls includes that host" 0 "*erp/disk0*h2*" on 1 disk ls
 check "a file that two hosts have needs --host" refuses "with --host" try x --disk own:both.img,ro
-check "a missing file is rejected" refuses "No such file" try x --disk own:typo.img
-check "even if a host other than the chosen one has it" refuses "No such file on host 'h1'" try x --disk own:cd.iso,ro --host h1
+check "a missing file is rejected" refuses "doesn't exist" try x --disk own:typo.img
+check "even if a host other than the chosen one has it" refuses "doesn't exist on host 'h1'" try x --disk own:cd.iso,ro --host h1
 check "a qcow2 image is recognized by its contents" refuses qcow2 try x --disk own:cow.img
 check "unless it's declared raw" create cow --disk own:cow.img,format=raw --stopped
 check "set creates no empty disk in place of another host's" refuses "it's on host 'h1'" on 1 set erp --disk own:first.img,size=1M
-create heir --host h1 --wait && quiet on 1 kill erp heir && quiet on 1 set heir --any-host && quiet on 1 set erp --remove disk0
-check "another machine takes over a detached disk" eval 'quiet on 1 set heir --disk own:erp.img && quiet on 1 start heir'
+create heir --host h1 --wait && quiet on 1 kill erp heir && quiet on 1 set erp --remove disk0 && rm "$work/own2/erp.img.epoch"
+check "another machine takes over a released disk" eval 'quiet on 1 set heir --host h2 --disk own:erp.img && quiet on 1 start heir'
 says "on the host that has it" 0 h2 machine_field heir host
-quiet on 1 vm delete erp heir cow --wait
+truncate -s 1M "$work/split2/db.img"
+check "a pool that only claims to be shared needs --host" refuses "different files" try x --disk split:db.img,size=1M
+require "a machine ran in that pool" create db --disk split:db.img --host h2 --wait
+quiet on 1 kill db && quiet on 1 set db --any-host
+check "a new file doesn't move it away from its disk" refuses "is on 'h2'" on 1 set db --disk own:first.img,ro
+mkdir "$work/own2/web-1f2e3d4c" && truncate -s 1M "$work/own2/web-1f2e3d4c/disk"
+touch "$work/own2/web-1f2e3d4c/machine-$(cat /proc/sys/kernel/random/uuid)"
+create web --disk own:web-1f2e3d4c/disk,size=1M --wait
+says "the disk of an earlier machine with the same name is found" 0 h2 machine_field web host
+quiet on 1 vm delete web --wait
+check "and outlasts the machine" eval 'await is_gone "$work/own2/web-1f2e3d4c/disk.epoch" && test -s "$work/own2/web-1f2e3d4c/disk"'
+quiet on 1 vm delete erp heir cow db --wait
 
 # ---- old copies ----
 filled() { # NAME HOST SIZE
@@ -100,4 +111,17 @@ check "and so does a backup" refuses "mount the storage" on 1 backup small --to 
 check "neither leaves anything in the mount point" test -z "$(in_host2 ls -A "$work/own2")"
 check "rm refuses to leave the disk behind" refuses "mount the storage.*--yes" on 1 rm small </dev/null
 says "unless the user says --yes" 0 "warning: small: the disks in missing storage stay*" on 1 rm small --yes
+find "$work/own2" -mindepth 1 -delete
+in_host2 umount "$work/own2"
+tests/lib/restic_repository.py "$work/rescue" secret
+check "a backup rescues a running machine whose pool was wiped" on 1 backup second --to "$work/rescue" --password-file "$work/password"
+
+# ---- a pool that was renamed ----
+quiet on 1 kill large
+require "a machine has a disk outside the pools" create plain --host h1 --wait --disk "$work/plain.img,size=1M"
+check "which is listed with its host" eval 'on 1 disk ls | grep -q "^plain/disk0  *h1 "'
+sed -i 's/own=/fast=/' "$work/facts1"
+ferryd_kill 1 && ferryd_start 1
+check "a disk in a renamed pool isn't listed as detached" await eval 'on 1 disk ls | grep -q "unknown.* fast:large"'
+check "and can't be deleted" refuses "'large' needs" on 1 disk rm "fast:$(volume large 0)" --host h1
 finish

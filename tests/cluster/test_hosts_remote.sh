@@ -93,7 +93,7 @@ local_machine() {
     quiet on 1 vm create own --kernel "$guest" --memory 32M --append "test=idle" --wait && quiet on 1 vm delete own --wait
 }
 check "a user of the host names what he likes" local_machine
-check "a mistake in a path is rejected" refuses "No such file" on 1 vm create wrong --kernel /nowhere
+check "a mistake in a path is rejected" refuses "doesn't exist" on 1 vm create wrong --kernel /nowhere
 touch "$work/gone" && quiet on 1 vm create wrong --kernel "$work/gone" --memory 32M --stopped && rm "$work/gone"
 check "a file that disappeared is soon reported" refuses "No such file" on 1 vm start wrong --wait --timeout 10m
 check "there are no logs then, and why" refuses "'wrong' hasn't started.*No such file" on 1 vm logs wrong

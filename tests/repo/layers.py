@@ -490,9 +490,7 @@ ONE_WAY = [
     ("classifies a machine's files and NICs",
      r"\bclass = RESOURCE_|\b(own_disks_(exist|are_on|lack_pool)|storage_(needs|use)_of|constraints_need_local_pool|facts_list_local)\("
      r'|\b(facts_find_pool|whereabouts_pool_of)\([^;]*"shared"', 'json_object_get(whereabouts_pool_of(facts, path), "shared")',
-     # The last three only ask about a single path on a given host.
-     ["cluster/records/whereabouts.c", "cluster/records/disk_users.c", "cluster/api/named_files.c", "cluster/api/backups/restore.c"],
-     "whereabouts_of()"),
+     ["cluster/records/whereabouts.c"], "whereabouts_of()"),
     # The smallest device shows what a new one has to touch.
     ("names the device rng", r"(?i)(\b|_)rng(\d|\b|_)", "if (config->rng)",
      ["devices/virtio/virtio_rng.", "vmm/config/builtin_devices.h", "programs/libvirt/", "host/images/import/libvirt_domain.c"],

@@ -210,9 +210,13 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
     json_auto_t *extra = machine ? backup_job_describe_machine(&entry->machine, &call->err) : NULL;
     if (!extra)
         return call->err.code ? -call->err.code : error_set(&call->err, ENOMEM, "out of memory");
-    if (entry->machine.next &&
-        json_object_set_new(machine, "next",
-                            api_worker_description(call, entry, entry->machine.next, NULL)))
+    auto_whereabouts struct whereabouts unread = {0};
+    const char *next = entry->machine.next;
+    whereabouts_declared(&unread, &call->view, entry, next, NULL);
+    for (unsigned i = 0; i < unread.count; i++)
+        unread.resources[i].kind = 0;
+    if (next &&
+        json_object_set_new(machine, "next", api_worker_description(call, entry, next, &unread)))
         return -call->err.code;
     record_name_of(entry->machine.tenant, entry->machine.name, name);
     return backup_job_start(call, entry->uuid, repository,

@@ -15,15 +15,16 @@
 #include "vmm/runtime_dir.h"
 
 static int api_disks_ask_worker(struct api_call *call, const struct host_entry *host,
-                                const char *action, bool needs_users)
+                                const char *action)
 {
     json_auto_t *facts = networks_facts_of(host);
+    const bool is_probe = strcmp(action, "probe") == 0;
     // Whoever asks for the users of one file knows the host's own machines.
-    const char *runtime_dir = api_text(call, "file") || !needs_users ? "" : call->api->dir->path;
+    const char *runtime_dir = api_text(call, "file") || is_probe ? "" : call->api->dir->path;
     json_auto_t *task = disk_users_describe(&call->view, call->api->host, facts, runtime_dir);
     if (json_object_set_new(task, "action", json_string(action)) != 0)
         return error_set(&call->err, ENOMEM, "out of memory");
-    if (strcmp(action, "probe") == 0) {
+    if (is_probe) {
         // A client host can't vouch for paths outside what this host offers to operators.
         const char *origins = call->caller->is_client_host ? "{}" : api_text(call, "origins");
         char file[PATH_MAX] = "";
@@ -43,13 +44,12 @@ static int api_disks_call(struct api_call *call, const char *action)
 {
     const char *name = api_text(call, "host");
     const bool is_here = strcmp(name, call->api->host) == 0;
-    const bool needs_users = strcmp(action, "probe") != 0 || api_text(call, "heir");
-    int r = is_here && needs_users ? api_read(call) : api_read_hosts(call);
+    int r = is_here && strcmp(action, "probe") != 0 ? api_read(call) : api_read_hosts(call);
     const struct host_entry *host = r ? NULL : record_view_host(&call->view, name);
     if (!host || (is_here && !host->host.mod))
         return r ? r : api_refuse_host(call, name);
     if (is_here)
-        return api_disks_ask_worker(call, host, action, needs_users);
+        return api_disks_ask_worker(call, host, action);
     if (host->status.fenced || !host->host.mod) // a restored cluster has no records of dead hosts
         return error_refuse(&call->err, "wrong-state", EHOSTUNREACH,
                             "'%s' is down, and only the host itself knows its disks", name);

@@ -63,8 +63,8 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
     else
         error_set(&call->err, EBUSY, "host '%s' has the current files of '%s', but %s%s%s",
                   is_stopped ? where.holder : entry->owner.host, entry->machine.name,
-                  where.lacks_pool ? "not their pool" : "can't be reached", tie ? ": " : "",
-                  tie ? whereabouts_explain(&where, tie).why : "");
+                  where.lacks_pool ? "no longer declares their pool" : "can't be reached",
+                  tie ? ": " : "", tie ? whereabouts_explain(&where, tie).why : "");
     return NULL;
 }
 
