@@ -202,7 +202,7 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
     // listed so that deleting the machine also removes them.
     if (s->local->has_own_disks && !owner->ran)
         cleanup_hosts_add(s->view, &owner->pending_cleanup, s->self->host, s->self->incarnation);
-    else if (!owner->copied || strcmp(own_disks_holder(owner), s->self->host) == 0)
+    else if (!owner->copied || strcmp(whereabouts_holder(owner), s->self->host) == 0)
         cleanup_hosts_remove(&owner->pending_cleanup, s->self->host, s->self->incarnation);
     *owner = (struct owner_record){.epoch = s->owner->epoch,
                                    .ran = s->owner->ran,
@@ -271,8 +271,8 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
     if (!is_time_to_start(s))
         return AGENT_WAIT;
     struct owner_record *owner = agent_change_owner(s);
-    // Without this note, a host that refuses its copy of the disks would become their last host.
-    if (owner->ran && s->local->has_shared_disks)
+    // Without this note, a host on which the start fails would become the holder.
+    if (owner->ran)
         snprintf(owner->disks.last_host, sizeof(owner->disks.last_host), "%s",
                  whereabouts_holder(s->owner));
     owner->stage = OWNER_STARTED;
@@ -373,8 +373,7 @@ static bool has_another_holder(const struct step *s)
 static void agent_note_storage(const struct step *s, struct disk_record *record)
 {
     const struct local_view *local = s->local;
-    snprintf(record->last_host, sizeof(record->last_host), "%s",
-             local->has_shared_disks ? s->self->host : "");
+    snprintf(record->last_host, sizeof(record->last_host), "%s", s->self->host);
     if (local->proofs[0] || !local->has_shared_disks)
         memcpy(record->proofs, local->proofs, sizeof(record->proofs));
     else if (!s->owner->ran || s->owner->new_disks ||
@@ -463,22 +462,13 @@ static bool memory_is_current(const struct step *s)
            (s->owner->stage == OWNER_STARTED && s->local->epoch == s->owner->epoch);
 }
 
-// Whether another host is implicitly the disks' holder: the record names no holder, so the
-// machine's last host counts as the holder.
-static bool holder_is_implied(const struct step *s)
-{
-    const struct owner_record *owner = s->owner;
-    return s->local->has_own_disks && owner->ran && !owner->holder.host[0] && owner->home[0] &&
-           strcmp(owner->home, s->self->host) != 0;
-}
-
 // Records the implicit holder, because the next change makes this host the machine's last host. A
 // stale copy here would then be mistaken for the current disk.
-static enum agent_action commit_implied_holder(struct step *s)
+static enum agent_action commit_implied_holder(struct step *s, const char *holder)
 {
     struct owner_record *owner = agent_change_owner(s);
-    own_disks_set_holder(owner, record_view_host(s->view, owner->home));
-    memcpy(owner->holder.host, owner->home, sizeof(owner->home)); // even if that host was removed
+    own_disks_set_holder(owner, record_view_host(s->view, holder));
+    strcpy(owner->holder.host, holder); // even if that host was removed
     return agent_commit(s);
 }
 
@@ -487,8 +477,9 @@ static enum agent_action step_assigned(struct step *s)
 {
     if (s->local->process == LOCAL_STARTING)
         return AGENT_WAIT;
-    if (holder_is_implied(s))
-        return commit_implied_holder(s);
+    const char *implied = s->owner->holder.host[0] ? "" : whereabouts_holder(s->owner);
+    if (s->local->has_own_disks && implied[0] && strcmp(implied, s->self->host) != 0)
+        return commit_implied_holder(s, implied);
     if (!agent_should_run(s->entry) || fails_on_drained_host(s))
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
     if (s->entry->machine.end.is_requested)
@@ -519,6 +510,7 @@ static enum agent_action return_to_source(struct step *s)
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", migration->source);
     snprintf(owner->home, sizeof(owner->home), "%s", migration->source);
+    strcpy(owner->disks.last_host, migration->source);
     own_disks_set_holder(owner, migration->copies ? source : NULL);
     owner->incarnation = migration->source_incarnation;
     owner->epoch++;

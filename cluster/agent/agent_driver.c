@@ -227,7 +227,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .snapshot_bytes =
             owner_is_arriving(owner) ? quota_free_disk(&driver->view, entry->machine.tenant) : 0,
         .new_disks = owner_is_arriving(owner) ? UINT32_MAX : slot->local_disks,
-        .pinned_disks = slot->pinned_disks};
+        .copy_rules = slot->copy_rules};
     json_auto_t *markers = storage_expect(&driver->view, entry, driver->host, start.description,
                                           start.new_disks, true);
     start.markers = markers;

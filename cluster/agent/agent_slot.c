@@ -5,9 +5,11 @@
 #include <sys/param.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/path_policy.h"
 #include "cluster/records/whereabouts.h"
 
 #define PRESS_AGAIN_NS (5 * NSEC_PER_SEC)
@@ -206,7 +208,7 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
                                    sizeof(state->reason));
     else if (slot->asked_to_end)
         snprintf(state->reason, sizeof(state->reason), "it was %s on request",
-                 slot->report.view.end == END_CLEAN ? "shut down" : "switched off");
+                 slot->report.view.end == END_CLEAN ? "shut down" : "powered off");
     if (slot->report.view.unprepared)
         state->reason[0] = 0; // the progress of a download that has been stopped
 }
@@ -234,6 +236,50 @@ void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record 
                                    sizeof(slot->report.reason));
 }
 
+// Whether a resource ties the machine to its host. A filtered view omits the other client hosts, so
+// the survey decides instead or, failing that, the record stands until the full view arrives.
+static bool agent_slot_is_tied(const struct agent_driver *driver, struct whereabouts *where,
+                               const struct owner_record *owner)
+{
+    if (!driver->shared->is_filtered || !where->lacks_peer)
+        return whereabouts_tie(where, RESOURCES_ALL);
+    bool is_known = true;
+    for (unsigned i = 0; i < where->count; i++) {
+        const struct resource *one = &where->resources[i];
+        const json_t *own = storage_entry_of(
+            driver->storage.directories, whereabouts_pool_of(where->facts, one->name), one->name);
+        const bool is_shared =
+            storage_survey_shares(driver->storage.survey, json_field_text(own, "proof"));
+        if (one->class == RESOURCE_SHARED || (one->is_alone && is_shared))
+            continue;
+        if (!one->is_alone || (one->proof && !where->is_pending))
+            return true;
+        is_known = false;
+    }
+    if (!is_known && !where->is_pending)
+        shared_view_follow_all(driver->shared);
+    where->protection = owner->disks.protection ?: DISK_NEVER_PROTECTED;
+    if (is_known)
+        where->protection = where->hash;
+    return !is_known && owner->unbounded;
+}
+
+// The holder's classes determine what a migration copies, within this host's path policy.
+static void agent_slot_plan_copies(const struct agent_driver *driver, struct agent_slot *slot,
+                                   const struct whereabouts *where, const char *policy)
+{
+    struct copy_rules *rules = &slot->copy_rules;
+    slot->local_disks &= whereabouts_disks(where, RESOURCE_DISK | RESOURCE_ISO, RESOURCE_LOCAL);
+    for (unsigned i = 0; i < where->count; i++) {
+        const struct resource *one = &where->resources[i];
+        const bool may_create = path_policy_may_create(driver->options->facts, policy, one->name);
+        if (one->kind == RESOURCE_ISO && one->class == RESOURCE_PINNED && may_create)
+            rules->pinned_disks |= UINT32_C(1) << one->disk;
+        rules->needs_images |= one->kind == RESOURCE_KERNEL && !may_create;
+        rules->needs_variables |= one->kind == RESOURCE_VARIABLES && one->class != RESOURCE_LOCAL;
+    }
+}
+
 void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_slot *slot,
                                const struct record_view *all)
 {
@@ -246,24 +292,23 @@ void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_s
     auto_whereabouts struct whereabouts where = {0};
     whereabouts_declared(&where, all, entry, entry->machine.description, driver->host);
     slot->lacks_pool = where.lacks_pool;
-    slot->local_disks = whereabouts_disks(&where, RESOURCES_DISKS | RESOURCE_ISO, RESOURCE_LOCAL);
-    slot->pinned_disks = whereabouts_disks(&where, RESOURCE_ISO, RESOURCE_PINNED);
+    slot->local_disks = whereabouts_disks(&where, RESOURCE_DISK | RESOURCE_ISO, RESOURCE_LOCAL);
     slot->has_own_disks =
         slot->local_disks || where.lacks_pool || whereabouts_tie(&where, RESOURCES_DATA);
     slot->has_local_snapshots = facts_pool_has_copies( // they are stored beside the first disk
         whereabouts_pool_of(where.facts, machine_config_first_disk(&where.description.config)));
     memcpy(slot->proofs, where.proofs, sizeof(slot->proofs));
     whereabouts_of(&where, all, entry);
+    slot->copy_rules = (struct copy_rules){0};
+    if (migration_is_under_way(&entry->owner) && !owner_is_arriving(&entry->owner))
+        agent_slot_plan_copies(driver, slot, &where, entry->machine.path_policy);
+    slot->is_bound = agent_slot_is_tied(driver, &where, &entry->owner);
     slot->protection = where.protection;
-    if (entry->machine.next) // a takeover is a new start
+    if (entry->machine.next) { // a takeover is a new start
         whereabouts_of_next(&where, all, entry);
-    slot->is_bound = slot->lacks_pool || deadline_machine_is_bound(&entry->machine, driver->host);
-    // A filtered view omits the other client hosts, so only the survey can confirm a tie.
-    for (const struct resource *one = where.resources; one < where.resources + where.count; one++)
-        slot->is_bound |=
-            one->is_alone && driver->shared->is_filtered
-                ? one->proof && !storage_survey_shares(driver->storage.survey, one->proof)
-                : one->class != RESOURCE_SHARED;
+        slot->is_bound = agent_slot_is_tied(driver, &where, &entry->owner);
+    }
+    slot->is_bound |= slot->lacks_pool || deadline_machine_is_bound(&entry->machine, driver->host);
 }
 
 // A machine that starts without a proof is only bound to its host for longer, so the wait is short.

@@ -44,7 +44,8 @@ struct agent_slot {
     bool orphan_logged;
     // What agent_slot_follow_storage() found, for struct local_view and struct local_start.
     bool has_own_disks, has_local_snapshots, is_bound;
-    uint32_t local_disks, pinned_disks, protection;
+    uint32_t local_disks, protection;
+    struct copy_rules copy_rules;
     char proofs[DISK_PROOFS_SIZE];
     uint64_t storage_version;      // of the records that these came from
     uint64_t awaits_storage_since; // when its start began to wait for a marker or a proof, or 0

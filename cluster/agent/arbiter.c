@@ -55,7 +55,7 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     memcpy(new->pid_ns, migration->pid_ns, sizeof(new->pid_ns));
     new->kept_epoch = owner->epoch; // the source's copy is current until the target has run
     new->copied = migration->copies;
-    if (owner->offline && owner->disks.last_host[0]) // no guest will run there to record this
+    if (owner->offline) // no guest will run there to record this
         memcpy(new->disks.last_host, migration->target, sizeof(new->disks.last_host));
     own_disks_set_holder(new, migration->copies ? target : NULL);
     usage_follow(view, change, NULL);

@@ -4,7 +4,7 @@
 
 #include "base/text/text_list.h"
 #include "cluster/records/host_health.h"
-#include "cluster/records/own_disks.h"
+#include "cluster/records/whereabouts.h"
 
 // With the agent's backoff, these starts take 1.5 s and a minute.
 enum { STARTS_AT_FIRST = 3, STARTS_LATER = 8 };
@@ -52,7 +52,7 @@ bool failed_starts_are_enough(const struct agent_self *self, const struct record
     // An operator may have bound the machine to another host after it was assigned to this one.
     const bool is_bound =
         strcmp(entry->machine.host, self->host) == 0 ||
-        (local->has_own_disks && owner->ran && strcmp(own_disks_holder(owner), self->host) == 0);
+        (local->has_own_disks && owner->ran && strcmp(whereabouts_holder(owner), self->host) == 0);
     const bool is_later = owner->fails_everywhere || failed_starts_end_round(self, owner);
     // The backoff grows with all failures here, also those of an earlier turn. So these count, too,
     // or a machine that has come straight back would stay for many minutes.

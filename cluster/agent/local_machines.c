@@ -500,7 +500,7 @@ static json_t *lease_of(const struct local_machines *machines, const struct loca
         "{s:s, s:s, s:s*, s:s, s:I, s:I, s:b, s:I, s:s*}", "uuid", start->uuid, "name", start->name,
         "host", machines->host, "boot_id", machines->boot_id, "epoch", (json_int_t)start->epoch,
         "deadline_ns", (json_int_t)start->deadline_ns, "unbounded", start->unbounded, "new_disks",
-        (json_int_t)(start->new_disks | start->pinned_disks), "trace", machines->trace);
+        (json_int_t)(start->new_disks | start->copy_rules.pinned_disks), "trace", machines->trace);
 }
 
 // Starts ferry-machine with a start request. Takes ownership of `origin`, whose fields say where
@@ -596,6 +596,8 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
                                json_pack("{s:s, s:s, s:s, s:s*}", "certificate",
                                          machines->certificate, "key", machines->key, "ca",
                                          machines->ca, "peer", peer[0] ? peer : NULL));
+    json_set_change(settings, "needs_images", start->copy_rules.needs_images);
+    json_set_change(settings, "needs_variables", start->copy_rules.needs_variables);
     spawn->copies = start->new_disks;
     spawn->advertised = start->from_cluster ? NULL : machines->advertised;
     int r = request_start(machines, spawn, start, json_pack("{s:o}", "receive", settings), err);

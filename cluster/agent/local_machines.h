@@ -83,7 +83,10 @@ struct local_start {
     // One bit for each disk that the machine hasn't used before. A receiver gets copies of these
     // disks.
     uint32_t new_disks;
-    uint32_t pinned_disks; // read-only disks that a receiver copies if this host is missing them
+    struct copy_rules {
+        uint32_t pinned_disks; // read-only disks that a receiver copies if they are missing
+        bool needs_images, needs_variables; // as in struct receiver
+    } copy_rules;
     struct disk_expectation expected;
     json_t *markers;       // for storage_markers_check(); borrowed, may be NULL
     struct error obstacle; // if it has a code, the start fails with this message

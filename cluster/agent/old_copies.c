@@ -9,7 +9,6 @@
 #include "base/log.h"
 #include "cluster/agent/agent_slot.h"
 #include "cluster/records/facts.h"
-#include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/cluster_description.h"
@@ -21,7 +20,7 @@ static bool old_copies_may_exist(const struct agent_driver *driver)
 {
     for (size_t i = 0; i < driver->view.machine_count; i++) {
         const struct owner_record *owner = &driver->view.machines[i].owner;
-        if (owner->copied && strcmp(own_disks_holder(owner), driver->host) != 0 &&
+        if (owner->copied && strcmp(whereabouts_holder(owner), driver->host) != 0 &&
             cleanup_hosts_has(&owner->pending_cleanup, driver->host, UINT64_MAX))
             return true;
     }

@@ -162,7 +162,7 @@ static int named_files_locate(struct file_search *search, const struct whereabou
         if (files[i].kind && !files[i].pool[0])
             search->host = search->call.api->host;
     for (unsigned i = 0; i < where->count; i++) {
-        const struct disk_config *disk = files[i].kind & (RESOURCES_DISKS | RESOURCE_ISO)
+        const struct disk_config *disk = files[i].kind & (RESOURCE_DISK | RESOURCE_ISO)
                                              ? &where->description.config.disks[files[i].disk]
                                              : NULL;
         if (files[i].kind && named_file_check(search, &files[i], disk, err))
@@ -199,7 +199,7 @@ static int named_files_bind(const struct file_search *search, const struct where
     if (!host || !tie)
         return 0;
     if (!owner->ran || (owner->stage == OWNER_NONE && !whereabouts_tie(old, RESOURCES_ALL) &&
-                        whereabouts_judge(old, host, RESOURCES_DATA, NULL) == WHEREABOUTS_HAS))
+                        whereabouts_host_has(old, host, RESOURCES_DATA)))
         named_files_set_holder(search->entry, host, change);
     else if (strcmp(current, host->name) != 0 && !where->resources[tie - there.resources].is_waived)
         return error_set(err, EINVAL,

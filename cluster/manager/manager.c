@@ -626,7 +626,7 @@ static bool can_receive(const struct record_view *view, const char *to)
 static void manager_assign_offline(const struct record_view *view, struct owner_record *owner,
                                    struct change *change)
 {
-    const struct host_entry *holder = record_view_host(view, own_disks_holder(owner));
+    const struct host_entry *holder = record_view_host(view, whereabouts_holder(owner));
     change_compare(change, RECORD_HOST_STATUS, holder->name, holder->status.mod);
     owner->stage = OWNER_ASSIGNED;
     memcpy(owner->host, holder->name, sizeof(owner->host));
@@ -769,7 +769,7 @@ static void manager_migrate_stopped(struct manager *manager, struct record_view 
 {
     for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
         struct machine_entry *entry = manager_entry(manager, view, i);
-        const char *to = entry->machine.migrate_to, *from = own_disks_holder(&entry->owner);
+        const char *to = entry->machine.migrate_to, *from = whereabouts_holder(&entry->owner);
         if (!own_disks_must_leave(view, entry))
             continue;
         if (can_receive(view, to) && strcmp(to, from) != 0)

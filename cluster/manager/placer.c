@@ -32,20 +32,13 @@ static uint64_t placer_host_version(const struct record_view *view, const struct
 }
 
 static uint64_t placer_machine_version(const struct record_view *view,
-                                       const struct machine_entry *entry, uint64_t hosts_mod)
+                                       const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
-    const char *holder = own_disks_holder(owner);
+    const char *holder = whereabouts_holder(owner);
     uint64_t version = placer_host_version(view, record_view_host(view, owner->host));
     if (strcmp(holder, owner->host) != 0)
         version = version_add(version, placer_host_version(view, record_view_host(view, holder)));
-    if (owner->disks.last_host[0])
-        version = version_add(
-            version, placer_host_version(view, record_view_host(view, owner->disks.last_host)));
-    // Without a holder, any host's pools may determine where a waiting machine can start.
-    const bool waits = owner->stage == OWNER_NONE && entry->machine.desired == DESIRED_RUNNING;
-    if (waits && !record_view_host(view, whereabouts_holder(owner)))
-        version = version_add(version, hosts_mod);
     version = version_add(version_add(version, entry->machine.mod), entry->tombstone.mod);
     // During a manager step, the view shows a new epoch before the record has a new revision.
     return version_add(version_add(version, owner->mod), owner->epoch);
@@ -59,7 +52,7 @@ static uint32_t placer_number_of(const json_t *facts, const char *key)
 
 // Lists the pools that can take copies of disks. Returns their number. The free space isn't known
 // just after the start of a host.
-static unsigned placer_list_space(const struct host_record *host, const json_t *facts,
+static unsigned placer_list_space(const json_t *facts,
                                   struct placement_space space[FACTS_WORDS_LIMIT])
 {
     const json_t *pool;
@@ -67,8 +60,8 @@ static unsigned placer_list_space(const struct host_record *host, const json_t *
     size_t i;
     json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const json_t *free = json_object_get(pool, "free");
-        if (host->format < FORMAT_COPIES || !facts_pool_has_copies(pool) ||
-            json_object_get(pool, "error") || count == FACTS_WORDS_LIMIT)
+        if (!facts_pool_has_copies(pool) || json_object_get(pool, "error") ||
+            count == FACTS_WORDS_LIMIT)
             continue;
         space[count++] = (struct placement_space){
             .pool = json_string_value(json_object_get(pool, "name")),
@@ -101,7 +94,7 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
                            uint64_t version)
 {
     const struct host_record *about = &entry->host;
-    struct host_offer offer = whereabouts_offer(entry);
+    struct host_offer offer = whereabouts_offer(entry, false);
     const json_t *facts = offer.facts;
     struct word_list labels = {0}, pools = {0}, nets = {0}, proofs = {0};
     int r = word_list_take(&labels, json_object_get(facts, "labels"));
@@ -129,7 +122,7 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
         .nets = nets.list,
         .proofs = proofs.list,
         .space = space,
-        .space_count = placer_list_space(about, facts, space),
+        .space_count = placer_list_space(facts, space),
         .version = version,
     };
     r = r ? -ENOMEM : placement_set_host(placement, &host);
@@ -269,19 +262,20 @@ static int placer_set_with_resources(struct placement *placement, struct placeme
 {
     json_auto_t *pools = json_array(), *nets = json_array();
     const char *holder = where->holder[0] ? where->holder : NULL;
-    const struct resource *tie = NULL;
     json_array_extend(pools, json_object_get(rules, "pools"));
     json_array_extend(nets, json_object_get(rules, "nets"));
+    machine.traits.ruled_pools = (unsigned)json_array_size(pools);
+    machine.traits.ruled_nets = (unsigned)json_array_size(nets);
     for (const struct resource *one = where->resources; one < where->resources + where->count;
          one++) {
         // A host can have a plain path without declaring it, which a start or migration will show.
-        if (one->name[0] != '/' || !(one->is_alone || one->is_waived)) {
+        const bool is_tried = one->is_alone && machine.storage.may_try;
+        if (one->name[0] != '/' || !(is_tried || one->is_waived)) {
             json_array_append_new(pools, json_string(one->pool[0] ? one->pool : NULL));
             json_array_append_new(one->kind == RESOURCE_NIC ? nets : pools, json_string(one->need));
         }
-        if (one->class == RESOURCE_SHARED || one->is_waived)
+        if (one->class == RESOURCE_SHARED || one->is_waived || (one->is_alone && !is_tried))
             continue;
-        tie = tie ?: one;
         if (one->class == RESOURCE_LOCAL || one->is_fixed)
             machine.disks_on = holder;
         else
@@ -294,14 +288,18 @@ static int placer_set_with_resources(struct placement *placement, struct placeme
     int r = pools && nets ? 0 : -ENOMEM;
     for (unsigned i = 0; i < 5; i++)
         r |= word_list_take(&lists[i], arrays[i]);
-    const struct tie_text text = tie ? whereabouts_explain(where, tie) : (struct tie_text){0};
+    const struct resource *tie = whereabouts_tie(where, RESOURCES_ALL);
+    const struct tie_text text =
+        tie ? whereabouts_explain(where, tie)
+            : (struct tie_text){.why = "its shared storage is still being verified"};
+    const bool is_unproved = where->is_pending && json_list_has(where->present, DISK_NO_PROOF);
     machine.pools = lists[0].list;
     machine.nets = lists[1].list;
     machine.storage.proofs[0] = lists[2].list;
     machine.storage.proofs[1] = lists[3].list;
     machine.near = machine.near ?: lists[4].list;
     machine.storage.last_host = lists[2].list || machine.storage.is_pinned ? holder : NULL;
-    machine.storage.tie = tie ? text.why : machine.storage.tie;
+    machine.storage.tie = tie || is_unproved ? text.why : NULL;
     r = r ?: placement_set_machine(placement, &machine);
     for (unsigned i = 0; i < 5; i++)
         word_list_free(&lists[i]);
@@ -310,7 +308,8 @@ static int placer_set_with_resources(struct placement *placement, struct placeme
 
 // Returns -EINVAL for a machine that placement rejects.
 static int placer_add_machine(struct placement *placement, const struct record_view *view,
-                              const struct machine_entry *entry, uint64_t version)
+                              const struct machine_entry *entry, uint64_t version,
+                              uint64_t hosts_mod)
 {
     struct machine_record wanted = entry->machine;
     const struct owner_record *owner = &entry->owner;
@@ -331,12 +330,17 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         would_migrate ? record_view_host(view, migration_source_of(owner)) : NULL;
     const bool may_try = source && (wanted.migrate_to[0] || source->host.draining);
     auto_whereabouts struct whereabouts where = {0}, next = {0};
-    if (may_try)
-        whereabouts_of(&where, view, entry);
+    if (wanted.description == entry->machine.next)
+        whereabouts_of_next(&where, view, entry);
     else
-        whereabouts_declared(&where, view, entry, wanted.description, NULL);
-    if (wanted.next) // a failover applies the pending changes
-        whereabouts_declared(&next, view, entry, wanted.next, NULL);
+        whereabouts_of(&where, view, entry);
+    // A migration keeps the current resources, whereas a failover applies the pending changes.
+    const struct whereabouts *needed = wanted.next && !starts && !may_try ? &next : &where;
+    if (needed == &next)
+        whereabouts_of_next(&next, view, entry);
+    // Any host's record can end a tie. A new tie lifts the deadline, which changes the version.
+    if (needed->lacks_peer || (!placed && wanted.desired == DESIRED_RUNNING))
+        version = version_add(version, hosts_mod);
     if (constraints_read(&constraints, wanted.tenant, wanted.placement,
                          where.description.config.cpu_model))
         return -ENOMEM;
@@ -358,7 +362,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .requested_to = migration_is_waiting(view, entry) ? wanted.migrate_to : NULL,
         .traits = placer_traits_of(view, entry, &constraints),
         .host = placed   ? owner->host
-                : leaves ? own_disks_holder(owner)
+                : leaves ? whereabouts_holder(owner)
                          : NULL,
         .migrating_to = migrating ? owner->migration.target : NULL,
         .only_on = wanted.host[0] ? wanted.host : NULL,
@@ -373,9 +377,6 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .copies = copies,
         .copy_count = source ? placer_list_copies(copies, &where, owner->usage.disks) : 0,
         .storage.may_try = may_try,
-        .storage.tie = whereabouts_tie(&next, RESOURCES_ALL)
-                           ? "a pending change adds a file or NIC that isn't shared"
-                           : NULL,
         // After its first run, a machine doesn't need the image.
         .near = owner->ran ? former : NULL,
         .avoided = placer_list_avoided(owner, &avoided),
@@ -383,6 +384,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .rule_count = constraints.rule_count,
         .version = version,
     };
+    if (needed == &next && whereabouts_tie(&where, RESOURCES_ALL))
+        machine.traits.runs = false; // or balancing would overlook a tie that is pending removal
     if (placed && !migrating && wanted.end.is_requested)
         placer_reserve_restart(&machine, &wanted);
     // Of the two sides of a migration between clusters, only one is a host of this cluster.
@@ -390,7 +393,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         machine.host = migrating ? owner->migration.target : NULL;
     if (host_is_cluster(owner->host) || host_is_cluster(owner->migration.target))
         machine.migrating_to = NULL;
-    int r = placer_set_with_resources(placement, machine, &where, constraints.placement);
+    int r = placer_set_with_resources(placement, machine, needed, constraints.placement);
     constraints_free(&constraints);
     return r;
 }
@@ -424,9 +427,10 @@ static bool placer_update_machines(struct placement *placement, const struct rec
         while ((known = placement_machine_at(placement, at, &known_version)) &&
                strcmp(known, entry->uuid) < 0)
             placement_remove_machine(placement, known);
-        uint64_t version = placer_machine_version(view, entry, hosts_mod);
-        bool same = known && known_version == version && strcmp(known, entry->uuid) == 0;
-        int r = same ? 0 : placer_add_machine(placement, view, entry, version);
+        uint64_t version = placer_machine_version(view, entry);
+        bool same = known && strcmp(known, entry->uuid) == 0 &&
+                    (known_version == version || known_version == version_add(version, hosts_mod));
+        int r = same ? 0 : placer_add_machine(placement, view, entry, version, hosts_mod);
         if (r == -ENOMEM)
             return false;
         at += r == 0; // on failure, the machine's old entry is removed next
@@ -444,7 +448,7 @@ bool placer_update(struct placement *placement, const struct record_view *view)
 bool placer_set_machine(struct placement *placement, const struct record_view *view,
                         const struct machine_entry *entry)
 {
-    return placer_add_machine(placement, view, entry, 0) == 0;
+    return placer_add_machine(placement, view, entry, 0, 0) == 0;
 }
 
 struct placement *placer_create(const struct record_view *view)

@@ -157,8 +157,12 @@ static void filter_add_hosts_of(struct filter_writer *out, enum record_kind kind
     const struct owner_record *owner = &value.owner;
     const struct cleanup_hosts *left =
         kind == RECORD_OWNER ? &owner->pending_cleanup : &value.tombstone.pending_cleanup;
-    const char *hosts[] = {owner->host, owner->home, owner->holder.host, owner->migration.target,
-                           owner->migration.source};
+    const char *hosts[] = {owner->host,
+                           owner->home,
+                           owner->holder.host,
+                           owner->migration.target,
+                           owner->migration.source,
+                           owner->disks.last_host};
     for (size_t i = 0; kind == RECORD_OWNER && i < sizeof(hosts) / sizeof(hosts[0]); i++)
         filter_add_host(out, hosts[i]);
     for (unsigned i = 0; i < left->count; i++)

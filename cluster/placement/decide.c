@@ -165,12 +165,9 @@ static enum placement_reason decide_check_disks(const struct known_host *h,
     return m->copies.count ? PLACEMENT_FITS : PLACEMENT_DISKS;
 }
 
-bool placement_has_storage(const struct known_host *h, const struct known_machine *m)
+static bool decide_has_storage(const struct known_host *h, const struct known_machine *m)
 {
     word lacking;
-    if (!words_have_all(&m->pools, &h->pools, &lacking) ||
-        !words_have_all(&m->nets, &h->nets, &lacking))
-        return false;
     for (unsigned i = 0; i < 2 && !m->is_pinned; i++)
         if (m->proofs[i].count && words_have_all(&m->proofs[i], &h->proofs, &lacking))
             return true;
@@ -239,7 +236,7 @@ static enum placement_reason decide_check_host(const struct known_host *h, const
         return PLACEMENT_POOLS;
     if (!words_have_all(&m->nets, &h->nets, lacking))
         return PLACEMENT_NETS;
-    if (m->storage_on && !(m->may_try && m->at) && !placement_has_storage(h, m))
+    if (m->storage_on && !(m->may_try && m->at) && !decide_has_storage(h, m))
         return m->is_pinned ? PLACEMENT_PINNED : PLACEMENT_STORAGE;
     enum placement_reason reason = decide_check_disks(h, m, lacking);
     if (reason == PLACEMENT_FITS)
@@ -424,7 +421,7 @@ static enum doubt decide_doubt(const struct known_host *h, const struct known_ma
 {
     if (words_have(&m->avoided, h->word))
         return DOUBT_HAS_FAILED;
-    if (m->may_try && !m->is_pinned && !placement_has_storage(h, m))
+    if (m->may_try && !m->is_pinned && !decide_has_storage(h, m))
         return DOUBT_FILES;
     for (unsigned i = 0; i < h->failed_pools.count; i++)
         if (words_have(&m->pools, h->failed_pools.list[i]))

@@ -1,6 +1,7 @@
 // Groups: the machines that strict "with" rules tie together, directly or through a chain of rules.
 // Only machines that should run belong to a group.
 #include "cluster/placement/placement_internal.h"
+#include <sys/param.h>
 
 enum {
     GATHER_REST_MS = 2 * 60 * 1000, // after a request that hasn't moved the machine
@@ -332,9 +333,11 @@ static word group_find_violation(struct placement *p, struct known_machine *m,
     if (m->only_on && m->only_on != m->at->word)
         return m->only_on;
     *relation = "on a host with";
+    const struct words pools = {m->pools.list, MIN(m->pools.count, m->traits.ruled_pools)};
+    const struct words nets = {m->nets.list, MIN(m->nets.count, m->traits.ruled_nets)};
     if (!words_have_all(&m->host_labels, &m->at->labels, &object) ||
-        !words_have_all(&m->pools, &m->at->pools, &object) ||
-        !words_have_all(&m->nets, &m->at->nets, &object))
+        !words_have_all(&pools, &m->at->pools, &object) ||
+        !words_have_all(&nets, &m->at->nets, &object))
         return object;
     for (unsigned i = 0; i < m->rule_count && !object; i++) {
         *relation = m->rules[i].away ? "away from" : "with";

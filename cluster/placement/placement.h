@@ -83,6 +83,7 @@ struct placement_traits {
     uint64_t balanced_ms;       // when balancing last tried to migrate it; 0: never
     bool has_aborted;           // its last migration has failed, or was cancelled
     uint64_t failed_request_ms; // `balanced_ms` if the machine hasn't moved since; else 0
+    unsigned ruled_pools, ruled_nets; // how many leading `pools` and `nets` come from its rules
     // What it needs when it boots again.
     uint32_t restart_cpus;
     uint64_t restart_memory;
@@ -96,8 +97,7 @@ struct placement_storage {
     placement_names proofs[2];
     const char *tie; // why a file or NIC prevents a failover, or NULL
     bool is_pinned;  // only the last host fits, whatever the proofs are
-    bool
-        may_try; // a drain or an operator migrates it, which shows whether the target has its files
+    bool may_try;    // a drain or an operator migrates it, which tests the target's files
 };
 
 struct placement_machine {

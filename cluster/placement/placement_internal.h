@@ -157,8 +157,6 @@ bool group_rule_is_open(const struct placement *p, const struct known_machine *m
 // Collects the machine's group, and sets the outcome in each host, also in the machine's own.
 void decide_rate_hosts(struct placement *p, struct known_machine *m);
 
-// Whether the host is known to have the machine's pools, networks and shared or pinned files.
-bool placement_has_storage(const struct known_host *h, const struct known_machine *m);
 // Whether at least `count` hosts pass all filters but the rules, and have the machine's pools in
 // working order. The machine has no host, and no disks to copy.
 bool placement_has_hosts(const struct placement *p, const struct known_machine *m, unsigned count);

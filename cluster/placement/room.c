@@ -131,15 +131,6 @@ static bool room_lacks_capacity(const struct placement_decision *decision)
            decision->rejected[PLACEMENT_COMPANIONS];
 }
 
-static bool room_shares_storage(const struct placement *p, const struct known_machine *m,
-                                const struct known_host *host)
-{
-    for (unsigned i = 0; i < p->host_count; i++)
-        if (p->hosts[i] != host && placement_has_storage(p->hosts[i], m))
-            return true;
-    return false;
-}
-
 // Returns why the machine can't leave the host, however much room there is; or NULL.
 static const char *room_find_bond(const struct placement *p, const struct known_machine *m,
                                   const struct known_host *host)
@@ -152,12 +143,9 @@ static const char *room_find_bond(const struct placement *p, const struct known_
         return placement_word_text(p, m->tie);
     if (m->disks_on == host->word)
         return "only this host has its disks";
-    if (!room_shares_storage(p, m, host))
-        return "no other host has proved to share the storage of its disks, and has its pools and "
-               "networks";
     if (m->traits.no_ha)
         return "it has --no-ha";
-    return m->traits.is_unbounded ? "it has no deadline, so no other host may take it over" : NULL;
+    return m->traits.is_unbounded ? "failover isn't enabled for it yet" : NULL;
 }
 
 // Turns a machine that runs into one that has to boot.

@@ -65,7 +65,8 @@ static void disk_users_add_machine(struct disk_request *request, const struct re
     const struct owner_record *owner = &entry->owner;
     const char *here = request->host;
     const struct disk_expectation expected = own_disks_expect(view, entry, here);
-    const struct host_entry *holder = record_view_host(view, own_disks_holder(owner));
+    const struct host_entry *holder =
+        record_view_host(view, expected.holder[0] ? expected.holder : here);
     bool is_alive = holder && holder->status.mod && !holder->status.fenced &&
                     !own_disks_holder_is_replaced(view, owner);
     bool is_busy = strcmp(owner->host, here) == 0 || migration_is_under_way(owner) ||

@@ -62,7 +62,7 @@ bool migration_is_waiting(const struct record_view *view, const struct machine_e
 
 const char *migration_source_of(const struct owner_record *owner)
 {
-    return owner->stage == OWNER_NONE ? own_disks_holder(owner) : owner->host;
+    return owner->stage == OWNER_NONE ? whereabouts_holder(owner) : owner->host;
 }
 
 uint32_t migration_failed_tries(const struct record_view *view, const struct owner_record *owner)

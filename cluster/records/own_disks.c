@@ -1,16 +1,10 @@
 #include "cluster/records/own_disks.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/whereabouts.h"
-
-const char *own_disks_holder(const struct owner_record *owner)
-{
-    return owner->holder.host[0] ? owner->holder.host : owner_last_host(owner);
-}
 
 void own_disks_set_holder(struct owner_record *owner, const struct host_entry *host)
 {
@@ -57,7 +51,7 @@ bool own_disks_must_leave(const struct record_view *view, const struct machine_e
     if (owner->stage != OWNER_NONE || owner->restored || entry->tombstone.mod ||
         machine->restore[0] || machine->end.snapshot[0])
         return false;
-    const struct host_entry *host = record_view_host(view, own_disks_holder(owner));
+    const struct host_entry *host = record_view_host(view, whereabouts_holder(owner));
     if (!host || !host->status.mod || host->status.fenced ||
         host->host.stop_incarnation == host->status.incarnation)
         return false;
@@ -73,14 +67,17 @@ bool own_disks_must_leave(const struct record_view *view, const struct machine_e
 const char *own_disks_occupied_host(const struct record_view *view,
                                     const struct machine_entry *entry)
 {
-    return own_disks_must_leave(view, entry) ? own_disks_holder(&entry->owner) : entry->owner.host;
+    return own_disks_must_leave(view, entry) ? whereabouts_holder(&entry->owner)
+                                             : entry->owner.host;
 }
 
 struct disk_expectation own_disks_expect(const struct record_view *view,
                                          const struct machine_entry *entry, const char *host)
 {
     const struct owner_record *owner = &entry->owner;
-    const char *holder = own_disks_holder(owner);
+    const char *holder = whereabouts_holder(owner);
+    if (!holder[0]) // an unfinished first start may have created disks
+        holder = owner_last_host(owner);
     struct disk_expectation expected = {.record = owner->disks,
                                         .is_restored = owner->restored,
                                         .is_in_use = owner->stage == OWNER_STARTED &&

@@ -8,8 +8,6 @@
 #include "cluster/records/view.h"
 #include "host/disks/disk_evidence.h"
 
-// Returns the name of the holder. If the record names none, it is the machine's last host.
-const char *own_disks_holder(const struct owner_record *owner);
 // Makes a host the holder. NULL: the machine has no such disks.
 void own_disks_set_holder(struct owner_record *owner, const struct host_entry *host);
 // Whether the holder was reinstalled. Its pools may have been emptied then.

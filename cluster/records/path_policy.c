@@ -384,10 +384,9 @@ static int path_policy_refuse(enum use use, enum trust_level trust, const char *
 }
 
 // Returns the length of the directory to which `out` is confined, 0, or -errno with a message.
-static int resolve_name(const json_t *facts, const json_t *path_policy, enum use use,
-                        const char *name, char out[PATH_MAX], struct error *err)
+static int resolve_name(const json_t *facts, enum trust_level trust, enum use use, const char *name,
+                        char out[PATH_MAX], struct error *err)
 {
-    enum trust_level trust = trust_level_of(path_policy, use, name);
     const json_t *pool = facts_find_pool(facts, name), *directory;
     size_t i;
     if (use == USE_REACH) {
@@ -409,6 +408,14 @@ static int resolve_name(const json_t *facts, const json_t *path_policy, enum use
             return confine(path, file, out, err);
     }
     return path_policy_refuse(use, trust, name, err);
+}
+
+bool path_policy_may_create(const json_t *facts, const char *path_policy, const char *name)
+{
+    json_auto_t *all = path_policy_load(path_policy);
+    char path[PATH_MAX];
+    return resolve_name(facts, trust_level_of(all, USE_READ, name), USE_WRITE, name, path, NULL) >=
+           0;
 }
 
 // Whether others than the host's users can write where this path lies.
@@ -451,8 +458,8 @@ static int path_policy_add_named(const struct resolution *resolution, enum use u
 static int path_policy_resolve_one(const struct resolution *resolution, enum use use,
                                    const char *name, char out[PATH_MAX])
 {
-    const int length =
-        resolve_name(resolution->facts, resolution->path_policy, use, name, out, resolution->err);
+    const enum trust_level trust = trust_level_of(resolution->path_policy, use, name);
+    const int length = resolve_name(resolution->facts, trust, use, name, out, resolution->err);
     if (length < 0 || !resolution->rules)
         return length < 0 ? length : 0;
     const int r = length ? path_rules_add(resolution->rules, out, (size_t)length)

@@ -42,6 +42,8 @@ bool path_policy_is_kept(const struct machine_record *before, const struct machi
 // to *rules (vmm/config/path_rules.h), unless `rules` is NULL.
 int path_policy_resolve(const json_t *facts, const char *path_policy, const char *name,
                         char out[PATH_MAX], json_t **rules, struct error *err);
+// Whether whoever named this read-only file could also have created it on the host.
+bool path_policy_may_create(const json_t *facts, const char *path_policy, const char *name);
 // Resolves all paths in a description, gives it their rules, and checks its taps and sockets.
 int path_policy_resolve_description(const json_t *facts, const char *path_policy,
                                     struct cluster_description *description, struct error *err);

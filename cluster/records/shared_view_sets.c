@@ -4,7 +4,7 @@
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
-#include "cluster/records/own_disks.h"
+#include "cluster/records/whereabouts.h"
 
 enum { SET_NAME_SIZE = RECORD_NAME_SIZE + sizeof("/disks") };
 
@@ -51,7 +51,7 @@ static void shared_view_sort_in(struct shared_view *shared, const struct machine
     if (!shared->sets || !entry)
         return;
     const struct owner_record *owner = &entry->owner;
-    const char *holder = own_disks_holder(owner), *tenant = entry->machine.tenant;
+    const char *holder = whereabouts_holder(owner), *tenant = entry->machine.tenant;
     char name[SET_NAME_SIZE];
     shared_view_change_set(shared, owner->host, entry, add);
     shared_view_change_set(shared, owner->migration.target, entry, add);

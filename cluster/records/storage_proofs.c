@@ -9,7 +9,6 @@
 #include "cluster/records/networks.h"
 #include "cluster/records/whereabouts.h"
 #include "host/pools/pools.h"
-#include "vmm/config/cluster_description.h"
 
 enum { WITNESSES_LIMIT = 2 };
 
@@ -74,13 +73,13 @@ const json_t *storage_entry_of(const json_t *directories, const json_t *pool, co
     return storage_old_entry(directories, name) ?: entry;
 }
 
-json_t *storage_proofs_of_host(const struct host_entry *host)
+json_t *storage_proofs_of_host(const struct host_entry *host, bool with_failing_pools)
 {
     json_auto_t *directories = storage_directories_of(host);
     json_t *proofs = json_array(), *entry;
     const char *key;
     json_object_foreach (directories, key, entry) {
-        if (!storage_entry_holds(entry) || storage_flag(entry, "local"))
+        if (!(with_failing_pools || storage_entry_holds(entry)) || storage_flag(entry, "local"))
             continue;
         json_array_append(proofs, json_object_get(entry, "proof"));
         json_array_extend(proofs, json_object_get(entry, "inherits"));
@@ -110,11 +109,6 @@ uint64_t storage_hash(uint64_t hash, const char *text)
     return hash;
 }
 
-static bool storage_host_answers(const struct host_entry *host)
-{
-    return host->host.format >= FORMAT_PROOFS && host_health_of(host).takes_machines;
-}
-
 static void storage_survey_add_proof(json_t *summary, const struct host_entry *host,
                                      const json_t *entry)
 {
@@ -123,7 +117,7 @@ static void storage_survey_add_proof(json_t *summary, const struct host_entry *h
     json_object_set_new(proof, "shared", json_boolean(json_object_size(proof)));
     json_object_set(proof, "marker", json_object_get(entry, "marker"));
     json_t *witnesses = storage_obtain(proof, "witnesses");
-    if (storage_host_answers(host) && json_object_size(witnesses) < WITNESSES_LIMIT)
+    if (host_health_of(host).takes_machines && json_object_size(witnesses) < WITNESSES_LIMIT)
         json_set_change(witnesses, host->name, true);
 }
 
@@ -131,6 +125,7 @@ static void storage_survey_add_proof(json_t *summary, const struct host_entry *h
 static void storage_survey_add(json_t *summary, json_t *tally, const struct host_entry *host,
                                const json_t *entry, uint64_t attempt)
 {
+    const bool answers = host_health_of(host).takes_machines;
     const bool holds = storage_entry_holds(entry) && !storage_flag(entry, "local");
     const char *marker = json_field_text(entry, holds ? "marker" : "sees");
     const char *proof = holds ? json_field_text(entry, "proof") : DISK_NO_PROOF;
@@ -141,11 +136,11 @@ static void storage_survey_add(json_t *summary, json_t *tally, const struct host
     storage_count(tally, "results", !storage_flag(entry, "pending"));
     if (holds)
         json_set_change(storage_obtain(tally, "accepted"), marker, true);
-    if (storage_host_answers(host) && json_object_get(entry, "knows"))
+    if (answers && json_object_get(entry, "knows"))
         json_array_append(json_object_get(tally, "knows"), json_object_get(entry, "knows"));
     else
-        storage_count(tally, "answers", storage_host_answers(host));
-    if (!marker[0] || !storage_host_answers(host))
+        storage_count(tally, "answers", answers);
+    if (!marker[0] || !answers)
         return;
     json_t *viewers = storage_obtain(storage_obtain(tally, "markers"), marker);
     json_set_change(storage_obtain(viewers, "proofs"), proof, true);
@@ -180,7 +175,7 @@ json_t *storage_survey(const struct record_view *view)
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *host = &view->hosts[i];
         json_auto_t *storage = storage_load(host);
-        answering += storage_host_answers(host);
+        answering += host_health_of(host).takes_machines;
         json_object_foreach (json_object_get(storage, "directories"), key, value)
             storage_survey_add(storage_obtain(survey, key), storage_obtain(tallies, key), host,
                                value, json_field_number(storage, "attempt"));
@@ -207,7 +202,7 @@ bool storage_survey_shares(json_t *survey, const char *proof)
 const struct host_entry *storage_surveyor(const struct record_view *view)
 {
     for (size_t i = 0; i < view->host_count; i++)
-        if (!view->hosts[i].host.client && storage_host_answers(&view->hosts[i]))
+        if (!view->hosts[i].host.client && host_health_of(&view->hosts[i]).takes_machines)
             return &view->hosts[i];
     return NULL;
 }
@@ -223,13 +218,6 @@ json_t *storage_split(const char *proofs)
         proofs += length + (proofs[length] == ' ');
     }
     return list;
-}
-
-bool storage_last_host_is_forgotten(const struct record_view *view,
-                                    const struct owner_record *owner)
-{
-    const struct host_entry *last = record_view_host(view, whereabouts_holder(owner));
-    return owner->disks.proofs[0] && !(last && last->host.mod);
 }
 
 bool storage_has_all(const json_t *proofs, const json_t *needed)
@@ -253,7 +241,7 @@ static bool storage_is_elsewhere(const struct record_view *view, json_t *directo
         if (json_object_get(entry, "inherits"))
             return false;
     for (size_t i = 0; i < view->host_count; i++) {
-        json_auto_t *others = storage_proofs_of_host(&view->hosts[i]);
+        json_auto_t *others = storage_proofs_of_host(&view->hosts[i], false);
         if (!view->hosts[i].status.fenced && storage_has_all(others, recorded))
             return true;
     }
@@ -265,11 +253,10 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
 {
     const struct host_entry *host = record_view_host(view, name);
     json_auto_t *directories = storage_directories_of(host);
-    json_auto_t *proofs = storage_proofs_of_host(host),
+    json_auto_t *proofs = storage_proofs_of_host(host, false),
                 *facts = host ? networks_facts_of(host) : NULL;
     auto_whereabouts struct whereabouts where = {0};
-    whereabouts_declared(&where, view, entry, entry->machine.next ?: entry->machine.description,
-                         NULL);
+    whereabouts_declared(&where, view, entry, text, NULL);
     const bool needs_proofs = json_array_size(where.present);
     const bool is_exempt = is_incoming || entry->owner.disks.is_forced;
     const bool is_last = needs_proofs && strcmp(where.holder, name) == 0;
@@ -280,10 +267,8 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
     const bool has_proofs = !has_copy && (storage_has_all(proofs, where.recorded) ||
                                           storage_has_all(proofs, where.present));
     json_t *list = json_array();
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
+    for (unsigned i = 0; i < where.description.config.disk_count; i++) {
+        const struct disk_config *disk = &where.description.config.disks[i];
         const json_t *pool = whereabouts_pool_of(facts, disk->path);
         const bool is_file = pool ? !json_object_get(pool, "type") : disk->path[0] == '/';
         if (disk->read_only || !is_file)

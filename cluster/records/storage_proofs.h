@@ -15,8 +15,7 @@
 //   knows       without `marker`: the survey's "markers" when the host found none
 //   local       the directory is a `local` pool, whose disks migrations copy
 //   outside     the set of files (storage_file_id()) that this host's machines have in the pool,
-//   but
-//               on another mount or behind a link. The proof doesn't cover them
+//               but on another mount or behind a link. The proof doesn't cover them
 //   exempt      the pool isn't a directory, and its volumes have identities of their own
 //   adopt       the host accepts what it finds, at an operator's request
 //   inherits    proofs of lost hosts, whose machines an operator has allowed to start here
@@ -51,7 +50,7 @@ const json_t *storage_old_entry(const json_t *directories, const char *name);
 // exists.
 const json_t *storage_entry_of(const json_t *directories, const json_t *pool, const char *name);
 // Returns a new list of the proofs that a host has.
-json_t *storage_proofs_of_host(const struct host_entry *host);
+json_t *storage_proofs_of_host(const struct host_entry *host, bool with_failing_pools);
 // Returns a new list of the proofs in a record, which are separated by spaces.
 json_t *storage_split(const char *proofs);
 // Whether `needed` isn't empty, and `proofs` has all of its elements.
@@ -73,11 +72,6 @@ bool storage_survey_shares(json_t *survey, const char *proof);
 // A client host doesn't see other client hosts, so one member has the survey in its record. Returns
 // that member, or NULL.
 const struct host_entry *storage_surveyor(const struct record_view *view);
-
-// Whether the machine has proofs of a host whose record is gone: the host was removed, or hasn't
-// joined since the cluster's restore.
-bool storage_last_host_is_forgotten(const struct record_view *view,
-                                    const struct owner_record *owner);
 
 // Returns a new list for storage_markers_check(), for a start of this description on a host.
 // `new_disks` has one bit for each disk that the host may create. A migration's target needs no

@@ -8,7 +8,6 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
-#include "cluster/records/storage_proofs.h"
 #include "cluster/records/whereabouts.h"
 
 enum { FAILURES_OF_STUCK = 3 }; // consecutive failures after which the next start will fail, too
@@ -65,9 +64,11 @@ static struct verdict verdict_of_disks(const struct record_view *view,
     const char *holder = whereabouts_holder(owner), *name = entry->machine.name;
     const struct host_entry *host = record_view_host(view, holder);
     const bool is_down = !host || host->status.fenced;
-    // After a restore, each host has a new data directory. That says nothing about its pools.
-    if (host_is_cluster(owner->host) || (owner->restored && !(is_down && owner->holder.host[0])) ||
-        !(is_down || own_disks_holder_is_replaced(view, owner)))
+    const bool is_gone = !host || host->status.declared_dead;
+    // After a restore, each host has a new data directory, and counts as down until it rejoins.
+    const bool is_lost = owner->restored ? is_gone || (is_down && owner->holder.host[0])
+                                         : is_down || own_disks_holder_is_replaced(view, owner);
+    if (!is_lost || host_is_cluster(owner->host))
         return (struct verdict){0};
     auto_whereabouts struct whereabouts where = {0};
     const struct resource *tie = whereabouts_tie_to(&where, view, entry, holder);
@@ -75,31 +76,35 @@ static struct verdict verdict_of_disks(const struct record_view *view,
         return (struct verdict){0};
     if (!is_down)
         return verdict_make(VERDICT_STUCK,
-                            "host '%s' was installed anew, and had its only disks: restore the "
+                            "its disks were only on host '%s', which was reinstalled: restore the "
                             "disks and start the machine, or delete it",
                             holder);
-    if (host && !host->status.declared_dead &&
-        (tie->kind & RESOURCES_DATA || tie->class == RESOURCE_LOCAL))
+    if (!is_gone && (tie->kind & RESOURCES_DATA || tie->class == RESOURCE_LOCAL))
         return verdict_make(VERDICT_STUCK,
-                            "host '%s' is dead, and has its only disks: keep the host's local "
-                            "pools if you reinstall it, or run `ferry cluster declare-dead %s`",
+                            "its disks are only on host '%s', which is down: keep its local pools "
+                            "if you reinstall it, or run `ferry cluster declare-dead %s`",
                             holder, holder);
     return verdict_make(VERDICT_STUCK,
-                        "only the lost host '%s' had '%s': restore a backup, or provide it on "
+                        "only the lost host '%s' had '%s': restore a backup, or recreate it on "
                         "another host and run `ferry set %s --host HOST`%s",
                         holder, tie->name, name,
                         tie->is_alone && tie->proof ? " or `ferry cluster adopt-storage HOST POOL`"
                                                     : "");
 }
 
-// Losing its protection lifts a machine's deadline, so no other machine needs to be parsed.
 static struct verdict verdict_of_protection(const struct record_view *view,
                                             const struct machine_entry *entry)
 {
-    if (!entry->owner.unbounded || entry->owner.disks.protection == DISK_NEVER_PROTECTED)
+    // Classifying every machine would be slow. A running one also loses its deadline, and a stopped
+    // one is checked if it stopped after the loss or before the upgrade from 0.4.0.
+    const struct owner_record *owner = &entry->owner;
+    const uint32_t protection = owner->disks.protection;
+    const bool is_stopped = owner->stage == OWNER_NONE && owner->ran && !owner->restored;
+    if (is_stopped ? protection && protection != PROTECTION_LOST
+                   : !owner->unbounded || protection == DISK_NEVER_PROTECTED)
         return (struct verdict){0};
     auto_whereabouts struct whereabouts where = {0};
-    const struct resource *tie = whereabouts_tie_to(&where, view, entry, entry->owner.host);
+    const struct resource *tie = whereabouts_tie_to(&where, view, entry, whereabouts_holder(owner));
     if (!tie || !where.is_lost)
         return (struct verdict){0};
     const struct tie_text text = whereabouts_explain(&where, tie);
@@ -149,14 +154,7 @@ static struct verdict verdict_of_unplaced(const struct record_view *view,
 {
     if (view->settings.held)
         return verdict_make(VERDICT_STUCK, "the cluster was restored, and starts no machines yet");
-    const bool is_pending = strcmp(entry->state.state, "pending") == 0;
-    if (is_pending && strstr(entry->state.reason, "proved to share") &&
-        storage_last_host_is_forgotten(view, &entry->owner))
-        return verdict_make(VERDICT_STUCK,
-                            "it has no host: %s. Its last host '%s' is gone: if another host "
-                            "has the same storage, run `ferry cluster adopt-storage HOST POOL`",
-                            entry->state.reason, whereabouts_holder(&entry->owner));
-    if (is_pending)
+    if (strcmp(entry->state.state, "pending") == 0)
         return verdict_with_cause(VERDICT_STUCK, "it has no host", entry->state.reason);
     if (entry->owner.failed_hosts[0])
         return verdict_with_cause(VERDICT_STUCK, "it keeps failing", entry->state.reason);

@@ -1,5 +1,6 @@
 #include "cluster/records/whereabouts.h"
 
+#include <fnmatch.h>
 #include <stdio.h>
 
 #include "base/json_fields.h"
@@ -26,7 +27,6 @@ const json_t *whereabouts_pool_of(const json_t *facts, const char *path)
             length--;
         if (strncmp(whole, directory, length) == 0 && whole[length] == '/' &&
             facts_find_pool(facts, storage_key_of(pool).text) == pool && // not a duplicate name
-
             (!found || length > strlen(json_field_text(found, "path"))))
             found = pool;
     }
@@ -43,11 +43,11 @@ static json_t *whereabouts_pool_word(const json_t *pool)
     return json_sprintf("%s=%s", json_field_text(pool, "name"), json_field_text(pool, "path"));
 }
 
-struct host_offer whereabouts_offer(const struct host_entry *host)
+struct host_offer whereabouts_offer(const struct host_entry *host, bool with_failing_pools)
 {
     struct host_offer offer = {.facts = networks_facts_of(host),
                                .pools = json_array(),
-                               .proofs = storage_proofs_of_host(host)};
+                               .proofs = storage_proofs_of_host(host, with_failing_pools)};
     const json_t *pool;
     size_t i;
     offer.nets = json_object_get(offer.facts, "nets");
@@ -84,13 +84,14 @@ static void whereabouts_add(struct whereabouts *where, enum resource_kind kind, 
 static void whereabouts_list(struct whereabouts *where)
 {
     const struct machine_config *config = &where->description.config;
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        const struct disk_config *disk = &config->disks[i];
-        const enum resource_kind writable = disk->no_backup ? RESOURCE_SCRATCH : RESOURCE_DISK;
-        whereabouts_add(where, disk->read_only ? RESOURCE_ISO : writable, disk->path, (int)i);
-        whereabouts_add(where, RESOURCE_BASE, disk->base, (int)i);
-    }
+    const struct disk_config *disks = config->disks;
+    for (int i = 0; i < (int)config->disk_count; i++)
+        whereabouts_add(where, RESOURCE_DISK, disks[i].read_only ? NULL : disks[i].path, i);
     whereabouts_add(where, RESOURCE_VARIABLES, config->firmware_vars, -1);
+    for (int i = 0; i < (int)config->disk_count; i++) {
+        whereabouts_add(where, RESOURCE_ISO, disks[i].read_only ? disks[i].path : NULL, i);
+        whereabouts_add(where, RESOURCE_BASE, disks[i].base, i);
+    }
     whereabouts_add(where, RESOURCE_KERNEL, config->kernel, -1);
     whereabouts_add(where, RESOURCE_KERNEL, config->initrd, -1);
     whereabouts_add(where, RESOURCE_SOCKET, config->vsock.socket, -1);
@@ -152,6 +153,8 @@ static void whereabouts_classify_file(struct whereabouts *where, struct resource
     where->is_pending |= is_pending || (!proof && file->is_new);
     file->proof = json_is_string(proof) && !is_pending ? whereabouts_keep(where, json_incref(proof))
                                                        : DISK_NO_PROOF;
+    if (file->is_outside) // unlike DISK_NO_PROOF, this replaces the pool's proof in the record
+        file->proof = "outside";
     if (!text_list_has(where->proofs, ' ', file->proof))
         text_list_add(where->proofs, sizeof(where->proofs), " ", "%s", file->proof);
 }
@@ -234,84 +237,77 @@ void whereabouts_free(struct whereabouts *where)
 
 // ---- other hosts ----
 
-static bool whereabouts_is_offered(const struct whereabouts *where, const struct resource *one,
-                                   const struct host_offer *offer, bool needs_proof)
+// Returns one bit for each resource that the host doesn't offer. Only the resources in `proved`
+// need a proof.
+static uint64_t whereabouts_find_missing(const struct whereabouts *where, uint64_t proved,
+                                         const struct host_entry *host, bool with_failing_pools)
 {
-    if (one->need &&
-        !json_list_has(one->kind == RESOURCE_NIC ? offer->nets : offer->pools, one->need))
-        return false;
-    return !needs_proof || !one->proof || json_list_has(offer->proofs, one->proof) ||
-           storage_has_all(offer->proofs, where->recorded);
-}
-
-enum whereabouts_answer whereabouts_judge(const struct whereabouts *where,
-                                          const struct host_entry *host, unsigned purpose,
-                                          const struct resource **obstacle)
-{
-    struct host_offer offer = whereabouts_offer(host);
-    const bool is_holder = !where->holder[0] || strcmp(where->holder, host->name) == 0;
-    enum whereabouts_answer worst = WHEREABOUTS_HAS;
-    for (unsigned i = 0; i < where->count; i++) {
-        const struct resource *one = &where->resources[i];
-        const bool is_offered =
-            whereabouts_is_offered(where, one, &offer, !is_holder && !one->is_new);
-        enum whereabouts_answer answer = WHEREABOUTS_NO;
-        if (is_offered && (is_holder || one->class == RESOURCE_SHARED || one->is_alone))
-            answer = WHEREABOUTS_HAS;
-        else if (is_offered && one->class == RESOURCE_LOCAL &&
-                 facts_pool_has_copies(whereabouts_pool_of(offer.facts, one->name)))
-            answer = WHEREABOUTS_CAN_COPY;
-        if (!(one->kind & purpose) || answer <= worst)
-            continue;
-        worst = answer;
-        if (obstacle)
-            *obstacle = one;
-    }
-    whereabouts_free_offer(&offer);
-    return worst;
-}
-
-// Returns the bits of `wanted` for the resources that the host doesn't have. To keep large clusters
-// fast, the host's record is only parsed if its text suggests fewer than `limit` of them.
-static uint64_t whereabouts_find_missing(const struct whereabouts *where, uint64_t wanted,
-                                         const struct host_entry *host, int limit)
-{
-    const char *storage = host->host.storage ?: "";
-    const char *recorded = json_string_value(json_array_get(where->recorded, 0));
+    struct host_offer offer = whereabouts_offer(host, with_failing_pools);
+    const bool has_recorded = storage_has_all(offer.proofs, where->recorded);
     uint64_t missing = 0;
     for (unsigned i = 0; i < where->count; i++) {
         const struct resource *one = &where->resources[i];
-        if (!strstr(host->host.facts ?: "", one->kind == RESOURCE_NIC ? one->name : one->pool) ||
-            (one->proof && !strstr(storage, one->proof) &&
-             !strstr(storage, recorded ?: one->proof)))
-            missing |= wanted & UINT64_C(1) << i;
+        const json_t *words = one->kind == RESOURCE_NIC ? offer.nets : offer.pools;
+        const bool needs_proof = one->proof && proved >> i & 1 && !has_recorded;
+        if ((one->need && !json_list_has(words, one->need)) ||
+            (one->pool[0] && !json_list_has(words, one->pool)) ||
+            (needs_proof && !json_list_has(offer.proofs, one->proof)))
+            missing |= UINT64_C(1) << i;
     }
-    if (__builtin_popcountll(missing) >= limit)
-        return missing;
-    struct host_offer offer = whereabouts_offer(host);
-    for (unsigned i = 0; i < where->count; i++)
-        if (!whereabouts_is_offered(where, &where->resources[i], &offer, true))
-            missing |= wanted & UINT64_C(1) << i;
     whereabouts_free_offer(&offer);
     return missing;
 }
 
-// Pins the shared resources that even the best other host is missing. Dead hosts count, because a
-// lack of live hosts must not lift a deadline. Returns false if there is no other host.
-static bool whereabouts_compare(struct whereabouts *where, const struct record_view *view,
+bool whereabouts_host_has(const struct whereabouts *where, const struct host_entry *host,
+                          unsigned purpose)
+{
+    const bool is_holder = !where->holder[0] || strcmp(where->holder, host->name) == 0;
+    uint64_t wanted = 0, proved = 0;
+    for (unsigned i = 0; i < where->count; i++) {
+        const struct resource *one = &where->resources[i];
+        if (!(one->kind & purpose))
+            continue;
+        if (!is_holder && one->class != RESOURCE_SHARED && !one->is_alone)
+            return false;
+        wanted |= UINT64_C(1) << i;
+        proved |= (uint64_t)(!is_holder && !one->is_new) << i;
+    }
+    return !(whereabouts_find_missing(where, proved, host, false) & wanted);
+}
+
+// Returns a subset of whereabouts_find_missing() without parsing, which keeps large clusters fast.
+static uint64_t whereabouts_find_unmentioned(const struct whereabouts *where, uint64_t proved,
+                                             const struct host_entry *host)
+{
+    const char *storage = host->host.storage ?: "";
+    const char *recorded = json_string_value(json_array_get(where->recorded, 0));
+    const bool has_recorded = recorded && strstr(storage, recorded);
+    uint64_t missing = 0;
+    for (unsigned i = 0; i < where->count; i++) {
+        const struct resource *one = &where->resources[i];
+        if (!strstr(host->host.facts ?: "", one->kind == RESOURCE_NIC ? one->name : one->pool) ||
+            (one->proof && proved >> i & 1 && !has_recorded && !strstr(storage, one->proof)))
+            missing |= UINT64_C(1) << i;
+    }
+    return missing;
+}
+
+// Pins the shared resources that even the best other host is missing. Dead hosts and failing pools
+// count, because an outage must not lift a deadline.
+static void whereabouts_compare(struct whereabouts *where, const struct record_view *view,
                                 const struct host_entry *own)
 {
-    const bool may_settle = where->is_pending && own && !own->status.fenced;
+    const uint64_t proved = where->is_pending && own && !own->status.fenced ? 0 : UINT64_MAX;
     uint64_t wanted = 0, fewest = UINT64_MAX;
     for (unsigned i = 0; i < where->count; i++)
-        if (where->resources[i].class == RESOURCE_SHARED &&
-            !(may_settle && where->resources[i].proof))
-            wanted |= UINT64_C(1) << i;
+        wanted |= (uint64_t)(where->resources[i].class == RESOURCE_SHARED) << i;
     for (size_t i = 0; i < view->host_count && fewest; i++) {
-        if (&view->hosts[i] == own || !view->hosts[i].host.mod)
-            continue;
+        const struct host_entry *host = &view->hosts[i];
         const int limit = __builtin_popcountll(fewest);
-        const uint64_t missing = whereabouts_find_missing(where, wanted, &view->hosts[i], limit);
+        uint64_t missing = whereabouts_find_unmentioned(where, proved, host) & wanted;
+        if (host == own || !host->host.mod || __builtin_popcountll(missing) >= limit)
+            continue;
+        missing = wanted ? whereabouts_find_missing(where, proved, host, true) & wanted : 0;
         if (__builtin_popcountll(missing) < limit)
             fewest = missing;
     }
@@ -320,7 +316,7 @@ static bool whereabouts_compare(struct whereabouts *where, const struct record_v
         if (where->resources[i].is_alone)
             where->resources[i].class = RESOURCE_PINNED;
     }
-    return fewest != UINT64_MAX;
+    where->lacks_peer = fewest;
 }
 
 // Version 0.4.0 didn't record protection. It protected every machine without local disks whose
@@ -345,21 +341,25 @@ static void whereabouts_assess(struct whereabouts *where, const struct record_vi
                                const struct machine_entry *entry, const char *text)
 {
     const struct disk_record *record = &entry->owner.disks;
-    const bool has_peer =
-        whereabouts_compare(where, view, whereabouts_declared(where, view, entry, text, NULL));
+    whereabouts_compare(where, view, whereabouts_declared(where, view, entry, text, NULL));
     uint64_t hash = 1;
-    for (unsigned i = 0; i < where->count; i++)
+    bool has_local = false;
+    for (unsigned i = 0; i < where->count; i++) {
         hash = storage_hash(hash, where->resources[i].name);
-    const uint32_t names = (uint32_t)(hash >> 16) | 2; // neither 0 nor DISK_NEVER_PROTECTED
-    const struct resource *tie = whereabouts_tie(where, RESOURCES_ALL);
-    const bool was_protected = record->protection
-                                   ? record->protection == names
-                                   : whereabouts_was_protected(where, view, &entry->owner);
-    const bool is_protected = has_peer && !tie && !where->is_pending &&
+        has_local |= where->resources[i].class == RESOURCE_LOCAL;
+    }
+    where->hash = (uint32_t)(hash >> 16) | 2; // this bit is clear in the field's other values
+    const bool is_tied = whereabouts_tie(where, RESOURCES_ALL);
+    const bool was_protected = record->protection == where->hash ||
+                               record->protection == PROTECTION_LOST ||
+                               (!record->protection && !has_local &&
+                                whereabouts_was_protected(where, view, &entry->owner));
+    const bool is_protected = !where->lacks_peer && !is_tied && !where->is_pending &&
                               (!entry->owner.ran || strcmp(record->proofs, where->proofs) == 0);
-    where->is_lost = tie && tie->class == RESOURCE_PINNED && was_protected &&
-                     !entry->machine.host[0] && !entry->machine.no_ha;
-    where->protection = was_protected || is_protected ? names : DISK_NEVER_PROTECTED;
+    where->is_lost = is_tied && was_protected && !entry->machine.host[0] && !entry->machine.no_ha;
+    where->protection = where->is_lost                  ? PROTECTION_LOST
+                        : was_protected || is_protected ? where->hash
+                                                        : DISK_NEVER_PROTECTED;
 }
 
 void whereabouts_of(struct whereabouts *where, const struct record_view *view,
@@ -385,7 +385,7 @@ const struct host_entry *whereabouts_find_host(const struct whereabouts *where,
         const struct host_entry *host =
             i < 2 ? record_view_host(view, first[i]) : &view->hosts[i - 2];
         if (host && host->host.mod && !host->status.fenced &&
-            whereabouts_judge(where, host, purpose, NULL) == WHEREABOUTS_HAS)
+            whereabouts_host_has(where, host, purpose))
             return host;
     }
     return NULL;
@@ -405,9 +405,10 @@ const struct resource *whereabouts_tie_to(struct whereabouts *where, const struc
     if (!host[0] || strcmp(whereabouts_holder(&entry->owner), host) != 0)
         return NULL;
     whereabouts_of(where, view, entry);
-    const struct resource *tie =
-        whereabouts_tie(where, RESOURCES_DATA) ?: whereabouts_tie(where, RESOURCES_ALL);
-    return tie && !tie->is_waived ? tie : NULL;
+    for (unsigned i = 0; i < where->count; i++)
+        if (where->resources[i].class != RESOURCE_SHARED && !where->resources[i].is_waived)
+            return &where->resources[i];
+    return NULL;
 }
 
 uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
@@ -421,27 +422,38 @@ uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
     return disks;
 }
 
-static void whereabouts_propose_pool(const struct whereabouts *where, const char *path,
-                                     struct tie_text *text)
+// Appends the ferryd.conf line that would put a pinned file in a pool, if it's new and fits.
+static void whereabouts_propose_pool(const struct whereabouts *where, const struct resource *file,
+                                     char lines[RECORD_TEXT_SIZE])
 {
-    char directory[256], name[NAME_LIMIT + 2];
-    snprintf(directory, sizeof(directory), "%.*s", (int)pool_storage_length(path), path);
-    const char *stem = name_is_valid(basename(directory)) ? basename(directory) : "files";
-    for (unsigned number = 0; !number || facts_find_pool(where->facts, name); number++)
-        snprintf(name, sizeof(name), "%.20s%.0u:", stem, number);
-    snprintf(text->fix, sizeof(text->fix),
-             "add `host-pool = %.*s=%s` to each host's ferryd.conf, with `,local` appended unless "
-             "they share that directory, and reload ferryd. This lets remote operators use every "
-             "file in the directory, and can change the default pool for new machines. "
-             "Symbolic links in a pool aren't followed",
-             (int)strlen(name) - 1, name, directory);
+    // A pool in one of these directories would hand the host or an account to remote operators.
+    static const char sensitive[] = "/@(@(bin|boot|dev|etc|lib|lib64|proc|run|sbin|sys|usr)?(/*)|"
+                                    "home?(/+([!/]))|root|opt|tmp|var?(/lib?(/ferry)|/log|/tmp))";
+    char path[PATH_MAX], name[NAME_LIMIT + 2], line[RECORD_TEXT_SIZE];
+    if (file->class != RESOURCE_PINNED || file->kind == RESOURCE_SOCKET ||
+        (file->pool[0] && !file->is_outside) || facts_resolve(where->facts, file->name, path, NULL))
+        return;
+    const char *outer = json_field_text(whereabouts_pool_of(where->facts, path), "path");
+    path[pool_storage_length(path)] = 0;
+    if (path[0] != '/' || strlen(path) <= strlen(outer) || !fnmatch(sensitive, path, FNM_EXTMATCH))
+        return;
+    // The number distinguishes /a/vm from /b/vm, even if they belong to different machines.
+    unsigned number = strchr(path + 1, '/') ? storage_hash(1, path) % 997 : 0;
+    const char *stem = name_is_valid(basename(path)) ? basename(path) : "files";
+    do
+        snprintf(name, sizeof(name), "%.20s%.0u:", stem, number++);
+    while (facts_find_pool(where->facts, name));
+    const int length =
+        snprintf(line, sizeof(line), "`host-pool = %.*s=%s`", (int)strlen(name) - 1, name, path);
+    if (strlen(lines) + strlen(", ") + (size_t)length < sizeof(line) && !strstr(lines, line))
+        text_list_add(lines, sizeof(line), ", ", "%s", line);
 }
 
 struct tie_text whereabouts_explain(const struct whereabouts *where, const struct resource *tie)
 {
-    struct tie_text text = {.fix = "move it to a shared pool, or remove it from the machine"};
+    struct tie_text text = {.fix = "use a copy in a shared pool, or remove it from the machine"};
     const char *why = tie->pool[0] ? "is in a local pool" : "isn't in a pool";
-    char name[120];
+    char name[120], lines[RECORD_TEXT_SIZE] = "";
     if (tie->kind == RESOURCE_NIC) {
         why = tie->is_alone ? "is a network that no other host has"
                             : "is an undeclared network interface";
@@ -453,22 +465,23 @@ struct tie_text whereabouts_explain(const struct whereabouts *where, const struc
         why = "is a socket on its host";
         strcpy(text.fix, "remove the device that uses it");
     } else if (tie->is_outside) {
-        char path[PATH_MAX];
         why = "is on another mount or behind a link inside its pool";
-        if (facts_resolve(where->facts, tie->name, path, NULL) == 0 &&
-            pool_storage_length(path) >
-                strlen(json_field_text(whereabouts_pool_of(where->facts, path), "path")))
-            whereabouts_propose_pool(where, path, &text);
     } else if (tie->is_alone || (tie->pool[0] && !whereabouts_pool_of(where->facts, tie->name))) {
-        why = tie->is_alone ? "is in a pool that no other host has proved to share"
+        why = tie->is_alone ? "is in a pool that no other host is known to share"
                             : "is in a pool that its host no longer declares";
         snprintf(text.fix, sizeof(text.fix),
                  "mount and declare the pool '%s' on each host, and check `ferry cluster storage`",
                  tie->pool);
-    } else if (!tie->pool[0] && tie->name[0] == '/' && pool_storage_length(tie->name) &&
-               strncmp(tie->name, "/dev/", 5) != 0) {
-        whereabouts_propose_pool(where, tie->name, &text);
     }
+    whereabouts_propose_pool(where, tie, lines);
+    for (unsigned i = 0; lines[0] && i < where->count; i++)
+        whereabouts_propose_pool(where, &where->resources[i], lines);
+    if (lines[0])
+        snprintf(text.fix, sizeof(text.fix),
+                 "add %s to each host's ferryd.conf (with `,local` if it isn't shared storage) and "
+                 "reload ferryd. This lets remote operators read and overwrite every file there, "
+                 "and can change the default pool. Symbolic links in a pool aren't followed",
+                 lines);
     record_text_fit(name, sizeof(name), tie->name);
     snprintf(text.why, sizeof(text.why), "'%s' %s", name, why);
     return text;

@@ -13,18 +13,16 @@
 
 // A purpose is a set of these bits: the kinds of resources that an operation uses.
 enum resource_kind {
-    RESOURCE_DISK = 1,    // a writable disk that backups include
-    RESOURCE_SCRATCH = 2, // a writable disk that backups omit
-    RESOURCE_VARIABLES = 4,
-    RESOURCE_ISO = 8, // any read-only disk
-    RESOURCE_BASE = 16,
-    RESOURCE_KERNEL = 32, // or an initrd
-    RESOURCE_FOLDER = 64,
-    RESOURCE_SOCKET = 128, // of vsock or a NIC
-    RESOURCE_NIC = 256,
-    RESOURCES_DISKS = RESOURCE_DISK | RESOURCE_SCRATCH,
-    RESOURCES_DATA = RESOURCES_DISKS | RESOURCE_VARIABLES, // copies of these go stale
-    RESOURCES_ALL = 511,
+    RESOURCE_DISK = 1, // a writable disk
+    RESOURCE_VARIABLES = 2,
+    RESOURCE_ISO = 4, // any read-only disk
+    RESOURCE_BASE = 8,
+    RESOURCE_KERNEL = 16, // or an initrd
+    RESOURCE_FOLDER = 32,
+    RESOURCE_SOCKET = 64, // of vsock or a NIC
+    RESOURCE_NIC = 128,
+    RESOURCES_DATA = RESOURCE_DISK | RESOURCE_VARIABLES, // copies of these go stale
+    RESOURCES_ALL = 255,
 };
 
 enum resource_class { RESOURCE_SHARED, RESOURCE_LOCAL, RESOURCE_PINNED };
@@ -41,22 +39,24 @@ struct resource {
     bool is_outside; // its path is in a shared pool, but a mount or a link leads elsewhere
     bool is_alone;   // it's declared as shared, but pinned because no other host has it
     bool is_fixed;   // it's pinned in a pool that can't be shared or copied, such as local LVM
-    bool
-        is_waived; // an operator has bound the machine to another host, and vouches that it's there
+    bool is_waived;  // an operator vouched for it by binding the machine to another host
 };
 
 enum { RESOURCES_LIMIT = 2 * MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT + MACHINE_SHARES_LIMIT + 4 };
+enum { PROTECTION_LOST = 4 }; // remains in struct disk_record until the machine has no ties
 
 // Initialize with {0}. It owns all of its strings, so it may outlive the view.
 struct whereabouts {
-    struct resource resources[RESOURCES_LIMIT];
+    struct resource resources[RESOURCES_LIMIT]; // RESOURCES_DATA come first
     unsigned count;
     char holder[NAME_LIMIT + 1]; // has the local and pinned resources; "": any host may create them
     bool lacks_pool;             // the holder no longer declares the pool of a local or pinned file
     bool is_pending;             // a proof isn't settled yet
-    bool is_lost;        // it's tied to its host, but used to be protected with the same resources
+    bool lacks_peer;     // no other host has all of the resources that are declared as shared
+    bool is_lost;        // it's tied to its host, but used to be protected
     uint32_t protection; // the next value for the field in struct disk_record
     char proofs[DISK_PROOFS_SIZE]; // likewise
+    uint32_t hash;                 // the value of `protection` while the machine is protected
     // Another host has the shared disks if it has all proofs of either list: the holder's current
     // ones, or those from the machine's last run. If `present` is empty, no proof is needed.
     json_t *present, *recorded;
@@ -72,7 +72,7 @@ void whereabouts_of(struct whereabouts *where, const struct record_view *view,
 void whereabouts_of_next(struct whereabouts *where, const struct record_view *view,
                          const struct machine_entry *entry);
 // Classifies the configuration `text` only by what the host `name` declares (NULL: the holder).
-// That's enough for whereabouts_judge(), but doesn't set `is_alone`, `is_lost` and `protection`.
+// That's enough for whereabouts_host_has(), but leaves out whatever depends on other hosts.
 // Returns that host, a stand-in if the machine has none yet, or NULL.
 const struct host_entry *whereabouts_declared(struct whereabouts *where,
                                               const struct record_view *view,
@@ -93,13 +93,9 @@ const struct resource *whereabouts_tie_to(struct whereabouts *where, const struc
 uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
                            enum resource_class class);
 
-enum whereabouts_answer { WHEREABOUTS_HAS, WHEREABOUTS_CAN_COPY, WHEREABOUTS_NO };
-// Determines whether a host, dead or alive, has the current resources for this purpose. If not,
-// *obstacle is set to the reason, unless `obstacle` is NULL.
-enum whereabouts_answer whereabouts_judge(const struct whereabouts *where,
-                                          const struct host_entry *host, unsigned purpose,
-                                          const struct resource **obstacle);
-
+// Whether a host, dead or alive, has the current resources for this purpose.
+bool whereabouts_host_has(const struct whereabouts *where, const struct host_entry *host,
+                          unsigned purpose);
 // Returns a live host that has them: the holder, `preferred`, or any other. NULL if there is none.
 const struct host_entry *whereabouts_find_host(const struct whereabouts *where,
                                                const struct record_view *view, unsigned purpose,
@@ -116,7 +112,7 @@ struct tie_text whereabouts_explain(const struct whereabouts *where, const struc
 struct host_offer {
     json_t *facts, *pools, *nets, *proofs;
 };
-struct host_offer whereabouts_offer(const struct host_entry *host);
+struct host_offer whereabouts_offer(const struct host_entry *host, bool with_failing_pools);
 void whereabouts_free_offer(struct host_offer *offer);
 
 // Returns the innermost pool in a host's facts that contains "POOL:FILE" or a plain path, or NULL.

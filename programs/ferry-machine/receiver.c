@@ -14,6 +14,7 @@
 #include "programs/ferry-machine/machine_launch.h"
 #include "programs/ferry-machine/machine_process.h"
 #include "programs/ferry-machine/machine_saving.h"
+#include "vmm/disks/variables_owner.h"
 
 static int receiver_make_token(char token[MIGRATE_TOKEN_SIZE], struct error *err)
 {
@@ -116,13 +117,15 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     if (!receiver->listen)
         return error_set(err, EINVAL,
                          "the address to listen at is missing: --listen tcp://ADDRESS:PORT");
-    // A kernel migrates if it was restored beside the machine's disks, or if this host is missing
-    // it.
-    const char *kernel = receiver->request.grants->devices.kernel;
+    const struct machine_config *own = &receiver->request.grants->devices;
+    if (receiver->needs_variables && !variables_are_locked(own->firmware_vars))
+        return error_set(err, EXDEV, "'%s' isn't the same file on both hosts", own->firmware_vars);
+    // A kernel migrates if it was restored beside the machine's disks, or if it's missing here.
+    const bool copies_images = strstr(own->kernel ?: "", "/" POOL_COPIED_PREFIX) ||
+                               incoming_files_is_missing(lease, own->kernel) ||
+                               incoming_files_is_missing(lease, own->initrd);
     params->discard_images =
-        receiver->request.grants->config && !(kernel && strstr(kernel, "/" POOL_COPIED_PREFIX)) &&
-        !incoming_files_is_missing(lease, kernel) &&
-        !incoming_files_is_missing(lease, receiver->request.grants->devices.initrd);
+        receiver->request.grants->config && (receiver->needs_images || !copies_images);
     receiver->request.incoming_files = receiver_plan_files(receiver);
     // If no source connects before the machine's first deadline, the receiver ends: the machine
     // could never run.

@@ -139,7 +139,7 @@ class Run:
         return tap
 
     def create_machine(self, name, index):
-        """Every fourth machine has only shared resources."""
+        """Every fourth machine starts with only shared resources."""
         machine = Machine(name)
         places = {"kernel": "shared"}
         places.update(itertools.islice(self.shared, self.random.randint(1, 3)))
@@ -156,6 +156,9 @@ class Run:
         machine.uuid = self.hosts.ferry(self.victim, "vm", "create", name, "--append", "test=idle", "--memory", "32M", "--restart",
                                         "always", "--host", f"h{self.victim}", "--wait", *machine.options)
         self.hosts.ferry(self.victim, "set", name, "--any-host")
+        if index == MACHINES // 2:  # a pending change prevents a failover, but not a migration
+            machine.ties.append(self.create_file(f"{name}.pending", "kernel", "undeclared"))
+            self.hosts.ferry(self.victim, "set", name, "--kernel", machine.ties[-1])
         return machine
 
     def show(self, machine):

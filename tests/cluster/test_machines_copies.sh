@@ -41,7 +41,7 @@ on 1 vm set web --any-host >/dev/null
 
 check "a migration comes up to its switch" migrate_until arbiter-before-done 2 3
 power_off 2
-check "the source is lost, and the status warns of its disks" await status_warns "'web' is stuck: .*'h2' is dead, and has its only disks"
+check "the source is lost, and the status warns of its disks" await status_warns "'web' is stuck: .*only on host 'h2', which is down"
 declare_dead h2
 check "the target doesn't use the copy that was given up" is_refused_on h3
 check "but keeps it, since there may be no other" test -e "$work/near3/web.img"
@@ -66,7 +66,7 @@ mv "$work/near3" "$work/backup"
 rm -rf "$work/data3"
 mkdir "$work/near3"
 join 3 member
-check "the status warns of a host that was installed anew" await status_warns "'web' is stuck: .*'h3' was installed anew, and had its only disks"
+check "the status warns of a host that was installed anew" await status_warns "'web' is stuck: .*only on host 'h3', which was reinstalled"
 check "the machine doesn't start with an empty disk" await why "web.img' can't be opened"
 cp "$work/backup"/* "$work/near2"
 on 1 vm stop web --wait >/dev/null 2>&1

@@ -51,10 +51,10 @@ quiet on 1 kill booted common stopped
 
 require "a machine has a disk that only its host reaches" create alone "$guest" --disk "$own/alone.img,size=1M"
 cp -a "$own.2"/alone.img* "$own"
-says "it doesn't migrate to a copy, and the error proposes a pool" 1 "*host-pool = own=$own*" on 1 migrate alone h1
+says "it doesn't migrate to a copy, and the error proposes a pool" 1 "*host-pool = own*=$own*" on 1 migrate alone h1
 quiet on 1 kill alone
 cp -a "$own.2"/alone.img* "$own"
-says "nor does it while it's stopped" 1 "*host-pool = own=$own*" on 1 migrate alone h1 --offline
+says "nor does it while it's stopped" 1 "*host-pool = own*=$own*" on 1 migrate alone h1 --offline
 
 # ---- lost protection ----
 require "a machine has a plain path in a pool" create guarded "$guest" --disk "$work/declared/guarded.img,size=1M"

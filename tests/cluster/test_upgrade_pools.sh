@@ -34,7 +34,7 @@ is_upgraded() {
     on "$1" cluster hosts --format json | jq -e --arg version "$("$ferry" --version | awk '{ print $2; exit }')" \
         ".[] | select(.name == \"h$1\").version == \$version"
 }
-storage_is() { [ "$(on 1 cluster storage --format json | jq -r 'map(.storage + .state) | unique | join(" ")')" = "$1" ]; }
+storage_is() { [ "$(on 1 cluster storage --format json | jq -r 'map(.storage + .state) | unique | join(" ")' | tr -d 0-9)" = "$1" ]; }
 
 ferry=$new_ferry ferryd=$new_ferryd
 require "two hosts are upgraded" eval 'upgrade 1 && upgrade 2'

@@ -191,7 +191,7 @@ on 1 vm stop talk --wait >/dev/null
 wait "$stays"
 check "it ends with the machine" grep -q "closed: 1001" "$work/console"
 web 2 /v1/machines/talk/log >"$work/short"
-check "which says who has ended it" test "$(machine_field talk reason | sed 's/shut down/switched off/')" = "it was switched off on request"
+check "which says who has ended it" test "$(machine_field talk reason | sed 's/shut down/powered off/')" = "it was powered off on request"
 check "whose log stays" test "$(jq '.text | test("hello 2")' "$work/short")" = true
 seq 200000 >>"$work/run1/$(machine_field talk uuid)/console.log"
 web 2 "/v1/machines/talk/log?tail=100000" >"$work/long"

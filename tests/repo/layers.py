@@ -486,9 +486,9 @@ ONE_WAY = [
      ["cluster/records/whereabouts.c", "cluster/records/facts.", "cluster/records/path_policy.c", "cluster/agent/host_storage.c",
       "cluster/agent/preparation.c", "cluster/api/methods/api_disks.c"], "whereabouts_pool_of()"),
     ("compares the proofs of machines and hosts", r"\bstorage_(proofs_of_host|has_all)\(", "storage_has_all(proofs, recorded)",
-     ["cluster/records/whereabouts.c", "cluster/records/storage_proofs."], "whereabouts_judge()"),
+     ["cluster/records/whereabouts.c", "cluster/records/storage_proofs."], "whereabouts_host_has()"),
     ("classifies a machine's files and NICs",
-     r"\bclass = RESOURCE_|\b(own_disks_(exist|are_on|lack_pool)|storage_(needs|use)_of|constraints_need_local_pool|facts_list_local)\("
+     r"\bclass = RESOURCE_|\b(own_disks_(exist|holder|are_on|lack_pool)|storage_(needs|use)_of|constraints_need_local_pool|facts_list_local)\("
      r'|\b(facts_find_pool|whereabouts_pool_of)\([^;]*"shared"', 'json_object_get(whereabouts_pool_of(facts, path), "shared")',
      ["cluster/records/whereabouts.c"], "whereabouts_of()"),
     # The smallest device shows what a new one has to touch.

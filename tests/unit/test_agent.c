@@ -659,13 +659,14 @@ START_TEST(test_a_start_does_not_make_its_host_the_holder)
     setup(&f);
     f.view.machines[0].owner.ran = true;
     strcpy(f.view.machines[0].owner.home, "h2");
-    f.local.has_own_disks = true;
+    f.local.has_own_disks = _i;
     while (f.view.machines[0].owner.stage != OWNER_STARTED) {
         ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
         end_commit(&f, CHANGE_COMMITTED);
     }
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_SPAWN);
-    ck_assert_str_eq(f.view.machines[0].owner.holder.host, "h2");
+    ck_assert_str_eq(f.view.machines[0].owner.holder.host, _i ? "h2" : "");
+    ck_assert_str_eq(f.view.machines[0].owner.disks.last_host, "h2");
     record_view_free(&f.view);
 }
 END_TEST
@@ -686,7 +687,7 @@ int main(void)
     tcase_add_test(tcase, test_a_migration_that_cant_be_received_is_aborted);
     tcase_add_test(tcase, test_a_guest_that_ends_at_once_has_used_its_disks);
     tcase_add_loop_test(tcase, test_a_machine_that_never_ran_leaves_disks, 0, 3);
-    tcase_add_test(tcase, test_a_start_does_not_make_its_host_the_holder);
+    tcase_add_loop_test(tcase, test_a_start_does_not_make_its_host_the_holder, 0, 2);
     tcase_add_test(tcase, test_a_shutdown_cancels_a_copy_of_disks);
     tcase_add_test(tcase, test_an_offline_migration_uses_nothing_and_never_starts_again);
     tcase_add_test(tcase, test_changes_are_valid_from_the_next_start_on);

@@ -263,6 +263,16 @@ START_TEST(each_raised_path_is_noticed)
 END_TEST
 
 // A disk that counts as local needs no lock that other hosts see.
+START_TEST(a_migration_creates_no_file_in_a_read_only_directory)
+{
+    json_auto_t *facts = make_facts();
+    ck_assert(!path_policy_may_create(facts, "{}", "/srv/iso/a"));
+    ck_assert(path_policy_may_create(facts, "{}", "/srv/vm/a"));
+    ck_assert(path_policy_may_create(facts, "{\"read /srv/iso/a\": \"admin\"}", "/srv/iso/a"));
+    ck_assert(path_policy_may_create(facts, "{\"read /a\": \"local\"}", "/a"));
+}
+END_TEST
+
 START_TEST(only_a_pool_that_is_not_shared_is_local)
 {
     auto_description struct cluster_description description = {0};
@@ -330,6 +340,7 @@ int main(void)
     tcase_add_test(tc, keys_are_not_offered);
     tcase_add_loop_test(tc, an_unreadable_description_hides_no_path, 0, 2);
     tcase_add_loop_test(tc, each_raised_path_is_noticed, 0, 3);
+    tcase_add_test(tc, a_migration_creates_no_file_in_a_read_only_directory);
     tcase_add_test(tc, only_a_pool_that_is_not_shared_is_local);
     tcase_add_loop_test(tc, only_an_administrator_widens_the_reach, 0, 2);
     suite_add_tcase(suite, tc);

@@ -7,6 +7,7 @@
 
 #include "cluster/manager/placement_cache.h"
 #include "cluster/manager/placer.h"
+#include "cluster/placement/room.h"
 #include "tests/unit/run_suite.h"
 
 static struct record_view view;
@@ -30,16 +31,6 @@ static void set_host(const char *name, const char *facts, bool fenced, bool drai
                                  .facts = (char *)(uintptr_t)(facts ? facts : "{}")};
     struct host_status_record *status = &change_put(&change, RECORD_HOST_STATUS, name)->host_status;
     *status = (struct host_status_record){.incarnation = 2, .fenced = fenced};
-    apply(&change);
-}
-
-static void set_format(const char *name, uint32_t format)
-{
-    struct change change;
-    change_clear(&change);
-    struct host_record *host = &change_put(&change, RECORD_HOST, name)->host;
-    *host = record_view_host(&view, name)->host;
-    host->format = format;
     apply(&change);
 }
 
@@ -242,8 +233,44 @@ START_TEST(test_only_a_drain_or_an_operator_moves_a_pinned_machine)
 }
 END_TEST
 
+static void fail_at_violation(void *opaque, const char *name, const char *relation,
+                              const char *object)
+{
+    (void)opaque;
+    ck_abort_msg("%s must run %s %s", name, relation, object);
+}
+
+static const char *fate_of_new(void)
+{
+    static struct room_fate fate;
+    placement = placement ?: placer_create(&view);
+    ck_assert(placer_update(placement, &view));
+    struct placement *copy = placement_copy(placement);
+    ck_assert_int_eq(room_play_fate(copy, "new", &fate), 0);
+    placement_destroy(copy);
+    return fate.reason;
+}
+
+START_TEST(test_a_failover_needs_the_pending_resources)
+{
+    static char now[] = "{\"kernel\":\"/boot/k\"}", next[] = "{\"kernel\":\"data:k\"}";
+    const struct machine_record machine = {
+        .desired = DESIRED_RUNNING, .description = now, .next = next};
+    set_host("a", SHARED_POOL, false, false);
+    set_machine("new", &machine, &(struct owner_record){STARTED, .incarnation = 2, .ran = true});
+    ck_assert_ptr_nonnull(strstr(fate_of_new(), "'data:k' is in a pool that no other host"));
+    set_host("b", SHARED_POOL, true, false);
+    ck_assert_ptr_nonnull(strstr(fate_of_new(), "no host fits"));
+    set_host("b", SHARED_POOL, false, false);
+    ck_assert_str_eq(fate_of_new(), "");
+    set_host("a", NULL, false, false); // a file's missing pool violates no rule
+    fate_of_new();
+    placement_visit_violations(placement, NULL, fail_at_violation, NULL);
+}
+END_TEST
+
 // A migration copies the disks of a running machine, if the other host has such a pool with enough
-// space, and a version of ferry that can do it.
+// space.
 START_TEST(test_a_running_machine_takes_its_disks_along)
 {
     static char description[] = "{\"disks\":[{\"path\":\"data:d\"},{\"path\":\"data:e\"}, "
@@ -274,8 +301,7 @@ START_TEST(test_a_running_machine_takes_its_disks_along)
     ck_assert_str_eq(hosts_without(PLACEMENT_SPACE), "b");
     ck_assert_str_eq(hosts_without(PLACEMENT_FITS), "c");
     set_host("b", POOL_WITH("\"type\":\"lvm\""), false, false);
-    set_format("c", FORMAT_FAILSAFE);
-    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "bc");
+    ck_assert_str_eq(hosts_without(PLACEMENT_DISKS), "b");
     // Its old host still has a copy. That one doesn't count, even if the pool of the last host is
     // gone, or an operator names the old host.
     set_host("a", NULL, true, false);
@@ -549,6 +575,7 @@ int main(void)
                         sizeof(processors) / sizeof(processors[0]));
     tcase_add_test(tc, test_rules_name_machines_of_the_same_tenant);
     tcase_add_test(tc, test_an_updated_placement_decides_as_a_new_one);
+    tcase_add_test(tc, test_a_failover_needs_the_pending_resources);
     tcase_add_test(tc, test_an_update_notices_the_fence_of_the_last_host);
     tcase_add_test(tc, test_an_update_reads_only_what_has_changed);
     tcase_add_test(tc, test_the_cache_visits_only_what_has_changed);

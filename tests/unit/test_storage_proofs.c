@@ -118,7 +118,8 @@ END_TEST
 START_TEST(a_local_pool_proves_nothing)
 {
     char storage[] = STORAGE(PROOF("p") ", \"local\": true");
-    json_auto_t *proofs = storage_proofs_of_host(&(struct host_entry){.host.storage = storage});
+    json_auto_t *proofs =
+        storage_proofs_of_host(&(struct host_entry){.host.storage = storage}, true);
     ck_assert_uint_eq(json_array_size(proofs), 0);
 }
 END_TEST

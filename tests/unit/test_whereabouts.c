@@ -1,5 +1,8 @@
 // The class of each kind of resource, and which hosts can run its machine. The machine last ran on
 // host "a". Host "b" declares and shares almost everything, and "c" only has a copy of one pool.
+#include <fnmatch.h>
+
+#include "cluster/records/verdict.h"
 #include "cluster/records/whereabouts.h"
 #include "tests/unit/run_suite.h"
 
@@ -42,21 +45,20 @@ static void set_up(void)
 #define ISO(path)            "{\"disks\": [{\"path\": \"" path "\", \"read_only\": true}]}"
 #define MEMBER(key, path)    "{\"" key "\": \"" path "\"}"
 #define NIC(kind, key, name) "{\"nets\": [{\"kind\": \"" kind "\", \"" key "\": \"" name "\"}]}"
-#define HAS                  WHEREABOUTS_HAS
-#define COPY                 WHEREABOUTS_CAN_COPY
-#define NO                   WHEREABOUTS_NO
+#define HAS                  true
+#define NO                   false
 
 static const struct {
     const char *description;
     enum resource_kind kind; // of the last resource
     enum resource_class class;
-    enum whereabouts_answer on_b, on_c;
+    bool on_b, on_c;
 } rows[] = {
     {DISK("all:x"), RESOURCE_DISK, RESOURCE_SHARED, HAS, NO},
     {DISK("copy:x"), RESOURCE_DISK, RESOURCE_PINNED, NO, NO},
-    {DISK("own:x"), RESOURCE_DISK, RESOURCE_LOCAL, COPY, NO},
-    {DISK("all:own/x"), RESOURCE_DISK, RESOURCE_LOCAL, COPY, NO},
-    {DISK("/srv/own/x"), RESOURCE_DISK, RESOURCE_LOCAL, COPY, NO},
+    {DISK("own:x"), RESOURCE_DISK, RESOURCE_LOCAL, NO, NO},
+    {DISK("all:own/x"), RESOURCE_DISK, RESOURCE_LOCAL, NO, NO},
+    {DISK("/srv/own/x"), RESOURCE_DISK, RESOURCE_LOCAL, NO, NO},
     {DISK("/var/x"), RESOURCE_DISK, RESOURCE_PINNED, NO, NO},
     {DISK("san:x"), RESOURCE_DISK, RESOURCE_SHARED, HAS, NO},
     {DISK("vg:x"), RESOURCE_DISK, RESOURCE_PINNED, NO, NO},
@@ -70,7 +72,7 @@ static const struct {
     {ISO("nbd+unix:///x?socket=/s"), RESOURCE_ISO, RESOURCE_PINNED, NO, NO},
     {DISK("all:x\", \"base\": \"/var/x"), RESOURCE_BASE, RESOURCE_PINNED, NO, NO},
     {MEMBER("kernel", "/boot/x"), RESOURCE_KERNEL, RESOURCE_PINNED, NO, NO},
-    {MEMBER("initrd", "own:x"), RESOURCE_KERNEL, RESOURCE_LOCAL, COPY, NO},
+    {MEMBER("initrd", "own:x"), RESOURCE_KERNEL, RESOURCE_LOCAL, NO, NO},
     {MEMBER("firmware_vars", "all:x"), RESOURCE_VARIABLES, RESOURCE_SHARED, HAS, NO},
     {MEMBER("firmware_vars", "/var/x"), RESOURCE_VARIABLES, RESOURCE_PINNED, NO, NO},
     {NIC("named", "network", "lan"), RESOURCE_NIC, RESOURCE_SHARED, HAS, NO},
@@ -94,15 +96,14 @@ START_TEST(each_resource_has_a_class)
     hosts[0].status.fenced = hosts[1].status.fenced = _i != row;
     classify(&where, rows[row].description);
     ck_assert_uint_gt(where.count, 0);
-    const struct resource *last = &where.resources[where.count - 1], *obstacle = NULL;
+    const struct resource *last = &where.resources[where.count - 1];
     ck_assert_int_eq(last->kind, rows[row].kind);
     ck_assert_int_eq(last->class, rows[row].class);
-    ck_assert_int_eq(whereabouts_judge(&where, &hosts[0], RESOURCES_ALL, NULL), HAS);
-    ck_assert_int_eq(whereabouts_judge(&where, &hosts[1], RESOURCES_ALL, &obstacle),
-                     rows[row].on_b);
-    ck_assert_int_eq(whereabouts_judge(&where, &hosts[2], RESOURCES_ALL, NULL), rows[row].on_c);
-    ck_assert_ptr_eq(whereabouts_tie(&where, RESOURCES_ALL), obstacle);
-    ck_assert_int_eq(whereabouts_judge(&where, &hosts[1], RESOURCES_ALL & ~last->kind, NULL), HAS);
+    ck_assert_int_eq(whereabouts_host_has(&where, &hosts[0], RESOURCES_ALL), HAS);
+    ck_assert_int_eq(whereabouts_host_has(&where, &hosts[1], RESOURCES_ALL), rows[row].on_b);
+    ck_assert_int_eq(whereabouts_host_has(&where, &hosts[2], RESOURCES_ALL), rows[row].on_c);
+    ck_assert_ptr_eq(whereabouts_tie(&where, RESOURCES_ALL), rows[row].on_b ? NULL : last);
+    ck_assert_int_eq(whereabouts_host_has(&where, &hosts[1], RESOURCES_ALL & ~last->kind), HAS);
     ck_assert(!where.is_lost);
 }
 END_TEST
@@ -118,7 +119,9 @@ START_TEST(protection_is_only_lost_with_the_same_resources)
     hosts[1].host.storage = NULL;
     classify(&where, DISK("all:x"));
     ck_assert(where.is_lost);
-    ck_assert_uint_eq(where.protection, entry.owner.disks.protection);
+    entry.owner.disks.protection = where.protection;
+    classify(&where, DISK("all:x\"}, {\"path\": \"all:added"));
+    ck_assert(where.is_lost);
 }
 END_TEST
 
@@ -130,7 +133,7 @@ START_TEST(an_old_record_was_protected_if_its_proof_was_shared)
     classify(&where, DISK("/var/vms/mail-1f2e3d4c/disk"));
     ck_assert_int_eq(where.is_lost, _i);
     const struct tie_text text = whereabouts_explain(&where, where.resources);
-    ck_assert_ptr_nonnull(strstr(text.fix, "`host-pool = vms=/var/vms`"));
+    ck_assert_ptr_nonnull(strstr(text.fix, "=/var/vms`"));
 }
 END_TEST
 
@@ -141,7 +144,54 @@ START_TEST(a_removed_host_leaves_only_its_recorded_proofs)
     strcpy(entry.owner.disks.proofs, _i ? "p2" : "p1");
     classify(&where, _i ? DISK("copy:x") : DISK("all:x"));
     ck_assert_int_eq(where.resources[0].class, _i ? RESOURCE_PINNED : RESOURCE_SHARED);
-    ck_assert_int_eq(whereabouts_judge(&where, &hosts[1], RESOURCES_DATA, NULL), _i ? NO : HAS);
+    ck_assert_int_eq(whereabouts_host_has(&where, &hosts[1], RESOURCES_DATA), _i ? NO : HAS);
+}
+END_TEST
+
+START_TEST(a_storage_outage_ties_no_machine)
+{
+    auto_whereabouts struct whereabouts where = {0};
+    hosts[1].host.storage = (char *)STORAGE("p1\", \"error\": \"I/O error", "p3");
+    classify(&where, DISK("all:x"));
+    ck_assert_ptr_null(whereabouts_tie(&where, RESOURCES_ALL));
+    ck_assert(!whereabouts_host_has(&where, &hosts[1], RESOURCES_ALL));
+}
+END_TEST
+
+START_TEST(a_waived_tie_hides_no_other)
+{
+    auto_whereabouts struct whereabouts where = {0};
+    strcpy(entry.machine.host, "b");
+    classify(&where, JSON({"kernel" : "/x/k", "initrd" : "own:i"}));
+    ck_assert_ptr_eq(whereabouts_tie_to(&where, &view, &entry, "a"), &where.resources[1]);
+}
+END_TEST
+
+static const char *const proposals[][2] = {
+    {MEMBER("kernel", "/boot/k"), "use a copy*"},
+    {ISO("/home/anna/x"), "use a copy*"},
+    {DISK("/var/lib/x"), "use a copy*"},
+    {DISK("/all/x"), "add `host-pool = all1=/all` to *overwrite*"},
+    {DISK("/vm/x\", \"base\": \"/vm/y"), "add `host-pool = vm=/vm` to *"},
+    {DISK("/vm/x\", \"base\": \"/b/vm/y"), "add `host-pool = vm=/vm`, `host-pool = vm?*=/b/vm` *"},
+};
+
+START_TEST(the_fix_lists_each_harmless_pool_once)
+{
+    auto_whereabouts struct whereabouts where = {0};
+    classify(&where, proposals[_i][0]);
+    const struct tie_text text = whereabouts_explain(&where, where.resources);
+    ck_assert_msg(fnmatch(proposals[_i][1], text.fix, 0) == 0, "%s", text.fix);
+}
+END_TEST
+
+START_TEST(a_stopped_machine_reports_what_the_upgrade_cost)
+{
+    entry.machine.description = (char *)MEMBER("kernel", "/vm/k");
+    entry.machine.desired = DESIRED_STOPPED;
+    ck_assert_int_eq(verdict_of_machine(&view, &entry).kind, VERDICT_FINE);
+    entry.owner.disks.protection = 0;
+    ck_assert_ptr_nonnull(strstr(verdict_of_machine(&view, &entry).reason, "vm=/vm"));
 }
 END_TEST
 
@@ -154,6 +204,10 @@ int main(void)
     tcase_add_test(tests, protection_is_only_lost_with_the_same_resources);
     tcase_add_loop_test(tests, a_removed_host_leaves_only_its_recorded_proofs, 0, 2);
     tcase_add_loop_test(tests, an_old_record_was_protected_if_its_proof_was_shared, 0, 2);
+    tcase_add_test(tests, a_storage_outage_ties_no_machine);
+    tcase_add_test(tests, a_waived_tie_hides_no_other);
+    tcase_add_loop_test(tests, the_fix_lists_each_harmless_pool_once, 0, COUNT(proposals));
+    tcase_add_test(tests, a_stopped_machine_reports_what_the_upgrade_cost);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

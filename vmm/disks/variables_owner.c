@@ -75,7 +75,7 @@ void variables_owner_release(int fd, int vars_fd, const struct uuid *machine)
         variables_owner_write(fd, machine, disk_stamp_of(&st));
 }
 
-static bool variables_are_locked(const char *path)
+bool variables_are_locked(const char *path)
 {
     struct flock lock = {.l_type = F_WRLCK};
     auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);

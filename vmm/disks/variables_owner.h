@@ -18,6 +18,8 @@ int variables_owner_open(const char *path);
 void variables_owner_claim(int fd, const struct uuid *machine);
 // Ends that claim, and records the stamp of the variables `vars_fd`.
 void variables_owner_release(int fd, int vars_fd, const struct uuid *machine);
+// Whether a machine is using the variables at `path`.
+bool variables_are_locked(const char *path);
 // For the target of a migration: checks that the file at `path` is missing, is the source's, or is
 // as the machine has left it. Claims a missing file. Returns 0, or -EEXIST with a message.
 int variables_owner_admit(const char *path, const struct uuid *machine, struct error *err);

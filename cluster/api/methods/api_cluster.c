@@ -589,7 +589,7 @@ static uint64_t sum_own_disks(const struct record_view *view, const struct host_
             continue;
         char *sizes = (char *)(uintptr_t)entry->owner.usage.disks;
         for (uint32_t disks =
-                 whereabouts_disks(&where, RESOURCES_DISKS | RESOURCE_ISO, RESOURCE_LOCAL);
+                 whereabouts_disks(&where, RESOURCE_DISK | RESOURCE_ISO, RESOURCE_LOCAL);
              disks; disks >>= 1) {
             uint64_t size = strtoul(sizes, &sizes, 10);
             mib += disks & 1 ? size : 0;

@@ -501,7 +501,7 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
                                bool offline)
 {
     const struct owner_record *owner = &entry->owner;
-    const char *name = entry->machine.name, *from = own_disks_holder(owner);
+    const char *name = entry->machine.name, *from = whereabouts_holder(owner);
     const struct host_entry *holder = record_view_host(&call->view, from);
     bool wanted = entry->machine.desired == DESIRED_RUNNING;
     auto_whereabouts struct whereabouts where = {0};

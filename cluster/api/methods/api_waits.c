@@ -137,7 +137,7 @@ static bool describe_cross_cluster(const struct owner_record *owner, char text[R
 static bool describe_stranded_disks(const struct record_view *view,
                                     const struct machine_entry *entry, char text[RECORD_TEXT_SIZE])
 {
-    const struct host_entry *host = record_view_host(view, own_disks_holder(&entry->owner));
+    const struct host_entry *host = record_view_host(view, whereabouts_holder(&entry->owner));
     if (entry->owner.stage != OWNER_NONE || entry->tombstone.mod || !host ||
         !own_disks_are_drained(host) || own_disks_must_leave(view, entry))
         return false;
