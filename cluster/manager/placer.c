@@ -37,8 +37,7 @@ static uint64_t placer_machine_version(const struct record_view *view,
     const struct owner_record *owner = &entry->owner;
     const char *holder = whereabouts_holder(owner);
     uint64_t version = placer_host_version(view, record_view_host(view, owner->host));
-    if (strcmp(holder, owner->host) != 0)
-        version = version_add(version, placer_host_version(view, record_view_host(view, holder)));
+    version = version_add(version, placer_host_version(view, record_view_host(view, holder)));
     version = version_add(version_add(version, entry->machine.mod), entry->tombstone.mod);
     // During a manager step, the view shows a new epoch before the record has a new revision.
     return version_add(version_add(version, owner->mod), owner->epoch);

@@ -13,17 +13,17 @@ enum { SCORE_UNIT = 1000, SCORE_NEAR = SCORE_UNIT / 4, SCORE_RETURN = 1000 * SCO
 
 // ---- rules ----
 
-// Applies one rule between the machine and `other` to the host of `other`. `mine`: the rule belongs
-// to the machine being placed.
-static void apply_rule(struct known_host *h, const struct known_rule *rule, bool mine,
-                       unsigned number, const struct known_machine *other)
+// Applies one rule to a host. `other` is the machine or host that the rule is about, and `bit`
+// identifies the rule, or is 0 if it belongs to another machine.
+static void apply_rule(struct known_host *h, const struct known_rule *rule, uint32_t bit,
+                       word other)
 {
     if (!rule->strict)
         h->rule_score += rule->away ? -(int64_t)rule->weight : (int64_t)rule->weight;
     else if (rule->away)
-        h->away = other->word;
-    else if (mine)
-        h->with_rules |= 1u << number;
+        h->away = other;
+    else
+        h->with_rules |= bit;
 }
 
 // Applies the rules between `m` and `other` to the host of `other`.
@@ -32,10 +32,10 @@ static void decide_apply_machine(const struct known_machine *m, const struct kno
 {
     for (unsigned i = 0; i < m->rule_count; i++)
         if (rule_names_machine(&m->rules[i], other))
-            apply_rule(h, &m->rules[i], true, i, other);
+            apply_rule(h, &m->rules[i], 1u << i, other->word);
     for (unsigned i = 0; i < other->rule_count; i++)
         if (rule_names_machine(&other->rules[i], m))
-            apply_rule(h, &other->rules[i], false, i, other);
+            apply_rule(h, &other->rules[i], 0, other->word);
 }
 
 struct question {
@@ -65,26 +65,6 @@ static void promise_space(const struct known_machine *m)
     }
 }
 
-static void apply_host_rules(struct placement *p, const struct known_machine *m)
-{
-    for (unsigned i = 0; i < m->rule_count; i++) {
-        const struct known_rule *rule = &m->rules[i];
-        if (rule->scope != PLACEMENT_HOST && rule->scope != PLACEMENT_HOST_LABEL)
-            continue;
-        for (unsigned j = 0; j < p->host_count; j++) {
-            struct known_host *h = p->hosts[j];
-            if (!rule_names_host(rule, h))
-                continue;
-            if (!rule->strict)
-                h->rule_score += rule->away ? -(int64_t)rule->weight : (int64_t)rule->weight;
-            else if (rule->away)
-                h->away = rule->value;
-            else
-                h->with_rules |= 1u << i;
-        }
-    }
-}
-
 static void decide_consider(const struct known_machine *m, const struct known_machine *other)
 {
     if (other == m)
@@ -101,11 +81,16 @@ static struct question decide_apply_rules(struct placement *p, const struct know
 {
     struct question q = {.machine = m};
     clear_hosts(p);
-    apply_host_rules(p, m);
-    for (unsigned i = 0; i < m->rule_count; i++)
-        if (m->rules[i].strict && !m->rules[i].away &&
-            (m->rules[i].scope == PLACEMENT_HOST || m->rules[i].scope == PLACEMENT_HOST_LABEL))
+    for (unsigned i = 0; i < m->rule_count; i++) {
+        const struct known_rule *rule = &m->rules[i];
+        if (rule->scope != PLACEMENT_HOST && rule->scope != PLACEMENT_HOST_LABEL)
+            continue;
+        if (rule->strict && !rule->away)
             q.with |= 1u << i;
+        for (unsigned k = 0; k < p->host_count; k++)
+            if (rule_names_host(rule, p->hosts[k]))
+                apply_rule(p->hosts[k], rule, 1u << i, rule->value);
+    }
     if (m->rule_count) {
         for (unsigned i = 0; i < p->machine_count; i++)
             decide_consider(m, p->machines[i]);
@@ -174,16 +159,10 @@ static bool decide_has_storage(const struct known_host *h, const struct known_ma
     return !m->storage_on || m->storage_on == h->word;
 }
 
-static bool decide_cpu_is_unknown(const struct known_host *h, const struct known_machine *m)
-{
-    return m->processor.described && !h->processor.described;
-}
-
 static enum placement_reason decide_check_cpu(const struct known_host *h,
                                               const struct known_machine *m)
 {
-    bool fits = !h->processor.lacks_kvm && !decide_cpu_is_unknown(h, m) &&
-                (!m->cpu_id || m->cpu_id == h->cpu_id) &&
+    bool fits = !h->processor.lacks_kvm && (!m->cpu_id || m->cpu_id == h->cpu_id) &&
                 cpu_profile_compare(&m->processor.profile, &h->processor.profile) == CPU_FITS;
     return fits ? PLACEMENT_FITS : PLACEMENT_CPU_MODEL;
 }
@@ -209,13 +188,6 @@ static bool decide_group_fits(const struct known_host *h, const struct known_mac
     uint64_t cpus, memory;
     find_free(h, m, &cpus, &memory);
     return (uint64_t)m->cpus * 1000 + need->cpus <= cpus && m->memory + need->memory <= memory;
-}
-
-static enum placement_reason check_rules(const struct known_host *h, const struct question *q)
-{
-    if (h->away)
-        return PLACEMENT_AWAY;
-    return (h->with_rules & q->with) == q->with ? PLACEMENT_FITS : PLACEMENT_WITH;
 }
 
 // The cheap checks come first. *lacking is set to the missing word, for the explanation.
@@ -248,7 +220,11 @@ static enum placement_reason decide_check_alone(const struct known_host *h,
                                                 const struct question *q, word *lacking)
 {
     const enum placement_reason reason = decide_check_host(h, q, lacking);
-    return reason == PLACEMENT_FITS ? check_rules(h, q) : reason;
+    if (reason != PLACEMENT_FITS)
+        return reason;
+    if (h->away)
+        return PLACEMENT_AWAY;
+    return (h->with_rules & q->with) == q->with ? PLACEMENT_FITS : PLACEMENT_WITH;
 }
 
 static enum placement_reason filter(const struct known_host *h, const struct question *q,
@@ -340,7 +316,7 @@ static void decide_add_companion(struct placement *p, const struct known_machine
 }
 
 // Stores in each host what the machine's rules and its group mean for that host.
-static void decide_prepare(struct placement *p, struct known_machine *m, struct question *q)
+static struct question decide_prepare(struct placement *p, struct known_machine *m)
 {
     unsigned companions = 0;
     for (unsigned i = 0; i < p->host_count; i++) {
@@ -359,11 +335,12 @@ static void decide_prepare(struct placement *p, struct known_machine *m, struct 
     }
     for (unsigned i = 0; companions && i < p->host_count; i++)
         p->hosts[i]->is_partial |= !decide_group_fits(p->hosts[i], m, &p->hosts[i]->whole_need);
-    *q = decide_apply_rules(p, m);
-    q->companions = companions;
+    struct question q = decide_apply_rules(p, m);
+    q.companions = companions;
     for (unsigned i = 0; i < m->rule_count; i++)
         if (group_rule_is_open(p, m, &m->rules[i]))
-            q->with |= 1u << i;
+            q.with |= 1u << i;
+    return q;
 }
 
 // ---- scores ----
@@ -464,19 +441,17 @@ static void decide_choose(struct placement *p, const struct question *q,
 
 void decide_rate_hosts(struct placement *p, struct known_machine *m)
 {
-    struct question q;
-    decide_prepare(p, m, &q);
+    const struct question q = decide_prepare(p, m);
     decide_choose(p, &q, NULL, &(struct placement_decision){0});
 }
 
 int placement_decide(struct placement *p, const char *id, struct placement_decision *decision)
 {
-    struct question q;
     struct known_machine *m = placement_find_machine(p, id);
     *decision = (struct placement_decision){0};
     if (!m)
         return -ENOENT;
-    decide_prepare(p, m, &q);
+    const struct question q = decide_prepare(p, m);
     decide_choose(p, &q, m->at, decision);
     return 0;
 }
@@ -603,10 +578,6 @@ static void explain_cpu(const struct known_host *h, const struct known_machine *
                  "it had no usable KVM when its ferryd started: run `ferry doctor` there");
         return;
     }
-    if (decide_cpu_is_unknown(h, m)) {
-        snprintf(out, size, "its ferry is too old for the machine's CPU model");
-        return;
-    }
     switch (cpu_profile_compare(needs, has)) {
     case CPU_OTHER_VENDOR:
         snprintf(out, size, "its CPU is from %s, and the machine's from %s", has->vendor,
@@ -676,14 +647,8 @@ static void explain_rejection(const struct placement *p, const struct known_host
         else
             snprintf(out, size, "may only be on %s", placement_word_text(p, q->machine->only_on));
         break;
-    case PLACEMENT_UNHEALTHY:
-        snprintf(out, size, "the host doesn't answer");
-        break;
-    case PLACEMENT_DRAINING:
-        snprintf(out, size, "the host is draining");
-        break;
     default:
-        out[0] = 0;
+        snprintf(out, size, "the host %s", reasons[reason].of_one);
     }
 }
 
@@ -705,11 +670,11 @@ static void decide_judge(const struct placement *p, const struct known_machine *
     v->near = parts.near;
     static const char *const doubts[] = {
         [DOUBT_NONE] = "",
-        [DOUBT_HOST] = ", but only as the last resort: the host is degraded",
-        [DOUBT_PARTIAL] = ", but only as the last resort: its whole group doesn't fit",
-        [DOUBT_POOL] = ", but only as the last resort: a pool fails or is full there",
-        [DOUBT_FILES] = ", but only as the last resort: it may not have the same disks",
-        [DOUBT_HAS_FAILED] = ", but only as the last resort: the machine has failed there",
+        [DOUBT_HOST] = ", but only as a last resort: the host is degraded",
+        [DOUBT_PARTIAL] = ", but only as a last resort: its whole group doesn't fit",
+        [DOUBT_POOL] = ", but only as a last resort: a pool fails or is full there",
+        [DOUBT_FILES] = ", but only as a last resort: it may not have the same disks",
+        [DOUBT_HAS_FAILED] = ", but only as a last resort: the machine has failed there",
     };
     snprintf(v->text, sizeof(v->text),
              "fits: %" PRId64 " (load %" PRId64 ", rules %" PRId64 ", near %" PRId64 ")%s",
@@ -720,11 +685,10 @@ int placement_explain(struct placement *p, const char *id,
                       int (*visit)(void *opaque, const struct placement_verdict *verdict),
                       void *opaque)
 {
-    struct question q;
     struct known_machine *m = placement_find_machine(p, id);
     if (!m)
         return -ENOENT;
-    decide_prepare(p, m, &q);
+    const struct question q = decide_prepare(p, m);
     int rc = 0;
     for (unsigned i = 0; i < p->host_count && rc == 0; i++) {
         struct placement_verdict v;
@@ -737,14 +701,11 @@ int placement_explain(struct placement *p, const char *id,
 int placement_explain_host(struct placement *p, const char *id, const char *host,
                            struct placement_verdict *verdict)
 {
-    struct question q;
     struct known_machine *m = placement_find_machine(p, id);
-    unsigned at = 0;
-    while (at < p->host_count && strcmp(p->hosts[at]->name, host) != 0)
-        at++;
-    if (!m || at == p->host_count)
+    const struct known_host *h = placement_find_host_named(p, host);
+    if (!m || !h)
         return -ENOENT;
-    decide_prepare(p, m, &q);
-    decide_judge(p, m, &q, p->hosts[at], verdict);
+    const struct question q = decide_prepare(p, m);
+    decide_judge(p, m, &q, h, verdict);
     return 0;
 }

@@ -1,6 +1,7 @@
 // Groups: the machines that strict "with" rules tie together, directly or through a chain of rules.
 // Only machines that should run belong to a group.
 #include "cluster/placement/placement_internal.h"
+
 #include <sys/param.h>
 
 enum {

@@ -158,12 +158,6 @@ static void insert(void **list, unsigned *count, unsigned at, void *thing)
     ++*count;
 }
 
-static void take_out(void **list, unsigned *count, unsigned at)
-{
-    --*count;
-    memmove(list + at, list + at + 1, (*count - at) * sizeof(*list));
-}
-
 struct known_machine *placement_find_machine(const struct placement *p, const char *id)
 {
     bool found;
@@ -273,9 +267,7 @@ static void placement_settle(struct placement *p, struct known_machine *m)
 struct known_host *placement_destination(const struct placement *p, const struct known_machine *m)
 {
     struct known_host *requested = placement_find_host(p, m->requested_to);
-    if (m->to || !requested)
-        return m->to;
-    return requested != m->at && requested->healthy && !requested->draining ? requested : NULL;
+    return !m->to && requested != m->at && host_is_usable(requested) ? requested : m->to;
 }
 
 void placement_move(struct placement *p, struct known_machine *m, struct known_host *host)
@@ -312,21 +304,13 @@ static void free_host(struct known_host *h)
 
 static uint64_t scale(uint64_t amount, uint32_t own, uint32_t policy)
 {
-    uint32_t ratio = 1000;
-    if (own)
-        ratio = own;
-    else if (policy)
-        ratio = policy;
+    const uint32_t ratio = own ?: policy ?: 1000;
     return (uint64_t)((unsigned __int128)amount * ratio / 1000);
 }
 
-static struct known_host *make_host(struct placement *p, const struct placement_host *host, int *rc)
+static void fill_host(struct placement *p, const struct placement_host *host, struct known_host *h,
+                      int *rc)
 {
-    struct known_host *h = calloc(1, sizeof(*h));
-    if (!h) {
-        *rc = -ENOMEM;
-        return NULL;
-    }
     h->word = intern(p, host->name, rc);
     h->version = host->version;
     h->healthy = host->healthy;
@@ -343,21 +327,7 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     intern_all(p, host->proofs, &h->proofs, rc);
     intern_all(p, host->nets, &h->nets, rc);
     take_spaces(p, host->space, host->space_count, &h->space, rc);
-    if (*rc < 0) {
-        free_host(h);
-        return NULL;
-    }
-    h->name = p->texts[h->word];
-    return h;
-}
-
-static void settle_all(struct placement *p, word host)
-{
-    for (unsigned i = 0; i < p->machine_count; i++) {
-        struct known_machine *m = p->machines[i];
-        if (m->host == host || m->migrating_to == host)
-            placement_settle(p, m);
-    }
+    h->name = h->word ? p->texts[h->word] : NULL;
 }
 
 int placement_set_host(struct placement *p, const struct placement_host *host)
@@ -366,30 +336,26 @@ int placement_set_host(struct placement *p, const struct placement_host *host)
     int rc = 0;
     if (!host->name || !host->name[0])
         return -EINVAL;
-    struct known_host *h = make_host(p, host, &rc);
+    struct known_host *h = calloc(1, sizeof(*h));
     if (!h)
-        return rc;
-    unsigned at = placement_search((void *const *)p->hosts, p->host_count, h->name, &found);
-    if (!found)
+        return -ENOMEM;
+    fill_host(p, host, h, &rc);
+    unsigned at = placement_search((void *const *)p->hosts, p->host_count, host->name, &found);
+    if (!found && !rc)
         rc = array_reserve(p->hosts, p->host_count, p->host_capacity);
     if (rc < 0) {
         free_host(h);
         return rc;
     }
-    if (found) { // keep the resources that its machines use
-        h->cpu_used = p->hosts[at]->cpu_used;
-        h->memory_used = p->hosts[at]->memory_used;
-        for (unsigned i = 0; i < p->machine_count; i++) {
-            struct known_machine *m = p->machines[i];
-            m->at = m->at == p->hosts[at] ? h : m->at;
-            m->to = m->to == p->hosts[at] ? h : m->to;
-        }
-        free_host(p->hosts[at]);
+    struct known_host *old = found ? p->hosts[at] : NULL;
+    if (found)
         p->hosts[at] = h;
-        return 0;
-    }
-    insert((void **)p->hosts, &p->host_count, at, h);
-    settle_all(p, h->word);
+    else
+        insert((void **)p->hosts, &p->host_count, at, h);
+    for (unsigned i = 0; i < p->machine_count; i++)
+        if (p->machines[i]->host == h->word || p->machines[i]->migrating_to == h->word)
+            placement_settle(p, p->machines[i]);
+    free_host(old);
     return 0;
 }
 
@@ -405,8 +371,6 @@ const char *placement_host_at(const struct placement *p, unsigned index, uint64_
 
 static void free_machine(struct known_machine *m)
 {
-    if (!m)
-        return;
     free(m->labels.list);
     free(m->host_labels.list);
     free(m->pools.list);
@@ -435,14 +399,9 @@ static void copy_rules(struct placement *p, const struct placement_machine *mach
     m->rule_count = machine->rule_count;
 }
 
-static struct known_machine *make_machine(struct placement *p,
-                                          const struct placement_machine *machine, int *rc)
+static void fill_machine(struct placement *p, const struct placement_machine *machine,
+                         struct known_machine *m, int *rc)
 {
-    struct known_machine *m = calloc(1, sizeof(*m));
-    if (!m) {
-        *rc = -ENOMEM;
-        return NULL;
-    }
     m->word = intern(p, machine->id, rc);
     m->host = intern(p, machine->host, rc);
     m->migrating_to = intern(p, machine->migrating_to, rc);
@@ -470,12 +429,7 @@ static struct known_machine *make_machine(struct placement *p,
     intern_all(p, machine->storage.proofs[0], &m->proofs[0], rc);
     intern_all(p, machine->storage.proofs[1], &m->proofs[1], rc);
     copy_rules(p, machine, m, rc);
-    if (*rc < 0) {
-        free_machine(m);
-        return NULL;
-    }
-    m->id = p->texts[m->word];
-    return m;
+    m->id = m->word ? p->texts[m->word] : NULL;
 }
 
 static bool machine_is_valid(const struct placement_machine *machine)
@@ -494,11 +448,13 @@ int placement_set_machine(struct placement *p, const struct placement_machine *m
     int rc = 0;
     if (!machine_is_valid(machine))
         return -EINVAL;
-    struct known_machine *m = make_machine(p, machine, &rc);
+    struct known_machine *m = calloc(1, sizeof(*m));
     if (!m)
-        return rc;
-    unsigned at = placement_search((void *const *)p->machines, p->machine_count, m->id, &found);
-    if (!found)
+        return -ENOMEM;
+    fill_machine(p, machine, m, &rc);
+    unsigned at =
+        placement_search((void *const *)p->machines, p->machine_count, machine->id, &found);
+    if (!found && !rc)
         rc = array_reserve(p->machines, p->machine_count, p->machine_capacity);
     if (rc < 0) {
         free_machine(m);
@@ -523,7 +479,8 @@ int placement_remove_machine(struct placement *p, const char *id)
         return -ENOENT;
     struct known_machine *m = p->machines[at];
     charge_hosts(p, m, false);
-    take_out((void **)p->machines, &p->machine_count, at);
+    p->machine_count--;
+    memmove(p->machines + at, p->machines + at + 1, (p->machine_count - at) * sizeof(void *));
     free_machine(m);
     return 0;
 }

@@ -33,7 +33,6 @@ struct placement_space {
 
 // What a host's processor offers, or what a machine needs.
 struct placement_processor {
-    bool described; // the host reports more than its features; the machine needs a host that does
     bool lacks_kvm; // only of a host: its ferryd has found no usable KVM
     struct cpu_profile profile;
 };

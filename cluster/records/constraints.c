@@ -159,14 +159,6 @@ static struct cpu_model constraints_read_model(const char *text)
     return model;
 }
 
-static struct placement_processor constraints_processor_of(const struct cpu_model *model)
-{
-    return (struct placement_processor){
-        .described = *model->vendor || model->signature || model->address_bits || model->tsc_khz,
-        .profile = cpu_model_profile(model),
-    };
-}
-
 struct cpu_model constraints_host_model(const json_t *facts)
 {
     return constraints_read_model(json_field_text(facts, "cpu_model"));
@@ -176,7 +168,7 @@ struct cpu_model constraints_host_model(const json_t *facts)
 struct placement_processor constraints_host_processor(const json_t *facts)
 {
     const struct cpu_model model = constraints_host_model(facts);
-    struct placement_processor processor = constraints_processor_of(&model);
+    struct placement_processor processor = {.profile = cpu_model_profile(&model)};
     const char *reported = json_string_value(json_object_get(facts, "cpu_model"));
     processor.lacks_kvm = reported && !*reported;
     const json_t *name;
@@ -227,7 +219,7 @@ int constraints_read(struct constraints *constraints, const char *tenant, const 
     };
     const struct cpu_model model = constraints_read_model(cpu_model);
     constraints->host_cpu = model.level > CPU_V4;
-    constraints->processor = constraints_processor_of(&model);
+    constraints->processor.profile = cpu_model_profile(&model);
     const json_t *words = constraints->placement;
     if (word_list_take(&constraints->labels, json_object_get(words, "labels")) ||
         word_list_take(&constraints->host_labels, json_object_get(words, "host_labels"))) {

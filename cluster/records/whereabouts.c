@@ -154,7 +154,7 @@ static void whereabouts_classify_file(struct whereabouts *where, struct resource
     file->proof = json_is_string(proof) && !is_pending ? whereabouts_keep(where, json_incref(proof))
                                                        : DISK_NO_PROOF;
     if (file->is_outside) // unlike DISK_NO_PROOF, this replaces the pool's proof in the record
-        file->proof = "outside";
+        file->proof = "(outside)";
     if (!text_list_has(where->proofs, ' ', file->proof))
         text_list_add(where->proofs, sizeof(where->proofs), " ", "%s", file->proof);
 }

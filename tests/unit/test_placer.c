@@ -330,7 +330,6 @@ static const struct {
     {HOST_WITH("vendor=GenuineIntel,phys-bits=46,tsc-khz=2600000"), true, false},
     {HOST_WITH("vendor=AuthenticAMD,phys-bits=48"), true, false},
     {HOST_WITH("vendor=GenuineIntel,phys-bits=39"), false, false},
-    {"{\"cpu_level\":3}", false, false}, // ferry 0.2.0 can't read the model
 };
 
 START_TEST(test_vendor_addresses_and_tsc)

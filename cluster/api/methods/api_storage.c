@@ -1,4 +1,5 @@
 // cluster.storage and cluster.adopt_storage (cluster/records/storage_proofs.h)
+#include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -113,7 +114,7 @@ static json_t *api_storage_list_lost(const struct record_view *view, const char 
     }
     json_t *lost = json_array();
     json_object_foreach (dead, name, value)
-        if (!json_object_get(alive, name) && strcmp(name, DISK_NO_PROOF) != 0)
+        if (!json_object_get(alive, name) && isalnum((unsigned char)name[0])) // no placeholder
             json_array_append_new(lost, json_string(name));
     return lost;
 }
