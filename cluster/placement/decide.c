@@ -482,7 +482,9 @@ static const struct {
     [PLACEMENT_DISKS] = {"disks", "can't get the machine's disks, which are on another host", NULL},
     [PLACEMENT_STORAGE] = {"storage", "haven't proved to share the storage of the disks",
                            "hasn't proved to share the storage of the disks"},
-    [PLACEMENT_PINNED] = {"pinned", "may not have a file or NIC that pins the machine", NULL},
+    [PLACEMENT_PINNED] =
+        {"pinned", "may not have a file or NIC that pins the machine (see `ferry vm explain`)",
+         NULL},
     [PLACEMENT_SPACE] = {"space", "lack space for the disks", "lacks space for the disks"},
     [PLACEMENT_NETS] = {"nets", "lack a network", "lacks a network"},
     [PLACEMENT_CPU_MODEL] = {"cpu-model", "have an incompatible CPU or no KVM",
@@ -561,14 +563,6 @@ static void explain_disks(const struct placement *p, const struct known_host *h,
         snprintf(out, size, "its disks are only on %s, and can't be copied now", from);
 }
 
-static void explain_with(const struct placement *p, const struct known_host *h,
-                         const struct question *q, char *out, size_t size)
-{
-    const uint32_t unmet = q->with & ~h->with_rules;
-    const word whom = unmet ? q->machine->rules[__builtin_ctz(unmet)].value : h->absent;
-    snprintf(out, size, "must be with %s, which isn't here", placement_word_text(p, whom));
-}
-
 static void explain_cpu(const struct known_host *h, const struct known_machine *m, char *out,
                         size_t size)
 {
@@ -604,6 +598,7 @@ static void explain_rejection(const struct placement *p, const struct known_host
                               const struct question *q, enum placement_reason reason, word lacking,
                               char *out, size_t size)
 {
+    const uint32_t unmet = q->with & ~h->with_rules;
     switch (reason) {
     case PLACEMENT_LABELS:
     case PLACEMENT_POOLS:
@@ -619,7 +614,9 @@ static void explain_rejection(const struct placement *p, const struct known_host
         explain_disks(p, h, q->machine, lacking, out, size);
         break;
     case PLACEMENT_PINNED:
-        snprintf(out, size, "it is pinned: %s", placement_word_text(p, q->machine->tie));
+        snprintf(out, size,
+                 "it is pinned: %s (to use a copy: `ferry set --host`, then `ferry start --force`)",
+                 placement_word_text(p, q->machine->tie));
         break;
     case PLACEMENT_STORAGE:
         snprintf(
@@ -639,7 +636,8 @@ static void explain_rejection(const struct placement *p, const struct known_host
         snprintf(out, size, "must be away from %s", placement_word_text(p, h->away));
         break;
     case PLACEMENT_WITH:
-        explain_with(p, h, q, out, size);
+        lacking = unmet ? q->machine->rules[__builtin_ctz(unmet)].value : h->absent;
+        snprintf(out, size, "must be with %s, which isn't here", placement_word_text(p, lacking));
         break;
     case PLACEMENT_OTHER_HOST:
         if (q->machine->at == h)

@@ -74,12 +74,18 @@ static struct verdict verdict_of_disks(const struct record_view *view,
     const struct resource *tie = whereabouts_tie_to(&where, view, entry, holder);
     if (!tie)
         return (struct verdict){0};
+    if (is_down && !(tie->is_alone && tie->proof) && !whereabouts_needs_backup(&where))
+        return verdict_make(VERDICT_STUCK,
+                            "only the lost host '%s' had '%s', and no other disk needs a restore: "
+                            "remove or replace it (`ferry set %s --remove ID`), or recreate it on "
+                            "another host and run `ferry set %s --host HOST`",
+                            holder, tie->name, name, name);
     if (!is_down)
         return verdict_make(VERDICT_STUCK,
                             "its disks were only on host '%s', which was reinstalled: restore the "
                             "disks and start the machine, or delete it",
                             holder);
-    if (!is_gone && (tie->kind & RESOURCES_DATA || tie->class == RESOURCE_LOCAL))
+    if (!is_gone)
         return verdict_make(VERDICT_STUCK,
                             "its disks are only on host '%s', which is down: keep its local pools "
                             "if you reinstall it, or run `ferry cluster declare-dead %s`",

@@ -115,8 +115,9 @@ static void whereabouts_list(struct whereabouts *where)
 }
 
 static void whereabouts_classify_file(struct whereabouts *where, struct resource *file,
-                                      const struct owner_record *owner, const json_t *directories)
+                                      const struct owner_record *owner)
 {
+    const json_t *directories = where->directories;
     const json_t *pool = whereabouts_pool_of(where->facts, file->name);
     const size_t prefix = pool_name_length(file->name);
     const bool is_nbd =
@@ -207,7 +208,7 @@ const struct host_entry *whereabouts_declared(struct whereabouts *where,
     where->facts = declarer ? networks_facts_of(declarer) : NULL;
     const bool is_gone = !holder || !holder->status.mod || holder->status.declared_dead ||
                          owner->restored || own_disks_holder_is_replaced(view, owner);
-    json_auto_t *directories = storage_directories_of(name[0] ? holder : declarer);
+    where->directories = storage_directories_of(name[0] ? holder : declarer);
     const uint32_t new_disks = text && text == entry->machine.next
                                    ? machine_record_new_disks(&entry->machine, owner->new_disks)
                                    : owner->new_disks;
@@ -216,7 +217,7 @@ const struct host_entry *whereabouts_declared(struct whereabouts *where,
     for (struct resource *one = where->resources; one < where->resources + where->count; one++) {
         one->is_new = !owner->ran || (one->disk >= 0 && new_disks >> one->disk & 1);
         if (!(one->kind & (RESOURCE_NIC | RESOURCE_SOCKET)))
-            whereabouts_classify_file(where, one, owner, directories);
+            whereabouts_classify_file(where, one, owner);
         if (one->proof && !one->is_new && !is_overruled)
             json_array_append_new(where->present, json_string(one->proof));
         // A local file needs a migration while its holder exists, and so does a writable one.
@@ -232,6 +233,7 @@ void whereabouts_free(struct whereabouts *where)
     json_decref(where->present);
     json_decref(where->recorded);
     json_decref(where->facts);
+    json_decref(where->directories);
     json_decref(where->texts);
 }
 
@@ -411,6 +413,17 @@ const struct resource *whereabouts_tie_to(struct whereabouts *where, const struc
     return NULL;
 }
 
+bool whereabouts_needs_backup(const struct whereabouts *where)
+{
+    for (unsigned i = 0; i < where->count; i++) {
+        const struct resource *one = &where->resources[i];
+        if (one->kind & (RESOURCE_DISK | RESOURCE_BASE) && one->class != RESOURCE_SHARED &&
+            !where->description.config.disks[one->disk].no_backup)
+            return true;
+    }
+    return false;
+}
+
 uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
                            enum resource_class class)
 {
@@ -434,8 +447,14 @@ static void whereabouts_propose_pool(const struct whereabouts *where, const stru
         (file->pool[0] && !file->is_outside) || facts_resolve(where->facts, file->name, path, NULL))
         return;
     const char *outer = json_field_text(whereabouts_pool_of(where->facts, path), "path");
-    path[pool_storage_length(path)] = 0;
-    if (path[0] != '/' || strlen(path) <= strlen(outer) || !fnmatch(sensitive, path, FNM_EXTMATCH))
+    char *end = path + pool_storage_length(path);
+    if (path[0] != '/' || end <= path + strlen(outer))
+        return;
+    *end = 0;
+    while (--end > path + strlen(outer)) // prefer the outermost directory that 0.4.0 proved
+        if (*end == '/' && json_object_getn(where->directories, path, (size_t)(end - path)))
+            *end = 0;
+    if (fnmatch(sensitive, path, FNM_EXTMATCH) == 0)
         return;
     // The number distinguishes /a/vm from /b/vm, even if they belong to different machines.
     unsigned number = strchr(path + 1, '/') ? storage_hash(1, path) % 997 : 0;
@@ -451,37 +470,41 @@ static void whereabouts_propose_pool(const struct whereabouts *where, const stru
 
 struct tie_text whereabouts_explain(const struct whereabouts *where, const struct resource *tie)
 {
-    struct tie_text text = {.fix = "use a copy in a shared pool, or remove it from the machine"};
+    struct tie_text text = {.fix = "use a copy in a shared pool instead (`ferry set`; to copy a "
+                                   "disk, stop the machine and run `ferry disk export`)"};
     const char *why = tie->pool[0] ? "is in a local pool" : "isn't in a pool";
     char name[120], lines[RECORD_TEXT_SIZE] = "";
     if (tie->kind == RESOURCE_NIC) {
         why = tie->is_alone ? "is a network that no other host has"
                             : "is an undeclared network interface";
         snprintf(text.fix, sizeof(text.fix),
-                 "use a cluster network, or add `host-net = %s` to the ferryd.conf of each host "
-                 "that has it",
+                 "use a cluster network, or create the interface on the other hosts, with "
+                 "`host-net = %s` in each ferryd.conf",
                  tie->name);
     } else if (tie->kind == RESOURCE_SOCKET) {
         why = "is a socket on its host";
         strcpy(text.fix, "remove the device that uses it");
     } else if (tie->is_outside) {
         why = "is on another mount or behind a link inside its pool";
+        strcpy(text.fix, "replace the link with the file itself");
     } else if (tie->is_alone || (tie->pool[0] && !whereabouts_pool_of(where->facts, tie->name))) {
         why = tie->is_alone ? "is in a pool that no other host is known to share"
                             : "is in a pool that its host no longer declares";
         snprintf(text.fix, sizeof(text.fix),
-                 "mount and declare the pool '%s' on each host, and check `ferry cluster storage`",
+                 "mount and declare the pool '%s' on each host, and check `ferry cluster storage`. "
+                 "If each host has its own directory, append `,local` to the pool's line",
                  tie->pool);
     }
     whereabouts_propose_pool(where, tie, lines);
     for (unsigned i = 0; lines[0] && i < where->count; i++)
         whereabouts_propose_pool(where, &where->resources[i], lines);
     if (lines[0])
-        snprintf(text.fix, sizeof(text.fix),
-                 "add %s to each host's ferryd.conf (with `,local` if it isn't shared storage) and "
-                 "reload ferryd. This lets remote operators read and overwrite every file there, "
-                 "and can change the default pool. Symbolic links in a pool aren't followed",
-                 lines);
+        snprintf(
+            text.fix, sizeof(text.fix),
+            "use a copy in a shared pool or, if the hosts share the directory, add %s to each "
+            "ferryd.conf and reload ferryd. This lets remote operators read and overwrite every "
+            "file there, and can change the default pool. Pools don't follow symbolic links",
+            lines);
     record_text_fit(name, sizeof(name), tie->name);
     snprintf(text.why, sizeof(text.why), "'%s' %s", name, why);
     return text;

@@ -61,7 +61,7 @@ struct whereabouts {
     // ones, or those from the machine's last run. If `present` is empty, no proof is needed.
     json_t *present, *recorded;
     struct cluster_description description;
-    json_t *facts, *texts; // `facts` are those of the host that determined the classes, or NULL
+    json_t *facts, *directories, *texts; // `facts` are those that determined the classes, or NULL
 };
 
 // Classifies the machine's current configuration. The view needs the records of all hosts, although
@@ -89,6 +89,8 @@ const struct resource *whereabouts_tie(const struct whereabouts *where, unsigned
 // `where` if that host is the holder, so it's cheap for all other machines.
 const struct resource *whereabouts_tie_to(struct whereabouts *where, const struct record_view *view,
                                           const struct machine_entry *entry, const char *host);
+// Whether losing the holder loses a disk that backups include.
+bool whereabouts_needs_backup(const struct whereabouts *where);
 // Returns one bit for each disk of these kinds and this class.
 uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
                            enum resource_class class);

@@ -55,6 +55,18 @@ says "it doesn't migrate to a copy, and the error proposes a pool" 1 "*host-pool
 quiet on 1 kill alone
 cp -a "$own.2"/alone.img* "$own"
 says "nor does it while it's stopped" 1 "*host-pool = own*=$own*" on 1 migrate alone h1 --offline
+if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # an offline migration doesn't run the firmware
+    require "another machine runs" create uefi "$guest" --disk shared:1M
+    quiet on 1 kill uefi
+    use_variables() { # FILE
+        quiet on 2 cluster api vm.set name=uefi "revision=$(machine_field uefi revision)" "next=$(jq -n --arg file "$1" \
+            '{kernel: null, append: null, firmware: "uefi", firmware_vars: $file, memory: 134217728, force: true}')"
+    }
+    use_variables "$own/vars"
+    says "a pinned variable store isn't copied" 1 "*isn't the same file*" on 1 migrate uefi h1 --offline
+    use_variables "$work/vars"
+    check "but one that both hosts reach migrates" await quiet on 1 migrate uefi h1 --offline
+fi
 
 # ---- lost protection ----
 require "a machine has a plain path in a pool" create guarded "$guest" --disk "$work/declared/guarded.img,size=1M"

@@ -85,11 +85,11 @@ await machine_runs_with roams ".deadline == false"
 await eval '[ "$(leading_host 1)" = 1 ]' # the vote is back after the drain
 power_off 2
 await on 1 vm declare-dead roams --yes
-waits_for_disks() { on 1 vm ls | grep -q "^roams .*pending .*stuck: host 'h2' is dead" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
+waits_for_disks() { on 1 vm ls | grep -q "^roams .*pending .*stuck: its disks are only on host 'h2'" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
 check "without its host, the machine waits for that, and doesn't use the old copy" await waits_for_disks
 on 1 vm stop roams --wait >"$work/output" 2>&1
 check "nor is that host removed, although the machine is stopped" refuses "has the only disks of 'roams'" on 1 cluster remove h2
-check "nor does its drain succeed" refuses "roams: its only disks can't leave 'h2'" on 1 cluster drain h2 --wait
+check "nor does its drain succeed" refuses "roams: its files can't leave 'h2'" on 1 cluster drain h2 --wait
 on 1 cluster undrain h2 >/dev/null
 on 1 vm start --no-wait roams >"$work/output" 2>&1
 host_boot 2

@@ -612,6 +612,7 @@ START_TEST(test_a_shutdown_cancels_a_copy_of_disks)
     struct fixture f;
     setup(&f);
     begin_copy(&f, MIGRATION_SWITCHING)->stage = OWNER_STARTED;
+    strcpy(f.view.machines[0].owner.disks.last_host, "h1");
     f.local = (struct local_view){
         .process = LOCAL_LIVE, .epoch = 5, .ran = true, .migration_id = "one", .migrating = true};
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);

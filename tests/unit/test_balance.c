@@ -130,7 +130,7 @@ START_TEST(test_a_loss_follows_rules_pools_and_the_next_start)
     ck_assert_str_eq(stranded(), "");
     m.pools = fast;
     set(m);
-    ck_assert_str_eq(stranded(), "a:m(bound)");
+    ck_assert_str_eq(stranded(), "a:m");
     struct placement_host b = host("b");
     b.pools = fast;
     set_host(b);

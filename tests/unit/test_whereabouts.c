@@ -168,12 +168,12 @@ START_TEST(a_waived_tie_hides_no_other)
 END_TEST
 
 static const char *const proposals[][2] = {
-    {MEMBER("kernel", "/boot/k"), "use a copy*"},
-    {ISO("/home/anna/x"), "use a copy*"},
-    {DISK("/var/lib/x"), "use a copy*"},
-    {DISK("/all/x"), "add `host-pool = all1=/all` to *overwrite*"},
-    {DISK("/vm/x\", \"base\": \"/vm/y"), "add `host-pool = vm=/vm` to *"},
-    {DISK("/vm/x\", \"base\": \"/b/vm/y"), "add `host-pool = vm=/vm`, `host-pool = vm?*=/b/vm` *"},
+    {MEMBER("kernel", "/boot/k"), "*pool instead*"},
+    {ISO("/home/anna/x"), "*pool instead*"},
+    {DISK("/var/lib/x"), "*pool instead*"},
+    {DISK("/all/x"), "*add `host-pool = all1=/all` to *overwrite*"},
+    {DISK("/vm/x\", \"base\": \"/vm/y"), "*add `host-pool = vm=/vm` to *"},
+    {DISK("/vm/x\", \"base\": \"/b/vm/y"), "*add `host-pool = vm=/vm`, `host-pool = vm?*=/b/vm` *"},
 };
 
 START_TEST(the_fix_lists_each_harmless_pool_once)
@@ -195,6 +195,15 @@ START_TEST(a_stopped_machine_reports_what_the_upgrade_cost)
 }
 END_TEST
 
+START_TEST(only_a_lost_disk_calls_for_a_backup)
+{
+    entry.machine.description = (char *)(_i ? DISK("own:x") : ISO("own:x"));
+    hosts[0].status.fenced = hosts[0].status.declared_dead = true;
+    const struct verdict verdict = verdict_of_machine(&view, &entry);
+    ck_assert_ptr_nonnull(strstr(verdict.reason, _i ? "restore a backup" : "--remove"));
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("whereabouts");
@@ -208,6 +217,7 @@ int main(void)
     tcase_add_test(tests, a_waived_tie_hides_no_other);
     tcase_add_loop_test(tests, the_fix_lists_each_harmless_pool_once, 0, COUNT(proposals));
     tcase_add_test(tests, a_stopped_machine_reports_what_the_upgrade_cost);
+    tcase_add_loop_test(tests, only_a_lost_disk_calls_for_a_backup, 0, 2);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

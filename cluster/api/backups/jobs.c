@@ -16,6 +16,7 @@
 #include "cluster/api/backups/backups.h"
 #include "cluster/api/copy_plan.h"
 #include "cluster/api/reach.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_backups.h"
 #include "cluster/worker/worker_start.h"
 #include "host/backups/backup.h"
@@ -361,7 +362,7 @@ static json_t *backup_status_precondition(const struct record_view *view,
     return json_sprintf("ferry stop %s && ", name);
 }
 
-// Returns "loss" for a result of vm.backup.status.
+// Returns "loss" for a result of vm.backup.status, or NULL.
 static json_t *backup_status_describe_loss(const struct api_call *call,
                                            const struct machine_entry *entry, const json_t *status)
 {
@@ -374,6 +375,10 @@ static json_t *backup_status_describe_loss(const struct api_call *call,
     if (seconds && gmtime_r(&seconds, &fields) &&
         strftime(when, sizeof(when), "%F %R UTC", &fields))
         snprintf(newest, sizeof(newest), "Its newest backup is %.8s, of %s.", id, when);
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_declared(&where, &call->view, entry, entry->machine.description, NULL);
+    if (!whereabouts_needs_backup(&where)) // a restore would only roll back the intact disks
+        return NULL;
     json_auto_t *first = backup_status_precondition(&call->view, entry, name);
     json_t *action =
         location[0] && first

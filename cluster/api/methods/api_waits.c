@@ -146,12 +146,12 @@ static bool describe_stranded_disks(const struct record_view *view,
         return false;
     bool is_down = host->status.fenced || host->host.stop_incarnation == host->status.incarnation;
     const char *when =
-        "before the machine has run again: undrain the host, and start the machine once";
+        "before the machine has run there: undrain the host, and start the machine once";
     if (is_down)
         when = "while that host is down";
     else if (where.lacks_pool)
         when = "while the ferryd.conf there lacks their pool";
-    snprintf(text, RECORD_TEXT_SIZE, "its only disks can't leave '%s' %s", host->name, when);
+    snprintf(text, RECORD_TEXT_SIZE, "its files can't leave '%s' %s", host->name, when);
     return true;
 }
 
