@@ -159,14 +159,6 @@ static bool decide_has_storage(const struct known_host *h, const struct known_ma
     return !m->storage_on || m->storage_on == h->word;
 }
 
-static enum placement_reason decide_check_cpu(const struct known_host *h,
-                                              const struct known_machine *m)
-{
-    bool fits = !h->processor.lacks_kvm && (!m->cpu_id || m->cpu_id == h->cpu_id) &&
-                cpu_profile_compare(&m->processor.profile, &h->processor.profile) == CPU_FITS;
-    return fits ? PLACEMENT_FITS : PLACEMENT_CPU_MODEL;
-}
-
 static enum placement_reason decide_check_capacity(const struct known_host *h,
                                                    const struct question *q)
 {
@@ -211,9 +203,12 @@ static enum placement_reason decide_check_host(const struct known_host *h, const
     if (m->storage_on && !(m->may_try && m->at) && !decide_has_storage(h, m))
         return m->is_pinned ? PLACEMENT_PINNED : PLACEMENT_STORAGE;
     enum placement_reason reason = decide_check_disks(h, m, lacking);
-    if (reason == PLACEMENT_FITS)
-        reason = decide_check_cpu(h, m);
-    return reason == PLACEMENT_FITS ? decide_check_capacity(h, q) : reason;
+    if (reason != PLACEMENT_FITS)
+        return reason;
+    if (h->processor.lacks_kvm || (m->cpu_id && m->cpu_id != h->cpu_id) ||
+        cpu_profile_compare(&m->processor.profile, &h->processor.profile) != CPU_FITS)
+        return PLACEMENT_CPU_MODEL;
+    return decide_check_capacity(h, q);
 }
 
 static enum placement_reason decide_check_alone(const struct known_host *h,
@@ -345,44 +340,33 @@ static struct question decide_prepare(struct placement *p, struct known_machine 
 
 // ---- scores ----
 
-struct score {
-    int64_t load, rules, near;
-};
-
 static int64_t share(uint64_t used, uint64_t capacity)
 {
     return capacity ? (int64_t)((unsigned __int128)used * SCORE_UNIT / capacity) : SCORE_UNIT;
 }
 
-// How full the host would be with the machine, in thousandths: the higher of its CPU and memory
-// utilisation, plus a quarter of their difference. Imbalance is penalised, because once one
-// resource is exhausted, the rest of the other can't be used.
-static int64_t fullness(const struct known_host *h, const struct known_machine *m)
+// Scores the host's utilization with the machine, in thousandths. Imbalance is penalized, because
+// once one resource is exhausted, the rest of the other can't be used. Packing prefers full hosts,
+// and ranks unused ones last, the largest first.
+static int64_t decide_score_load(const struct known_host *h, const struct known_machine *m,
+                                 bool pack)
 {
-    bool here = m->at == h || m->to == h;
-    int64_t cpus = share(h->cpu_used + (here ? 0 : (uint64_t)m->cpus * 1000), h->cpu_capacity);
-    int64_t memory = share(h->memory_used + (here ? 0 : m->memory), h->memory_capacity);
-    int64_t more = cpus > memory ? cpus : memory, less = cpus > memory ? memory : cpus;
-    return more + (more - less) / 4;
-}
-
-// The score for packing. It prefers full hosts with even use of both resources. Unused hosts come
-// last, the largest first.
-static int64_t packing(const struct known_host *h, const struct known_machine *m)
-{
-    bool here = m->at == h || m->to == h;
-    int64_t cpus = share(h->cpu_used + (here ? 0 : (uint64_t)m->cpus * 1000), h->cpu_capacity);
-    int64_t memory = share(h->memory_used + (here ? 0 : m->memory), h->memory_capacity);
-    int64_t difference = cpus > memory ? cpus - memory : memory - cpus;
-    bool alone = here ? h->cpu_used == (uint64_t)m->cpus * 1000 && h->memory_used == m->memory
-                      : h->cpu_used == 0 && h->memory_used == 0;
-    return alone ? -(cpus + memory) / 2 : (cpus + memory) / 2 - difference / 4;
+    const bool here = m->at == h || m->to == h;
+    const uint64_t cpu_used = h->cpu_used + (here ? 0 : (uint64_t)m->cpus * 1000);
+    const uint64_t memory_used = h->memory_used + (here ? 0 : m->memory);
+    const int64_t cpus = share(cpu_used, h->cpu_capacity);
+    const int64_t memory = share(memory_used, h->memory_capacity);
+    const int64_t imbalance = llabs(cpus - memory) / 4;
+    if (!pack)
+        return SCORE_UNIT - (cpus > memory ? cpus : memory) - imbalance;
+    const bool alone = cpu_used == (uint64_t)m->cpus * 1000 && memory_used == m->memory;
+    return alone ? -(cpus + memory) / 2 : (cpus + memory) / 2 - imbalance;
 }
 
 static int64_t add_up(const struct placement *p, const struct known_host *h,
-                      const struct known_machine *m, struct score *s)
+                      const struct known_machine *m, struct placement_verdict *s)
 {
-    s->load = p->policy.pack ? packing(h, m) : SCORE_UNIT - fullness(h, m);
+    s->load = decide_score_load(h, m, p->policy.pack);
     s->rules = h->rule_score * SCORE_UNIT;
     const int64_t near = m->traits.returns ? SCORE_RETURN : SCORE_NEAR;
     s->near = words_have(&m->near, h->word) ? near : 0;
@@ -411,7 +395,7 @@ static enum doubt decide_doubt(const struct known_host *h, const struct known_ma
 static void decide_choose(struct placement *p, const struct question *q,
                           const struct known_host *except, struct placement_decision *d)
 {
-    struct score parts;
+    struct placement_verdict parts;
     word lacking;
     enum doubt least = DOUBT_NONE;
     d->hosts = p->host_count;
@@ -654,7 +638,6 @@ static void decide_judge(const struct placement *p, const struct known_machine *
                          const struct question *q, const struct known_host *h,
                          struct placement_verdict *v)
 {
-    struct score parts = {0};
     word lacking = 0;
     *v = (struct placement_verdict){
         .host = h->name, .reason = h == m->at ? PLACEMENT_OTHER_HOST : filter(h, q, &lacking)};
@@ -662,10 +645,7 @@ static void decide_judge(const struct placement *p, const struct known_machine *
         explain_rejection(p, h, q, v->reason, lacking, v->text, sizeof(v->text));
         return;
     }
-    v->score = add_up(p, h, m, &parts);
-    v->load = parts.load;
-    v->rules = parts.rules;
-    v->near = parts.near;
+    v->score = add_up(p, h, m, v);
     static const char *const doubts[] = {
         [DOUBT_NONE] = "",
         [DOUBT_HOST] = ", but only as a last resort: the host is degraded",

@@ -8,6 +8,7 @@
 
 #include "base/ids.h"
 #include "base/json_fields.h"
+#include "cluster/records/storage_proofs.h"
 #include "host/pools/pools.h"
 #include "vmm/config/cluster_description.h"
 #include "vmm/cpu/cpu_host.h"
@@ -75,9 +76,7 @@ static int facts_append(json_t *facts, const char *key, json_t *value, struct er
         json_decref(value);
         return error_set(err, EINVAL, "more than %d %s", FACTS_WORDS_LIMIT, key);
     }
-    return list && json_array_append_new(list, value) == 0
-               ? 0
-               : error_set(err, ENOMEM, "out of memory");
+    return json_array_append_new(list, value) ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 
 int facts_add_label(json_t *facts, const char *text, struct error *err)
@@ -151,15 +150,6 @@ static json_t *split_flags(char *text)
     return list;
 }
 
-// Hashes the flags with FNV-1a, so that hosts with the same ID have the same flags.
-static uint64_t hash_text(const char *text)
-{
-    uint64_t hash = UINT64_C(0xcbf29ce484222325);
-    for (; *text; text++)
-        hash = (hash ^ (unsigned char)*text) * UINT64_C(0x100000001b3);
-    return hash;
-}
-
 // Adds the host's model, and replaces `features` by those that guests can get.
 static int facts_add_cpu_model(json_t *facts, json_t *features)
 {
@@ -180,23 +170,19 @@ int facts_add_cpu(json_t *facts, struct error *err)
     FILE *file = fopen("/proc/cpuinfo", "re");
     char *line = NULL, vendor[32] = "", id[120];
     size_t capacity = 0;
-    int family = 0, model = 0, stepping = 0, value;
+    int family = 0, model = 0, stepping = 0;
     json_t *features = NULL;
     uint64_t hash = 0;
     if (!file)
         return error_set_errno(err, errno, "'/proc/cpuinfo'");
     while (!features && getline(&line, &capacity, file) > 0) {
-        if (sscanf(line, "cpu family : %d", &value) == 1)
-            family = value;
-        else if (sscanf(line, "model : %d", &value) == 1)
-            model = value;
-        else if (sscanf(line, "stepping : %d", &value) == 1)
-            stepping = value;
-        else
-            (void)sscanf(line, "vendor_id : %31s", vendor);
+        (void)sscanf(line, "cpu family : %d", &family);
+        (void)sscanf(line, "model : %d", &model);
+        (void)sscanf(line, "stepping : %d", &stepping);
+        (void)sscanf(line, "vendor_id : %31s", vendor);
         if (strncmp(line, "flags", 5) != 0 || !strchr(line, ':'))
             continue;
-        hash = hash_text(strchr(line, ':') + 1);
+        hash = storage_hash(UINT64_C(0xcbf29ce484222325), strchr(line, ':') + 1);
         features = split_flags(strchr(line, ':') + 1);
     }
     free(line);
@@ -228,18 +214,13 @@ static bool leaves_pool(const char *file)
 int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], struct error *err)
 {
     size_t length = pool_name_length(path);
-    int n;
-    if (!length) {
-        n = snprintf(out, PATH_MAX, "%s", path);
-        return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s' is too long", path);
-    }
-    if (leaves_pool(path + length + 1))
+    const char *directory = json_field_text(facts_find_pool(facts, path), "path");
+    if (length && leaves_pool(path + length + 1))
         return error_set(err, EINVAL, "'%s': the path must stay in the pool", path);
-    const char *directory =
-        json_string_value(json_object_get(facts_find_pool(facts, path), "path"));
-    if (!directory)
+    if (length && !directory[0])
         return error_set(err, ENOENT, "'%s': this host has no pool of that name", path);
-    n = snprintf(out, PATH_MAX, "%s/%s", directory, path + length + 1);
+    const int n = length ? snprintf(out, PATH_MAX, "%s/%s", directory, path + length + 1)
+                         : snprintf(out, PATH_MAX, "%s", path);
     return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s' is too long", path);
 }
 

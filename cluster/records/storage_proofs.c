@@ -12,11 +12,6 @@
 
 enum { WITNESSES_LIMIT = 2 };
 
-static bool storage_flag(const json_t *object, const char *name)
-{
-    return json_is_true(json_object_get(object, name));
-}
-
 static json_t *storage_load(const struct host_entry *host)
 {
     return host && host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
@@ -67,8 +62,8 @@ const json_t *storage_entry_of(const json_t *directories, const json_t *pool, co
     const json_t *entry = json_object_get(directories, storage_key_of(pool).text);
     // 0.4.0 doesn't report "outside", so its proof of a pool says nothing about subdirectories.
     const bool is_settled = json_object_get(entry, "outside") && json_object_get(entry, "proof") &&
-                            !storage_flag(entry, "pending");
-    if (is_settled || storage_flag(entry, "local"))
+                            !json_field_flag(entry, "pending");
+    if (is_settled || json_field_flag(entry, "local"))
         return entry;
     return storage_old_entry(directories, name) ?: entry;
 }
@@ -79,7 +74,7 @@ json_t *storage_proofs_of_host(const struct host_entry *host, bool with_failing_
     json_t *proofs = json_array(), *entry;
     const char *key;
     json_object_foreach (directories, key, entry) {
-        if (!(with_failing_pools || storage_entry_holds(entry)) || storage_flag(entry, "local"))
+        if (!(with_failing_pools || storage_entry_holds(entry)) || json_field_flag(entry, "local"))
             continue;
         json_array_append(proofs, json_object_get(entry, "proof"));
         json_array_extend(proofs, json_object_get(entry, "inherits"));
@@ -126,14 +121,14 @@ static void storage_survey_add(json_t *summary, json_t *tally, const struct host
                                const json_t *entry, uint64_t attempt)
 {
     const bool answers = host_health_of(host).takes_machines;
-    const bool holds = storage_entry_holds(entry) && !storage_flag(entry, "local");
+    const bool holds = storage_entry_holds(entry) && !json_field_flag(entry, "local");
     const char *marker = json_field_text(entry, holds ? "marker" : "sees");
     const char *proof = holds ? json_field_text(entry, "proof") : DISK_NO_PROOF;
     if (holds)
         storage_survey_add_proof(summary, host, entry);
     if (!json_object_get(tally, "knows"))
         json_object_set_new(tally, "knows", json_array());
-    storage_count(tally, "results", !storage_flag(entry, "pending"));
+    storage_count(tally, "results", !json_field_flag(entry, "pending"));
     if (holds)
         json_set_change(storage_obtain(tally, "accepted"), marker, true);
     if (answers && json_object_get(entry, "knows"))
@@ -194,7 +189,7 @@ bool storage_survey_shares(json_t *survey, const char *proof)
     const char *key;
     json_t *summary;
     json_object_foreach (survey, key, summary)
-        if (storage_flag(json_object_get(json_object_get(summary, "proofs"), proof), "shared"))
+        if (json_field_flag(json_object_get(json_object_get(summary, "proofs"), proof), "shared"))
             return true;
     return false;
 }
@@ -276,7 +271,7 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
         const json_t *own = storage_entry_of(directories, pool, disk->path);
         const bool is_new = new_disks >> i & 1;
         const bool is_known = json_object_get(own, "marker") || json_object_get(own, "error");
-        const bool needs_stamp = must_prove && !is_new && !storage_flag(own, "local");
+        const bool needs_stamp = must_prove && !is_new && !json_field_flag(own, "local");
         const char *stamp = has_proofs ? json_field_text(own, "stamp") : "";
         const bool needs_marker = is_new ? is_known : !is_exempt && json_object_get(own, "marker");
         if (needs_stamp || needs_marker)
