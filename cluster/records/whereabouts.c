@@ -35,7 +35,8 @@ const json_t *whereabouts_pool_of(const json_t *facts, const char *path)
 
 bool whereabouts_is_local(const json_t *facts, const char *path)
 {
-    return json_is_false(json_object_get(whereabouts_pool_of(facts, path), "shared"));
+    const json_t *pool = whereabouts_pool_of(facts, path);
+    return pool && !json_field_flag(pool, "shared");
 }
 
 static json_t *whereabouts_pool_word(const json_t *pool)
