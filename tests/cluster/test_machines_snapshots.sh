@@ -123,7 +123,7 @@ quiet on 1 set roams --any-host
 # Only h2 can look for the files of the machine.
 add_next_disk roams 'path: "near:later.img", size: 1048576'
 check "a disk that the next start creates doesn't prevent a restart" quiet on 1 restart roams
-says "a missing disk is rejected" 1 "*typo.img'*: No such file*" on 1 set roams --disk near:typo.img
+says "a missing disk is rejected" 1 "*typo.img': it doesn't exist on host 'h2'*" on 1 set roams --disk near:typo.img
 truncate -s 1M "$work/near2/typo.img" && add_next_disk roams 'path: "near:typo.img"' && rm "$work/near2/typo.img"
 check "a missing disk for the next start prevents a restart" refuses "couldn't start again: on host 'h2': .*typo.img" on 1 restart roams
 quiet on 1 set roams --remove disk2
