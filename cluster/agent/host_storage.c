@@ -187,8 +187,6 @@ static void host_storage_want_file(json_t *request, const json_t *directories, c
     const json_t *one = json_object_get(request, key), *old = storage_old_entry(directories, name);
     json_auto_t *file = json_copy(use);
     if (json_object_get(json_object_get(directories, key), "marker")) {
-        if (json_field_flag(one, "local"))
-            return;
         json_object_del(file, "is_new"); // a change would needlessly restart the worker
     } else if (old) {
         json_object_set_new(

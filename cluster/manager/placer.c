@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/array.h"
 #include "base/json_fields.h"
 #include "cluster/manager/restart.h"
 #include "cluster/records/constraints.h"
@@ -14,6 +15,7 @@
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_copy.h"
+#include "vmm/helpers/port_forward.h"
 
 // A version is a hash of the revisions of all records from which a host or machine is made.
 // `number` may equal `version`, if a machine depends on one host in two ways. They must not cancel.
@@ -189,6 +191,43 @@ static unsigned placer_list_copies(struct placement_space copies[RESOURCES_LIMIT
     return count;
 }
 
+struct placer_claims {
+    struct placement_claim *list;
+    size_t count, capacity;
+};
+
+static int placer_add_claim(struct placer_claims *claims, struct placement_claim claim,
+                            const char *address, const char *interface)
+{
+    snprintf(claim.name, sizeof(claim.name), "%s%s", address, interface);
+    if (array_reserve(claims->list, claims->count, claims->capacity))
+        return -ENOMEM;
+    claims->list[claims->count++] = claim;
+    return 0;
+}
+
+// Adds a configuration's taps and published ports. Returns 0 or -ENOMEM.
+static int placer_list_claims(struct placer_claims *claims, const struct machine_config *config)
+{
+    struct port_forward ports;
+    int r = 0;
+    for (const struct net_config *net = config->nets; net < config->nets + config->net_count;
+         net++) {
+        if (net->kind == NET_TAP && net->interface)
+            r |= placer_add_claim(claims, (struct placement_claim){.kind = CLAIM_TAP}, "",
+                                  net->interface);
+        for (const char *at = net->forwards; at && *at; at = port_forwards_next_entry(at)) {
+            if (!port_forwards_read_entry(at, &ports))
+                continue;
+            const struct placement_claim claim = {.kind = *at == 't' ? CLAIM_TCP : CLAIM_UDP,
+                                                  .first = ports.first,
+                                                  .last = ports.last};
+            r |= placer_add_claim(claims, claim, ports.address, ports.interface);
+        }
+    }
+    return r;
+}
+
 // A machine that boots only needs what its model names, and takes any TSC frequency. A machine that
 // migrates also keeps the vendor and the frequency that it has on the host with these facts.
 static struct placement_processor placer_processor_of(const struct constraints *constraints,
@@ -321,8 +360,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     const bool starts = !placed || owner->stage == OWNER_ASSIGNED;
     if (starts && !machine_record_keeps_description(&wanted, owner->ran)) // with its pending sizes
         machine_record_advance(&wanted);
-    if ((leaves || owner->offline) &&
-        wanted.desired == DESIRED_STOPPED) // only its disks need space
+    const bool only_disks = (leaves || owner->offline) && wanted.desired == DESIRED_STOPPED;
+    if (only_disks)
         wanted.memory = wanted.cpus = 0;
     bool would_migrate = leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline));
     const struct host_entry *source =
@@ -392,7 +431,13 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         machine.host = migrating ? owner->migration.target : NULL;
     if (host_is_cluster(owner->host) || host_is_cluster(owner->migration.target))
         machine.migrating_to = NULL;
-    int r = placer_set_with_resources(placement, machine, needed, constraints.placement);
+    struct placer_claims claims = {0};
+    int r = placer_list_claims(&claims, &where.description.config)
+                ?: placer_list_claims(&claims, &next.description.config);
+    machine.claims = claims.list;
+    machine.claim_count = only_disks ? 0 : (unsigned)claims.count;
+    r = r ?: placer_set_with_resources(placement, machine, needed, constraints.placement);
+    free(claims.list);
     constraints_free(&constraints);
     return r;
 }

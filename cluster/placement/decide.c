@@ -26,10 +26,26 @@ static void apply_rule(struct known_host *h, const struct known_rule *rule, uint
         h->with_rules |= bit;
 }
 
-// Applies the rules between `m` and `other` to the host of `other`.
+// Returns a claim of `m` that overlaps one of the other machine's, or NULL.
+static const struct placement_claim *decide_find_overlap(const struct known_machine *m,
+                                                         const struct known_machine *other)
+{
+    for (unsigned i = 0; i < m->claim_count; i++) {
+        for (unsigned k = 0; k < other->claim_count; k++) {
+            const struct placement_claim *a = &m->claims[i], *b = &other->claims[k];
+            if (a->kind == b->kind && a->first <= b->last && b->first <= a->last &&
+                (!a->name[0] || !b->name[0] || strcmp(a->name, b->name) == 0))
+                return a;
+        }
+    }
+    return NULL;
+}
+
+// Applies the rules and claims between `m` and `other` to the host of `other`.
 static void decide_apply_machine(const struct known_machine *m, const struct known_machine *other,
                                  struct known_host *h)
 {
+    h->claimed = h->claimed ?: decide_find_overlap(m, other);
     for (unsigned i = 0; i < m->rule_count; i++)
         if (rule_names_machine(&m->rules[i], other))
             apply_rule(h, &m->rules[i], 1u << i, other->word);
@@ -49,6 +65,7 @@ static void clear_hosts(struct placement *p)
     for (unsigned i = 0; i < p->host_count; i++) {
         p->hosts[i]->with_rules = 0;
         p->hosts[i]->away = 0;
+        p->hosts[i]->claimed = NULL;
         p->hosts[i]->rule_score = 0;
         for (unsigned k = 0; k < p->hosts[i]->space.count; k++)
             p->hosts[i]->space.list[k].promised = 0;
@@ -91,7 +108,7 @@ static struct question decide_apply_rules(struct placement *p, const struct know
             if (rule_names_host(rule, p->hosts[k]))
                 apply_rule(p->hosts[k], rule, 1u << i, rule->value);
     }
-    if (m->rule_count) {
+    if (m->rule_count || m->claim_count) {
         for (unsigned i = 0; i < p->machine_count; i++)
             decide_consider(m, p->machines[i]);
     } else {
@@ -217,6 +234,8 @@ static enum placement_reason decide_check_alone(const struct known_host *h,
     const enum placement_reason reason = decide_check_host(h, q, lacking);
     if (reason != PLACEMENT_FITS)
         return reason;
+    if (h->claimed)
+        return PLACEMENT_CLAIMED;
     if (h->away)
         return PLACEMENT_AWAY;
     return (h->with_rules & q->with) == q->with ? PLACEMENT_FITS : PLACEMENT_WITH;
@@ -248,7 +267,8 @@ static bool decide_keeps_away(const struct known_machine *m, const struct known_
 static bool decide_has_conflict(const struct known_machine *first, const struct known_machine *m)
 {
     for (const struct known_machine *other = first; other != m; other = other->next_in_group)
-        if (decide_keeps_away(m, other) || decide_keeps_away(other, m))
+        if (decide_keeps_away(m, other) || decide_keeps_away(other, m) ||
+            decide_find_overlap(m, other))
             return true;
     return false;
 }
@@ -475,6 +495,8 @@ static const struct {
                              "has an incompatible CPU or no KVM"},
     [PLACEMENT_CPUS] = {"cpus", "lack CPUs", "lacks CPUs"},
     [PLACEMENT_MEMORY] = {"memory", "lack memory", "lacks memory"},
+    [PLACEMENT_CLAIMED] = {"in-use", "already run a machine with the same port or tap",
+                           "already runs a machine with the same port or tap"},
     [PLACEMENT_COMPANIONS] = {"companions", "can't also take the machines that must run with it",
                               NULL},
     [PLACEMENT_AWAY] = {"away", "are excluded by a rule", "is excluded by a rule"},
@@ -615,6 +637,14 @@ static void explain_rejection(const struct placement *p, const struct known_host
     case PLACEMENT_MEMORY:
     case PLACEMENT_COMPANIONS:
         explain_capacity(p, h, q, reason, out, size);
+        break;
+    case PLACEMENT_CLAIMED:
+        if (h->claimed->kind == CLAIM_TAP)
+            snprintf(out, size, "tap '%s' is in use by another machine", h->claimed->name);
+        else
+            snprintf(out, size, "%s %u is in use by another machine",
+                     h->claimed->first == h->claimed->last ? "port" : "a port in the range from",
+                     h->claimed->first);
         break;
     case PLACEMENT_AWAY:
         snprintf(out, size, "must be away from %s", placement_word_text(p, h->away));

@@ -6,6 +6,14 @@
 
 #include "base/array.h"
 
+// Returns a copy of `size` bytes, or NULL if there are none. Sets *failed if out of memory.
+static void *placement_duplicate(const void *from, size_t size, bool *failed)
+{
+    void *copy = size ? malloc(size) : NULL;
+    *failed |= size && !copy;
+    return copy ? memcpy(copy, from, size) : NULL;
+}
+
 // ---- words ----
 
 static uint32_t placement_hash(const char *text)
@@ -380,6 +388,7 @@ static void free_machine(struct known_machine *m)
     free(m->proofs[1].list);
     free(m->avoided.list);
     free(m->copies.list);
+    free(m->claims);
     free(m);
 }
 
@@ -402,6 +411,11 @@ static void copy_rules(struct placement *p, const struct placement_machine *mach
 static void fill_machine(struct placement *p, const struct placement_machine *machine,
                          struct known_machine *m, int *rc)
 {
+    bool failed = false;
+    m->claim_count = machine->claim_count;
+    m->claims = placement_duplicate(machine->claims, m->claim_count * sizeof(*m->claims), &failed);
+    if (failed)
+        *rc = -ENOMEM;
     m->word = intern(p, machine->id, rc);
     m->host = intern(p, machine->host, rc);
     m->migrating_to = intern(p, machine->migrating_to, rc);
@@ -526,14 +540,6 @@ struct placement *placement_create(const struct placement_policy *policy)
     return p;
 }
 
-// Returns a copy of `size` bytes, or NULL if there are none. Sets *failed if out of memory.
-static void *placement_duplicate(const void *from, size_t size, bool *failed)
-{
-    void *copy = size ? malloc(size) : NULL;
-    *failed |= size && !copy;
-    return copy ? memcpy(copy, from, size) : NULL;
-}
-
 static void placement_own_words(struct words *words, bool *failed)
 {
     words->list = placement_duplicate(words->list, words->count * sizeof(*words->list), failed);
@@ -568,6 +574,7 @@ static void placement_copy_machine(struct placement *p, const struct known_machi
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
         placement_own_words(lists[i], failed);
     placement_own_spaces(&m->copies, failed);
+    m->claims = placement_duplicate(m->claims, m->claim_count * sizeof(*m->claims), failed);
     m->id = p->texts[m->word];
     m->at = m->at ? placement_find_host(p, m->host) : NULL;
     m->to = m->to ? placement_find_host(p, m->migrating_to) : NULL;

@@ -5,8 +5,8 @@
 // records the decision in a transaction that compares what it has read.
 //
 // Filters exclude hosts, each with one reason: health, drain, labels, pools, disks, nets, CPU
-// model, resources, strict rules. Scores rank the remaining hosts: load, soft rules, locality. They
-// are whole thousandths, so that rounding is the same on all processors.
+// model, resources, claims, strict rules. Scores rank the remaining hosts: load, soft rules,
+// locality. They are whole thousandths, so that rounding is the same on all processors.
 //
 // Rules bind both sides: if a machine must not run beside another one, neither is placed beside the
 // other. Machines that strict "with" rules tie together are a group, which is placed as a whole.
@@ -70,6 +70,13 @@ struct placement_rule {
     uint32_t weight; // of a rule that isn't strict; 0 counts as 1
 };
 
+// A tap or a range of ports, which only one machine on each host can use.
+struct placement_claim {
+    enum { CLAIM_TAP, CLAIM_TCP, CLAIM_UDP } kind;
+    uint16_t first, last; // 0 for a tap
+    char name[96];        // the tap, or the ports' address and interface; "" for all addresses
+};
+
 // What mainly room.h and balance.h need to know about a machine.
 struct placement_traits {
     bool should_run;            // its desired state
@@ -118,6 +125,8 @@ struct placement_machine {
     const struct placement_space *copies;
     unsigned copy_count;
     struct placement_storage storage;
+    const struct placement_claim *claims;
+    unsigned claim_count;
     const struct placement_rule *rules;
     unsigned rule_count; // up to PLACEMENT_RULES_LIMIT
     struct placement_traits traits;
@@ -178,6 +187,7 @@ enum placement_reason {
     PLACEMENT_CPU_MODEL,
     PLACEMENT_CPUS,
     PLACEMENT_MEMORY,
+    PLACEMENT_CLAIMED,    // another machine on the host uses one of its ports or taps
     PLACEMENT_COMPANIONS, // the machines that must run on the same host don't fit
     PLACEMENT_AWAY,       // a strict rule of this or another machine excludes the host
     PLACEMENT_WITH,       // a strict rule requires another host

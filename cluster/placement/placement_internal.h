@@ -54,6 +54,7 @@ struct known_host {
     uint32_t with_rules; // bits of the machine's strict rules that this host meets
     word away;           // the machine or host that excludes this host through a strict rule
     int64_t rule_score;
+    const struct placement_claim *claimed; // the machine's claim that is already taken here
     word absent, misfit; // a companion that is tied to another host, and one that doesn't fit here
     struct group_need need, whole_need; // without and with the optional companions
     // Its outcome.
@@ -77,6 +78,8 @@ struct known_machine {
     word storage_on, tie; // these five are as in struct placement_storage
     struct words proofs[2];
     bool is_pinned, may_try;
+    struct placement_claim *claims;
+    unsigned claim_count;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
     word name, requested_to;
@@ -107,8 +110,8 @@ struct placement {
 };
 
 struct known_machine *placement_find_machine(const struct placement *p, const char *id);
-// Returns the head of the list of machines that affect a machine without rules, other than by using
-// resources: machines with rules, and migrating machines. The list is sorted by id.
+// Returns the head of the list of machines that affect a machine without rules or claims, other
+// than by using resources: machines with rules, and migrating machines. The list is sorted by id.
 struct known_machine *placement_influential(struct placement *p);
 // Links the machines that should run to their hosts. Returns the list of those without a host.
 struct known_machine *placement_link_machines(struct placement *p);
@@ -157,8 +160,8 @@ bool group_rule_is_open(const struct placement *p, const struct known_machine *m
 // Collects the machine's group, and sets the outcome in each host, also in the machine's own.
 void decide_rate_hosts(struct placement *p, struct known_machine *m);
 
-// Whether at least `count` hosts pass all filters but the rules, and have the machine's pools in
-// working order. The machine has no host, and no disks to copy.
+// Whether at least `count` hosts pass all filters but rules and claims, and have the machine's
+// pools in working order. The machine has no host, and no disks to copy.
 bool placement_has_hosts(const struct placement *p, const struct known_machine *m, unsigned count);
 
 // Like room_play_losses(), for these hosts.

@@ -81,6 +81,7 @@ struct room_word {
     unsigned bearers; // hosts of machines that have the word, at most
     unsigned shuns;   // hosts of machines that keep away from it, at most
     bool attracts;    // a machine must be with it
+    unsigned claims;  // the array doubles as a hash table that counts the claims on each port
 };
 
 // Returns an entry for each word, or NULL if out of memory.
@@ -93,6 +94,9 @@ static struct room_word *room_count_words(const struct placement *p)
         words[m->word].bearers += hosts;
         for (unsigned k = 0; k < m->labels.count; k++)
             words[m->labels.list[k]].bearers += hosts;
+        for (unsigned k = 0; k < m->claim_count; k++)
+            for (unsigned port = m->claims[k].first; port <= m->claims[k].last; port++)
+                words[port % p->word_count].claims += hosts;
         for (unsigned k = 0; k < m->rule_count; k++) {
             const struct known_rule *rule = &m->rules[k];
             words[rule->value].shuns += rule->strict && rule->away ? hosts : 0;
@@ -103,8 +107,8 @@ static struct room_word *room_count_words(const struct placement *p)
 }
 
 // Whether the machine finds a host, wherever the `earlier` machines of its lost host go: each of
-// them can fill one host, and each machine that it must be away from can exclude one. In a large
-// cluster that is mostly so, and much cheaper to show than a decision.
+// them can fill one host, and each machine that it can't share a host with can exclude one. In a
+// large cluster that is mostly so, and much cheaper to show than a decision.
 static bool room_fits_for_certain(const struct placement *p, const struct room_word *words,
                                   const struct known_machine *m, unsigned earlier)
 {
@@ -120,6 +124,10 @@ static bool room_fits_for_certain(const struct placement *p, const struct room_w
             return false;
         spoiled += rule->strict ? words[rule->value].bearers : 0;
     }
+    for (unsigned i = 0; i < m->claim_count; i++)
+        for (unsigned port = m->claims[i].first;
+             port <= m->claims[i].last && spoiled < p->host_count; port++)
+            spoiled += words[port % p->word_count].claims - 1;
     return !is_attracted && placement_has_hosts(p, m, spoiled + 1);
 }
 

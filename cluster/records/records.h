@@ -378,7 +378,7 @@ struct usage {
 
 // The host that has the valid copy of a machine's own disks (own_disks.h).
 struct disk_holder {
-    char host[NAME_LIMIT + 1];     // "": no own disks, or implied (own_disks_holder())
+    char host[NAME_LIMIT + 1];     // "": no own disks, or implied (whereabouts_holder())
     char identity[UUID_TEXT_SIZE]; // the host's identity when the machine last ran there
 };
 

@@ -68,7 +68,7 @@ struct shared_view {
     struct machine_counts counts;
     bool has_counts; // false: the next reader has to count all machines
     // An index: sets of machines' UUIDs by key. "HOST": see shared_view_machines_naming().
-    // "HOST/disks": the machines with that own_disks_holder(). "/TENANT": the tenant's machines.
+    // "HOST/disks": the machines with that whereabouts_holder(). "/TENANT": the tenant's machines.
     // "/": the unsettled machines. If `sets` is NULL, the next use rebuilds it.
     json_t *sets;
 

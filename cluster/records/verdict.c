@@ -114,10 +114,13 @@ static struct verdict verdict_of_protection(const struct record_view *view,
     if (!tie || !where.is_lost)
         return (struct verdict){0};
     const struct tie_text text = whereabouts_explain(&where, tie);
-    return verdict_make(VERDICT_STUCK,
-                        "it can no longer fail over, because %s: %s. To accept this instead, run "
-                        "`ferry set %s --host %s`",
-                        text.why, text.fix, entry->machine.name, where.holder);
+    struct verdict verdict =
+        verdict_make(VERDICT_STUCK,
+                     "it can no longer fail over, because %s: %s. To accept this instead, run "
+                     "`ferry set %s --host %s`",
+                     text.why, text.fix, entry->machine.name, where.holder);
+    verdict.for_tenants = "it can no longer fail over: ask an operator";
+    return verdict;
 }
 
 static struct verdict verdict_of_rules(const struct record_view *view,

@@ -19,6 +19,7 @@ enum verdict_kind {
 struct verdict {
     enum verdict_kind kind;
     char reason[VERDICT_REASON_SIZE]; // valid UTF-8; "" if the verdict is fine
+    const char *for_tenants; // a static replacement for a reason that tenants must not see, or NULL
 };
 
 struct verdict verdict_make(enum verdict_kind kind, const char *format, ...)
@@ -35,7 +36,6 @@ static inline bool verdict_is_bad(enum verdict_kind kind)
 }
 
 // The view needs the machine's owner, the holder of its disks, and the hosts that its rules name.
-// Tenants may read the reason.
 //
 // The shared view judges a machine again only when its records change, when those of its owner or
 // holder do, or when a host joins or is removed. So nothing else may decide whether it is fine.

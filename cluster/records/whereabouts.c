@@ -10,6 +10,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/storage_proofs.h"
 #include "host/pools/pools.h"
+#include "vmm/helpers/port_forward.h"
 
 // ---- hosts ----
 
@@ -82,6 +83,33 @@ static void whereabouts_add(struct whereabouts *where, enum resource_kind kind, 
             .kind = kind, .class = RESOURCE_PINNED, .name = name, .disk = disk, .pool = ""};
 }
 
+static void whereabouts_add_net(struct whereabouts *where, const char *name, bool is_declared)
+{
+    is_declared |= json_list_has(json_object_get(where->facts, "nets"), name);
+    where->resources[where->count++] =
+        (struct resource){.kind = RESOURCE_NIC,
+                          .class = is_declared ? RESOURCE_SHARED : RESOURCE_PINNED,
+                          .name = name,
+                          .disk = -1,
+                          .pool = "",
+                          .need = is_declared ? name : NULL};
+}
+
+// A port that is published on a specific address or interface can only be opened where that exists.
+static void whereabouts_add_addresses(struct whereabouts *where, const char *forwards)
+{
+    struct port_forward ports;
+    for (const char *at = forwards; at && *at; at = port_forwards_next_entry(at)) {
+        if (!port_forwards_read_entry(at, &ports))
+            continue;
+        const bool is_everywhere =
+            fnmatch("?(0.0.0.0|127.*|::|::1)", ports.address, FNM_EXTMATCH) == 0;
+        const char *name = is_everywhere ? ports.interface : ports.address;
+        if (name[0] && where->count < RESOURCES_LIMIT)
+            whereabouts_add_net(where, whereabouts_keep(where, json_string(name)), false);
+    }
+}
+
 static void whereabouts_list(struct whereabouts *where)
 {
     const struct machine_config *config = &where->description.config;
@@ -100,19 +128,13 @@ static void whereabouts_list(struct whereabouts *where)
         whereabouts_add(where, RESOURCE_FOLDER, config->shares[i].path, -1);
     for (const struct net_config *net = config->nets; net < config->nets + config->net_count;
          net++) {
-        if (net->kind == NET_USER || net->kind == NET_NONE || !net->interface)
-            continue;
-        const bool is_declared =
-            net->kind == NET_NAMED ||
-            json_list_has(json_object_get(where->facts, "nets"), net->interface);
-        where->resources[where->count++] =
-            (struct resource){.kind = net->kind == NET_SOCKET ? RESOURCE_SOCKET : RESOURCE_NIC,
-                              .class = is_declared ? RESOURCE_SHARED : RESOURCE_PINNED,
-                              .name = net->interface,
-                              .disk = -1,
-                              .pool = "",
-                              .need = is_declared ? net->interface : NULL};
+        if (net->kind == NET_SOCKET)
+            whereabouts_add(where, RESOURCE_SOCKET, net->interface, -1);
+        else if (net->kind != NET_USER && net->kind != NET_NONE && net->interface)
+            whereabouts_add_net(where, net->interface, net->kind == NET_NAMED);
     }
+    for (unsigned i = 0; i < config->net_count; i++)
+        whereabouts_add_addresses(where, config->nets[i].forwards);
 }
 
 static void whereabouts_classify_file(struct whereabouts *where, struct resource *file,
@@ -475,7 +497,13 @@ struct tie_text whereabouts_explain(const struct whereabouts *where, const struc
                                    "disk, stop the machine and run `ferry disk export`)"};
     const char *why = tie->pool[0] ? "is in a local pool" : "isn't in a pool";
     char name[120], lines[RECORD_TEXT_SIZE] = "";
-    if (tie->kind == RESOURCE_NIC) {
+    if (tie->kind == RESOURCE_NIC && fnmatch("@(*:*|+([0-9.]))", tie->name, FNM_EXTMATCH) == 0) {
+        why = "is an address of its host, on which it publishes a port";
+        snprintf(text.fix, sizeof(text.fix),
+                 "publish the port on all addresses or, for a floating address, add `host-net = "
+                 "%s` to each ferryd.conf",
+                 tie->name);
+    } else if (tie->kind == RESOURCE_NIC) {
         why = tie->is_alone ? "is a network that no other host has"
                             : "is an undeclared network interface";
         snprintf(text.fix, sizeof(text.fix),

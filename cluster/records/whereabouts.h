@@ -19,8 +19,8 @@ enum resource_kind {
     RESOURCE_BASE = 8,
     RESOURCE_KERNEL = 16, // or an initrd
     RESOURCE_FOLDER = 32,
-    RESOURCE_SOCKET = 64, // of vsock or a NIC
-    RESOURCE_NIC = 128,
+    RESOURCE_SOCKET = 64,                                // of vsock or a NIC
+    RESOURCE_NIC = 128,                                  // or the address of a published port
     RESOURCES_DATA = RESOURCE_DISK | RESOURCE_VARIABLES, // copies of these go stale
     RESOURCES_ALL = 255,
 };

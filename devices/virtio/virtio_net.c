@@ -429,7 +429,7 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
     struct net_receiver *receivers = net ? calloc(pairs, sizeof(*receivers)) : NULL;
     if (!receivers) {
         free(net);
-        return error_set(err, ENOMEM, "network card '%s': out of memory", env->id);
+        return error_set(err, ENOMEM, "NIC '%s': out of memory", env->id);
     }
     net->receivers = receivers;
     net->backend = config->backend;

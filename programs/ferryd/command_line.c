@@ -219,10 +219,9 @@ const struct option_spec command_line_options[] = {
     CALL_OPTION("host-label", "LABEL", add_label,
                 "a label that machines can ask for; can be repeated", .live = true,
                 .repeats = true),
-    CALL_OPTION(
-        "host-net", "NET", command_line_add_net,
-        "a network that machines can ask for, besides those of `ferry net ls`; can be repeated",
-        .live = true, .repeats = true),
+    CALL_OPTION("host-net", "NET", command_line_add_net,
+                "Declare an interface or floating address that machines can use; can be repeated",
+                .live = true, .repeats = true),
     CALL_OPTION("host-pool", "NAME=/DIR|TYPE:WHERE[,local]", add_pool,
                 "Storage pool for machines' files: a directory, lvm:GROUP or rbd:POOL (repeatable)",
                 .live = true, .repeats = true),

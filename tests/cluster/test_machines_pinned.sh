@@ -5,11 +5,11 @@
 . tests/lib/hosts.sh
 
 own=$work/own
-mkdir -p "$own" "$own.2/boot" "$own.2/isos" "$work/declared"
+mkdir -p "$own" "$own.2/boot" "$own.2/isos" "$work/declared" "$work/ssd"
 cp "$guest" "$own.2/boot/kernel"
 head -c 65536 /dev/urandom | tee "$own.2/isos/a.iso" >"$own.2/isos/b.iso"
 facts 1 --host-pool "declared=$work/declared"
-facts 2 --host-pool "declared=$work/declared"
+facts 2 --host-pool "declared=$work/declared" --host-pool "ssd=$work/ssd,local"
 require "a cluster starts" hosts_start 1
 members=2
 network_add 2
@@ -26,15 +26,28 @@ create() { # NAME KERNEL OPTION...
 runs_on() { machine_runs_with "$1" ".host == \"$2\" and .deadline == $3"; }
 restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; }
 
-# ---- a file disappears from a shared pool ----
-cp "$own.2/isos/a.iso" "$shared/tidied.iso"
-require "a machine has a shared ISO" create tidied "$guest" --disk shared:tidied.iso,ro
+# ---- a file disappears from a pool ----
 reports_iso() { kill -HUP "$(ferryd_pid 2)" && sleep 0.5 && on 1 cluster status 2>&1 | grep "tidied.iso' no longer exists"; }
-mv "$shared/tidied.iso" "$shared/old.iso"
-check "the status reports that it's missing" await reports_iso
-mv "$shared/old.iso" "$shared/tidied.iso"
-check "until it's back" await not reports_iso
-quiet on 1 rm --force --yes tidied
+for pool in shared ssd; do
+    cp "$own.2/isos/a.iso" "$work/$pool/tidied.iso"
+    require "a machine has an ISO in the pool '$pool'" create tidied "$guest" --disk $pool:tidied.iso,ro --disk $pool:1M
+    mv "$work/$pool/tidied.iso" "$work/$pool/old.iso"
+    check "the status reports that it's missing" await reports_iso
+    mv "$work/$pool/old.iso" "$work/$pool/tidied.iso"
+    check "until it's back" await not reports_iso
+    quiet on 1 rm --force --yes tidied
+done
+
+# ---- published ports ----
+protection_is() { on 1 info "$1" --format json | jq -r .protection | grep "$2"; }
+require "a machine publishes a port" create web "$guest" --net user,tcp=8080:80
+check "and is protected" await protection_is web ^protected
+quiet on 1 vm create rival --wait --kernel "$guest" --append test=idle --memory 32M --net user,tcp=8080:80
+check "until a machine on the other host publishes it too" await protection_is web "same port"
+says "which also prevents a migration" 1 "*port 8080 is in use*" on 1 migrate web h1
+require "a machine listens on its host's address" create listener "$guest" --net user,tcp=10.77.0.2/8081:80
+check "which pins it" protection_is listener "'10.77.0.2' is an address of its host"
+quiet on 1 rm --force --yes web rival listener
 
 # ---- migrations and drains ----
 require "a machine has an undeclared kernel and ISO" create booted "$own/boot/kernel" --disk "$own/isos/a.iso,ro"

@@ -58,7 +58,7 @@ if [ -w /dev/net/tun ]; then
     ip netns exec "$net-1" ip tuntap add taken mode tap
     tap_user=with-tap
     create $tap_user --host h1 --net tap=taken
-    cannot_run no-tap "tap 'taken' is in use" --net tap=taken
+    cannot_run no-tap "a machine with the same port or tap" --net tap=taken
 else
     skip "a tap that is in use" "no right to open /dev/net/tun"
 fi

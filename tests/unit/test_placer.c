@@ -128,6 +128,41 @@ START_TEST(test_a_machine_uses_its_hosts)
 }
 END_TEST
 
+#define PORT(entry) "{\"nets\": [{\"kind\": \"user\", \"forward\": [\"" entry "\"]}]}"
+#define TAP(name)   "{\"nets\": [{\"kind\": \"tap\", \"interface\": \"" name "\"}]}"
+
+static const struct {
+    const char *old, *new;
+    bool conflict;
+} claims[] = {
+    {PORT("tcp=80"), PORT("tcp=80:81"), true},
+    {PORT("tcp=80"), PORT("tcp=81:80"), false},
+    {PORT("tcp=80"), PORT("udp=80"), false},
+    {PORT("udp=70-80"), PORT("udp=80-90"), true},
+    {PORT("tcp=127.0.0.1/80"), PORT("tcp=80"), true},
+    {PORT("tcp=127.0.0.1/80"), PORT("tcp=127.0.0.2/80"), false},
+    {TAP("t0"), TAP("t0"), true},
+    {TAP("t0"), TAP("t1"), false},
+};
+
+START_TEST(test_machines_cannot_share_ports_or_taps)
+{
+    for (char name[2] = "a"; name[0] <= 'c'; name[0]++)
+        set_host(name, "{\"nets\": [\"t0\", \"t1\"]}", false, false);
+    struct machine_record machine = {
+        .memory = 1, .desired = DESIRED_RUNNING, .description = (char *)(uintptr_t)claims[_i].old};
+    set_machine("old", &machine,
+                &(struct owner_record){STARTED, .incarnation = 2, MIGRATION(MIGRATION_INCOMING)});
+    machine.description = (char *)(uintptr_t)claims[_i].new;
+    set_machine("new", &machine,
+                &(struct owner_record){.stage = OWNER_STARTED, .host = "c", .incarnation = 2});
+    ck_assert_str_eq(hosts_without(PLACEMENT_CLAIMED), claims[_i].conflict ? "ab" : "");
+    struct room_fate fate;
+    ck_assert_int_eq(room_play_fate(placement, "new", &fate), 0);
+    ck_assert_int_eq(fate.reason[0] != 0, claims[_i].conflict);
+}
+END_TEST
+
 // A change of its sizes is valid from the next start on.
 START_TEST(test_the_next_sizes_count_from_the_next_start_on)
 {
@@ -563,6 +598,8 @@ int main(void)
     tcase_add_checked_fixture(tc, set_up, tear_down);
     tcase_add_loop_test(tc, test_a_machine_uses_its_hosts, 0,
                         (int)(sizeof(users) / sizeof(users[0])));
+    tcase_add_loop_test(tc, test_machines_cannot_share_ports_or_taps, 0,
+                        sizeof(claims) / sizeof(claims[0]));
     tcase_add_test(tc, test_the_next_sizes_count_from_the_next_start_on);
     tcase_add_test(tc, test_hosts_that_take_no_machine);
     tcase_add_test(tc, test_a_machine_is_bound_to_a_host);

@@ -45,6 +45,7 @@ static void set_up(void)
 #define ISO(path)            "{\"disks\": [{\"path\": \"" path "\", \"read_only\": true}]}"
 #define MEMBER(key, path)    "{\"" key "\": \"" path "\"}"
 #define NIC(kind, key, name) "{\"nets\": [{\"kind\": \"" kind "\", \"" key "\": \"" name "\"}]}"
+#define PORT(entry)          "{\"nets\": [{\"kind\": \"user\", \"forward\": [\"" entry "\"]}]}"
 #define HAS                  true
 #define NO                   false
 
@@ -79,6 +80,8 @@ static const struct {
     {NIC("named", "network", "lab"), RESOURCE_NIC, RESOURCE_PINNED, NO, NO},
     {NIC("macvtap", "interface", "lan"), RESOURCE_NIC, RESOURCE_SHARED, HAS, NO},
     {NIC("tap", "interface", "tap0"), RESOURCE_NIC, RESOURCE_PINNED, NO, NO},
+    {PORT("tcp=192.0.2.7/80"), RESOURCE_NIC, RESOURCE_PINNED, NO, NO},
+    {PORT("tcp=0.0.0.0%lan/80"), RESOURCE_NIC, RESOURCE_SHARED, HAS, NO},
     {NIC("socket", "path", "/srv/s"), RESOURCE_SOCKET, RESOURCE_PINNED, NO, NO},
 };
 

@@ -205,8 +205,8 @@ struct verdict waits_judge(struct waits *waits, const struct machine_entry *entr
 {
     struct verdict verdict = verdict_of_machine(&waits->call->view, entry);
     // Verdicts can name a host's files and NICs, and end with the reason that the host reported.
-    if (waits->hidden && strstr(verdict.reason, "no longer fail over"))
-        verdict = verdict_make(VERDICT_STUCK, "it can no longer fail over: ask an operator");
+    if (waits->hidden && verdict.for_tenants)
+        verdict = verdict_make(verdict.kind, "%s", verdict.for_tenants);
     if (waits->hidden && (entry->state.reason[0] || strchr(verdict.reason, '/')))
         record_text_hide_names(verdict.reason);
     waits->is_stuck = waits_text(waits, entry, waits->text);
