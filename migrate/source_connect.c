@@ -17,7 +17,6 @@
 enum { ADDED_STREAM_ROUND_TRIPS = 4 };
 
 // Describes a failed exchange with the target, with the target's own reason if it sent one.
-// Describes a failed exchange with the target, with the target's own reason if it sent one.
 static int source_exchange_error(struct migration_source *s, int code, const char *what,
                                  struct error *err)
 {

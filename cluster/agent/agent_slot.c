@@ -237,7 +237,8 @@ void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record 
 }
 
 // Whether a resource ties the machine to its host. A filtered view omits the other client hosts, so
-// the survey decides instead or, failing that, the record stands until the full view arrives.
+// ask the storage survey, and correct where->protection. If that is inconclusive, request the full
+// view, and keep the recorded state until it arrives.
 static bool agent_slot_is_tied(const struct agent_driver *driver, struct whereabouts *where,
                                const struct owner_record *owner)
 {

@@ -387,7 +387,7 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
             json_string(json_object_get(line, "error") ? json_field_text(line, "error")
                         : host_storage_sees_copy(entry, line)
                             ? STORAGE_IS_COPY
-                            : "it lacks the marker of the cluster's storage: mount "
+                            : "it is missing the cluster's storage marker: mount "
                               "the storage, or run `ferry cluster adopt-storage HOST POOL`"));
     } else if (marker[0]) {
         host_storage_take_marker(entry, line);

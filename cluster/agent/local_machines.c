@@ -234,7 +234,7 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
                 reason = clean[i][1];
             }
         const enum button_reason press = button_reason_parse(json_field_text(end, "power_button"));
-        // Any client can press for a stop, so only the note shows that the agent did.
+        // Any client can give `stop` as the reason, so only the note proves that the agent did.
         report->view.has_ended_on_request =
             press == BUTTON_HOST_SHUTDOWN || runtime_dir_has_ended_on_request(&machines->dir, uuid);
         report->view.is_unexpected_shutdown =

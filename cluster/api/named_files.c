@@ -51,8 +51,8 @@ static int named_file_find(struct file_search *search, const struct resource *fi
                              host->name, search->call.err.message);
         if (search->host[0] && strcmp(search->host, host->name) != 0)
             return error_set(err, EINVAL,
-                             "it's on host '%s', while '%s' has a copy or other files that the "
-                             "machine needs. " CHOOSE_HOST,
+                             "it's on host '%s', but host '%s' has either another copy or other "
+                             "files that the machine needs. " CHOOSE_HOST,
                              host->name, search->host);
         search->host = host->name;
     }
@@ -75,7 +75,7 @@ static int named_file_compare(struct file_search *search, unsigned index, struct
             strcmp(file->proof, proof) == 0)
             continue;
         const enum file_state state = named_file_probe(search, host, file);
-        const bool has_proof = state != FILE_UNKNOWN && strcmp(file->proof, DISK_NO_PROOF) != 0;
+        const bool has_proof = state != FILE_UNKNOWN && whereabouts_is_proof(file->proof);
         is_found |= state >= FILE_PRESENT;
         is_split |= state == FILE_MISSING || (has_proof && proof[0]);
         if (has_proof && !proof[0])

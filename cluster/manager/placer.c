@@ -422,8 +422,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .rule_count = constraints.rule_count,
         .version = version,
     };
-    if (needed == &next && whereabouts_tie(&where, RESOURCES_ALL))
-        machine.traits.runs = false; // or balancing would overlook a tie that is pending removal
+    if (needed == &next && where.hash != next.hash)
+        machine.traits.runs = false; // or balancing would ignore what the machine uses now
     if (placed && !migrating && wanted.end.is_requested)
         placer_reserve_restart(&machine, &wanted);
     // Of the two sides of a migration between clusters, only one is a host of this cluster.

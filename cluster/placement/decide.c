@@ -620,9 +620,10 @@ static void explain_rejection(const struct placement *p, const struct known_host
         explain_disks(p, h, q->machine, lacking, out, size);
         break;
     case PLACEMENT_PINNED:
-        snprintf(out, size,
-                 "it is pinned: %s (to use a copy: `ferry set --host`, then `ferry start --force`)",
-                 placement_word_text(p, q->machine->tie));
+        snprintf(
+            out, size,
+            "it is pinned: %.120s (to use a copy: `ferry set --host`, then `ferry start --force`)",
+            placement_word_text(p, q->machine->tie));
         break;
     case PLACEMENT_STORAGE:
         snprintf(
@@ -680,7 +681,7 @@ static void decide_judge(const struct placement *p, const struct known_machine *
         [DOUBT_NONE] = "",
         [DOUBT_HOST] = ", but only as a last resort: the host is degraded",
         [DOUBT_PARTIAL] = ", but only as a last resort: its whole group doesn't fit",
-        [DOUBT_POOL] = ", but only as a last resort: a pool fails or is full there",
+        [DOUBT_POOL] = ", but only as a last resort: a pool there is failing or full",
         [DOUBT_FILES] = ", but only as a last resort: it may not have the same disks",
         [DOUBT_HAS_FAILED] = ", but only as a last resort: the machine has failed there",
     };

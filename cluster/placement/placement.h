@@ -103,7 +103,7 @@ struct placement_storage {
     placement_names proofs[2];
     const char *tie; // why a file or NIC prevents a failover, or NULL
     bool is_pinned;  // only the last host fits, whatever the proofs are
-    bool may_try;    // a drain or an operator migrates it, which tests the target's files
+    bool may_try;    // for a drain or an operator: also try targets that may not have its files
 };
 
 struct placement_machine {

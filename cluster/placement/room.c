@@ -153,7 +153,7 @@ static const char *room_find_bond(const struct placement *p, const struct known_
         return "only this host has its disks";
     if (m->traits.no_ha)
         return "it has --no-ha";
-    return m->traits.is_unbounded ? "failover isn't enabled for it yet" : NULL;
+    return m->traits.is_unbounded ? "its host hasn't confirmed yet that it can fail over" : NULL;
 }
 
 // Turns a machine that runs into one that has to boot.

@@ -32,7 +32,7 @@ enum {
     RECORD_TEXT_SIZE = 200,
     RECORD_ADDRESS_SIZE = 280,
     RECORD_FILES_SIZE = 512,
-    VERDICT_REASON_SIZE = 640,
+    VERDICT_REASON_SIZE = 900,
     VERDICT_NAME_SIZE = 1200 // a schedule's name has the location of its repository
 };
 

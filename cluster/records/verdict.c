@@ -74,35 +74,36 @@ static struct verdict verdict_of_disks(const struct record_view *view,
     const struct resource *tie = whereabouts_tie_to(&where, view, entry, holder);
     if (!tie)
         return (struct verdict){0};
-    if (is_down && !(tie->is_alone && tie->proof) && !whereabouts_needs_backup(&where))
-        return verdict_make(VERDICT_STUCK,
-                            "only the lost host '%s' had '%s', and no other disk needs a restore: "
-                            "remove or replace it (`ferry set %s --remove ID`), or recreate it on "
-                            "another host and run `ferry set %s --host HOST`",
-                            holder, tie->name, name, name);
-    if (!is_down)
-        return verdict_make(VERDICT_STUCK,
-                            "its disks were only on host '%s', which was reinstalled: restore the "
-                            "disks and start the machine, or delete it",
-                            holder);
-    if (!is_gone)
+    if (is_down && !is_gone && (tie->class == RESOURCE_LOCAL || tie->kind & RESOURCES_DATA))
         return verdict_make(VERDICT_STUCK,
                             "its disks are only on host '%s', which is down: keep its local pools "
                             "if you reinstall it, or run `ferry cluster declare-dead %s`",
                             holder, holder);
-    return verdict_make(VERDICT_STUCK,
-                        "only the lost host '%s' had '%s': restore a backup, or recreate it on "
-                        "another host and run `ferry set %s --host HOST`%s",
-                        holder, tie->name, name,
-                        tie->is_alone && tie->proof ? " or `ferry cluster adopt-storage HOST POOL`"
-                                                    : "");
+    const bool may_adopt = tie->is_alone && tie->proof;
+    const bool needs_backup = may_adopt || whereabouts_needs_backup(&where);
+    if (!is_down && needs_backup)
+        return verdict_make(VERDICT_STUCK,
+                            "its disks were only on host '%s', which was reinstalled: restore the "
+                            "disks and start the machine, or delete it",
+                            holder);
+    struct verdict verdict =
+        verdict_make(VERDICT_STUCK,
+                     "only the lost host '%s' had '%s': %s, or recreate it on another host and run "
+                     "`ferry set %s --host HOST`%s",
+                     holder, tie->name,
+                     needs_backup ? "restore a backup"
+                                  : "remove or replace it with `ferry set` (no backup is needed)",
+                     name, may_adopt ? " or `ferry cluster adopt-storage HOST POOL`" : "");
+    verdict.for_tenants = needs_backup ? "its disks were on a host that was lost: restore a backup"
+                                       : "it depends on a host that was lost: ask an operator";
+    return verdict;
 }
 
 static struct verdict verdict_of_protection(const struct record_view *view,
                                             const struct machine_entry *entry)
 {
-    // Classifying every machine would be slow. A running one also loses its deadline, and a stopped
-    // one is checked if it stopped after the loss or before the upgrade from 0.4.0.
+    // Classifying every machine would be slow, so only check running machines without a deadline,
+    // and stopped ones whose protection is recorded as lost or unknown (0.4.0).
     const struct owner_record *owner = &entry->owner;
     const uint32_t protection = owner->disks.protection;
     const bool is_stopped = owner->stage == OWNER_NONE && owner->ran && !owner->restored;

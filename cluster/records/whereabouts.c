@@ -69,6 +69,14 @@ void whereabouts_free_offer(struct host_offer *offer)
 
 // ---- classes ----
 
+// Unlike DISK_NO_PROOF, this placeholder replaces the pool's proof in the machine's record.
+#define OUTSIDE_PROOF "(outside)"
+
+bool whereabouts_is_proof(const char *proof)
+{
+    return strcmp(proof, DISK_NO_PROOF) != 0 && strcmp(proof, OUTSIDE_PROOF) != 0;
+}
+
 // Takes ownership of a JSON string. If out of memory, returns a word that no host offers.
 static const char *whereabouts_keep(struct whereabouts *where, json_t *text)
 {
@@ -177,8 +185,8 @@ static void whereabouts_classify_file(struct whereabouts *where, struct resource
     where->is_pending |= is_pending || (!proof && file->is_new);
     file->proof = json_is_string(proof) && !is_pending ? whereabouts_keep(where, json_incref(proof))
                                                        : DISK_NO_PROOF;
-    if (file->is_outside) // unlike DISK_NO_PROOF, this replaces the pool's proof in the record
-        file->proof = "(outside)";
+    if (file->is_outside)
+        file->proof = OUTSIDE_PROOF;
     if (!text_list_has(where->proofs, ' ', file->proof))
         text_list_add(where->proofs, sizeof(where->proofs), " ", "%s", file->proof);
 }
@@ -493,8 +501,9 @@ static void whereabouts_propose_pool(const struct whereabouts *where, const stru
 
 struct tie_text whereabouts_explain(const struct whereabouts *where, const struct resource *tie)
 {
-    struct tie_text text = {.fix = "use a copy in a shared pool instead (`ferry set`; to copy a "
-                                   "disk, stop the machine and run `ferry disk export`)"};
+    struct tie_text text = {.fix =
+                                "copy it to a shared pool and attach the copy with `ferry set` (to "
+                                "copy a disk, stop the machine and run `ferry disk export`)"};
     const char *why = tie->pool[0] ? "is in a local pool" : "isn't in a pool";
     char name[120], lines[RECORD_TEXT_SIZE] = "";
     if (tie->kind == RESOURCE_NIC && fnmatch("@(*:*|+([0-9.]))", tie->name, FNM_EXTMATCH) == 0) {

@@ -89,6 +89,8 @@ const struct resource *whereabouts_tie(const struct whereabouts *where, unsigned
 // `where` if that host is the holder, so it's cheap for all other machines.
 const struct resource *whereabouts_tie_to(struct whereabouts *where, const struct record_view *view,
                                           const struct machine_entry *entry, const char *host);
+// Whether a resource's proof is a real one, rather than a placeholder that no host has.
+bool whereabouts_is_proof(const char *proof);
 // Whether losing the holder loses a disk that backups include.
 bool whereabouts_needs_backup(const struct whereabouts *where);
 // Returns one bit for each disk of these kinds and this class.

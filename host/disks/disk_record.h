@@ -39,8 +39,8 @@ struct disk_record {
     uint64_t known_until[DISK_RECORD_RESTORES_LIMIT];
     bool is_forced; // an operator has told the next start to use the disks that it finds
     struct recorded_disks list;
-    // For disks in shared directories: the host on which the guest has used them last, and that
-    // host's proofs for the directories, separated by spaces. "" from older versions.
+    // The host on which the guest last ran, and that host's proofs for the shared disks, separated
+    // by spaces. Both can be "" in records from older versions.
     char last_host[NAME_LIMIT + 1];
     char proofs[DISK_PROOFS_SIZE];
     // A hash of the files and NICs with which the machine was able to fail over. 0: unknown.

@@ -146,7 +146,7 @@ int storage_marker_check(const char *file, const json_t *expected, struct error 
         return error_set_errno(err, -fd, "reading '%s/" STORAGE_MARKER_NAME "'", path);
     if (path[0] && (fd < 0 || strcmp(found.id, json_field_text(expected, "marker")) != 0))
         return error_set(err, ESTALE,
-                         "'%.60s' lacks the marker of the cluster's storage: mount the storage, or "
+                         "'%.60s' is missing the cluster's storage marker: mount the storage, or "
                          "run `ferry cluster adopt-storage HOST POOL`",
                          path);
     if (storage_marker_is_copy(found.stamp, json_field_text(expected, "accepted")))

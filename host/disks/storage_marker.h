@@ -14,7 +14,7 @@
 #define STORAGE_MARKER_NAME ".ferry-storage"
 #define STORAGE_IS_COPY                                                                            \
     "it is a copy of the cluster's storage, and may be older: mount the storage, or run `ferry "   \
-    "cluster adopt-storage`"
+    "cluster adopt-storage HOST POOL`"
 
 struct storage_marker {
     char id[17]; // hexadecimal digits

@@ -30,7 +30,7 @@ restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; } # which examines the
 require "a machine gets a disk in the pool" create db h2 data:1M
 check "two hosts prove the pool by themselves, and the third lacks it" await has_states data: "missing shared shared"
 check "which takes no disk" eval '! create astray h1 data:1M'
-check "and says why" grep -q "lacks the marker" "$work/output"
+check "and says why" grep -q "storage marker" "$work/output"
 check "its directory stays empty" test -z "$(ls -A "$work/copy")"
 quiet on 1 vm delete astray --wait
 
@@ -129,6 +129,10 @@ restart_ferryd 1
 check "a new path doesn't make a host accept a copy" await eval 'states data: | grep -q ^missing'
 says "so its machine doesn't restart from it" 1 "*is a copy of the cluster's storage*" on 1 restart db
 says "and it can't be adopted while the machine runs" 1 "*'db' is still using the original*" on 1 cluster adopt-storage h1 data
+rm "$work/moved/.ferry-storage" # as after `cp old/* new`
+restart_ferryd 1
+require "the host notices that the copy has no marker" await eval 'on 1 cluster storage | grep "storage marker"'
+says "which doesn't allow its adoption either" 1 "*'db' is still using the original*" on 1 cluster adopt-storage h1 data
 
 check "no machine ran twice" check_traces
 passing || on 1 cluster storage | cat - "$work/output" | sed 's/^/# /'

@@ -262,7 +262,6 @@ START_TEST(each_raised_path_is_noticed)
 }
 END_TEST
 
-// A disk that counts as local needs no lock that other hosts see.
 START_TEST(a_migration_creates_no_file_in_a_read_only_directory)
 {
     json_auto_t *facts = make_facts();
@@ -273,6 +272,7 @@ START_TEST(a_migration_creates_no_file_in_a_read_only_directory)
 }
 END_TEST
 
+// A disk that counts as local needs no lock that other hosts see.
 START_TEST(only_a_pool_that_is_not_shared_is_local)
 {
     auto_description struct cluster_description description = {0};

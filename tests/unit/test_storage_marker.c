@@ -74,8 +74,8 @@ static const struct {
     const char *refusal;
 } starts[] = {
     {0},
-    {"marker", "0123456789abcdef", .refusal = "lacks the marker"},
-    {"directory", "/", .refusal = "lacks the marker"},
+    {"marker", "0123456789abcdef", .refusal = "storage marker"},
+    {"directory", "/", .refusal = "storage marker"},
     {"accepted", "1 0 9.1", .refusal = "is a copy"},
     {"stamp", "1 0 9.1", .refusal = "hasn't proved"},
     {"stamp", "", .refusal = "hasn't proved"},

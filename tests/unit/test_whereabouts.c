@@ -171,9 +171,9 @@ START_TEST(a_waived_tie_hides_no_other)
 END_TEST
 
 static const char *const proposals[][2] = {
-    {MEMBER("kernel", "/boot/k"), "*pool instead*"},
-    {ISO("/home/anna/x"), "*pool instead*"},
-    {DISK("/var/lib/x"), "*pool instead*"},
+    {MEMBER("kernel", "/boot/k"), "*attach the copy*"},
+    {ISO("/home/anna/x"), "*attach the copy*"},
+    {DISK("/var/lib/x"), "*attach the copy*"},
     {DISK("/all/x"), "*add `host-pool = all1=/all` to *overwrite*"},
     {DISK("/vm/x\", \"base\": \"/vm/y"), "*add `host-pool = vm=/vm` to *"},
     {DISK("/vm/x\", \"base\": \"/b/vm/y"), "*add `host-pool = vm=/vm`, `host-pool = vm?*=/b/vm` *"},

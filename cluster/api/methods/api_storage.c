@@ -1,5 +1,4 @@
 // cluster.storage and cluster.adopt_storage (cluster/records/storage_proofs.h)
-#include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,10 +7,8 @@
 #include "base/json_fields.h"
 #include "cluster/api/methods.h"
 #include "cluster/records/host_health.h"
-#include "cluster/records/machine_counts.h"
 #include "cluster/records/storage_proofs.h"
 #include "cluster/records/whereabouts.h"
-#include "host/disks/storage_marker.h"
 
 static const char *api_storage_state_of(const json_t *entry, const json_t *summary)
 {
@@ -114,7 +111,7 @@ static json_t *api_storage_list_lost(const struct record_view *view, const char 
     }
     json_t *lost = json_array();
     json_object_foreach (dead, name, value)
-        if (!json_object_get(alive, name) && isalnum((unsigned char)name[0])) // no placeholder
+        if (!json_object_get(alive, name) && whereabouts_is_proof(name))
             json_array_append_new(lost, json_string(name));
     return lost;
 }
@@ -125,9 +122,8 @@ static int api_storage_require_unused(struct api_call *call, const char *host, c
     auto_whereabouts struct whereabouts where = {0};
     for (size_t i = 0; i < call->view.machine_count; i++) {
         const struct machine_entry *entry = &call->view.machines[i];
-        const char *state = machine_state_of(&call->view, entry);
-        if (strcmp(entry->owner.host, host) != 0 ||
-            (strcmp(state, "running") != 0 && strcmp(state, "paused") != 0))
+        // The reported state isn't enough, because "starting" and "hung" may hide a running guest.
+        if (strcmp(entry->owner.host, host) != 0 || entry->owner.stage != OWNER_STARTED)
             continue;
         whereabouts_declared(&where, &call->view, entry, entry->machine.description, host);
         for (unsigned k = 0; k < where.count; k++) {
@@ -135,8 +131,8 @@ static int api_storage_require_unused(struct api_call *call, const char *host, c
             if (where.resources[k].kind & RESOURCES_DATA &&
                 strcmp(storage_key_of(pool).text, key) == 0)
                 return error_set(&call->err, EBUSY,
-                                 "cannot adopt a copy of the pool while '%s' is still using the "
-                                 "original. Stop the pool's machines and update the copy first",
+                                 "cannot adopt new storage while '%s' is still using the original. "
+                                 "Stop the pool's machines first, and copy their disks afterwards",
                                  entry->machine.name);
         }
     }
@@ -156,19 +152,19 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
     snprintf(key, sizeof(key), "%s%s", pool, name_is_valid(pool) ? ":" : "");
     json_auto_t *storage = host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
     json_t *directories = json_object_get(storage, "directories");
-    json_t *directory = json_object_get(json_object_get(directories, key), "directory");
+    json_t *old = json_object_get(directories, key), *directory = json_object_get(old, "directory");
     json_auto_t *lost = api_storage_list_lost(&call->view, name, directories, key);
     if (!directory)
         return error_set(&call->err, ENOENT,
                          "host '%s' has no storage '%.200s' (`ferry cluster storage` lists it)",
                          name, key);
-    if (strcmp(json_field_text(json_object_get(directories, key), "error"), STORAGE_IS_COPY) == 0 &&
+    if (json_object_get(old, "marker") && json_object_get(old, "error") &&
         api_storage_require_unused(call, name, key))
         return -call->err.code;
     json_object_set_new(directories, key,
                         json_pack("{s:O, s:O*, s:b, s:O}", "directory", directory, "outside",
-                                  json_object_get(json_object_get(directories, key), "outside"),
-                                  "adopt", true, "inherits", lost));
+                                  json_object_get(old, "outside"), "adopt", true, "inherits",
+                                  lost));
     // The result owns the text until the change is committed.
     auto_free char *text = json_dumps(storage, JSON_COMPACT | JSON_SORT_KEYS);
     json_decref(call->result);
