@@ -80,10 +80,13 @@ void host_pools_poll(struct host_pools *pools, const struct record_view *view, c
     uint64_t now = clock_boottime_ns();
     if (pools->process.pid) {
         bool ended = waitpid(pools->process.pid, NULL, WNOHANG) == pools->process.pid;
-        if (ended || now - pools->started_at > PATIENCE_NS)
-            host_pools_take_output(pools, facts);
+        if (!ended && now - pools->started_at <= PATIENCE_NS)
+            return;
+        host_pools_take_output(pools, facts);
         if (ended)
             worker_close(&pools->process);
+        else if (pools->has_failed) // only a new worker would notice a remount
+            kill(pools->process.pid, SIGKILL);
         return;
     }
     const uint64_t interval = pools->has_failed ? RETRY_NS : INTERVAL_NS;

@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <limits.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -226,31 +227,55 @@ int volumes_remove_one(const json_t *object, const char *name, const struct uuid
                                              name);
 }
 
+struct volumes_query {
+    const json_t *pool;
+    const char *host;
+    pthread_t thread;
+    bool has_thread;
+};
+
+static void *volumes_print_pool_space(void *opaque)
+{
+    const struct volumes_query *query = opaque;
+    const char *name = json_field_text(query->pool, "name");
+    struct pool pool = {0};
+    struct pool_space space = {0};
+    struct error err = {0};
+    int r = pool_from_json(query->pool, &pool, &err);
+    pool.host = query->host;
+    if (!r && pool.type->join && pool.host)
+        r = pool.type->join(&pool, &err);
+    if (!r)
+        r = pool.type->space(&pool, &space, &err);
+    if (!r && !json_object_get(query->pool, "type")) // a directory
+        r = storage_marker_check_writable(pool.path, &err);
+    json_auto_t *line = r ? json_pack("{s:s, s:s}", "name", name, "error", err.message)
+                          : json_pack("{s:s, s:I, s:I}", "name", name, "size",
+                                      (json_int_t)space.size, "free", (json_int_t)space.free);
+    auto_free char *text = json_dumps(line, JSON_COMPACT);
+    puts(text ?: "");
+    fflush(stdout);
+    return NULL;
+}
+
+// Each directory gets a thread, so that a hung mount doesn't hide the healthy pools. The other
+// types of pools have timeouts.
 void volumes_print_space(const json_t *facts)
 {
-    const json_t *object;
-    size_t i;
-    json_array_foreach (json_object_get(facts, "pools"), i, object) {
-        struct pool pool = {0};
-        struct pool_space space = {0};
-        struct error err = {0};
-        int r = pool_from_json(object, &pool, &err);
-        pool.host = json_string_value(json_object_get(facts, "host"));
-        if (!r && pool.type->join && pool.host)
-            r = pool.type->join(&pool, &err);
-        if (!r)
-            r = pool.type->space(&pool, &space, &err);
-        if (!r && !json_object_get(object, "type")) // a directory
-            r = storage_marker_check_writable(pool.path, &err);
-        json_auto_t *line = json_pack("{s:O}", "name", json_object_get(object, "name"));
-        if (r) {
-            json_object_set_new(line, "error", json_string(err.message));
-        } else {
-            json_object_set_new(line, "size", json_integer((json_int_t)space.size));
-            json_object_set_new(line, "free", json_integer((json_int_t)space.free));
-        }
-        json_dumpf(line, stdout, JSON_COMPACT);
-        putchar('\n');
-        fflush(stdout);
+    const json_t *pools = json_object_get(facts, "pools");
+    auto_free struct volumes_query *queries = calloc(json_array_size(pools), sizeof(*queries));
+    const size_t count = queries ? json_array_size(pools) : 0;
+    for (size_t i = 0; i < count; i++) {
+        struct volumes_query *query = &queries[i];
+        query->pool = json_array_get(pools, i);
+        query->host = json_string_value(json_object_get(facts, "host"));
+        query->has_thread =
+            !json_object_get(query->pool, "type") &&
+            pthread_create(&query->thread, NULL, volumes_print_pool_space, query) == 0;
+        if (!query->has_thread)
+            volumes_print_pool_space(query);
     }
+    for (size_t i = 0; i < count; i++)
+        if (queries[i].has_thread)
+            pthread_join(queries[i].thread, NULL);
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: soak kvm namespaces
+# test: soak kvm namespaces limit=900
 # The shared storage hangs on one host only. A machine that is to start there starts on the other host.
 . tests/lib/hosts.sh
 command -v bindfs >/dev/null && [ -w /dev/fuse ] || skip_all "storage that hangs" "it needs bindfs and /dev/fuse"
@@ -9,7 +9,8 @@ server=$!
 at_exit 'kill -KILL $server; umount -l "$work/mounted"'
 await mountpoint -q "$work/mounted"
 facts 1 --host-pool "all=$work/all"
-facts 2 --host-pool "all=$work/mounted"
+mkdir "$work/ssd"
+facts 2 --host-pool "all=$work/mounted" --host-pool "ssd=$work/ssd,local"
 require "two hosts form a cluster" hosts_start 2 1
 
 create() { quiet on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle" --memory 32M; }
@@ -22,6 +23,12 @@ kill -STOP "$server"
 quiet on 1 vm start --no-wait web
 check "the machine is given to the emptier host" await eval '[ "$(machine_field web host)" = h2 ]'
 check "and runs on the other one" await machine_runs_off web h2 1
+await_seconds=240 # pools are measured every 60 s, with a timeout of 90 s
+failed_pools() { on 1 cluster status 2>&1 | grep -o "pools that fail or are full: [a-z ]*"; }
+check "the status reports the hung pool" await failed_pools
+check "but not the healthy one" eval '! failed_pools | grep ssd'
+nsenter --target "$(cat "$work/init2")" --mount --pid sh -c "umount -cnl $work/mounted && mount -n --bind $work/all $work/mounted"
+check "a remount repairs it while the old mount still hangs" await not failed_pools
 kill -CONT "$server"
 check "no machine ran twice" check_traces
 finish
