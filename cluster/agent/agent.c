@@ -484,6 +484,8 @@ static enum agent_action step_assigned(struct step *s)
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
     if (s->entry->machine.end.is_requested)
         return s->local->process == LOCAL_NONE ? commit_requested_end(s) : AGENT_DESTROY;
+    if (s->owner->offline && s->local->unprepared && s->machine->failed_starts > 1)
+        return commit_release(s, false); // its disks can't be created, so the migration fails
     if (agent_starts_keep_failing(s))
         return commit_failed_starts(s);
     if (memory_is_current(s))

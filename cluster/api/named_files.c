@@ -16,6 +16,7 @@ struct file_search {
     const char *text;                  // its newest configuration
     const char *host;                  // the host that must have the files, or ""
     bool is_fixed;                     // the machine was already tied to that host
+    uint32_t found;                    // one bit for each checked disk that may exist
 };
 
 // Returns the file's state on a host, or FILE_UNKNOWN with the reason in search->call.err.
@@ -108,6 +109,8 @@ static int named_file_check(struct file_search *search, const struct resource *f
             "it doesn't exist on host '%s'. Copy it there, or choose the host that has "
             "it with --host",
             host);
+    if (disk && state != FILE_MISSING)
+        search->found |= UINT32_C(1) << file->disk;
     if (state == FILE_QCOW2 && disk && !disk->base && !disk->is_raw)
         return error_set(err, EINVAL,
                          "it looks like a qcow2 image, but a cluster needs raw disks. Convert it "
@@ -171,9 +174,10 @@ static int named_files_locate(struct file_search *search, const struct whereabou
     return 0;
 }
 
-static void named_files_set_holder(const struct machine_entry *entry, const struct host_entry *host,
+static void named_files_set_holder(const struct file_search *search, const struct host_entry *host,
                                    struct change *change)
 {
+    const struct machine_entry *entry = search->entry;
     unsigned i = 0;
     while (i < change->put_count && change->puts[i].key.kind != RECORD_OWNER)
         i++;
@@ -181,7 +185,10 @@ static void named_files_set_holder(const struct machine_entry *entry, const stru
         change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
         change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
     }
-    own_disks_set_holder(&change->puts[i].value.owner, host);
+    struct owner_record *owner = &change->puts[i].value.owner;
+    own_disks_set_holder(owner, host);
+    if (!owner->ran) // see whereabouts_tie_to()
+        owner->new_disks = (entry->owner.mod ? owner->new_disks : UINT16_MAX) & ~search->found;
 }
 
 // Makes search->host the holder if a new file ties the machine to it. A holder needs no proof, so
@@ -200,7 +207,7 @@ static int named_files_bind(const struct file_search *search, const struct where
         return 0;
     if (!owner->ran || (owner->stage == OWNER_NONE && !whereabouts_tie(old, RESOURCES_ALL) &&
                         whereabouts_host_has(old, host, RESOURCES_DATA)))
-        named_files_set_holder(search->entry, host, change);
+        named_files_set_holder(search, host, change);
     else if (strcmp(current, host->name) != 0 && !where->resources[tie - there.resources].is_waived)
         return error_set(err, EINVAL,
                          "cannot use '%s' on host '%s': the machine is on '%s'. Migrate it first",

@@ -431,10 +431,11 @@ static void add_cleaner(const struct record_view *view, struct cleanup_hosts *ho
                         const struct machine_entry *entry)
 {
     auto_whereabouts struct whereabouts where = {0};
-    if (!entry->tombstone.files[0] || !entry->owner.home[0])
+    const char *home = entry->owner.home[0] ? entry->owner.home : NULL;
+    if (!entry->tombstone.files[0] || (!home && !own_disks_may_have_data(entry)))
         return;
     whereabouts_declared(&where, view, entry, entry->machine.description,
-                         entry->owner.ran ? NULL : entry->owner.home);
+                         entry->owner.ran ? NULL : home);
     const unsigned count = MAX(where.count, 1);
     where.count = 1;
     for (unsigned i = 0; i < count; i++) {

@@ -92,13 +92,12 @@ static const struct record *schedule_find(const struct backup_records *all,
     return found->value.mod ? found : NULL;
 }
 
-// A machine that has never run has no disks yet.
 static const struct record *schedule_of_machine(const struct backup_records *all,
                                                 const struct record *repository,
                                                 const struct machine_entry *entry)
 {
     const char *tenant = repository->value.repository.tenant;
-    if (!entry->machine.mod || entry->tombstone.mod || !entry->owner.ran ||
+    if (!entry->machine.mod || entry->tombstone.mod || !own_disks_may_have_data(entry) ||
         host_is_cluster(entry->owner.host) ||
         (tenant[0] && strcmp(tenant, entry->machine.tenant) != 0))
         return NULL;
@@ -183,7 +182,7 @@ enum disks_fate backup_judge_disks(const struct record_view *view,
 {
     const struct owner_record *owner = &entry->owner;
     const struct host_entry *host = record_view_host(view, owner->holder.host);
-    if (!owner->ran || !owner->holder.host[0] || host_is_cluster(owner->host))
+    if (!owner->holder.host[0] || !own_disks_may_have_data(entry) || host_is_cluster(owner->host))
         return DISKS_AVAILABLE;
     const bool is_gone = !host || !host->status.mod || host->status.declared_dead ||
                          own_disks_holder_is_replaced(view, owner);

@@ -43,6 +43,8 @@ static void disk_users_add_description(struct disk_request *request,
 {
     auto_description struct cluster_description description = {0};
     const struct owner_record *owner = &entry->owner;
+    json_t *attached = json_object_get(json_object_get(request->machines, entry->uuid), "attached");
+    char uuid[UUID_TEXT_SIZE];
     request->is_incomplete |= cluster_description_parse(&description, text, NULL) == -ENOMEM;
     for (unsigned i = 0; i < description.config.disk_count; i++) {
         const struct disk_config *disk = &description.config.disks[i];
@@ -54,6 +56,9 @@ static void disk_users_add_description(struct disk_request *request,
                                                   "new", !owner->ran || owner->new_disks >> i & 1,
                                                   "base", base));
         disk_users_add_use(request, entry, base);
+        const struct recorded_disk *known = disk_record_find(&owner->disks, disk->number);
+        if (known && !(owner->new_disks >> i & 1))
+            json_array_append_new(attached, json_string(uuid_format(&known->uuid, uuid)));
     }
     disk_users_add_use(request, entry, description.config.kernel);
     disk_users_add_use(request, entry, description.config.initrd);
@@ -80,6 +85,7 @@ static void disk_users_add_machine(struct disk_request *request, const struct re
         {"home", json_boolean(!expected.holder[0])},
         {"alive", json_boolean(is_alive)},
         {"busy", json_boolean(is_busy)},
+        {"attached", json_array()},
         {"unresolved", json_object()},
         {"deleted", json_boolean(entry->tombstone.mod)},
         {0},

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"
 
 void own_disks_set_holder(struct owner_record *owner, const struct host_entry *host)
@@ -39,6 +40,22 @@ bool own_disks_may_be_left_on(const struct record_view *view, const struct machi
             cleanup_hosts_has(&owner->pending_cleanup, host, UINT64_MAX));
 }
 
+bool own_disks_may_have_data(const struct machine_entry *entry)
+{
+    if (entry->owner.ran || entry->owner.restored)
+        return entry->owner.ran;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, entry->machine.description, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const struct disk_config *disk = &description.config.disks[i];
+        const bool is_generated = (disk->size || description.image) &&
+                                  tombstone_deletes_disk(disk->path, entry->machine.name);
+        if (!disk->read_only && !is_generated) // an unfinished restore mustn't displace backups
+            return !cluster_copy_of(&description);
+    }
+    return false;
+}
+
 bool own_disks_are_drained(const struct host_entry *host)
 {
     return host->host.draining && !host->host.drain_incarnation;
@@ -57,8 +74,7 @@ bool own_disks_must_leave(const struct record_view *view, const struct machine_e
         return false;
     bool requested = machine->desired == DESIRED_STOPPED && machine->migrate_to[0] &&
                      strcmp(machine->migrate_to, host->name) != 0;
-    if (!owner->ran || !(requested || own_disks_are_drained(host)) ||
-        own_disks_holder_is_replaced(view, owner))
+    if (!(requested || own_disks_are_drained(host)) || own_disks_holder_is_replaced(view, owner))
         return false;
     auto_whereabouts struct whereabouts where = {0};
     return whereabouts_tie_to(&where, view, entry, host->name) && !where.lacks_pool;

@@ -36,3 +36,5 @@ struct disk_expectation own_disks_expect(const struct record_view *view,
 bool own_disks_may_be_created(const struct owner_record *owner);
 // Returns what a cluster that is restored from a backup keeps of this record.
 struct disk_record own_disks_restore_record(const struct disk_record *saved);
+// Whether the machine has run, or has an imported disk: a writable one that ferry didn't name.
+bool own_disks_may_have_data(const struct machine_entry *entry);

@@ -284,8 +284,8 @@ static bool finding_is_stranded(const struct finding *f, const struct survey *su
     return true;
 }
 
-// Whether the file's machine needs it although no description names it: the machine's present
-// snapshots, a copy that is arriving, or a disk whose pool may have been renamed.
+// Whether the file's machine needs it although no path in its configuration leads there from this
+// host: its current snapshots, an arriving copy, or a disk that it knows by another name.
 static bool finding_is_in_use(const struct finding *f)
 {
     const bool is_busy = json_field_flag(f->machine, "busy");
@@ -295,6 +295,11 @@ static bool finding_is_in_use(const struct finding *f)
                 !json_field_flag(f->entry, "local"));
     if (f->evidence.copy)
         return is_busy && f->evidence.copy == DISK_COPY_INCOMPLETE;
+    char uuid[UUID_TEXT_SIZE];
+    uuid_format(&f->evidence.label.uuid, uuid);
+    if (!f->use && f->evidence.epoch >= f->expected.record.epoch &&
+        json_list_has(json_object_get(f->machine, "attached"), uuid))
+        return true;
     const char *file = strchr(json_field_text(f->entry, "path"), ':');
     return json_object_get(json_object_get(f->machine, "unresolved"), file);
 }
@@ -459,6 +464,8 @@ static void finding_check(const struct finding *f, struct error *problem)
             "the copy was touched after its migration, and may have changed: remove or outdate it");
     else if (f->facts.state == DISK_STATE_DIVERGED)
         error_set(problem, ESTALE, "the copy may have data that the machine's disk lacks");
+    else if (f->facts.state == DISK_STATE_UNKNOWN && finding_is_in_use(f))
+        error_set(problem, ESTALE, "its machine uses this disk under another path or pool name");
     else if (f->facts.state == DISK_STATE_UNKNOWN)
         error_set(problem, ESTALE, "the cluster's records don't account for the file");
     else if (f->facts.state == DISK_STATE_INCOMPLETE && !f->facts.is_needed)

@@ -21,7 +21,8 @@ enum file_state { FILE_UNKNOWN, FILE_MISSING, FILE_PRESENT, FILE_CLAIMED, FILE_Q
 //   machines   by UUID: "name", "epoch", "expected" (host/disks/disk_evidence.h), and the flags
 //              "home" (this host is its home), "alive" (its holder is alive) and "busy" (it is in
 //              use here, or migrates), "deleted" and "returns" (its receiver is about to start).
-//              "unresolved" has the key ":FILE" for each POOL:FILE whose pool is missing here
+//              "unresolved" has the key ":FILE" for each POOL:FILE whose pool is missing here,
+//              and "attached" lists the UUIDs of the disks that it ran with and still has
 //   uses       each file that a machine names: "machine", "path" as in the description, "file" on
 //              this host, "local", and "pinned" if it's in no pool. Its current disks also have
 //              "number", "writes", "new", "base"

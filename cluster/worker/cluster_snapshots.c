@@ -316,9 +316,13 @@ static int snapshot_op_copy_stopped(struct snapshot_op *op, struct snapshot_copy
             disks[count++] = fd;
         r = fd < 0 ? error_set_errno(err, -fd, "disk '%s'", path)
                    : block_image_claim(fd, path, true, err);
-        if (!r) // without this check, the file could be a stale or unprotected copy
+        if (!r && json_field_number(op->request, "new_disks") >> i & 1 &&
+            managed_disk_is_file(&op->config.disks[i]))
+            r = managed_disk_adopt(path, &op->config.uuid, err);
+        else if (!r) // without this check, the file could be a stale or unprotected copy
             r = disk_epoch_read(path, &op->config.uuid, &epoch, err);
     }
+    managed_disks_read_identities(&copy->config);
     if (!r)
         r = snapshot_copy_stopped(copy, err);
     while (count > 0)
@@ -411,7 +415,8 @@ static int restore_check_disks(const struct snapshot_op *op, const struct snapsh
             continue;
         if (now && !now->read_only) {
             *restored |= 1u << (now - source.present.disks);
-            if (disk_epoch_read(now->path, &home->config->uuid, &epoch, &(struct error){0}) != 0)
+            if (!managed_disk_is_unused(now->path) &&
+                disk_epoch_read(now->path, &home->config->uuid, &epoch, &(struct error){0}) != 0)
                 r = error_set(err, EINVAL,
                               "'%s' isn't the file that the snapshot has as disk%u: attach that "
                               "file again, or remove this one (ferry set)",

@@ -125,6 +125,20 @@ int managed_disks_label_created(const struct machine_config *config, unsigned cr
     return r;
 }
 
+int managed_disk_adopt(const char *path, const struct uuid *machine, struct error *err)
+{
+    if (disk_epoch_exists(path) || managed_disk_is_unused(path))
+        return disk_epoch_check_owner(path, machine, err);
+    return managed_disk_write_label(path, (struct disk_identity){0}, false, false, err);
+}
+
+bool managed_disk_is_unused(const char *path)
+{
+    struct disk_evidence found;
+    disk_epoch_examine(path, &found);
+    return found.status == DISK_EVIDENCE_UNCLAIMED && disk_label_is_set(&found.label);
+}
+
 int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, struct error *err)
 {
     return managed_disk_write_label(disk->path, disk->identity, false, made_by_ferry, err);

@@ -28,6 +28,10 @@ int managed_disks_label_created(const struct machine_config *config, unsigned cr
                                 struct error *err);
 // Labels the copy that a migration brings, with the identity that `disk` has on the source.
 int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, struct error *err);
+// Assigns an identity to a locked image that has none. Fails if it's another machine's or a copy.
+int managed_disk_adopt(const char *path, const struct uuid *machine, struct error *err);
+// Whether the image has an identity, but no machine has started with it.
+bool managed_disk_is_unused(const char *path);
 // Flags the image as the given kind of copy of the machine's disk (disk_epoch_mark_copy()). The
 // image of an incomplete copy needn't exist yet.
 int managed_disk_mark(const char *path, const struct uuid *machine, enum disk_copy copy,

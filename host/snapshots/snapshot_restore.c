@@ -19,6 +19,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/disks/managed_disks.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
@@ -184,7 +185,8 @@ int snapshot_has_run_since(const struct snapshot_home *home, const json_t *recor
     const struct machine_config *config = home->config;
     for (unsigned i = 0; i < config->disk_count; i++) {
         uint64_t last;
-        if (!snapshots_replaces(home, record, config->disks[i].path))
+        if (!snapshots_replaces(home, record, config->disks[i].path) ||
+            managed_disk_is_unused(config->disks[i].path))
             continue;
         int r = disk_epoch_read(config->disks[i].path, &config->uuid, &last, err);
         if (r || last > epoch)

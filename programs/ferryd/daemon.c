@@ -200,21 +200,20 @@ static void *daemon_record_offer(void *opaque)
     int r = path_links_record_configured(path);
     if (!r && !json_is_true(json_object_get(offer, "read_only")))
         r = path_links_record_shared(path);
-    if (r && error_set_errno(&err, -r, "resolving '%s'", path))
+    if (r && error_set_errno(&err, -r, "cannot use '%s' from ferryd.conf", path))
         log_error("%s", err.message);
     return NULL;
 }
 
 // Resolves the pools or the offered directories, and records that others can write there. Each gets
 // a thread, because storage can hang.
-static void daemon_record_offers(const json_t *offers)
+static void daemon_record_offers(const json_t *offers, time_t wait_s)
 {
-    enum { PATIENCE_S = 2 };
     for (size_t i = 0; i < json_array_size(offers); i++) {
         if (json_object_get(json_array_get(offers, i), "type"))
             continue; // it has volumes instead of files
         json_t *offer = json_deep_copy(json_array_get(offers, i));
-        const struct timespec limit = {.tv_sec = time(NULL) + PATIENCE_S};
+        const struct timespec limit = {.tv_sec = time(NULL) + wait_s};
         pthread_t thread;
         if (!offer || pthread_create(&thread, NULL, daemon_record_offer, offer) != 0)
             json_decref(offer);
@@ -241,8 +240,8 @@ static int daemon_set_up(struct host_daemon *daemon, struct error *err)
     if (r)
         return r;
     mark_own_directories(daemon);
-    daemon_record_offers(json_object_get(daemon->options.facts, "pools"));
-    daemon_record_offers(json_object_get(daemon->options.facts, "directories"));
+    daemon_record_offers(json_object_get(daemon->options.facts, "pools"), 2);
+    daemon_record_offers(json_object_get(daemon->options.facts, "directories"), 2);
     int n = snprintf(daemon->store, sizeof(daemon->store), "unix:%s/.store.sock",
                      daemon->agent.local.dir.path);
     if (n < 0 || (size_t)n >= sizeof(daemon->store))
@@ -342,6 +341,8 @@ int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_opti
     int r = take_facts(daemon, options->facts, err);
     if (r)
         return r;
+    daemon_record_offers(json_object_get(daemon->options.facts, "pools"), 0);
+    daemon_record_offers(json_object_get(daemon->options.facts, "directories"), 0);
     daemon->options.cpus = options->cpus;
     daemon->options.memory = options->memory;
     daemon->options.stop_timeout_ns = options->stop_timeout_ns;

@@ -35,6 +35,28 @@ says "another host backs it up" 0 "*db: backup * is complete*" on 1 backup db --
 says "ferry ps shows the age" 0 "*BACKUP*db *s ago*" on 2 ps
 says "each host can verify it" 0 "*is intact*" on 2 backup verify db
 
+# ---- disks that a machine hasn't used yet ----
+cp "$work/raw" "$work/near2/import.img"
+import() { quiet on 1 vm create "$1" --stopped --kernel "$guest" --append test=idle --memory 32M --disk "$2"; }
+require "a disk is imported" import new near:import.img
+quiet on 1 backup schedule new --every day --at "$(date -d +12hours +%R)" --to "$nas"
+check "a schedule backs it up" eval 'await nothing_is_due && await has_backups new 1'
+check "it can be snapshotted" on 1 snapshot new pristine
+check "and cloned" eval 'on 1 clone new --name twin && cmp "$work/raw" "$(disk_of twin)"'
+echo changed 1<>"$work/near2/import.img"
+check "the snapshot is restored" on 1 restore new pristine --yes --disks-only
+check "the disk is exported" eval 'on 1 disk export new/disk0 "$work/out.raw" && cmp "$work/raw" "$work/out.raw"'
+check "it migrates" eval 'on 1 migrate new h1 --offline && cmp "$work/raw" "$work/near1/import.img"'
+check "with its snapshot" await on 1 restore new pristine --yes --disks-only
+quiet on 1 set new --disk near:1M
+says "a backup omits a disk that isn't created yet" 0 "*disk1 is omitted*" on 1 backup new --to "$nas"
+cp "$work/raw" "$work/pool/import.img"
+check "a shared import has a snapshot" eval 'import brief data:import.img && on 2 snapshot brief first'
+quiet on 1 backup schedule rm new --to "$nas"
+quiet on 1 vm delete new twin brief --wait
+check "and only the user's file outlasts it" await eval 'test "$(ls "$work/pool")" = import.img'
+rm -f "$work"/*/import.img "$work/near2/import.img.epoch"
+
 # ---- the password ----
 check "only root reads a member's copy" test "$(stat -c %a "$work"/data2/backup-secrets/*)" = 600
 invariant "the store, the audit and the logs lack it" not grep -rlaF --exclude-dir=backup-secrets -f "$work/password" "$work"/data? "$work"/log?

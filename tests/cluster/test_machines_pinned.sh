@@ -2,6 +2,7 @@
 # test: check kvm namespaces leases
 # Undeclared files pin a machine to its host, but migrations and drains still try to move it.
 # At $own, host 2 has a directory of its own, which is $own.2 from outside. Both hosts share $work without declaring it.
+security=
 . tests/lib/hosts.sh
 
 own=$work/own
@@ -55,6 +56,9 @@ require "one has a shared disk and such an ISO" create stopped "$guest" --disk s
 require "one has an undeclared disk that both hosts reach" create common "$guest" --disk "$work/common.img,size=1M"
 check "a pinned machine has no deadline" await runs_on booted h2 false
 quiet on 1 kill stopped
+define() { quiet on 2 vm create "$@" --stopped --append test=idle --memory 32M; }
+require "one has never run" define fresh --kernel "$own/boot/kernel" --disk shared:1M
+require "and one has no files yet" define blank --kernel "$guest" --disk "$own/blank.img,size=1M"
 check "a drain moves all of them" on 1 cluster drain h2 --wait
 check "and copies the read-only files" diff -r "$own" "$own.2"
 on 1 cluster undrain h2 >/dev/null
@@ -80,6 +84,17 @@ if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # an offline migration doesn't r
     use_variables "$work/vars"
     check "but one that both hosts reach migrates" await quiet on 1 migrate uefi h1 --offline
 fi
+
+# ---- a disk has another name on one host ----
+ln -s "$work/declared" "$own.2/link"
+require "a machine uses a pool through a link" create linked "$guest" --disk "$own/link/linked.img,size=1M"
+quiet on 1 kill linked
+says "the other host recognizes the disk" 0 "*unknown*linked *declared:linked.img*" on 1 disk ls
+check "and doesn't delete it" refuses "'linked' needs" on 1 disk rm declared:linked.img --host h1
+quiet on 1 set linked --remove disk0 && quiet on 2 set blank --disk "$own/link/linked.img,ro"
+check "not even if a machine only reads it" refuses "'blank' needs" on 1 disk rm declared:linked.img --host h1
+quiet on 1 rm --yes blank fresh
+check "until no machine uses it" on 1 disk rm declared:linked.img --host h1
 
 # ---- lost protection ----
 require "a machine has a plain path in a pool" create guarded "$guest" --disk "$work/declared/guarded.img,size=1M"

@@ -58,6 +58,11 @@ power_off 2
 for name in web mail deep; do
     check "'$name' fails over" await machine_runs_off "$name" h2
 done
+ln -s srv/vm/sub "$work/link"
+echo "host-pool = link=$work/link" >>"$work/ferryd.conf"
+kill -HUP "$(ferryd_pid 1)"
+await eval 'on 1 cluster hosts --format json | grep -q "$work/link"'
+check "a pool that a reload adds can be a symbolic link" await eval 'on 1 cluster api disk.list host=h1 --format json | jq -e ".problems == []"'
 check "no machine ran twice" check_traces
 passing || { on 1 cluster status; on 1 cluster storage; } | sed 's/^/# /'
 finish

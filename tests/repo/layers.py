@@ -233,6 +233,7 @@ INTO_DESCRIPTION = re.compile(
     r"|hardware(?:\.|->)settings|(?:description|record)(?:\.|->)stored\b|\bguest_(?:disk_to_json|card_to_json|hardware_put_settings)")
 OTHER_FORMATS = {
     "cluster/api/backups/restore.c": "nets",
+    "cluster/api/methods/api_disks.c": "disks",
     "cluster/api/methods/api_networks.c": "nets",
     "programs/ferry/cluster/cluster_disks.c": "disks",
     "programs/ferry/cluster/vm_set.c": "nets",

@@ -9,7 +9,9 @@
 #include "cluster/records/disk_users.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/networks.h"
+#include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/pools/pools.h"
 #include "vmm/runtime_dir.h"
@@ -40,6 +42,37 @@ static int api_disks_ask_worker(struct api_call *call, const struct host_entry *
     return call->result ? 0 : -call->err.code;
 }
 
+// A link or a mount can give a shared file a name that only one host can resolve. This asks each
+// host that holds a machine with a pinned disk, and fails unless all report the file as unused.
+static int api_disks_check_other_names(struct api_call *call, const char *path)
+{
+    json_auto_t *asked = json_pack("[s]", call->api->host);
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        auto_whereabouts struct whereabouts where = {0};
+        json_auto_t *result = NULL;
+        char file[PATH_MAX];
+        const struct host_entry *host = whereabouts_declared(
+            &where, &call->view, entry, entry->machine.next ?: entry->machine.description, NULL);
+        if (!host || host->status.declared_dead || json_list_has(asked, host->name) ||
+            !whereabouts_disks(&where, RESOURCES_ALL, RESOURCE_PINNED) ||
+            whereabouts_is_local(where.facts, path) || facts_resolve(where.facts, path, file, NULL))
+            continue;
+        json_array_append_new(asked, json_string(host->name));
+        if (api_step(call, "disk.list", json_pack("{s:s, s:s}", "host", host->name, "file", file),
+                     &result))
+            return error_prefix(&call->err, "cannot remove '%s', which '%s' may use", path,
+                                entry->machine.name);
+        const json_t *disk = json_array_get(json_object_get(result, "disks"), 0);
+        const char *user = json_string_value(json_array_get(json_object_get(disk, "used_by"), 0));
+        if (user)
+            return error_set(&call->err, EBUSY,
+                             "'%s' needs '%s': remove the disk from that machine first", user,
+                             path);
+    }
+    return 0;
+}
+
 static int api_disks_call(struct api_call *call, const char *action)
 {
     const char *name = api_text(call, "host");
@@ -48,6 +81,9 @@ static int api_disks_call(struct api_call *call, const char *action)
     const struct host_entry *host = r ? NULL : record_view_host(&call->view, name);
     if (!host || (is_here && !host->host.mod))
         return r ? r : api_refuse_host(call, name);
+    if (is_here && strcmp(action, "remove") == 0 &&
+        api_disks_check_other_names(call, api_text(call, "path")))
+        return -call->err.code;
     if (is_here)
         return api_disks_ask_worker(call, host, action);
     if (host->status.fenced || !host->host.mod) // a restored cluster has no records of dead hosts
@@ -96,7 +132,7 @@ int api_disks_check_clones(struct api_call *call, const struct machine_entry *en
 {
     struct record_view own;
     char directory[sizeof(CLUSTER_SNAPSHOTS_INFIX) + UUID_TEXT_SIZE];
-    if (!entry->owner.ran)
+    if (!own_disks_may_have_data(entry))
         return 0;
     snprintf(directory, sizeof(directory), CLUSTER_SNAPSHOTS_INFIX "%s", entry->uuid);
     int r = api_all_begin(call, &own);

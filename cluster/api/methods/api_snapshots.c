@@ -49,6 +49,8 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
     auto_whereabouts struct whereabouts where = {0};
     const bool is_stopped = entry->owner.stage == OWNER_NONE;
     api_snapshots_select(&where, &call->view, entry, reads);
+    if (!where.holder[0]) // other hosts haven't proved that they see the same imported disks
+        strcpy(where.holder, entry->machine.host);
     const struct host_entry *host =
         is_stopped ? whereabouts_find_host(&where, &call->view, RESOURCES_ALL, call->api->host)
                    : record_view_host(&call->view, entry->owner.host);
@@ -58,7 +60,7 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
         error_set(&call->err, EBUSY, "the machine is being deleted");
     else if (host && host->host.mod && !host->status.fenced)
         return host->name;
-    else if (is_stopped && !entry->owner.ran)
+    else if (is_stopped && !own_disks_may_have_data(entry))
         return call->api->host; // there is nothing to read yet
     else
         error_set(&call->err, EBUSY, "host '%s' has the current files of '%s', but %s%s%s",
@@ -156,7 +158,7 @@ int api_snapshots_check_change(struct api_call *call, const struct machine_entry
 {
     char directory[PATH_MAX];
     json_auto_t *list = NULL;
-    if (!entry->owner.ran || !api_snapshots_get_lost(entry, next, directory))
+    if (!own_disks_may_have_data(entry) || !api_snapshots_get_lost(entry, next, directory))
         return 0;
     api_step(call, "vm.snapshot.list", json_pack("{s:s}", "name", entry->uuid), &list);
     call->err = (struct error){0};
@@ -172,12 +174,12 @@ int api_snapshots_check_state(const struct machine_entry *entry, struct error *e
 {
     const struct owner_record *owner = &entry->owner;
     const char *name = entry->machine.name;
-    if (!owner->ran)
+    if (!own_disks_may_have_data(entry))
         return error_set(err, EBUSY, "'%s' hasn't run yet, so there is nothing to save", name);
     if (migration_is_under_way(owner) || owner->offline)
         return error_set(err, EBUSY, "'%s' is migrating: try again afterwards", name);
     if (entry->machine.restore[0] || entry->machine.end.is_requested ||
-        owner->stage == OWNER_ASSIGNED)
+        owner->stage == OWNER_ASSIGNED || (owner->stage == OWNER_STARTED && !owner->ran))
         return error_set(err, EBUSY, "'%s' is starting: try again afterwards", name);
     return 0;
 }

@@ -416,7 +416,7 @@ int api_vm_show(struct api_call *call)
     // A stopped machine's logs stay on its last host, so clients need that host's address.
     const struct owner_record *owner = &entry->owner;
     const char *host_name = owner->host[0] ? owner->host : owner->home;
-    if (disk && owner->ran)
+    if (disk && own_disks_may_have_data(entry))
         host_name = api_choose_reader(call, entry, disk);
     if (!host_name)
         return -call->err.code;
@@ -529,7 +529,7 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
         return error_set(&call->err, EBUSY,
                          "host '%s' has the disks of '%s', but its ferryd.conf lacks their pool",
                          from, name);
-    if (holder->status.fenced || owner->restored || !owner->ran ||
+    if (holder->status.fenced || owner->restored ||
         own_disks_holder_is_replaced(&call->view, owner))
         return error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but %s", from, name,
                          holder->status.fenced ? "is dead"
