@@ -199,11 +199,9 @@ struct machine_record *api_vm_edit(const struct machine_entry *entry, struct cha
 api_method api_create_read_view;
 api_fill api_create_fill;
 
-// Fails if a stopped clone still needs a template that would be deleted with this machine.
-int api_disks_check_clones(struct api_call *call, const struct machine_entry *entry);
-// Fails if another machine needs a disk that would be deleted with this machine.
+// Fails with -EBUSY if another machine needs a template or a disk that the deletion would remove.
 int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
-                             bool all_disks);
+                             bool deletes_disks);
 
 // The parts of vm.migrate and vm.cancel_migration for another cluster, which `to` names.
 // After api_outbound_begin(), the caller compares and writes the machine's record.

@@ -67,7 +67,7 @@ int word_list_check(const json_t *array, const char *what, struct error *err)
 
 // ---- options ----
 
-static int facts_append(json_t *facts, const char *key, json_t *value, struct error *err)
+int facts_append(json_t *facts, const char *key, json_t *value, struct error *err)
 {
     json_t *list = json_object_get(facts, key);
     if (!list && json_object_set_new(facts, key, json_array()) == 0)

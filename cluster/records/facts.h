@@ -56,3 +56,5 @@ struct machine_config;
 // array.
 json_t *facts_list_volumes(const json_t *facts, const struct machine_config *config,
                            uint32_t disks);
+// Appends `value` to the list `key`, and takes ownership of it. Fails if the list is full.
+int facts_append(json_t *facts, const char *key, json_t *value, struct error *err);

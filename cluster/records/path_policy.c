@@ -280,16 +280,9 @@ int path_policy_add_directory(json_t *facts, const char *text, struct error *err
     if (!path || role == TRUST_LOCAL || *path != '/' || length >= PATH_MAX)
         return error_set(err, EINVAL,
                          "'%s': expected operator=/DIRECTORY[,ro] or admin=/DIRECTORY[,ro]", text);
-    json_t *list = json_object_get(facts, "directories");
-    if (!list && json_object_set_new(facts, "directories", json_array()) == 0)
-        list = json_object_get(facts, "directories");
-    if (json_array_size(list) >= FACTS_WORDS_LIMIT)
-        return error_set(err, EINVAL, "more than %d directories", FACTS_WORDS_LIMIT);
-    return json_array_append_new(list,
-                                 json_pack("{s:s, s:s%, s:b}", "role", trust_level_names[role],
-                                           "path", path, length, "read_only", read_only))
-               ? error_set(err, ENOMEM, "out of memory")
-               : 0;
+    json_t *offer = json_pack("{s:s, s:s%, s:b}", "role", trust_level_names[role], "path", path,
+                              length, "read_only", read_only);
+    return facts_append(facts, "directories", offer, err);
 }
 
 // Returns the part of `path` after `directory`, or NULL if it isn't below it.

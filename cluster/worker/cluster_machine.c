@@ -39,7 +39,7 @@ int cluster_machine_read_image(const json_t *object, struct image_version *versi
                                struct error *err)
 {
     *version = (struct image_version){
-        .http = json_is_true(json_object_get(object, "http")),
+        .http = json_field_flag(object, "http"),
         .firmware = firmware_find(json_string_value(json_object_get(object, "firmware"))),
     };
     if (cluster_machine_take_text(object, "name", version->name, sizeof(version->name)) &&
@@ -126,7 +126,7 @@ static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, 
                           "--pool: '%s' has the type '%s', but the disk of a machine from an image "
                           "needs a directory (other disks can be there: --disk %s:20G)",
                           name, type, name);
-            if (name && !type && json_is_true(json_object_get(pool, "shared")) == shared &&
+            if (name && !type && json_field_flag(pool, "shared") == shared &&
                 !json_list_has(names, name))
                 json_array_append_new(names, json_string(name));
         }
@@ -140,7 +140,7 @@ static int find_pool(const struct cluster_machine *machine, char *name, struct e
 {
     const char *wanted = machine->pool;
     err->code = 0;
-    json_t *names = list_pools(machine->hosts, true, wanted, err);
+    json_auto_t *names = list_pools(machine->hosts, true, wanted, err);
     bool shared = json_array_size(names);
     if (!shared) {
         json_decref(names);
@@ -160,7 +160,6 @@ static int find_pool(const struct cluster_machine *machine, char *name, struct e
         error_set(err, EINVAL,
                   "no host has a pool for the disk: add `host-pool = NAME=/DIRECTORY[,local]` to "
                   "ferryd.conf, and reload ferryd");
-    json_decref(names);
     return -err->code;
 }
 
@@ -221,20 +220,14 @@ static int add_user_data(json_t *seed, const char *path, struct error *err)
     return r;
 }
 
-static json_t *cluster_machine_list_keys(const struct login_keys *login)
-{
-    json_t *keys = json_array();
-    for (unsigned i = 0; i < login->count; i++)
-        json_array_append_new(keys, json_string(login->lines[i]));
-    return keys;
-}
-
 // Describes who may log in. The guest makes its own SSH host key: a private key doesn't belong in
 // the cluster's store.
 static int describe_seed(struct machine_config *config, struct login_options *login, json_t **out,
                          struct error *err)
 {
-    json_t *keys = cluster_machine_list_keys(&login->keys);
+    json_t *keys = json_array();
+    for (unsigned i = 0; i < login->keys.count; i++)
+        json_array_append_new(keys, json_string(login->keys.lines[i]));
     const struct seed seed = {
         .name = config->name, .user = login_find_user(login), .keys = login->keys.lines};
     *out = json_pack("{s:s, s:s, s:o}", "name", seed.name, "user", seed.user, "keys", keys);
@@ -291,8 +284,7 @@ static int describe_image(struct cluster_machine *machine, json_t **image, struc
     *image = cluster_machine_image_json(&version);
     json_object_set(*image, "seed", seed);
     if (machine->options.disk_size)
-        json_object_set_new(*image, "disk_size",
-                            json_integer((json_int_t)machine->options.disk_size));
+        json_field_set_number(*image, "disk_size", machine->options.disk_size);
     return 0;
 }
 

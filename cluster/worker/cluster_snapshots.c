@@ -292,7 +292,7 @@ static void snapshot_op_disconnect(struct snapshot_op *op)
 static int snapshot_op_copy_running(struct snapshot_op *op, struct snapshot_copy *copy,
                                     struct error *err)
 {
-    bool memory = !json_is_true(json_object_get(op->request, "disks_only"));
+    bool memory = !json_field_flag(op->request, "disks_only");
     int r = snapshot_op_connect(op, err);
     if (!r)
         r = snapshot_copy_running(copy, op->client, memory, &op->freeze, err);
@@ -356,9 +356,8 @@ int snapshot_op_save(struct snapshot_op *op, const struct snapshot_home *home, s
         return r;
     r = snapshot_copy_begin(&copy, home, &op->config, op->name, err);
     if (!r)
-        r = json_is_true(json_object_get(op->request, "runs"))
-                ? snapshot_op_copy_running(op, &copy, err)
-                : snapshot_op_copy_stopped(op, &copy, err);
+        r = json_field_flag(op->request, "runs") ? snapshot_op_copy_running(op, &copy, err)
+                                                 : snapshot_op_copy_stopped(op, &copy, err);
     return snapshot_copy_end(&copy, r, err);
 }
 
@@ -367,23 +366,18 @@ static int snapshot_op_create(struct snapshot_op *op, struct error *err)
     return snapshot_op_save(op, &op->location.home, err);
 }
 
-// Clears `base` for disks without an overlay map. Such a disk doesn't need its base: it is a
+// Also clears `base` for disks without an overlay map. Such a disk doesn't need its base: it is a
 // reflink copy, or a migration has copied it in full.
-static void snapshot_op_forget_unused_bases(struct machine_config *config)
+static int snapshot_op_read_description(const json_t *description, struct machine_config *config,
+                                        struct error *err)
 {
+    int r = machine_config_read(config, description, ORIGIN_HOST, err);
     for (unsigned i = 0; i < config->disk_count; i++) {
         if (snapshot_has_map(&config->disks[i]))
             continue;
         free(config->disks[i].base);
         config->disks[i].base = NULL;
     }
-}
-
-static int snapshot_op_read_description(const json_t *description, struct machine_config *config,
-                                        struct error *err)
-{
-    int r = machine_config_read(config, description, ORIGIN_HOST, err);
-    snapshot_op_forget_unused_bases(config);
     managed_disks_read_identities(config);
     return r;
 }
@@ -404,7 +398,7 @@ int snapshot_op_describe(const struct snapshot_op *op, struct machine_descriptio
 static int restore_check_disks(const struct snapshot_op *op, const struct snapshot_home *home,
                                unsigned *restored, struct error *err)
 {
-    const bool may_be_partial = json_is_true(json_object_get(op->request, "partial"));
+    const bool may_be_partial = json_field_flag(op->request, "partial");
     auto_source struct snapshot_source source;
     int r = snapshot_source_open(&source, home, op->name, err);
     for (unsigned i = 0; !r && i < source.then.disk_count; i++) {
@@ -487,7 +481,7 @@ static bool snapshot_op_find_memory(const struct snapshot_op *op,
     auto_config struct machine_config then = {0};
     struct error ignored = {0};
     json_auto_t *record = snapshot_read(&op->location.home, op->name, &then, &ignored);
-    return json_is_true(json_object_get(record, "memory")) &&
+    return json_field_flag(record, "memory") &&
            snapshot_file_path(&op->location.home, op->name, "state", state, &ignored) == 0 &&
            restore_memory_fits(state, NULL, &then, config);
 }
@@ -535,7 +529,7 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
 static bool snapshot_op_defer_changes(const struct snapshot_op *op, json_t *request)
 {
     char state[PATH_MAX];
-    if (!json_is_true(json_object_get(request, "keep_description")) ||
+    if (!json_field_flag(request, "keep_description") ||
         json_equal(json_object_get(request, "next"), json_object_get(request, "description")) ||
         !snapshot_op_find_memory(op, &op->config, state))
         return false;
@@ -547,7 +541,7 @@ static bool snapshot_op_defer_changes(const struct snapshot_op *op, json_t *requ
 
 static int snapshot_op_verify(struct snapshot_op *op, struct error *err)
 {
-    if (json_is_true(json_object_get(op->request, "restore")))
+    if (json_field_flag(op->request, "restore"))
         return snapshot_op_check_restore(op, err);
     return snapshot_verify(&op->location.home, op->name, err) < 0 ? -err->code : 0;
 }
@@ -632,7 +626,7 @@ static int snapshot_op_run_removal(struct snapshot_op *op, json_t **result, stru
     const uint64_t id = snapshot_transfer_find_arrived(&op->location.home, op->name);
     int r = snapshot_op_run(op, "removing", snapshot_op_remove, result, err);
     if (!r && id)
-        json_object_set_new(*result, "copied_id", json_integer((json_int_t)id));
+        json_field_set_number(*result, "copied_id", id);
     return r;
 }
 
@@ -816,7 +810,7 @@ int cluster_restore_before_start(const struct machine_config *config, const char
     json_auto_t *record = snapshot_read(&location.home, name, &then, err);
     r = record ? 0 : -err->code;
     // If an earlier start has claimed the disks, its guest may have changed them.
-    if (json_is_true(json_object_get(record, "memory")) &&
+    if (json_field_flag(record, "memory") &&
         snapshot_has_run_since(&location.home, record, epoch, NULL) == 0)
         r = snapshot_file_path(&location.home, name, "state", state, err);
     if (!r && *state && !restore_memory_fits(state, record, &then, config))

@@ -16,9 +16,8 @@ json_t *disk_expectation_to_json(const struct disk_expectation *expected)
 
 void disk_expectation_from_json(struct disk_expectation *expected, const json_t *object)
 {
-    *expected =
-        (struct disk_expectation){.is_restored = json_is_true(json_object_get(object, "restored")),
-                                  .is_in_use = json_is_true(json_object_get(object, "in_use"))};
+    *expected = (struct disk_expectation){.is_restored = json_field_flag(object, "restored"),
+                                          .is_in_use = json_field_flag(object, "in_use")};
     uuid_parse(json_field_text(object, "machine"), &expected->machine);
     snprintf(expected->holder, sizeof(expected->holder), "%s", json_field_text(object, "holder"));
     snprintf(expected->removed_snapshots, sizeof(expected->removed_snapshots), "%s",

@@ -37,10 +37,9 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
                  : machine_config_copy(&source->next, &source->then, err);
     if (r)
         return r;
-    source->has_memory = json_is_true(json_object_get(source->record, "memory"));
+    source->has_memory = json_field_flag(source->record, "memory");
     // Never trust a record's paths in a cluster, because guests may be able to write to the pool.
-    source->has_own_paths =
-        !home->config && json_is_true(json_object_get(source->record, "own_paths"));
+    source->has_own_paths = !home->config && json_field_flag(source->record, "own_paths");
     return snapshots_read_description(home, &source->present, err);
 }
 

@@ -108,7 +108,7 @@ static int exec_await_end(const struct common_options *common, const char *name,
         bool patient = common->in_cluster && clock_monotonic_ns() - answered < MIGRATION_NS;
         if (r && !patient && !is_paused(common, name))
             return error_prefix(err, "the command has started, but its result is unknown");
-        if (r == 0 && json_is_true(json_object_get(*status, "exited")))
+        if (r == 0 && json_field_flag(*status, "exited"))
             return 0;
         if (r == 0)
             answered = clock_monotonic_ns();
@@ -147,7 +147,7 @@ static void print_output(const json_t *status, const char *key, const char *trun
     guest_text_end(&text, stream);
     fflush(stream);
     free(bytes);
-    if (json_is_true(json_object_get(status, truncated)))
+    if (json_field_flag(status, truncated))
         fprintf(stderr, "warning: the agent keeps only the first 16 MiB of the output\n");
 }
 
@@ -304,8 +304,7 @@ static int exec_run_command(const struct subcommand *command, struct exec_option
     const bool needs_program = *wanted->environment || wanted->directory || wanted->user ||
                                wanted->terminal || wanted->report || o->files.inputs.count ||
                                o->files.outputs.count || o->kill;
-    if (!needs_program && !json_is_true(program) &&
-        (!program || json_is_true(json_object_get(summary, "agent"))))
+    if (!needs_program && !json_is_true(program) && (!program || json_field_flag(summary, "agent")))
         return exec_by_agent(command, o, arguments);
     if (strcmp(json_field_text(summary, "state"), "paused") != 0)
         return exec_by_program(command, o, arguments);

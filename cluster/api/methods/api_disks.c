@@ -128,37 +128,25 @@ static bool api_disks_is_unstarted_clone(const struct machine_entry *clone, cons
            clone->machine.description && strstr(clone->machine.description, original);
 }
 
-int api_disks_check_clones(struct api_call *call, const struct machine_entry *entry)
+int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
+                             bool deletes_disks)
 {
     struct record_view own;
     char directory[sizeof(CLUSTER_SNAPSHOTS_INFIX) + UUID_TEXT_SIZE];
-    if (!own_disks_may_have_data(entry))
+    if (!deletes_disks && !own_disks_may_have_data(entry))
         return 0;
     snprintf(directory, sizeof(directory), CLUSTER_SNAPSHOTS_INFIX "%s", entry->uuid);
     int r = api_all_begin(call, &own);
     for (size_t i = 0; i < call->view.machine_count && !r; i++) {
         const struct machine_entry *other = &call->view.machines[i];
-        if (!other->tombstone.mod && api_disks_is_unstarted_clone(other, directory))
+        if (!other->machine.mod || other->tombstone.mod || strcmp(other->uuid, entry->uuid) == 0)
+            continue;
+        if (api_disks_is_unstarted_clone(other, directory))
             r = error_set(&call->err, EBUSY,
                           "the clone '%s' gets its disks from '%s' at its first start: start the "
                           "clone once, or delete it",
                           other->machine.name, entry->machine.name);
-    }
-    api_all_end(call, &own);
-    return r;
-}
-
-int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
-                             bool all_disks)
-{
-    struct record_view own;
-    if (!all_disks && !tombstone_deletes_disk_of(entry, &entry->machine))
-        return 0;
-    int r = api_all_begin(call, &own);
-    for (size_t i = 0; i < call->view.machine_count && !r; i++) {
-        const struct machine_entry *other = &call->view.machines[i];
-        if (other->machine.mod && !other->tombstone.mod && strcmp(other->uuid, entry->uuid) != 0 &&
-            tombstone_deletes_disk_of(entry, &other->machine))
+        else if (deletes_disks && tombstone_deletes_disk_of(entry, &other->machine))
             r = error_set(
                 &call->err, EBUSY,
                 "'%s' needs a disk that would be deleted with '%s': remove it from one of "

@@ -227,10 +227,9 @@ int api_restart_try(struct api_call *call, const struct machine_entry *entry,
 
 int api_vm_check_restart(struct api_call *call)
 {
-    struct restart_trial trial = {
-        .is_restore = json_is_true(json_object_get(call->params, "restore")),
-        .is_of_disks = json_is_true(json_object_get(call->params, "disks_only"))};
-    if (json_is_true(json_object_get(call->params, "here")))
+    struct restart_trial trial = {.is_restore = json_field_flag(call->params, "restore"),
+                                  .is_of_disks = json_field_flag(call->params, "disks_only")};
+    if (json_field_flag(call->params, "here"))
         snprintf(trial.host, sizeof(trial.host), "%s", call->api->host);
     const struct machine_entry *entry =
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);

@@ -113,11 +113,10 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
     if (!request)
         return -call->err.code;
     json_object_set_new(request, "action", json_string(action));
-    if (json_is_true(json_object_get(call->params, "restore"))) {
-        if (json_object_update_new(request, api_restart_describe_trial(call, entry)) != 0) {
-            json_decref(request);
-            return -call->err.code;
-        }
+    if (json_field_flag(call->params, "restore") &&
+        json_object_update_new(request, api_restart_describe_trial(call, entry)) != 0) {
+        json_decref(request);
+        return -call->err.code;
     }
     json_object_update_missing(request, (json_t *)(uintptr_t)call->params);
     call->result = api_ask_worker(call, "snapshots", request, "reading the machine's pool");

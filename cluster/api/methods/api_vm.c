@@ -465,9 +465,10 @@ int api_vm_delete(struct api_call *call, struct change *change)
                          keeps_disks ? DELETE_NO_DISKS
                          : all_disks ? DELETE_ALL_DISKS
                                      : DELETE_NEXT_DISKS);
-    if (backup_restore_note_deletion(call, entry, change) || api_disks_check_clones(call, entry))
+    if (backup_restore_note_deletion(call, entry, change))
         return -call->err.code;
-    return keeps_disks ? 0 : api_disks_check_deletion(call, entry, all_disks);
+    const bool has_disks = all_disks || tombstone_deletes_disk_of(entry, &entry->machine);
+    return api_disks_check_deletion(call, entry, has_disks && !keeps_disks);
 }
 
 static int refuse_migration(struct api_call *call, const struct machine_entry *entry,

@@ -41,7 +41,7 @@ static void print_voters(const json_t *status)
         down += !alive;
         between = ", ";
     }
-    if (json_is_true(json_object_get(status, "on_confirmations")))
+    if (json_field_flag(status, "on_confirmations"))
         printf("): the store doesn't answer\n");
     else if (may_fail == 1)
         printf("): any one%s may fail\n", down ? " more" : "");
@@ -120,7 +120,7 @@ static void cluster_print_status(const json_t *result)
     print_voters(result);
     cluster_print_room(result);
     cluster_print_balance(result);
-    if (json_is_true(json_object_get(settings, "held")))
+    if (json_field_flag(settings, "held"))
         print_hold(result);
     printf("lease     %.1f s, machines stop after %.1f s\n",
            (double)output_number_of(settings, "lease_ns") / 1e9,
@@ -130,12 +130,12 @@ static void cluster_print_status(const json_t *result)
             "          changing to %.1f s and %.1f s, when all hosts have taken the first step\n",
             (double)output_number_of(settings, "next_lease_ns") / 1e9,
             (double)output_number_of(settings, "next_deadline_ns") / 1e9);
-    if (json_is_true(json_object_get(result, "on_confirmations")))
+    if (json_field_flag(result, "on_confirmations"))
         printf("failsafe  %sthe machines of '%s' run on confirmations of all other hosts%s; this "
                "status may be old\n",
                style_begin(STYLE_BAD, stdout), output_text_of(result, "host"),
                style_end(STYLE_BAD, stdout));
-    else if (json_is_true(json_object_get(settings, "failsafe")))
+    else if (json_field_flag(settings, "failsafe"))
         printf("failsafe  on: without the store, machines continue while all hosts confirm each "
                "other\n");
     const json_t *warning;
@@ -156,9 +156,9 @@ static bool is_degraded(const json_t *result)
     }
     return output_number_of(result, "hosts_alive") < output_number_of(result, "hosts") ||
            output_number_of(result, "voters_alive") < output_number_of(result, "voters") ||
-           json_is_true(json_object_get(result, "on_confirmations")) ||
+           json_field_flag(result, "on_confirmations") ||
            json_array_size(json_object_get(result, "warnings")) ||
-           json_is_true(json_object_get(json_object_get(result, "settings"), "held"));
+           json_field_flag(json_object_get(result, "settings"), "held");
 }
 
 static int status_command(const struct subcommand *command, void *values, struct error *err)
@@ -333,8 +333,7 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
     emptying->left = emptying->stuck = 0;
     json_array_foreach (json_object_get(list, "machines"), i, machine) {
         emptying->left++;
-        emptying->stuck +=
-            json_is_true(json_object_get(machine, "stuck")) || cluster_machine_is_lost(machine);
+        emptying->stuck += json_field_flag(machine, "stuck") || cluster_machine_is_lost(machine);
         cluster_print_obstacle(machine, emptying->last);
     }
     json_decref(emptying->last);
@@ -410,7 +409,7 @@ static int drain(const struct subcommand *command, void *values, struct error *e
     json_auto_t *result = NULL;
     json_t *params = json_pack("{s:s}", "host", host);
     if (o->forward_ns != UINT64_MAX)
-        json_object_set_new(params, "forward_ns", json_integer((json_int_t)o->forward_ns));
+        json_field_set_number(params, "forward_ns", o->forward_ns);
     int r = daemon_call(&o->common, "cluster.drain", params, &result, err);
     uint64_t disks = output_number_of(result, "disk_bytes");
     if (!r && o->common.format == OUTPUT_JSON)

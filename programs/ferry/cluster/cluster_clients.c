@@ -119,14 +119,13 @@ static void add_client(struct table *table, const json_t *client)
     char ends[32];
     time_t when = (time_t)output_number_of(client, "ends");
     utc_format((uint64_t)when, "%Y-%m-%d %H:%M", ends, sizeof(ends));
-    const char *state = json_is_true(json_object_get(client, "revoked")) ? "revoked"
-                        : when < time(NULL)                              ? "expired"
-                                                                         : "good";
+    const char *state = json_field_flag(client, "revoked") ? "revoked"
+                        : when < time(NULL)                ? "expired"
+                                                           : "good";
     table_add(table, "%s", output_text_of(client, "name"));
     table_add(table, "%s", output_text_of(client, "tenant"));
     table_add(table, "%s", state);
-    table_add(table, "%s",
-              json_is_true(json_object_get(client, "read_only")) ? "read-only" : "all");
+    table_add(table, "%s", json_field_flag(client, "read_only") ? "read-only" : "all");
     table_add(table, "%s", ends);
     table_add(table, "%s", output_text_of(client, "id"));
 }
