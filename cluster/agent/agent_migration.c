@@ -12,6 +12,10 @@ enum agent_action agent_commit_migration(struct step *s, enum migration_stage st
         agent_forget_migration(s, owner);
     else
         owner->migration.stage = stage;
+    // The source starts to send without reading the records again, so it could miss a new drain.
+    const struct host_entry *target = record_view_host(s->view, owner->migration.target);
+    if (stage == MIGRATION_SWITCHING && target)
+        change_compare(s->change, RECORD_HOST, target->name, target->host.mod);
     return agent_commit(s);
 }
 

@@ -46,10 +46,12 @@ check "the source resumes it, also after a restart of ferryd" await is_resumed
 rm -f "$work"/near3/web.img*
 
 require "another migration is under way" migrate_until agent-before-switching
+sent=$(grep -c "migrates to 'h3'" "$work/log2")
 check "a drain of its target waits for it" refuses "isn't known to be empty" on 1 cluster drain h3 --wait --timeout 1s
 ferryd_continue 2
 check "and cancels it" quiet on 1 cluster drain h3 --wait
 check "so the machine stays where it was" await is_resumed
+check "and was never sent" test "$(grep -c "migrates to 'h3'" "$work/log2")" = "$sent"
 on 1 cluster undrain h3 >/dev/null
 
 echo agent-receives:kill >"$work/point3"
