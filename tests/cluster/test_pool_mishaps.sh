@@ -2,7 +2,7 @@
 # test: check kvm namespaces leases
 # Pools that are full, read-only, given to another owner, or missing in ferryd's options, and restores that are
 # interrupted. Machines keep their data and their failover, and the status and a drain say what is wrong.
-security=
+security='' failure_points=yes
 . tests/lib/hosts.sh
 
 mkdir "$work/all" "$work/own1" "$work/own2" "$work/own3"
@@ -67,42 +67,38 @@ check "in the same process" kill -0 "$process"
 on 1 rm --force --yes mail >/dev/null 2>&1
 
 # ---- interrupted restores ----
-require "a machine has a local disk" create files h2 own:64M
+require "a machine has a local disk" create files h2 own:4M
 disk=$work/own2/$(machine_field files 'description.disks[0].path[4:]')
 quiet on 1 kill files
-head -c 64M /dev/urandom | tee "$work/saved" >"$disk"
+head -c 4M /dev/urandom | tee "$work/saved" >"$disk"
 require "and a snapshot" eval 'quiet on 1 start files && quiet on 1 snapshot files first'
 has_copy() { set -- "$disk".restored* && [ -e "$1" ]; }
-is_copying() { [ -n "$(find "/proc/$worker/fd" -lname "$work/own2/#*" 2>/dev/null)" ]; }
-# Begins a restore, and stops its worker before the commit. A restore that was faster is repeated.
+worker_is_stopped() { worker=$(pgrep -P "$(ferryd_pid 2)" -f " make$") && grep -q '^State:.T' "/proc/$worker/status"; }
+worker_was_signaled() { ! grep -qs '^ShdPnd:.0*$' "/proc/$worker/status"; }
+# Starts a restore whose worker stops between copying the disk and committing.
 hold_restore() {
-    await machine_is files running
+    await machine_is files running || return
     printf changed | dd of="$disk" conv=notrunc 2>/dev/null
+    echo restore-copied:stop >"$work/point2"
     on 1 restore files first --yes >"$work/restore" 2>&1 &
     client=$!
-    until worker=$(pgrep -P "$(ferryd_pid 2)" -f " make$") && is_copying; do
-        kill -0 "$client" 2>/dev/null || return 1
-    done
-    kill -STOP "$worker" && is_copying && return
-    kill -CONT "$worker"
-    wait "$client"
-    return 1
+    await worker_is_stopped && has_copy
 }
-require "a restore is under way" await hold_restore
-# An unfinished copy has no name, so this file stands for a disk that is already copied.
-touch "$disk.restored1"
+require "a restore is under way" hold_restore
 restart_ferryd 2
 check "it succeeds although ferryd is killed" wait "$client"
 invariant "the disk is that of the snapshot" cmp "$disk" "$work/saved"
 check "and no copy is left" not has_copy
-require "another restore is under way" await hold_restore
-check "a kill cancels it" quiet on 1 kill files
+require "another restore is under way" hold_restore
+quiet on 1 kill files &
+killer=$!
+await worker_was_signaled
 kill -CONT "$worker" 2>/dev/null
+check "a kill cancels it" wait "$killer"
 check "the restore fails" not wait "$client"
-check "and removes its copy" await eval '! is_copying && ! has_copy'
+check "and removes its copy" await not has_copy
 check "the machine starts again" quiet on 1 start files
-require "a third restore is under way" await hold_restore
-touch "$disk.restored1"
+require "a third restore is under way" hold_restore
 power_off 2
 quiet on 1 stop files --no-wait
 wait "$client"
