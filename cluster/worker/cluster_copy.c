@@ -31,6 +31,7 @@ struct copying {
     const json_t *copy;
     struct backup_target target;
     struct backup backup; // opened for the first file that needs it
+    const char *source;   // the backup's file that is being restored
     uint64_t printed_ns;
     unsigned count;
     struct copied_file files[FILES_LIMIT];
@@ -49,9 +50,10 @@ static void cluster_copy_show_progress(void *opaque, const char *step, uint64_t 
     fflush(stdout);
 }
 
-static int cluster_copy_from_backup(struct copying *copying, const char *file, int to,
-                                    struct error *err)
+static int cluster_copy_from_backup(void *opaque, int to, struct error *err)
 {
+    struct copying *copying = opaque;
+    const char *file = copying->source;
     const json_t *copy = copying->copy;
     if (!copying->backup.summary &&
         (cluster_backups_ask_target(json_field_text(copy, "runtime_dir"),
@@ -64,7 +66,8 @@ static int cluster_copy_from_backup(struct copying *copying, const char *file, i
         return error_set(err, EPERM,
                          "the backup has a cluster's records, which no machine may get");
     struct free_space space; // filling up the pool would pause the other guests in it
-    if (free_space_measure(to, NULL, &space) == 0 &&
+    struct stat st;
+    if (fstat(to, &st) == 0 && S_ISREG(st.st_mode) && free_space_measure(to, NULL, &space) == 0 &&
         json_field_number(copying->backup.used, file) > space.unused)
         return error_set_errno(err, ENOSPC, "cannot restore %s", file);
     copying->backup.observer =
@@ -113,7 +116,7 @@ static int cluster_copy_write(struct copying *copying, const json_t *entry,
     if (directory[0] != '/' ||
         snprintf(file->path, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX - NAME_MAX)
         return error_set(err, EINVAL, "\"image\": the file '%s' has an invalid directory", name);
-    if (lstat(file->path, &(struct stat){0}) == 0)
+    if (json_object_get(entry, "volume") || lstat(file->path, &(struct stat){0}) == 0)
         return 0;
     int r = pool_make_directory_of(file->path, machine, err)
                 ?: cluster_disk_begin_file(file->path, file->unfinished, err);
@@ -127,9 +130,27 @@ static int cluster_copy_write(struct copying *copying, const json_t *entry,
     r = block_image_lock(file->fd, file->unfinished, false, err);
     if (r)
         return r;
-    return from[0]
-               ? cluster_copy_from_path(from, file->fd, err)
-               : cluster_copy_from_backup(copying, json_field_text(entry, "file"), file->fd, err);
+    copying->source = json_field_text(entry, "file");
+    return from[0] ? cluster_copy_from_path(from, file->fd, err)
+                   : cluster_copy_from_backup(copying, file->fd, err);
+}
+
+static int cluster_copy_write_volume(struct copying *copying, const json_t *entry,
+                                     const json_t *volumes, const struct uuid *machine,
+                                     struct error *err)
+{
+    const char *path = json_field_text(entry, "volume"), *colon = strchr(path, ':');
+    const json_t *volume = colon ? json_list_find(volumes, "name", colon + 1) : NULL;
+    struct pool pool = {.progress = stdout, .fill = cluster_copy_from_backup, .opaque = copying};
+    if (!volume) // the entry is a file, or the disk was removed from the machine
+        return 0;
+    if (pool_from_json(json_object_get(volume, "pool"), &pool, err) || pool.type != &pool_type_lvm)
+        return error_set(err, ENOTSUP,
+                         "cannot restore '%s': on this host, that pool isn't an LVM pool. Choose "
+                         "another one with --pool",
+                         path);
+    copying->source = json_field_text(entry, "file");
+    return pool.type->create(&pool, colon + 1, json_field_number(volume, "size"), machine, err);
 }
 
 // The label says that ferry has made a disk, and so may delete it.
@@ -145,7 +166,8 @@ static int cluster_copy_publish(const struct copied_file *file, const struct mac
     return r;
 }
 
-int cluster_copy_make(const json_t *copy, const struct machine_config *config, struct error *err)
+int cluster_copy_make(const json_t *copy, const json_t *volumes,
+                      const struct machine_config *config, struct error *err)
 {
     const json_t *files = json_object_get(copy, "files");
     const char *directory = json_field_text(copy, "directory");
@@ -160,6 +182,9 @@ int cluster_copy_make(const json_t *copy, const struct machine_config *config, s
     int r = pool_make_directory_of(inside, &config->uuid, err);
     for (size_t i = 0; i < json_array_size(files) && !r; i++)
         r = cluster_copy_write(copying, json_array_get(files, i), &config->uuid, err);
+    for (size_t i = 0; i < json_array_size(files) && !r; i++)
+        r = cluster_copy_write_volume(copying, json_array_get(files, i), volumes, &config->uuid,
+                                      err);
     backup_close(&copying->backup);
     for (unsigned i = 0; i < copying->count; i++) {
         const struct copied_file *file = &copying->files[i];

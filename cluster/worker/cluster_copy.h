@@ -3,7 +3,8 @@
 //
 //   directory    the new directory for the files
 //   files        each has its "name" there, and its source: a "path", or a "file" of the backup.
-//                A disk that returns to another pool has its own "directory"
+//                A disk that returns to another pool has its own "directory", or else
+//                its "volume" in an LVM pool, as POOL:NAME
 //   new_seed     write a seed as "image" describes it
 //   extra_size   for the quota: the bytes of the files that aren't writable disks
 //   location, machine, id   the backup
@@ -30,5 +31,7 @@ static inline const char *cluster_copy_directory_of(const json_t *copy, const js
 }
 
 // Makes the files that don't exist yet, and writes lines about its progress to standard output.
-// Returns 0, or -errno with a message. If a source can't be read, no file is left.
-int cluster_copy_make(const json_t *copy, const struct machine_config *config, struct error *err);
+// Returns 0, or -errno with a message. If a source can't be read, no file is left, and no
+// incomplete volume. `volumes` lists the machine's new volumes, as for volumes_make().
+int cluster_copy_make(const json_t *copy, const json_t *volumes,
+                      const struct machine_config *config, struct error *err);

@@ -273,7 +273,7 @@ static int pull_and_make(struct preparation *p, struct error *err)
 static int cluster_disk_make_copy(struct preparation *p, struct error *err)
 {
     char seed[PATH_MAX];
-    int r = cluster_copy_make(p->copy, &p->config, err);
+    int r = cluster_copy_make(p->copy, p->volumes, &p->config, err);
     if (r || !json_is_true(json_object_get(p->copy, "new_seed")))
         return r;
     snprintf(seed, sizeof(seed), "%s/" CLUSTER_COPY_SEED, json_field_text(p->copy, "directory"));
@@ -302,10 +302,12 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
                                            : cluster_disk_read_description(&p, request, err);
     if (!r)
         r = storage_markers_check(&p.config, markers, err);
+    if (!r && p.copy) // first, or the volumes of restored disks would be created empty
+        r = cluster_disk_make_copy(&p, err);
     if (!r)
         r = volumes_make(p.volumes, &p.config.uuid, stdout, err);
-    if (!r && p.image)
-        r = p.copy ? cluster_disk_make_copy(&p, err) : pull_and_make(&p, err);
+    if (!r && p.image && !p.copy)
+        r = pull_and_make(&p, err);
     managed_disks_read_identities(&p.config);
     if (!r && json_is_string(restore)) {
         signal(SIGTERM, cluster_disk_cancel_restore);

@@ -13,6 +13,7 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
@@ -212,7 +213,14 @@ static int pool_lvm_make(const struct pool *pool, const char *name, uint64_t siz
     return pool_lvm_change(pool, arguments, err);
 }
 
-// Clears a volume, and formats its lease if it is a lease volume. Then the volume can be used.
+static int pool_lvm_fill(const struct pool *pool, const char *path, struct error *err)
+{
+    auto_close int fd = path_open(path, O_WRONLY | O_CLOEXEC | O_EXCL, 0);
+    return fd < 0 ? error_set_errno(err, -fd, "cannot open the new volume '%s'", path)
+                  : pool->fill(pool->opaque, fd, err);
+}
+
+// Clears a volume, writes its lease or its initial contents, and only then marks it as complete.
 static int pool_lvm_finish(const struct pool *pool, const json_t *volume, bool is_lease,
                            struct error *err)
 {
@@ -225,6 +233,12 @@ static int pool_lvm_finish(const struct pool *pool, const json_t *volume, bool i
                   err);
     if (!r && is_lease)
         r = sanlock_lease_format(path, name, err);
+    if (!r && !is_lease && pool->fill) {
+        const char *const undo[] = {"lvremove", "--yes", "--quiet", id, NULL};
+        r = pool_lvm_fill(pool, path, err);
+        if (r)
+            pool_lvm_change(pool, undo, &(struct error){0});
+    }
     return r ? r : pool_lvm_change(pool, arguments, err);
 }
 

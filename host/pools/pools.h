@@ -28,6 +28,10 @@ struct pool {
     const char *host; // this host's name in the cluster, for join(); else NULL
     // create() writes a line here for each step of a long operation. May be NULL.
     FILE *progress;
+    // Optional, and only for LVM. create() calls it to write a new volume's contents durably, and
+    // never calls it for a volume that was already complete. Returns 0 or -errno with a message.
+    int (*fill)(void *opaque, int fd, struct error *err);
+    void *opaque;
 };
 
 struct pool_space {

@@ -23,28 +23,18 @@
 
 // ---- names ----
 
-static int name_volume(struct disk_config *disk, const char *name, uint64_t size, struct error *err)
+int volumes_name_disk(struct disk_config *disk, const char *pool, const char *name,
+                      struct error *err)
 {
-    size_t pool = pool_name_length(disk->path);
-    char *path;
+    char path[PATH_MAX];
     uint32_t number;
     int r = random_bytes(&number, sizeof(number));
     if (r)
         return error_set_errno(err, -r, "random bytes");
-    if (disk->size || disk->base)
-        return error_set(
-            err, EINVAL,
-            "disk '%s' is a new volume of that size, so it can't have another size or a base",
-            disk->path);
     // The machine's name may have a tenant prefix: TENANT/NAME.
-    const char *last = strrchr(name, '/');
-    if (asprintf(&path, "%.*s:%s-%08x", (int)pool, disk->path, last ? last + 1 : name,
-                 (unsigned)number) < 0)
-        return error_set(err, ENOMEM, "out of memory");
-    free(disk->path);
-    disk->path = path;
-    disk->size = size;
-    return 0;
+    snprintf(path, sizeof(path), "%.*s:%s-%08x", (int)strcspn(pool, ":"), pool, basename(name),
+             number);
+    return machine_config_set_text(&disk->path, path, err);
 }
 
 int volumes_choose_names(struct machine_config *config, const char *name, struct error *err)
@@ -54,8 +44,15 @@ int volumes_choose_names(struct machine_config *config, const char *name, struct
         struct disk_config *disk = &config->disks[i];
         size_t pool = pool_name_length(disk->path);
         uint64_t size;
-        if (pool && units_parse_size(disk->path + pool + 1, &size) == 0 && size)
-            r = name_volume(disk, name, size, err);
+        if (!pool || units_parse_size(disk->path + pool + 1, &size) != 0 || !size)
+            continue;
+        if (disk->size || disk->base)
+            return error_set(
+                err, EINVAL,
+                "disk '%s' is a new volume of that size, so it can't have another size or a base",
+                disk->path);
+        disk->size = size;
+        r = volumes_name_disk(disk, disk->path, name, err);
     }
     return r;
 }

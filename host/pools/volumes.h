@@ -11,6 +11,9 @@
 
 // Gives each disk "POOL:SIZE" a new volume's name, POOL:NAME-1f2e3d4c. `name` is the machine's.
 int volumes_choose_names(struct machine_config *config, const char *name, struct error *err);
+// Does the same for one disk. `pool` is "POOL" or "POOL:...". Returns 0 or -errno with a message.
+int volumes_name_disk(struct disk_config *disk, const char *pool, const char *name,
+                      struct error *err);
 
 // The functions below run on hosts, in processes of their own, because storage can hang.
 //

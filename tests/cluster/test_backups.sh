@@ -4,12 +4,13 @@
 security=
 . tests/lib/hosts.sh
 . tests/lib/cluster_copies.sh
+. tests/lib/lvm.sh
 echo "a very secret password" >"$work/password"
 echo --metrics 10.77.0.1:7002 >>"$work/facts1"
 mkdir "$work/tiny"
 mount -t tmpfs -o size=256K tmpfs "$work/tiny" || skip_all "the whole script" "no permission to mount"
 at_exit 'umount --lazy "$work/tiny"'
-echo "--host-pool tiny=$work/tiny,local" >>"$work/facts1"
+echo "--host-pool tiny=$work/tiny,local --host-pool fast=lvm:$group,local" >>"$work/facts1"
 lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # with 2 s, migrations fail on a busy computer
 require "two hosts form a cluster" hosts_start 2 1
 nas=$work/nas
@@ -113,6 +114,29 @@ says "and return to their own pools" 0 "data:rest-*near:rest-*" machine_field re
 check "from which they can migrate" quiet on 1 vm migrate rest --wait
 quiet on 1 vm delete some rest --wait
 check "both directories are deleted with the machine" await eval '[ -z "$(find "$work" -name "rest-*")" ]'
+
+# ---- LVM ----
+if lvm_works; then
+    volume_of() { disk_of "$@" | sed "s,^fast:,/dev/$group/,"; }
+    has_no_volumes() { [ -z "$(find "/dev/$group" "$work/pool" -name "$1-*")" ]; }
+    require "a machine has two volumes" eval 'create lv idle --disk fast:4M --disk fast:4M && quiet on 1 vm kill lv'
+    dd if="$work/raw" of="$(volume_of lv 1)" bs=1M seek=1 conv=fsync status=none
+    quiet on 1 backup lv --to "$nas"
+    pack=$(ls -S "$nas"/data/*/* | head -n 1) # the one with the random data
+    cp "$pack" "$work/pack"
+    dd if=/dev/zero of="$pack" bs=1K seek=300 count=1 conv=notrunc status=none
+    check "a damaged backup isn't restored" refuses "disk1" on 1 vm backup restore lv --name lv2
+    check "and leaves no incomplete volume" await test ! -e "$(volume_of lv2 1)"
+    quiet on 1 vm delete lv2 --wait
+    cp "$work/pack" "$pack"
+    check "an operator restores the intact backup" quiet as olga backup restore lv --name lv3
+    says "into new volumes" 0 "fast:lv3-*fast:lv3-*" machine_field lv3 'description.disks[].path'
+    for i in 0 1; do
+        invariant "with the data of disk$i" cmp "$(volume_of lv $i)" "$(volume_of lv3 $i)"
+    done
+    quiet on 1 vm delete lv lv3 --wait
+    check "which are deleted with the machines" await has_no_volumes 'lv*'
+fi
 
 # ---- its host is lost ----
 truncate -s 1M "$work/near2/cd.iso"

@@ -3,22 +3,9 @@
 # Machines get new disks in the hosts' storage pools, and their deletion removes them: in a directory, and in a volume group
 # of LVM that only one host has. The group is one of tests/machine/cli/lvm_stand_in.sh.
 . tests/lib/hosts.sh
+. tests/lib/lvm.sh
 
-group=ferrytest$$ LVM_STAND_IN=$work/lvm
-mkdir -p "$work/pool" "$work/bin" "$LVM_STAND_IN/$group"
-for program in lvs vgs lvcreate lvextend lvremove lvchange; do
-    ln -s "$root/tests/machine/cli/lvm_stand_in.sh" "$work/bin/$program"
-done
-echo $((64 << 20)) >"$LVM_STAND_IN/$group/total"
-PATH=$work/bin:$PATH
-export PATH LVM_STAND_IN
-pools_cleanup() {
-    for volume in /dev/"$group"/*; do
-        losetup -d "$(readlink "$volume")" 2>/dev/null
-    done
-    rm -rf "/dev/${group:?}"
-}
-at_exit pools_cleanup
+mkdir "$work/pool"
 mkdir "$work/near1" "$work/near2" # a directory that each host has for itself
 facts 1 --host-pool "data=$work/pool" --host-pool "fast=lvm:$group,local" --host-pool "near=$work/near1,local"
 facts 2 --host-pool "data=dir:$work/pool" --host-pool "near=$work/near2,local"
@@ -157,7 +144,7 @@ check "a drain says if such a machine can't leave" refuses "still: it can't leav
 on 1 cluster undrain h1
 on 1 vm delete still --wait >"$work/output" 2>&1
 
-if lvcreate --name probe --size 1048576b "$group" 2>/dev/null && lvremove "$group/probe"; then
+if lvm_works; then
     check "a machine with a volume of LVM" create db fast:8M
     check "runs on the host that has the group" test "$(machine_field db host)" = h1
     check "the volume is there" has_volumes "/dev/$group" db 1

@@ -17,10 +17,11 @@
 #include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"
 #include "host/backups/backup.h"
 #include "host/disks/inventory.h"
-#include "host/pools/pools.h"
+#include "host/pools/volumes.h"
 #include "vmm/config/claimed_settings.h"
 #include "vmm/config/machine_offer.h"
 
@@ -407,23 +408,58 @@ static bool restore_host_is_alive(const struct restoring *restoring, const json_
     return entry && !entry->status.fenced;
 }
 
-// Returns the requested pool, or else the directory pool that a writable disk was in if a live host
-// still has it. Returns NULL if there is neither. `disk` may be NULL.
-static const char *restore_choose_pool(const struct restoring *restoring,
-                                       const struct machine_config *present,
-                                       const struct disk_config *disk)
+static bool restore_is_lvm(const json_t *pool)
 {
-    const char *requested = api_text(restoring->call, "pool");
-    if (requested || !disk || disk->read_only)
-        return requested;
+    return strcmp(json_field_text(pool, "type"), pool_type_lvm.name) == 0;
+}
+
+// Returns the pool that a writable disk was in, and sets *host to a live host that still has it.
+// Returns NULL if there is none, or if the caller chose a pool. Backups never contain RBD disks.
+static const json_t *restore_find_own_pool(const struct restoring *restoring,
+                                           const struct machine_config *present,
+                                           const struct disk_config *disk, const json_t **host)
+{
+    if (api_text(restoring->call, "pool") || disk->read_only)
+        return NULL;
     const char *path = restore_former_path(restoring, present, disk->number);
     for (size_t i = 0; i < json_array_size(restoring->hosts); i++) {
-        const json_t *host = json_array_get(restoring->hosts, i);
-        const json_t *pool = whereabouts_pool_of(host, path);
-        if (pool && !json_object_get(pool, "type") && restore_host_is_alive(restoring, host))
-            return json_field_text(pool, "name");
+        const json_t *candidate = json_array_get(restoring->hosts, i);
+        const json_t *pool = whereabouts_pool_of(candidate, path);
+        if (pool && (!json_object_get(pool, "type") || restore_is_lvm(pool)) &&
+            restore_host_is_alive(restoring, candidate)) {
+            *host = candidate;
+            return pool;
+        }
     }
     return NULL;
+}
+
+// Returns the pool for the machine's own directory, or NULL for the default. If all disks are
+// volumes, this is a pool on their host, preferably a shared one so that failover still works.
+static const char *restore_choose_pool(const struct restoring *restoring,
+                                       const struct machine_config *present,
+                                       const struct machine_config *config)
+{
+    const char *name = api_text(restoring->call, "pool");
+    const json_t *host = NULL, *pool;
+    size_t i;
+    for (i = 0; i < config->disk_count; i++) {
+        pool = restore_find_own_pool(restoring, present, &config->disks[i], &host);
+        if (pool && !restore_is_lvm(pool))
+            return json_field_text(pool, "name");
+    }
+    json_array_foreach (json_object_get(host, "pools"), i, pool) {
+        if (!json_object_get(pool, "type") && !json_object_get(pool, "error") &&
+            (!name || json_field_flag(pool, "shared")))
+            name = json_field_text(pool, "name");
+    }
+    return name;
+}
+
+static const char *restore_target_of(const json_t *copy, const json_t *file)
+{
+    return json_string_value(json_object_get(file, "volume"))
+               ?: cluster_copy_directory_of(copy, file);
 }
 
 // Returns the first file for which the host has no pool, or not enough space. The free space that
@@ -435,11 +471,12 @@ static const json_t *restore_find_misfit(const struct restoring *restoring, cons
     const json_t *file;
     size_t i;
     json_array_foreach (json_object_get(copy, "files"), i, file) {
-        const json_t *pool = whereabouts_pool_of(host, cluster_copy_directory_of(copy, file));
+        const json_t *pool = whereabouts_pool_of(host, restore_target_of(copy, file));
+        const json_t *sizes = restore_is_lvm(pool) ? restoring->files : restoring->used;
         const char *name = json_field_text(pool, "name");
         const uint64_t size = json_field_number(pool, "size");
         const uint64_t total = json_field_number(totals, name) +
-                               json_field_number(restoring->used, json_field_text(file, "file"));
+                               json_field_number(sizes, json_field_text(file, "file"));
         if (!pool || (size && total > json_field_number(pool, "free") + size / 100))
             return file;
         json_object_set_new(totals, name, json_integer((json_int_t)total));
@@ -459,7 +496,7 @@ static int restore_check_space(const struct restoring *restoring, const json_t *
         if (!file)
             return 0;
     }
-    const char *directory = cluster_copy_directory_of(copy, file);
+    const char *directory = restore_target_of(copy, file);
     return error_set(
         err, ENOSPC,
         "cannot restore '%s': no live host has a pool '%.*s' with enough space. Choose "
@@ -484,8 +521,10 @@ static int restore_plan_boot_file(const struct restoring *restoring, struct copy
                                   const char *file)
 {
     char name[32];
+    const bool is_own = copy_plan_is_own_file(present, *path) ||
+                        (*path && tombstone_is_named_for(*path, restoring->machine.name));
     if (!json_object_get(restoring->files, file) ||
-        (restoring->kind == RESTORE_REPLACES && !copy_plan_is_own_file(present, *path) &&
+        (restoring->kind == RESTORE_REPLACES && !is_own &&
          restore_file_is_shared(restoring, *path)))
         return 0;
     snprintf(name, sizeof(name), POOL_COPIED_PREFIX "%s", file);
@@ -523,29 +562,37 @@ static struct machine_lineage restore_next_lineage(const struct restoring *resto
                                record_client_time_ms(&restoring->call->records));
 }
 
-// A disk that returns to a different pool than the first disk needs a directory there.
+// A disk that returns to a pool other than the machine's needs a directory or a volume there.
 static int restore_plan_disk(const struct restoring *restoring, struct copy_plan *plan,
                              const struct machine_config *present, struct disk_config *disk,
                              struct error *err)
 {
+    const json_t *host, *pool = restore_find_own_pool(restoring, present, disk, &host);
     const char *first = json_field_text(plan->copy, "directory");
-    const char *pool = restore_choose_pool(restoring, present, disk);
     json_auto_t *source = restore_source(restoring, disk->path);
-    json_auto_t *directory = pool ? json_sprintf("%s%s", pool, strchr(first, ':')) : NULL;
-    if (directory && strcmp(json_string_value(directory), first) != 0) {
+    json_auto_t *directory =
+        json_sprintf("%s%s", json_field_text(pool, "name"), strchr(first, ':'));
+    if (pool && !json_equal(directory, json_object_get(plan->copy, "directory"))) {
         if (api_check_format(restoring->call, FORMAT_EDITS, "multi-pool restores"))
             return error_prefix(err, "pass --pool to restore all disks into one pool");
-        json_object_set(source, "directory", directory);
+        if (!restore_is_lvm(pool))
+            json_object_set(source, "directory", directory);
     }
-    if (!pool && !disk->read_only &&
+    if (!pool && !disk->read_only && !api_text(restoring->call, "pool") &&
         pool_name_length(restore_former_path(restoring, present, disk->number)))
         json_array_append_new(
             restoring->notes,
             json_sprintf("disk%u is restored to pool '%.*s', because its original "
-                         "pool is unavailable or isn't a directory",
+                         "pool is unavailable",
                          disk->number, (int)pool_name_length(first), first));
-    return copy_plan_add_disk(plan, disk, json_field_number(restoring->files, disk->path),
-                              json_incref(source), err);
+    int r = copy_plan_add_disk(plan, disk, json_field_number(restoring->files, disk->path),
+                               json_incref(source), err);
+    if (r || !restore_is_lvm(pool))
+        return r;
+    r = volumes_name_disk(disk, json_field_text(pool, "name"), restoring->machine.name, err);
+    if (!r && json_object_set_new(source, "volume", json_string(disk->path)))
+        r = error_set(err, ENOMEM, "out of memory");
+    return r;
 }
 
 static int restore_plan_disks(const struct restoring *restoring, struct copy_plan *plan,
@@ -597,11 +644,9 @@ static int restore_plan(const struct restoring *restoring, struct copy_plan *pla
         copy_plan_begin(plan, present, image ? image : of_host, err) ||
         restore_describe_disks(restoring, present, config, err))
         return -err->code;
-    const struct disk_config *first =
-        machine_config_find_path(config, machine_config_first_disk(config));
     if (copy_plan_choose_directory(plan, restoring->machine.name,
-                                   restore_choose_pool(restoring, present, first), restoring->hosts,
-                                   err) ||
+                                   restore_choose_pool(restoring, present, config),
+                                   restoring->hosts, err) ||
         restore_plan_boot_file(restoring, plan, present, &config->kernel, "kernel") ||
         restore_plan_boot_file(restoring, plan, present, &config->initrd, "initrd"))
         return -err->code;
