@@ -123,7 +123,7 @@ static bool host_storage_is_relied_on(const struct host_storage *storage,
         return !json_object_size(followed) || json_object_get(followed, key);
     }
     for (size_t i = 0; i < all->host_count; i++)
-        if (all->hosts[i].host.mod && all->hosts[i].host.format <= FORMAT_PROOFS)
+        if (all->hosts[i].host.mod && all->hosts[i].host.format < FORMAT_EDITS)
             return true;
     const char *proof = json_field_text(json_object_get(storage->directories, key), "proof");
     for (size_t i = 0; i < all->machine_count && proof[0]; i++)

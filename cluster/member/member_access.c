@@ -32,24 +32,11 @@ static bool find_client(struct member *member, uint64_t id, struct client_record
     return version && client_record_decode(record, mvcc_value(version));
 }
 
-static bool is_a_members_name(struct member *member, const char *name)
-{
-    struct member_record records[RAFT_MEMBERS_MAX];
-    unsigned count = member_list_records(member, records, RAFT_MEMBERS_MAX);
-    for (unsigned i = 0; i < count; i++)
-        if (strcmp(records[i].name, name) == 0)
-            return true;
-    return count == 0; // a member that is just joining has no records yet
-}
-
 static const char *host_fault(struct member *member, const struct tls_subject *subject)
 {
     uint64_t id;
-    // Certificates of older versions carry no id, so only the name identifies the host.
     if (!certificate_id_parse(subject->id, &id))
-        return is_a_members_name(member, subject->name)
-                   ? NULL
-                   : "its host isn't in this cluster (any more)";
+        return "it doesn't contain a host ID";
     return member_was_removed(member, id) ? "its host was removed from the cluster" : NULL;
 }
 

@@ -12,10 +12,6 @@
 // - A voter that has lost the key asks another voter for it.
 // - A member that isn't a voter any more removes the key after a while.
 //
-// Clusters that older versions created have the key in the store. Voters copy it from there. When
-// all voters have it, the leader deletes it from the store, together with the old revisions that
-// still contain it.
-//
 // With etcd, the key is stored with the other data. Anyone who can read that data can also write
 // it, and so already controls the machines.
 //
@@ -39,23 +35,15 @@
 
 enum { AGAIN_MS = 500, NO_VOTER_SECONDS = 10 };
 
-static const struct store_bytes old_key = {(const uint8_t *)MEMBER_CA_KEY_KEY,
-                                           sizeof(MEMBER_CA_KEY_KEY) - 1};
-
 struct ca {
     char *key; // NULL: this member doesn't have the key
     // The key that is being written. If it is NULL while `working`, the file is being removed.
     char *writing;
     uv_work_t work;
-    bool working, clear_past;
+    bool working;
     int failed;
     uint64_t no_voter_since; // the tick in which this member was last known to be a voter
 };
-
-static const struct mvcc_version *key_in_store(struct member *member)
-{
-    return member_stored(member, old_key.data, old_key.length);
-}
 
 static bool is_voter(struct member *member, uint64_t id)
 {
@@ -183,15 +171,16 @@ static bool load_pair(struct member *member, struct certificate_pair *ca)
 {
     const struct mvcc_version *version =
         member_stored(member, MEMBER_CA_CERTIFICATE_KEY, sizeof(MEMBER_CA_CERTIFICATE_KEY) - 1);
-    const struct mvcc_version *old = key_in_store(member);
+    const struct mvcc_version *in_etcd =
+        member_stored(member, MEMBER_CA_KEY_KEY, sizeof(MEMBER_CA_KEY_KEY) - 1);
     *ca = (struct certificate_pair){0};
     if (!version)
         return false;
     ca->certificate = strndup((const char *)version->value, version->length);
     if (member->ca->key)
         ca->key = strdup(member->ca->key);
-    else if (old)
-        ca->key = strndup((const char *)old->value, old->length);
+    else if (in_etcd)
+        ca->key = strndup((const char *)in_etcd->value, in_etcd->length);
     if (ca->certificate && ca->key)
         return true;
     certificate_pair_free(ca);
@@ -285,61 +274,17 @@ bool member_ca_take_frame(struct member *member, uint64_t from, struct peer *pee
 
 // ---- keeping the key ----
 
-// All voters have the key, so the leader deletes it from the store, and compacts the old revisions
-// that contain it.
-static void clear_store(struct member *member)
-{
-    struct store_op op = {.kind = STORE_DELETE, .key = old_key};
-    struct store_txn txn = {.then = &op, .then_count = 1};
-    if (key_in_store(member)) {
-        member->ca->clear_past = member_propose_txn(member, &txn, NULL) == STORE_OK;
-        return;
-    }
-    if (!member->ca->clear_past)
-        return;
-    struct byte_writer command;
-    byte_writer_init(&command);
-    store_command_compact(&command, member->state_machine->mvcc.revision);
-    member->ca->clear_past = member_propose(member, &command, NULL) != STORE_OK;
-}
-
-static void check_as_leader(struct member *member)
-{
-    struct raft_status status;
-    bool all = true;
-    raft_inspect(member->raft, &status);
-    if (status.role != RAFT_LEADER || !member->ca->key)
-        return;
-    for (unsigned i = 0; i < status.configuration->count; i++) {
-        const struct raft_member *one = &status.configuration->members[i];
-        if (one->id == member->id || !(one->roles & (RAFT_VOTER | RAFT_VOTER_OLD)))
-            continue;
-        struct peer *peer = member_peer_find(member, one->id);
-        bool held = peer && (member_peer_abilities(peer) & PEER_HOLDS_CA);
-        if (peer && !held)
-            send_key(member, peer);
-        all = all && held;
-    }
-    if (all)
-        clear_store(member);
-}
-
 void member_ca_tick(struct member *member)
 {
     if (!member->options.own_tls || member->ca->working ||
         member->ticks % (again_ticks(member) + 1))
         return;
-    const struct mvcc_version *old = key_in_store(member);
     bool voter = is_voter(member, member->id);
     if (voter)
         member->ca->no_voter_since = member->ticks;
-    if (voter && !member->ca->key && old)
-        member_ca_take_key(member, old->value, old->length);
-    else if (voter && !member->ca->key)
+    if (voter && !member->ca->key)
         member_peers_send_frame(member, PEER_HOLDS_CA, PROTOCOL_CA_WANTED, NULL, 0);
     else if (member->ca->key &&
              member->ticks - member->ca->no_voter_since > member_ticks_of(member, NO_VOTER_SECONDS))
         start_work(member); // without a key to write, this removes the file
-    else
-        check_as_leader(member);
 }

@@ -55,8 +55,7 @@ static bool member_renew_is_due(struct member *member)
         member->renewal->known = true;
     }
     const struct tls_subject *own = &member->renewal->subject;
-    // Certificates of older versions carry no id, so they are renewed at once.
-    return !own->id[0] || certificate_is_due(own->begins, own->ends);
+    return certificate_is_due(own->begins, own->ends);
 }
 
 // ---- installing the new certificate ----

@@ -712,21 +712,14 @@ enum { RECORD_KEY_SIZE = 24 + RECORD_NAME_SIZE };
 //   of the record, and show the machine to everybody.
 // - Settings with the failsafe mode have version 4. An older manager would fence hosts that rely on
 //   confirmations.
-// No record has version 5 yet. A host that reports version 5 can also take part in migrations with
-// copies of disks.
+// The missing numbers announced capabilities that every supported host has.
 enum {
     FORMAT_VERSION = 1,
     FORMAT_UNBOUNDED = 2,
     FORMAT_TENANT = 3,
     FORMAT_FAILSAFE = 4,
-    FORMAT_COPIES = 5,
-    FORMAT_IMAGES = 6,    // capability only: the host runs image jobs
-    FORMAT_LIFTS = 7,     // capability only: the host can restore a lifted deadline
     FORMAT_NETWORKS = 8,  // machines with addresses, which an older host would forget
-    FORMAT_BACKUPS = 9,   // capability only: the host makes and restores backups and clones
-    FORMAT_PENDING = 10,  // capability only: a clone's pending changes wait for its second start
     FORMAT_RESTARTS = 10, // machines with an end request, which an older host would forget
-    FORMAT_PROOFS = 10,   // capability only: the host proves its shared storage
     FORMAT_EDITS = 11,    // capability only: saved link states, and disks that grow at boot
     FORMAT_NEWEST = FORMAT_EDITS
 };

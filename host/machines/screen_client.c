@@ -8,14 +8,6 @@
 
 enum { CALL_MS = 30000, RGB_SIZE = 3 };
 
-int screen_client_check(const struct control_client *machine, struct error *err)
-{
-    return control_client_has_feature(machine, "screen")
-               ? 0
-               : error_set(err, ENOTSUP,
-                           "the machine has no screen: it runs with an older version of ferry");
-}
-
 static int screen_client_connect(struct control_client *machine, const char *method,
                                  struct error *err)
 {
@@ -32,8 +24,7 @@ static int screen_client_connect(struct control_client *machine, const char *met
 
 int screen_client_vnc(struct control_client *machine, const char *name, struct error *err)
 {
-    int r = screen_client_check(machine, err);
-    auto_close int stream = r ? r : screen_client_connect(machine, "screen.watch", err);
+    auto_close int stream = screen_client_connect(machine, "screen.watch", err);
     return stream < 0 ? stream : vnc_server_start(stream, name, err);
 }
 
@@ -47,8 +38,7 @@ int screen_client_press(struct control_client *machine, const uint32_t *keys, un
                         uint64_t hold_ns, struct error *err)
 {
     const struct timeval limit = {.tv_sec = CALL_MS / 1000};
-    int r = screen_client_check(machine, err);
-    auto_close int stream = r ? r : screen_client_connect(machine, "screen.watch", err);
+    auto_close int stream = screen_client_connect(machine, "screen.watch", err);
     if (stream < 0)
         return stream;
     bool is_sent = true;

@@ -4,8 +4,6 @@
 #include "base/control/control_client.h"
 #include "vmm/screen/screen_stream.h"
 
-// Returns -ENOTSUP with a message if the machine's process is too old to have a screen.
-int screen_client_check(const struct control_client *machine, struct error *err);
 // Both functions are for machines of this host, and return a socket, or -errno with a message.
 // screen_client_picture()'s socket delivers one picture (vmm/screen/screen_stream.h).
 // screen_client_vnc() starts a VNC server for one viewer, so no other thread may run.

@@ -4,7 +4,6 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "devices/screen/key_text.h"
-#include "host/machines/screen_client.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/text/output.h"
@@ -21,7 +20,7 @@ static int type_one(struct machine_link *link, void *opaque, struct error *err)
 {
     struct type_options *o = opaque;
     uint64_t progress = clock_monotonic_ns();
-    int r = screen_client_check(link->client, err);
+    int r = 0;
     while (r == 0) {
         json_auto_t *result = NULL;
         r = machine_link_call(link, "type", json_pack("{s:s}", "text", o->rest), &result, err);

@@ -27,7 +27,7 @@ static void set_host(const char *name, const char *facts, bool fenced, bool drai
     *host = (struct host_record){.cpus = 4,
                                  .memory = 1000,
                                  .draining = draining,
-                                 .format = FORMAT_COPIES,
+                                 .format = FORMAT_NEWEST,
                                  .facts = (char *)(uintptr_t)(facts ? facts : "{}")};
     struct host_status_record *status = &change_put(&change, RECORD_HOST_STATUS, name)->host_status;
     *status = (struct host_status_record){.incarnation = 2, .fenced = fenced};

@@ -21,9 +21,6 @@ static int screen_link_proxied(struct machine_link *link, const char *method, st
 
 int screen_link_vnc(struct machine_link *link, struct error *err)
 {
-    int r = screen_client_check(link->client, err);
-    if (r)
-        return r;
     if (link->is_proxied)
         return screen_link_proxied(link, "screen.connect", err);
     return screen_client_vnc(link->client, link->name, err);
@@ -31,9 +28,6 @@ int screen_link_vnc(struct machine_link *link, struct error *err)
 
 int screen_link_picture(struct machine_link *link, struct error *err)
 {
-    int r = screen_client_check(link->client, err);
-    if (r)
-        return r;
     if (link->is_proxied)
         return screen_link_proxied(link, "screenshot", err);
     return screen_client_picture(link->client, err);
