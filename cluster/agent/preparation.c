@@ -85,12 +85,10 @@ static int preparation_start_worker(struct preparation *preparation,
     json_auto_t *request = machine_config_to_request(&description->config, err);
     if (!request)
         return -err->code;
-    if (json_object_update_new(request,
-                               json_pack("{s:O*, s:O*, s:s*, s:o*}", "image", description->image,
-                                         "volumes", task->volumes, "restore", task->restore,
-                                         "cluster", json_deep_copy(machines->cluster))))
-        return error_set(err, ENOMEM, "out of memory");
-    if (json_object_set(request, "markers", task->markers))
+    if (json_object_update_new(
+            request, json_pack("{s:O*, s:O*, s:s*, s:o*, s:O}", "image", description->image,
+                               "volumes", task->volumes, "restore", task->restore, "cluster",
+                               json_deep_copy(machines->cluster), "markers", task->markers)))
         return error_set(err, ENOMEM, "out of memory");
     if (task->restore &&
         json_object_set_new(request, "runtime_dir", json_string(machines->dir.path)))

@@ -249,7 +249,7 @@ struct operation_status operation_check(const struct record_view *view,
     }
     if (strcmp(method, "cluster.drain") == 0)
         return check_drain(view, operation);
-    if (!operation->uuid[0] || !method[0])
+    if (!operation->uuid[0])
         return done();
     if (host_is_cluster(operation->host))
         return operations_check_outbound(view, entry, operation);
@@ -407,10 +407,7 @@ static int take_loaded(void *context, struct record *record, uint64_t written_ms
     struct open_operations *operations = loading->operations;
     memcpy(operations->after, record->key.name, sizeof(operations->after));
     operations->read++;
-    // A record without a method is from an older version, which stored only finished requests.
-    bool open =
-        record->value.operation.state == OPERATION_RUNNING && record->value.operation.method[0];
-    if (open) {
+    if (record->value.operation.state == OPERATION_RUNNING) {
         open_operations_take(operations, record);
     } else if (age > kept_ms(operations) && (int64_t)age > 0) {
         memcpy(loading->old[loading->old_count], record->key.name, RECORD_NAME_SIZE);

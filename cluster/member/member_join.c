@@ -41,14 +41,6 @@ static bool token_key(uint8_t key[TOKEN_KEY_SIZE], const char *secret)
     return true;
 }
 
-static void certificate_key(uint8_t key[CERTIFICATE_KEY_SIZE], uint64_t id)
-{
-    char digits[17];
-    snprintf(digits, sizeof(digits), "%016" PRIx64, id);
-    memcpy(key, "\0certificate/", CERTIFICATE_PREFIX);
-    memcpy(key + CERTIFICATE_PREFIX, digits, 16);
-}
-
 // The clock only affects what the leader proposes. Applying the log doesn't depend on it.
 static bool has_expired(const struct mvcc_version *token)
 {
@@ -209,7 +201,7 @@ static enum store_status propose_admission(struct member *member, const struct r
         client_host_key(a->member_key, a->record.id);
         a->member_key_length = CLIENT_HOST_KEY_SIZE;
     }
-    certificate_key(a->certificate_key, a->record.id);
+    protocol_id_key(a->certificate_key, "\0certificate/", CERTIFICATE_PREFIX, a->record.id);
     const struct store_bytes token = {a->token_key, TOKEN_KEY_SIZE};
     const struct store_bytes member_bytes = {a->member_key, a->member_key_length};
     const struct store_bytes certificate = {a->certificate_key, CERTIFICATE_KEY_SIZE};

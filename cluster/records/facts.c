@@ -233,14 +233,11 @@ bool facts_pool_has_copies(const json_t *pool)
 
 const json_t *facts_find_pool(const json_t *facts, const char *path)
 {
-    const json_t *pool;
-    size_t i, length = path ? pool_name_length(path) : 0;
-    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
-        const char *name = json_string_value(json_object_get(pool, "name"));
-        if (length && name && strlen(name) == length && memcmp(name, path, length) == 0)
-            return pool;
-    }
-    return NULL;
+    char name[NAME_LIMIT + 1];
+    if (!path || !pool_name_length(path))
+        return NULL;
+    snprintf(name, sizeof(name), "%.*s", (int)pool_name_length(path), path);
+    return json_list_find(json_object_get(facts, "pools"), "name", name);
 }
 
 // A user-named file in a directory pool isn't a volume: the machine creates it when it starts.

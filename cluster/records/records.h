@@ -623,8 +623,8 @@ enum operation_state {
 // its ID has no further effect. cluster/manager/operations.h tracks the operation until it ends.
 struct operation_record {
     uint64_t mod;
-    char uuid[UUID_TEXT_SIZE];   // of its machine, or ""
-    char method[32];             // "" from older versions, for machines that were created
+    char uuid[UUID_TEXT_SIZE]; // of its machine, or ""
+    char method[32];
     char name[NAME_LIMIT + 1];   // of its machine or host, or ""
     char host[NAME_LIMIT + 1];   // the target of a migration, or ""
     char before[UUID_TEXT_SIZE]; // ID of the last migration before the request, or ""

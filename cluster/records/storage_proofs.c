@@ -204,17 +204,6 @@ const struct host_entry *storage_surveyor(const struct record_view *view)
 
 // ---- machines ----
 
-json_t *storage_split(const char *proofs)
-{
-    json_t *list = json_array();
-    while (*proofs) {
-        const size_t length = strcspn(proofs, " ");
-        json_array_append_new(list, json_stringn(proofs, length));
-        proofs += length + (proofs[length] == ' ');
-    }
-    return list;
-}
-
 bool storage_has_all(const json_t *proofs, const json_t *needed)
 {
     for (size_t i = 0; i < json_array_size(needed); i++)

@@ -51,8 +51,6 @@ const json_t *storage_old_entry(const json_t *directories, const char *name);
 const json_t *storage_entry_of(const json_t *directories, const json_t *pool, const char *name);
 // Returns a new list of the proofs that a host has.
 json_t *storage_proofs_of_host(const struct host_entry *host, bool with_failing_pools);
-// Returns a new list of the proofs in a record, which are separated by spaces.
-json_t *storage_split(const char *proofs);
 // Whether `needed` isn't empty, and `proofs` has all of its elements.
 bool storage_has_all(const json_t *proofs, const json_t *needed);
 uint64_t storage_hash(uint64_t hash, const char *text);

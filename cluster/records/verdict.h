@@ -13,7 +13,6 @@ enum verdict_kind {
     VERDICT_IN_PROGRESS, // the cluster is on its way, and needs no help
     VERDICT_UNKNOWN,     // there is no present observation
     VERDICT_STUCK,       // nothing will improve until an operator acts
-    VERDICT_KINDS
 };
 
 struct verdict {

@@ -226,7 +226,7 @@ const struct host_entry *whereabouts_declared(struct whereabouts *where,
     whereabouts_free(where);
     *where = (struct whereabouts){.texts = json_array(),
                                   .present = json_array(),
-                                  .recorded = storage_split(owner->disks.proofs)};
+                                  .recorded = json_list_split(owner->disks.proofs, ' ')};
     cluster_description_parse(&where->description, text, NULL);
     name = name ?: whereabouts_holder(owner);
     if (!name[0] && !owner->ran) // a new clone's files come from its template

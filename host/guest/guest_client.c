@@ -345,19 +345,6 @@ int guest_client_check_port(const struct control_client *control, struct error *
                            "one, unless they have --agent off");
 }
 
-static int client_connect(struct control_client *control, struct error *err)
-{
-    int ends[2];
-    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "creating a socket");
-    int r = control_client_call(control, "guest.connect", json_pack("{s:{s:i}}", "socket", "fd", 0),
-                                ends, 1, ACCESS_TIMEOUT_MS, NULL, err);
-    close(ends[0]);
-    if (r)
-        close(ends[1]);
-    return r ? r : ends[1];
-}
-
 int guest_client_open(struct guest_client **client, const struct runtime_dir *dir, const char *name,
                       struct error *err)
 {
@@ -365,7 +352,8 @@ int guest_client_open(struct guest_client **client, const struct runtime_dir *di
     int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &control, err);
     if (r)
         return r;
-    int fd = guest_client_check_port(control, err) ?: client_connect(control, err);
+    int fd = guest_client_check_port(control, err)
+                 ?: machine_client_open_stream(control, "guest.connect", ACCESS_TIMEOUT_MS, err);
     control_client_close(control);
     return fd < 0 ? fd : client_create(client, fd, NULL, NULL, err);
 }

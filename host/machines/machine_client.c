@@ -1,6 +1,7 @@
 #include "host/machines/machine_client.h"
 
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -148,6 +149,20 @@ int machine_client_call(const struct runtime_dir *dir, const char *name, const c
                         json_t **result, struct error *err)
 {
     return machine_client_send(dir, name, method, NULL, result, err);
+}
+
+int machine_client_open_stream(struct control_client *machine, const char *method, int timeout_ms,
+                               struct error *err)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
+        return error_set_errno(err, errno, "creating a socket");
+    int r = control_client_call(machine, method, json_pack("{s:{s:i}}", "socket", "fd", 0), ends, 1,
+                                timeout_ms, NULL, err);
+    close(ends[0]);
+    if (r)
+        close(ends[1]);
+    return r ? r : ends[1];
 }
 
 int machine_client_press(const struct runtime_dir *dir, const char *name, const char *reason,

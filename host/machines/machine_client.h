@@ -26,6 +26,9 @@ int machine_client_connect_agent(const struct runtime_dir *dir, const char *name
 // Connects, calls one method and closes the connection.
 int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
                         json_t **result, struct error *err);
+// Passes a new socket to `method`. Returns its peer for the caller to close, or -errno.
+int machine_client_open_stream(struct control_client *machine, const char *method, int timeout_ms,
+                               struct error *err);
 // Presses the power button for "stop" or "host-shutdown". Returns 0, or -errno with a message.
 int machine_client_press(const struct runtime_dir *dir, const char *name, const char *reason,
                          struct error *err);

@@ -4,27 +4,14 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "host/machines/machine_client.h"
 #include "vmm/screen/vnc_server.h"
 
 enum { CALL_MS = 30000, RGB_SIZE = 3 };
 
-static int screen_client_connect(struct control_client *machine, const char *method,
-                                 struct error *err)
-{
-    int ends[2];
-    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "creating a socket");
-    int r = control_client_call(machine, method, json_pack("{s:{s:i}}", "socket", "fd", 0), ends, 1,
-                                CALL_MS, NULL, err);
-    close(ends[0]);
-    if (r)
-        close(ends[1]);
-    return r ? r : ends[1];
-}
-
 int screen_client_vnc(struct control_client *machine, const char *name, struct error *err)
 {
-    auto_close int stream = screen_client_connect(machine, "screen.watch", err);
+    auto_close int stream = machine_client_open_stream(machine, "screen.watch", CALL_MS, err);
     return stream < 0 ? stream : vnc_server_start(stream, name, err);
 }
 
@@ -38,7 +25,7 @@ int screen_client_press(struct control_client *machine, const uint32_t *keys, un
                         uint64_t hold_ns, struct error *err)
 {
     const struct timeval limit = {.tv_sec = CALL_MS / 1000};
-    auto_close int stream = screen_client_connect(machine, "screen.watch", err);
+    auto_close int stream = machine_client_open_stream(machine, "screen.watch", CALL_MS, err);
     if (stream < 0)
         return stream;
     bool is_sent = true;
@@ -60,7 +47,7 @@ int screen_client_press(struct control_client *machine, const uint32_t *keys, un
 
 int screen_client_picture(struct control_client *machine, struct error *err)
 {
-    return screen_client_connect(machine, "screenshot", err);
+    return machine_client_open_stream(machine, "screenshot", CALL_MS, err);
 }
 
 // Turns the pixels into bytes of red, green and blue, in the same memory.

@@ -17,6 +17,7 @@
 #include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
+#include "base/text/text_list.h"
 #include "host/disks/sanlock_lease.h"
 #include "host/pools/pools.h"
 
@@ -87,15 +88,7 @@ static uint64_t pool_lvm_number_of(const json_t *object, const char *key)
 
 static bool has_tag(const json_t *volume, const char *tag)
 {
-    const char *tags = json_field_text(volume, "lv_tags");
-    size_t length = strlen(tag);
-    while (*tags) {
-        size_t next = strcspn(tags, ",");
-        if (next == length && memcmp(tags, tag, length) == 0)
-            return true;
-        tags += next + (tags[next] == ',');
-    }
-    return false;
+    return text_list_has(json_field_text(volume, "lv_tags"), ',', tag);
 }
 
 static json_t *list_volumes(const struct pool *pool, struct error *err)

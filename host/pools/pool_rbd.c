@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "host/pools/pools.h"
 
@@ -148,9 +149,7 @@ static bool is_of(const struct pool *pool, const char *volume, const struct uuid
     const char *mark = json_string_value(json_object_get(metadata, MARK));
     const char *owner = json_string_value(json_object_get(metadata, OWNER));
     uuid_format(machine, text);
-    bool is =
-        mark && strcmp(mark, text) == 0 && (!owner || strncmp(owner, text, strlen(text)) == 0);
-    return is;
+    return mark && strcmp(mark, text) == 0 && (!owner || strncmp(owner, text, strlen(text)) == 0);
 }
 
 // Ceph itself refuses to remove an image that a client has open, so the removal's check isn't
@@ -198,21 +197,12 @@ static int pool_rbd_space(const struct pool *pool, struct pool_space *out, struc
     struct call call;
     const char *location = begin_call(&call, pool);
     const char *const arguments[] = {"ceph", "--id", call.user, "df", "--format", "json", NULL};
-    char *text = NULL;
+    auto_free char *text = NULL, *name = strndup(location, strcspn(location, "/"));
     int r = pool_run(arguments, PACKAGE, &text, err);
-    json_t *answer = r ? NULL : json_loads(text, 0, NULL), *one;
-    size_t i, length = strcspn(location, "/");
-    free(text);
-    *out = (struct pool_space){0};
-    json_array_foreach (json_object_get(answer, "pools"), i, one) {
-        const char *name = json_string_value(json_object_get(one, "name"));
-        const json_t *stats = json_object_get(one, "stats");
-        if (!name || strlen(name) != length || memcmp(name, location, length) != 0)
-            continue;
-        out->free = (uint64_t)json_integer_value(json_object_get(stats, "max_avail"));
-        out->size = out->free + (uint64_t)json_integer_value(json_object_get(stats, "stored"));
-    }
-    json_decref(answer);
+    json_auto_t *answer = r || !name ? NULL : json_loads(text, 0, NULL);
+    const json_t *entry = json_list_find(json_object_get(answer, "pools"), "name", name);
+    out->free = json_field_number(json_object_get(entry, "stats"), "max_avail");
+    out->size = out->free + json_field_number(json_object_get(entry, "stats"), "stored");
     return r || out->size ? r
                           : error_set(err, ENOENT,
                                       "Ceph reports no information about the pool '%s'", location);

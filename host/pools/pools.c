@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/process/run_program.h"
+#include "base/text/text_list.h"
 #include "host/disks/inventory.h"
 
 static const struct pool_type *const types[] = {&pool_type_dir, &pool_type_lvm, &pool_type_rbd};
@@ -124,13 +125,7 @@ bool pool_removal_includes(const struct pool_removal *removal, const char *path)
     const char *key = pool_volume_key(path);
     if (removal->is_needed && removal->is_needed(removal, path))
         return false;
-    for (const char *at = removal->keys; key && *at; at += strspn(at, " ")) {
-        size_t length = strcspn(at, " ");
-        if (length == strlen(key) && memcmp(at, key, length) == 0)
-            return true;
-        at += length;
-    }
-    return !removal->keys[0];
+    return !removal->keys[0] || (key && text_list_has(removal->keys, ' ', key));
 }
 
 bool pool_visitor_wants(const struct pool_visitor *visitor, const char *name)

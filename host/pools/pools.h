@@ -2,7 +2,7 @@
 //
 // A host has the pools that `ferryd --host-pool NAME=TYPE:WHERE[,local]` names. A disk
 // "POOL:VOLUME" has the path PATH/VOLUME on the host, where PATH is derived by the type from WHERE:
-// a directory, "/dev/GROUP", or the beginning of a server's address.
+// a directory, "/dev/GROUP", or "rbd:POOL".
 //
 // To add a type of storage, write one file with a struct pool_type, and name it in the table of
 // pools.c. Storage can hang. So everything except find() runs only in short-lived processes that

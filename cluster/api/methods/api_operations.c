@@ -106,8 +106,7 @@ int api_operation_find(struct api_call *call)
         r = error_refuse(&call->err, "exists", EEXIST,
                          "the request ID '%s' was already used for a different request (%s of "
                          "'%s'): use another ID",
-                         call->id, operation->method[0] ? operation->method : "vm.create",
-                         operation->name);
+                         call->id, operation->method, operation->name);
     }
     record_free(RECORD_OPERATION, &record.value);
     return r;
@@ -191,7 +190,7 @@ static json_t *operation_json(const struct api_call *call, const struct record *
     const struct operation_record *operation = &record->value.operation;
     json_t *object = json_from_fields((struct json_field[]){
         {"id", json_string(slash ? slash + 1 : record->key.name)},
-        {"method", json_string(operation->method[0] ? operation->method : "vm.create")},
+        {"method", json_string(operation->method)},
         {"name", json_string(operation->name)},
         {"uuid", json_string(operation->uuid)},
         {"state", json_string(operation_state_name(status->state))},
@@ -216,8 +215,7 @@ static int api_operations_check(struct api_call *call, struct record *record,
                                 struct operation_status *status)
 {
     *status = operation_check(&call->view, &record->value.operation);
-    if (record->value.operation.state != OPERATION_RUNNING || status->state == OPERATION_RUNNING ||
-        !record->value.operation.method[0])
+    if (record->value.operation.state != OPERATION_RUNNING || status->state == OPERATION_RUNNING)
         return 0;
     switch (operation_end(&call->records, record, status, &call->err)) {
     case CHANGE_COMMITTED:

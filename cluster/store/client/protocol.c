@@ -18,7 +18,7 @@ static const char client_host_prefix[7] = {0, 'a', 'g', 'e', 'n', 't', '/'};
 
 enum { RECORD_VERSION = 1, CLIENT_REVOKED = 1, CLIENT_READ_ONLY = 2, CERTIFICATE_MAX = 32768 };
 
-static void put_key(uint8_t *key, const char *prefix, size_t length, uint64_t id)
+void protocol_id_key(uint8_t *key, const char *prefix, size_t length, uint64_t id)
 {
     char digits[17];
     snprintf(digits, sizeof(digits), "%016" PRIx64, id);
@@ -28,12 +28,12 @@ static void put_key(uint8_t *key, const char *prefix, size_t length, uint64_t id
 
 void member_key(uint8_t key[MEMBER_KEY_SIZE], uint64_t id)
 {
-    put_key(key, member_prefix, sizeof(member_prefix), id);
+    protocol_id_key(key, member_prefix, sizeof(member_prefix), id);
 }
 
 void member_gone_key(uint8_t key[MEMBER_GONE_KEY_SIZE], uint64_t id)
 {
-    put_key(key, gone_prefix, sizeof(gone_prefix), id);
+    protocol_id_key(key, gone_prefix, sizeof(gone_prefix), id);
 }
 
 bool member_gone_key_parse(struct store_bytes key, uint64_t *id)
@@ -47,12 +47,12 @@ bool member_gone_key_parse(struct store_bytes key, uint64_t *id)
 
 void client_host_key(uint8_t key[CLIENT_HOST_KEY_SIZE], uint64_t id)
 {
-    put_key(key, client_host_prefix, sizeof(client_host_prefix), id);
+    protocol_id_key(key, client_host_prefix, sizeof(client_host_prefix), id);
 }
 
 void client_key(uint8_t key[CLIENT_KEY_SIZE], uint64_t id)
 {
-    put_key(key, client_prefix, sizeof(client_prefix), id);
+    protocol_id_key(key, client_prefix, sizeof(client_prefix), id);
 }
 
 void client_record_encode(struct byte_writer *w, const struct client_record *record)

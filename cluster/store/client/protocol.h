@@ -177,6 +177,8 @@ struct client_record {
 };
 enum { CLIENT_KEY_SIZE = 8 + 16 };
 void client_key(uint8_t key[CLIENT_KEY_SIZE], uint64_t id);
+// Writes `length` bytes of `prefix`, followed by the ID as 16 hexadecimal digits.
+void protocol_id_key(uint8_t *key, const char *prefix, size_t length, uint64_t id);
 void client_record_encode(struct byte_writer *w, const struct client_record *record);
 bool client_record_decode(struct client_record *record, struct store_bytes value);
 

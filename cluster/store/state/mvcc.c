@@ -261,7 +261,6 @@ int mvcc_restored(struct mvcc *mvcc)
     // The ring was empty before mvcc_restore(), so its events are contiguous and can be sorted.
     if (mvcc->event_count)
         qsort(mvcc->events, mvcc->event_count, sizeof(*mvcc->events), event_order);
-    mvcc->pruned = mvcc->compacted;
     if (mvcc->event_count && mvcc_event_at(mvcc, mvcc->event_count - 1)->revision > mvcc->revision)
         return -EBADMSG;
     return 0;
@@ -309,7 +308,6 @@ bool mvcc_prune(struct mvcc *mvcc, size_t budget)
         if (event.key->versions[seen - 1].mod == event.revision)
             key_prune(mvcc, event.key);
     }
-    mvcc->pruned = mvcc->compacted;
     return true;
 }
 

@@ -51,12 +51,11 @@ struct mvcc {
     struct mvcc_tree tree;
     uint64_t revision;         // of the last change; 1 in an empty store
     uint64_t compacted;        // reads below this revision are not possible; 0 at first
-    struct mvcc_event *events; // a ring buffer of the events with revisions > pruned
+    struct mvcc_event *events; // a ring buffer of the events that are not pruned yet
     size_t event_capacity, event_head, event_count;
-    uint64_t pruned; // pruning is complete up to this revision; <= compacted
-    uint64_t bytes;  // of keys and values, with their overhead
-    uint64_t keys;   // in the tree
-    uint64_t live;   // keys that are not deleted
+    uint64_t bytes; // of keys and values, with their overhead
+    uint64_t keys;  // in the tree
+    uint64_t live;  // keys that are not deleted
 };
 
 void mvcc_init(struct mvcc *mvcc);
