@@ -128,7 +128,8 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
     start.markers = markers;
     log_info("machine %s (%s): starting, epoch %lu", machine->name, slot->uuid, start.epoch);
     slot->migration_failure[0] = 0;
-    slot->report.reason[0] = 0; // clear why the previous process ended
+    if (!slot->machine.failures) // otherwise the state is still "failed", and needs its reason
+        slot->report.reason[0] = 0;
     slot->report.searched = false;
     network_driver_check_machine(&driver->networks, entry, &start.obstacle);
     if (local_spawn(&driver->local, &start, &err))
