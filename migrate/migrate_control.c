@@ -286,7 +286,9 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     else if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
         rc = error_set(&err, EBUSY, "can't migrate: the machine is %s", machine_state_name(state));
     else if (machine_space_reason(mc->machine)) // the writes that wait can't migrate
-        rc = error_set(&err, EBUSY, "can't migrate: %s", machine_space_reason(mc->machine));
+        rc = error_set(&err, EBUSY,
+                       "writes are waiting for disk space: free some and retry, or discard them "
+                       "with `ferry kill` and migrate with --offline");
     else if (machine_is_in_doubt(mc->machine))
         rc = error_set(
             &err, EBUSY,

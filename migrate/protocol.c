@@ -63,6 +63,7 @@ const char *migrate_frame_name(uint32_t type)
         [MIGRATE_PING] = "PING",
         [MIGRATE_PONG] = "PONG",
         [MIGRATE_RESULT] = "RESULT",
+        [MIGRATE_FETCH] = "FETCH",
     };
     return type < sizeof(names) / sizeof(names[0]) && names[type] ? names[type]
                                                                   : "an unknown frame";

@@ -7,6 +7,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
 #include "base/log.h"
 #include "migrate/description.h"
 #include "migrate/source_internal.h"
@@ -45,6 +47,47 @@ void source_read_reason(const struct byte_writer *frame, char *out, size_t size)
             *p = '?'; // the text may be printed on a terminal
 }
 
+// Sends a file (machine_image_fd()). A disk's file has no announced size, so its holes are skipped,
+// and an empty piece marks its end.
+static int send_image(struct migration_source *s, unsigned which, uint64_t size, struct error *err)
+{
+    const int fd = machine_image_fd(s->machine, which);
+    const size_t piece = send_rate_piece(&s->snapshot_rate, MIGRATE_IMAGE_CHUNK);
+    auto_free uint8_t *buffer = aligned_alloc(4096, MIGRATE_IMAGE_CHUNK); // for direct I/O
+    struct byte_writer w;
+    byte_writer_init(&w);
+    int rc = 0;
+    for (uint64_t done = 0, n = 1; rc == 0 && (which < 2 ? done < size : n); done += n) {
+        done = which < 2 ? done : file_range_skip_hole(fd, done, size);
+        n = size - done < piece ? size - done : piece;
+        const ssize_t got = n ? pread(fd, buffer, piece, (off_t)done) : 0;
+        if (got < (ssize_t)n) {
+            rc = error_set_errno(err, got < 0 ? errno : EIO, "reading the machine's %s again",
+                                 which < 2 ? "boot files" : "ISO or base image");
+            break;
+        }
+        byte_writer_reset(&w);
+        byte_writer_u8(&w, (uint8_t)which);
+        byte_writer_u64(&w, done);
+        byte_writer_bytes(&w, buffer, n);
+        send_rate_take(&s->snapshot_rate, which < 2 ? 0 : n);
+        rc = source_send(s, MIGRATE_IMAGE, &w, err);
+    }
+    byte_writer_free(&w);
+    return rc;
+}
+
+static int source_serve_fetch(struct migration_source *s, unsigned which, struct error *err)
+{
+    enum { NS_PER_BYTE = 50 }; // the target syncs and hashes the file before it responds
+    const off_t size = lseek(machine_image_fd(s->machine, which), 0, SEEK_END);
+    if (size < 0 || !s->arbiter.present || !(s->offered_disks << 2 >> which & 1))
+        return error_set(err, EPROTO, "the target is missing a file that can't be copied");
+    const int rc = send_image(s, which, (uint64_t)size, err);
+    channel_set_limit(&s->control, SILENCE_LIMIT + s->snapshot_rate.bytes * NS_PER_BYTE);
+    return rc == -EPIPE || rc == -ECONNRESET ? 0 : rc; // the target's reason is read next
+}
+
 // Receives the frame `wanted`. Any other frame is an error; a REFUSE contains the target's reason.
 int source_expect(struct migration_source *s, uint32_t wanted, struct byte_writer *frame,
                   struct error *err)
@@ -53,9 +96,13 @@ int source_expect(struct migration_source *s, uint32_t wanted, struct byte_write
     int rc;
     // During the rounds and the switch, a PONG says that data still arrives.
     const bool is_copying = s->phase == PHASE_ROUNDS || s->phase == PHASE_FROZEN;
-    do
+    bool is_fetch;
+    do {
         rc = channel_receive_frame(&s->control, MIGRATE_TEXT_LIMIT + 4, &type, frame);
-    while (rc == 0 && type == MIGRATE_PONG && is_copying);
+        is_fetch = rc == 0 && type == MIGRATE_FETCH && wanted == MIGRATE_READY && frame->length;
+        if (is_fetch && source_serve_fetch(s, frame->data[0], err) < 0)
+            return -err->code;
+    } while (is_fetch || (rc == 0 && type == MIGRATE_PONG && is_copying));
     if (rc < 0)
         return source_exchange_error(s, rc, "waiting for", err);
     if (type == wanted)
@@ -152,31 +199,6 @@ static void describe_on_main(void *opaque)
         if (machine_image_fd(m, i) >= 0 && fstat(machine_image_fd(m, i), &st) == 0)
             d->image_size[i] = (uint64_t)st.st_size;
     }
-}
-
-static int send_image(struct migration_source *s, unsigned which, uint64_t size, struct error *err)
-{
-    struct byte_writer w;
-    byte_writer_init(&w);
-    int rc = 0;
-    for (uint64_t done = 0; done < size && rc == 0;) {
-        uint64_t left = size - done;
-        size_t n = left < MIGRATE_IMAGE_CHUNK ? (size_t)left : MIGRATE_IMAGE_CHUNK;
-        byte_writer_reset(&w);
-        byte_writer_u8(&w, (uint8_t)which);
-        byte_writer_u64(&w, done);
-        uint8_t *buffer = byte_writer_reserve(&w, n);
-        ssize_t got =
-            buffer ? pread(machine_image_fd(s->machine, which), buffer, n, (off_t)done) : -1;
-        if (got != (ssize_t)n)
-            rc = error_set_errno(err, got < 0 ? errno : EIO, "reading the machine's %s again",
-                                 which == 0 ? "kernel" : "initrd");
-        else
-            rc = source_send(s, MIGRATE_IMAGE, &w, err);
-        done += n;
-    }
-    byte_writer_free(&w);
-    return rc;
 }
 
 static int send_description(struct migration_source *s, struct error *err)
@@ -323,8 +345,8 @@ int source_prepare(struct migration_source *s, struct error *err)
         // broken pipe.
         if (rc == 0 || rc == -EPIPE || rc == -ECONNRESET)
             rc = source_expect(s, MIGRATE_READY, &frame, err);
-        if (rc == -ECONNREFUSED && s->offered_disks && s->target_minor < MIGRATE_MINOR_COPIES)
-            error_prefix(err, "the target's ferry is too old to receive disks: update it");
+        channel_set_limit(&s->control, SILENCE_LIMIT);
+        s->snapshot_rate.bytes = 0; // the result counts only snapshots
     }
     if (rc == 0)
         rc = source_check_disks(s, err);

@@ -6,7 +6,6 @@
 // while the guest is frozen: the ranges that it wrote last, and some others. Read-only disks may be
 // copies. They are compared completely while the guest runs.
 #include <errno.h>
-#include <inttypes.h>
 #include <string.h>
 
 #include "migrate/source_internal.h"
@@ -133,12 +132,11 @@ static int compare_ranges(struct migration_source *s, struct disk_call *call, st
         rc = error_set(err, EPROTO, "the target's comparison doesn't match the request");
     for (unsigned i = 0; rc == 0 && i < call->count; i++)
         if (byte_reader_u32(&r) != call->sums[i] || r.failed)
-            rc = error_set(
-                err, EXDEV,
-                "disk '%s' is another one at the target: its contents differ at byte %" PRIu64
-                ". Both hosts must have the same disk under this name, or the target gets a copy "
-                "(ferry migrate --disks copy)",
-                machine_config(s->machine)->disks[call->index].path, call->ranges[i].offset);
+            rc = error_set(err, EXDEV, "disk '%s' has different contents on the target: %s",
+                           machine_config(s->machine)->disks[call->index].path,
+                           s->arbiter.present
+                               ? "make it the same on both hosts, or detach it (ferry set --remove)"
+                               : "make it the same on both hosts, or pass --disks copy");
     byte_writer_free(&frame);
     return rc;
 }
@@ -180,14 +178,12 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
     if (!call->flag)
         return 0; // compared when the guest is frozen
     return error_set(err, EXDEV,
-                     "disk '%s' is another file at the target. Let the target get a copy%s, or use "
-                     "the same file on shared storage. If it is the same file, its file system "
-                     "doesn't share locks between hosts (NFS: mounted with nolock or local_lock), "
-                     "so nothing would keep two machines from writing to it",
+                     "disk '%s' is another file at the target, or its mount doesn't share locks "
+                     "(NFS: nolock, local_lock): %s",
                      disk->path,
-                     s->target_minor < MIGRATE_MINOR_COPIES
-                         ? " (the target's ferry is too old for that: update it)"
-                         : " (ferry receive --new-disks)");
+                     s->arbiter.present
+                         ? "only disks in a local pool are copied"
+                         : "use shared storage, or allow a copy (ferry receive --new-disks)");
 }
 
 int source_check_disks(struct migration_source *s, struct error *err)

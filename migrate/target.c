@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
@@ -810,6 +811,8 @@ int migration_target_start(struct migration_target *t, struct machine *machine, 
     t->arbiter.present = machine_is_managed(machine);
     if (machine_guest_hub(machine))
         guest_hub_expect_clients(machine_guest_hub(machine), t->description.moves_command);
+    for (unsigned i = 0; i < 2; i++) // frees the images that the machine didn't take
+        descriptor_close(&t->image_fds[i]);
     t->loop = loop;
     t->listener = *listener;
     int rc = loop_call_create(&t->main, loop);
@@ -847,15 +850,12 @@ void migration_target_free(struct migration_target *t)
         channel_close(&t->accepted[i].channel);
     channel_close(&t->control);
     close_listener(t);
-    if (t->accepted_fd >= 0)
-        close(t->accepted_fd);
-    if (t->acceptor_stop_fd >= 0)
-        close(t->acceptor_stop_fd);
+    descriptor_close(&t->accepted_fd);
+    descriptor_close(&t->acceptor_stop_fd);
     snapshot_carrier_close(&t->snapshots);
     disk_receiver_destroy(&t->disks);
     for (unsigned i = 0; i < 2; i++)
-        if (t->image_fds[i] >= 0)
-            close(t->image_fds[i]);
+        descriptor_close(&t->image_fds[i]);
     migrate_description_free(&t->description);
     pthread_mutex_destroy(&t->accepted_lock);
     pthread_mutex_destroy(&t->send_lock);

@@ -84,6 +84,10 @@ const struct cpuid_table *migration_target_cpuid(const struct migration_target *
 bool migration_target_has_local_peer(const struct migration_target *target);
 // Returns the machine's kernel (0) or initrd (1), or -1 if none came with it.
 int migration_target_image(const struct migration_target *target, unsigned which);
+// Whether the source can send the read-only file of the disk at `index`.
+bool migration_target_can_fetch(const struct migration_target *target, unsigned index);
+// Copies that file (2 + index) into the empty file `fd`, before the start. Returns 0 or -errno.
+int migration_target_fetch(struct migration_target *target, unsigned which, int fd);
 // Sets the images in `files`, which then belong to the machine. The other files are left alone.
 void migration_target_give_images(struct migration_target *target, struct machine_files *files);
 // What the source offers of a disk of the machine.

@@ -6,6 +6,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/files/file_range.h"
 #include "base/net/tcp.h"
 #include "migrate/acceptor.h"
 #include "migrate/target_internal.h"
@@ -28,33 +29,62 @@ static int make_images(struct migration_target *t, struct error *err)
     return 0;
 }
 
-static int take_image(struct migration_target *t, const struct byte_writer *frame, uint64_t *done,
-                      struct error *err)
+// Receives one piece of a file, writes it to `fd` unless that is -1, and advances *done. Only a
+// disk's file may skip holes, and it ends with an empty piece. Returns the piece's length or
+// -errno.
+static int take_image(struct migration_target *t, struct byte_writer *frame, unsigned which, int fd,
+                      uint64_t *done, struct error *err)
 {
+    uint32_t type;
+    channel_set_deadline(&t->control, FRAME_LIMIT);
+    int rc = channel_receive_frame(&t->control, MIGRATE_IMAGE_CHUNK + 9, &type, frame);
+    channel_set_deadline(&t->control, 0);
+    if (rc < 0)
+        return target_source_error(rc, err);
+    if (type != MIGRATE_IMAGE)
+        return error_set(err, EPROTO, "the source sent %s where IMAGE was expected",
+                         migrate_frame_name(type));
     struct byte_reader r;
     byte_reader_init(&r, frame->data, frame->length);
-    uint8_t which = byte_reader_u8(&r);
-    uint64_t offset = byte_reader_u64(&r);
-    size_t length = byte_reader_left(&r);
-    const uint8_t *bytes = byte_reader_view(&r, length);
-    if (!bytes || length == 0 || which > 1 || offset != done[which] ||
-        length > t->description.image_size[which] - offset)
+    const uint8_t sent = byte_reader_u8(&r);
+    const uint64_t offset = byte_reader_u64(&r);
+    const size_t length = byte_reader_left(&r);
+    const uint64_t limit = which < 2 ? t->description.image_size[which] : INT64_MAX;
+    const bool is_next = which < 2 ? length && offset == *done : offset >= *done;
+    if (r.failed || sent != which || !is_next || offset > limit || length > limit - offset)
         return error_set(err, EPROTO, "the source sent an invalid piece of an image");
-    if (!t->params.discard_images &&
-        pwrite(t->image_fds[which], bytes, length, (off_t)offset) != (ssize_t)length)
-        return error_set_errno(err, errno ? errno : EIO, "keeping the machine's images");
-    done[which] += length;
-    return 0;
+    rc = fd < 0 ? 0 : file_range_write(fd, byte_reader_view(&r, length), length, offset);
+    *done = offset + length;
+    return rc < 0 ? error_set_errno(err, -rc, "keeping the machine's images") : (int)length;
+}
+
+bool migration_target_can_fetch(const struct migration_target *t, unsigned index)
+{
+    return t->hello.minor >= MIGRATE_MINOR_FETCH && t->description.disks[index].size;
+}
+
+int migration_target_fetch(struct migration_target *t, unsigned which, int fd)
+{
+    struct byte_writer frame;
+    uint64_t done = 0;
+    byte_writer_init(&frame);
+    byte_writer_u8(&frame, (uint8_t)which);
+    int rc = target_send(t, MIGRATE_FETCH, &frame) ?: 1;
+    while (rc > 0)
+        rc = take_image(t, &frame, which, fd, &done, &(struct error){0});
+    byte_writer_free(&frame);
+    channel_set_limit(&t->control, SILENCE_LIMIT);
+    return rc == 0 && ftruncate(fd, (off_t)done) != 0 ? -errno : rc;
 }
 
 static int receive_description(struct migration_target *t, struct error *err)
 {
     struct byte_writer frame;
     uint32_t type;
-    uint64_t done[2] = {0};
     byte_writer_init(&frame);
     channel_set_deadline(&t->control, FRAME_LIMIT);
     int rc = channel_receive_frame(&t->control, MIGRATE_DESCRIPTION_LIMIT, &type, &frame);
+    channel_set_deadline(&t->control, 0);
     if (rc < 0)
         rc = target_source_error(rc, err);
     else if (type != MIGRATE_DESCRIBE)
@@ -66,22 +96,12 @@ static int receive_description(struct migration_target *t, struct error *err)
         rc = migrate_ram_check(&t->description, err);
     if (rc == 0)
         rc = make_images(t, err);
-    while (rc == 0 &&
-           (done[0] < t->description.image_size[0] || done[1] < t->description.image_size[1])) {
-        channel_set_deadline(&t->control, FRAME_LIMIT);
-        rc = channel_receive_frame(&t->control, MIGRATE_IMAGE_CHUNK + 9, &type, &frame);
-        if (rc < 0)
-            rc = target_source_error(rc, err);
-        else if (type != MIGRATE_IMAGE)
-            rc = error_set(err, EPROTO, "the source sent %s where IMAGE was expected",
-                           migrate_frame_name(type));
-        else
-            rc = take_image(t, &frame, done, err);
-    }
-    channel_set_deadline(&t->control, 0);
+    for (unsigned i = 0; i < 2; i++)
+        for (uint64_t done = 0; rc >= 0 && done < t->description.image_size[i];)
+            rc = take_image(t, &frame, i, t->image_fds[i], &done, err);
     channel_set_limit(&t->control, SILENCE_LIMIT);
     byte_writer_free(&frame);
-    return rc;
+    return rc < 0 ? rc : 0;
 }
 
 static struct migration_target *new_target(const struct migration_target_params *params)

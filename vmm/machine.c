@@ -657,7 +657,14 @@ bool machine_is_in_doubt(const struct machine *m)
 
 int machine_image_fd(const struct machine *m, unsigned index)
 {
-    return index == 0 ? m->files.kernel_fd : m->files.initrd_fd;
+    if (index < 2)
+        return index == 0 ? m->files.kernel_fd : m->files.initrd_fd;
+    const struct block_backend *disk =
+        index - 2 < m->config.disk_count ? m->disks[index - 2] : NULL;
+    if (!disk || !disk->ops->find)
+        return -1;
+    const bool is_iso = disk->read_only && !m->config.disks[index - 2].base;
+    return disk->ops->find(disk, is_iso ? BLOCK_IN_IMAGE : BLOCK_IN_BASE, 0, &(uint64_t){0});
 }
 
 unsigned machine_writers_share(struct machine *m)

@@ -164,7 +164,8 @@ bool machine_is_in_doubt(const struct machine *machine);
 // Both are constant while the machine exists. Any thread may call these.
 const struct kvm *machine_kvm(const struct machine *machine);
 const struct cpuid_table *machine_cpuid(const struct machine *machine);
-// The descriptor of the kernel (0) or initrd (1) image, which the machine owns; -1 for none.
+// Returns the descriptor of the kernel (0), the initrd (1) or a disk's read-only file (2 + its
+// index), which is its base image if it has one. The machine owns it. Returns -1 if there is none.
 int machine_image_fd(const struct machine *machine, unsigned index);
 
 // The MAC address of network `index`: the configured one, or one derived from the machine's name.

@@ -269,6 +269,7 @@ static bool agent_slot_is_tied(const struct agent_driver *driver, struct whereab
 static void agent_slot_plan_copies(const struct agent_driver *driver, struct agent_slot *slot,
                                    const struct whereabouts *where, const char *policy)
 {
+    const struct machine_config *config = &where->description.config;
     struct copy_rules *rules = &slot->copy_rules;
     slot->local_disks &= whereabouts_disks(where, RESOURCE_DISK | RESOURCE_ISO, RESOURCE_LOCAL);
     for (unsigned i = 0; i < where->count; i++) {
@@ -276,7 +277,17 @@ static void agent_slot_plan_copies(const struct agent_driver *driver, struct age
         const bool may_create = path_policy_may_create(driver->options->facts, policy, one->name);
         if (one->kind == RESOURCE_ISO && one->class == RESOURCE_PINNED && may_create)
             rules->pinned_disks |= UINT32_C(1) << one->disk;
-        rules->needs_images |= one->kind == RESOURCE_KERNEL && !may_create;
+        if (one->kind == RESOURCE_KERNEL) {
+            const uint32_t bit = one->name == config->kernel ? 1 : 2;
+            rules->creatable_files |= may_create ? bit : 0;
+            rules->unshared_files |= one->class != RESOURCE_SHARED ? bit : 0;
+        }
+        // A local disk doesn't need its base image, because it can be copied in full.
+        const bool is_needed = one->kind == RESOURCE_BASE
+                                   ? !(slot->local_disks >> one->disk & 1)
+                                   : one->kind == RESOURCE_ISO && !config->disks[one->disk].base;
+        if (is_needed && may_create && one->class != RESOURCE_SHARED)
+            rules->creatable_files |= UINT32_C(4) << one->disk;
         rules->needs_variables |= one->kind == RESOURCE_VARIABLES && one->class != RESOURCE_LOCAL;
     }
 }

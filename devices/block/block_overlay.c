@@ -632,11 +632,12 @@ static int overlay_reload(struct block_backend *backend, struct error *err)
     return block_map_reload(&o->map, o->map_fd, o->name, err);
 }
 
-static int overlay_find(const struct block_backend *backend, enum block_file_role unused,
+static int overlay_find(const struct block_backend *backend, enum block_file_role file_role,
                         uint64_t offset, uint64_t *length)
 {
     const struct block_overlay *o = (const struct block_overlay *)backend; // its first member
-    enum block_file_role file_role = overlay_find_file(o, offset, length);
+    if (file_role == BLOCK_IN_IMAGE)
+        file_role = overlay_find_file(o, offset, length);
     return file_role == BLOCK_FILE_ROLES ? -1
                                          : o->files->ops->find(o->files, file_role, offset, length);
 }

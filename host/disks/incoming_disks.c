@@ -226,8 +226,12 @@ const char *incoming_disks_path(const struct incoming_disks *incoming,
                                 char buffer[PATH_MAX])
 {
     const struct disk_config *disk = &config->disks[index];
+    struct disk_identity identity = disk->identity;
+    if (disk->read_only && !disk_identity_is_set(&identity)) // several machines may bring one ISO
+        identity =
+            (struct disk_identity){.states = {bytes_get_u32(config->uuid.bytes)}, .state_count = 1};
     return incoming->ways[index] == INCOMING_STAGED
-               ? inventory_staging_path(disk->path, &disk->identity, buffer)
+               ? inventory_staging_path(disk->path, &identity, buffer)
                : disk->path;
 }
 

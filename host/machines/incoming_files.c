@@ -555,13 +555,19 @@ bool incoming_files_is_missing(const struct machine_lease_params *lease, const c
            access(path, F_OK) != 0;
 }
 
-void incoming_files_make_parents(const char *path)
+int incoming_files_make_parents(const char *path, const struct uuid *machine, struct error *err)
 {
     for (const char *slash = path; (slash = strchr(slash + 1, '/'));) {
         auto_free char *directory = strndup(path, (size_t)(slash - path));
-        if (directory && access(directory, F_OK) != 0)
-            path_make_directory(directory, 0755);
+        if (!directory || access(directory, F_OK) == 0)
+            continue;
+        if (!strchr(slash + 1, '/') && pool_volume_is_generated(basename(directory)))
+            return pool_make_directory_of(path, machine, err);
+        const int r = path_make_directory(directory, 0755) ?: sync_directory_of(directory);
+        if (r && r != -EEXIST)
+            return error_set_errno(err, -r, "cannot create the directory '%s'", directory);
     }
+    return 0;
 }
 
 // Prepares the disk's path in a pool, or in the directory of a machine from an image.
@@ -574,22 +580,20 @@ static int incoming_files_prepare_path(struct incoming_files *incoming,
     // An old cloud-init seed may be deleted: seeds never change, and the source has a copy.
     const struct disk_facts seed = {
         .state = DISK_STATE_OLD, .made_by_ferry = true, .relation = DISK_SAME};
-    char directory[PATH_MAX];
-    const char *path = disk->path;
-    snprintf(directory, sizeof(directory), "%.*s", (int)(strrchr(path, '/') - path), path);
-    int r = pool_volume_is_generated(strrchr(directory, '/') + 1)
-                ? pool_make_directory_of(path, &lease->uuid, err)
-                : 0;
+    char buffer[PATH_MAX];
+    const int r = incoming_files_make_parents(disk->path, &lease->uuid, err);
     if (r)
         return r;
-    if (disk->read_only)
-        incoming_files_make_parents(path);
-    if (disk->read_only)
-        return pool_is_seed(path, &lease->uuid) || pool_is_copied(path, &lease->uuid)
-                   ? disk_files_delete(path, &seed, err)
-                   : 0;
-    return incoming_volumes_begin(&incoming->disks, config, index, incoming->expected, lease->epoch,
-                                  err);
+    if (!disk->read_only)
+        return incoming_volumes_begin(&incoming->disks, config, index, incoming->expected,
+                                      lease->epoch, err);
+    if (pool_is_seed(disk->path, &lease->uuid))
+        return disk_files_delete(disk->path, &seed, err);
+    if (incoming_files_is_missing(lease, disk->path)) { // a 0.4.0 source can only send it as a disk
+        incoming->disks.ways[index] = INCOMING_STAGED;
+        disk_files_undo_creation(incoming_disks_path(&incoming->disks, config, index, buffer));
+    }
+    return 0;
 }
 
 // Creates a disk that will be copied in full. Returns its descriptor, or -errno with a message.
@@ -719,10 +723,11 @@ static void incoming_files_undo_pool_disks(const struct incoming_files *incoming
                                            const struct machine_config *config, unsigned created)
 {
     for (unsigned i = 0; i < config->disk_count; i++) {
-        if (incoming->disks.ways[i] == INCOMING_STAGED)
+        char buffer[PATH_MAX];
+        if (incoming->disks.ways[i] == INCOMING_STAGED && !config->disks[i].read_only)
             incoming_volumes_abort(config->disks[i].path, &config->uuid, NULL);
         else if (created & 1u << i && incoming->disks.ways[i] != INCOMING_IN_PLACE)
-            disk_files_undo_creation(config->disks[i].path);
+            disk_files_undo_creation(incoming_disks_path(&incoming->disks, config, i, buffer));
     }
 }
 

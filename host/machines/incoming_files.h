@@ -68,8 +68,8 @@ int incoming_files_open(const struct incoming_files *incoming, const struct mach
 // Whether a migration within a cluster has to copy this read-only file. Another cluster must not
 // add files outside its machine's directory. Both arguments may be NULL.
 bool incoming_files_is_missing(const struct machine_lease_params *lease, const char *path);
-// Creates the directories above such a file. An error only shows when the file is created.
-void incoming_files_make_parents(const char *path);
+// Durably creates the missing directories above a file. Returns 0 or -errno with a message.
+int incoming_files_make_parents(const char *path, const struct uuid *machine, struct error *err);
 // Whether new files have to replace old copies before the machine runs.
 bool incoming_files_replaces_disks(const struct incoming_files *incoming);
 // Deletes the new disks of a machine that has not started here.

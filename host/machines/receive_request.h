@@ -16,7 +16,8 @@ struct receiver {
     uint64_t new_disks_size;  // maximum total size per machine; 0: no limit
     uint64_t snapshots_size;  // in a cluster: bytes that snapshots may store; 0: no limit
     bool allow_images;        // new disks may reuse this host's images and old copies
-    bool needs_images;        // a missing kernel or initrd must not be created
+    uint32_t creatable_files; // one bit for each file (machine_image_fd()) to copy if it's missing
+    uint32_t unshared_files;  // and for each one that isn't in a shared pool
     bool needs_variables;     // the UEFI variable store must be the source's very file
     const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
     const char *tls_peer;     // the certificate that the source must have; NULL: any

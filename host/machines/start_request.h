@@ -42,9 +42,10 @@ struct start_request {
     // and the host resources that it may use.
     const char *name;
     struct grants *grants;
-    bool own_images; // use the kernel and initrd of `grants`, not the received ones
-    bool load_whole; // read the snapshot's memory instead of mapping it
-    bool keep_clock; // the guest's clock continues from the time of the snapshot
+    bool awaits_renewal; // copying files may have used up the lease's first deadline
+    bool own_images;     // use the kernel and initrd of `grants`, not the received ones
+    bool load_whole;     // read the snapshot's memory instead of mapping it
+    bool keep_clock;     // the guest's clock continues from the time of the snapshot
     // The snapshot is a template's memory. The guest runs even if the original was paused.
     bool is_clone;
     // With a snapshot: restore it even if a disk has changed since. With `again`: start the machine

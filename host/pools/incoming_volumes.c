@@ -14,17 +14,6 @@ static const struct disk_facts unfinished = {.state = DISK_STATE_INCOMPLETE, .ma
 
 // ---- choosing ----
 
-// Keep the message short, because the migration's record truncates it.
-static int incoming_volumes_refuse(const char *path, const struct disk_facts *facts,
-                                   struct error *err)
-{
-    const char *refusal = disk_rules_refuse_replacement(facts);
-    if (!refusal)
-        return 0;
-    return error_set(err, EEXIST, "'%s' exists on this host, and %s: rename it", basename(path),
-                     facts->state == DISK_STATE_DETACHED ? "is another disk" : refusal);
-}
-
 // Judges the local copy against the identity that the source has sent, because the cluster's record
 // may predate the machine's start on the source. Returns an enum incoming_way, which is valid until
 // the caller closes *lock.
@@ -38,6 +27,11 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
         return r;
     if (lstat(disk->path, &st) != 0 && errno == ENOENT) // at most its side files are left
         return INCOMING_NEW;
+    if (found.status == DISK_EVIDENCE_CLAIMED && !uuid_equal(&found.machine, &expected.machine))
+        return error_set(err, EEXIST,
+                         "'%s' exists on this host, and is another machine's disk: "
+                         "choose another host, or see whether it's still needed: ferry disk ls",
+                         basename(disk->path));
     expected.record.list = (struct recorded_disks){
         .count = disk_identity_is_set(&disk->identity),
         .disks = {{disk->number, disk_identity_state(&disk->identity), disk->identity.uuid}}};
@@ -49,9 +43,11 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
             "'%s' on this host may be the disk itself: a pool that hosts share mustn't "
             "be 'local'. Rename the file only if it is a copy",
             basename(disk->path));
-    r = incoming_volumes_refuse(disk->path, &facts, err);
-    if (r)
-        return r;
+    const char *refusal = disk_rules_refuse_replacement(&facts);
+    if (refusal) // keep these messages short, because the migration's record truncates them
+        return error_set(err, EEXIST, "'%s' exists on this host, and %s: rename it",
+                         basename(disk->path),
+                         facts.state == DISK_STATE_DETACHED ? "is another disk" : refusal);
     if (facts.state == DISK_STATE_INCOMPLETE && facts.made_by_ferry && S_ISREG(st.st_mode))
         return INCOMING_NEW;
     auto_close int fd = path_open(disk->path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
@@ -136,7 +132,7 @@ int incoming_volumes_commit(const struct incoming_disks *incoming,
     char staged[PATH_MAX];
     int r = 0;
     for (unsigned i = 0; i < config->disk_count && !r; i++)
-        if (incoming->ways[i] == INCOMING_STAGED)
+        if (incoming->ways[i] == INCOMING_STAGED && !config->disks[i].read_only)
             r = managed_disk_mark(config->disks[i].path, &config->uuid, DISK_COPY_INCOMPLETE, epoch,
                                   err);
     if (!r)

@@ -344,25 +344,6 @@ static int machine_creation_receive_snapshots(const struct process *p, struct er
     return r;
 }
 
-// Stores a cluster machine's kernel and initrd if this host is missing them. A restored machine has
-// them beside its disks, where a file from an earlier stay may be incomplete and is replaced.
-static int machine_creation_keep_copied_images(const struct process *p, struct error *err)
-{
-    const char *const paths[] = {p->config->kernel, p->config->initrd};
-    const bool has_own_disks = cluster_snapshots_need_copy(p->config, p->incoming_files.new_disks);
-    int r = 0;
-    for (unsigned i = 0; i < 2 && !r; i++) {
-        const int image = migration_target_image(p->request->incoming, i);
-        if (!paths[i] || image < 0 ||
-            !(incoming_files_is_missing(p->request->lease, paths[i]) ||
-              (has_own_disks && pool_is_copied(paths[i], &p->config->uuid))))
-            continue;
-        incoming_files_make_parents(paths[i]);
-        r = snapshot_copy_open_file(image, paths[i], err);
-    }
-    return r;
-}
-
 static int create_incoming(struct process *p, struct error *err)
 {
     struct migration_target *target = p->request->incoming;
@@ -381,8 +362,6 @@ static int create_incoming(struct process *p, struct error *err)
     r = start_supervisor(p, incoming_files->new_disks, err);
     if (r)
         incoming_files_undo_disks(incoming_files, p->config, p->request->runtime_dir);
-    if (!r && p->request->lease)
-        r = machine_creation_keep_copied_images(p, err);
     if (!r)
         r = open_granted(p, err);
     if (!r)

@@ -16,6 +16,7 @@
 #include "base/control/local_socket.h"
 #include "base/log.h"
 #include "base/options.h"
+#include "base/retry.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_loop.h"
 #include "host/machines/machine_scope.h"
@@ -517,8 +518,13 @@ static int start_or_wait(struct process *p, struct error *err)
 
 static int process_take_lease(struct process *p, struct error *err)
 {
+    enum { RENEWAL_WAIT_MS = 20000, RENEWAL_POLL_MS = 50 };
     struct machine_lease_params lease = *p->request->lease;
-    lease_listener_take_waiting(p->lease_fd, &lease);
+    struct retry retry = retry_begin(RENEWAL_WAIT_MS, RENEWAL_POLL_MS);
+    do
+        lease_listener_take_waiting(p->lease_fd, &lease);
+    while (p->request->awaits_renewal && lease.deadline_ns != LEASE_UNBOUNDED &&
+           lease.deadline_ns == p->request->lease->deadline_ns && retry_pause(&retry));
     int r = machine_manage(p->machine, &lease, p->trace, err);
     if (r)
         return r;

@@ -248,7 +248,9 @@ static int machine_program_receive(const struct parsed_request *parsed, const js
                                 .new_disks_size = json_field_number(settings, "disk_bytes"),
                                 .snapshots_size = json_field_number(settings, "snapshot_bytes"),
                                 .allow_images = json_field_flag(settings, "allow_images"),
-                                .needs_images = json_field_flag(settings, "needs_images"),
+                                .creatable_files =
+                                    (uint32_t)json_field_number(settings, "creatable"),
+                                .unshared_files = (uint32_t)json_field_number(settings, "unshared"),
                                 .needs_variables = json_field_flag(settings, "needs_variables"),
                                 .keep = json_field_flag(settings, "keep"),
                                 .detach = json_field_flag(settings, "detach"),

@@ -7,8 +7,8 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/file_range.h"
-#include "base/files/regular_file.h"
 #include "base/log.h"
 #include "base/units.h"
 #include "host/machines/incoming_check.h"
@@ -77,10 +77,10 @@ static int machine_saving_check_images(const struct machine_saving *saving, stru
                      units_format_size(limit, text, sizeof(text)));
 }
 
-static bool machine_saving_is_same_image(int image, const char *path)
+bool machine_saving_is_same_image(int image, const char *path)
 {
     char sent[1 << 14], own[sizeof(sent)];
-    auto_close int fd = regular_file_open(AT_FDCWD, path);
+    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     for (uint64_t at = 0;; at += sizeof(sent)) {
         const ssize_t n = file_range_read(image, sent, sizeof(sent), at);
         const bool has_same_length = file_range_read(fd, own, sizeof(own), at) == n;

@@ -41,3 +41,5 @@ void machine_saving_record_resume(struct machine_saving *saving);
 void machine_saving_record_outcome(struct machine_saving *saving, struct machine *machine,
                                    const struct migration_params *params,
                                    enum migration_outcome outcome);
+// Whether the file at `path` has the same contents as the open boot file `image`.
+bool machine_saving_is_same_image(int image, const char *path);

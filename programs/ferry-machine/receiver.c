@@ -5,11 +5,14 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/ids.h"
 #include "base/options.h"
 #include "base/retry.h"
 #include "base/text/hex.h"
 #include "base/tls/tls_signer.h"
+#include "host/disks/disk_files.h"
+#include "host/images/sparse.h"
 #include "host/pools/pools.h"
 #include "programs/ferry-machine/machine_launch.h"
 #include "programs/ferry-machine/machine_process.h"
@@ -120,12 +123,8 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     const struct machine_config *own = &receiver->request.grants->devices;
     if (receiver->needs_variables && !variables_are_locked(own->firmware_vars))
         return error_set(err, EXDEV, "'%s' isn't the same file on both hosts", own->firmware_vars);
-    // A kernel migrates if it was restored beside the machine's disks, or if it's missing here.
-    const bool copies_images = strstr(own->kernel ?: "", "/" POOL_COPIED_PREFIX) ||
-                               incoming_files_is_missing(lease, own->kernel) ||
-                               incoming_files_is_missing(lease, own->initrd);
-    params->discard_images =
-        receiver->request.grants->config && (receiver->needs_images || !copies_images);
+    params->discard_images = receiver->request.grants->config &&
+                             !((receiver->creatable_files | receiver->unshared_files) & 3);
     receiver->request.incoming_files = receiver_plan_files(receiver);
     // If no source connects before the machine's first deadline, the receiver ends: the machine
     // could never run.
@@ -166,6 +165,76 @@ int receiver_open(struct receiver *receiver, struct error *err)
     return receiver->listen_fd < 0 ? STATUS_FAILED : STATUS_OK;
 }
 
+// Copies a read-only file (machine_image_fd()), which appears at `path` only once it's complete and
+// durable. If another migration was faster, its file is kept, and compared like any existing one.
+static int receiver_copy_file(struct start_request *request, unsigned which, const char *path,
+                              struct error *err)
+{
+    char partial[PATH_MAX], uuid[UUID_TEXT_SIZE];
+    if (incoming_files_make_parents(path, &request->lease->uuid, err) != 0)
+        return -err->code;
+    snprintf(partial, sizeof(partial), "%s.%.8s.partial", path,
+             uuid_format(&request->lease->uuid, uuid));
+    disk_files_delete_staged(partial); // a crash leaves it on file systems without O_TMPFILE
+    auto_close int fd = disk_files_create_unnamed(partial);
+    int r = fd;
+    if (fd >= 0)
+        r = which < 2 ? sparse_copy(migration_target_image(request->incoming, which),
+                                    &(struct sparse_writer){.fd = fd, .limit = INT64_MAX})
+                      : migration_target_fetch(request->incoming, which, fd);
+    if (!r)
+        r = disk_files_link(fd, partial) ?: disk_files_move(partial, path, NULL);
+    disk_files_delete_staged(partial);
+    request->awaits_renewal |= which >= 2;
+    return r && r != -EEXIST ? error_set_errno(err, -r, "cannot copy '%s'", path) : 0;
+}
+
+// A shared file isn't compared, because it may have been updated since the machine booted.
+static int receiver_provide_boot_file(struct receiver *receiver, unsigned which, const char *path,
+                                      struct error *err)
+{
+    struct start_request *request = &receiver->request;
+    const int image = migration_target_image(request->incoming, which);
+    const bool is_unshared = path && receiver->unshared_files >> which & 1;
+    if (is_unshared && pool_is_copied(path, &request->lease->uuid) &&
+        !machine_saving_is_same_image(image, path))
+        disk_files_delete_staged(path); // ferry's own copy from an earlier stay
+    if (receiver->creatable_files >> which & 1 && incoming_files_is_missing(request->lease, path) &&
+        receiver_copy_file(request, which, path, err) != 0)
+        return -err->code;
+    if (!is_unshared || access(path, F_OK) != 0 || machine_saving_is_same_image(image, path))
+        return 0;
+    return error_set(err, EXDEV,
+                     "its '%s' differs from the file that the machine booted: update or "
+                     "move the target's file, or restart the machine if both were updated",
+                     path);
+}
+
+// Provides the read-only files of a cluster machine before anything opens them. A cloud-init seed
+// travels with the disks instead, so that a failed migration deletes it.
+static int receiver_provide_files(struct receiver *receiver, const struct machine_config *config,
+                                  struct error *err)
+{
+    struct start_request *request = &receiver->request;
+    const struct machine_config *record = &request->grants->devices;
+    int r = receiver_provide_boot_file(receiver, 0, config->kernel, err)
+                ?: receiver_provide_boot_file(receiver, 1, config->initrd, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        const char *path = disk->base ?: disk->path;
+        if (receiver->creatable_files >> (2 + i) & 1 && disk->number == record->disks[i].number &&
+            (disk->base || disk->read_only) && !disk->is_qcow2 &&
+            strcmp(basename(path), "seed.iso") != 0 &&
+            incoming_files_is_missing(request->lease, path) &&
+            migration_target_can_fetch(request->incoming, i))
+            r = receiver_copy_file(request, 2 + i, path, err);
+    }
+    if (!r && incoming_files_is_missing(request->lease, config->firmware_vars))
+        r = incoming_files_make_parents(config->firmware_vars, &request->lease->uuid, err);
+    request->incoming_files = plan_incoming_pool_disks(receiver);
+    return r;
+}
+
 static int receiver_become(struct receiver *receiver, struct migration_target *target,
                            struct error *err)
 {
@@ -173,7 +242,8 @@ static int receiver_become(struct receiver *receiver, struct migration_target *t
     const char *command = receiver->has_migrate_options ? "migrate" : "receive";
     int status = STATUS_FAILED;
     receiver->request.incoming = target;
-    if (machine_launch_admit(config, &receiver->request, "the source", command, err)) {
+    if (machine_launch_admit(config, &receiver->request, "the source", command, err) ||
+        (receiver->request.lease && receiver_provide_files(receiver, config, err))) {
         machine_saving_undo_return(&(struct machine_saving){config, .request = &receiver->request});
         migration_target_refuse(target, err);
     } else {

@@ -150,7 +150,7 @@ class Run:
             resource = self.add_nic(machine, index, place) if kind == "nic" else self.add_file(machine, kind, place)
             if place in TYING_PLACES:
                 machine.ties.append(resource)
-            if place == "private" and kind in ("disk", "nic", "base"):  # a migration doesn't copy the base of a shared disk
+            if place == "private" and kind in ("disk", "nic"):
                 machine.can_migrate = False
         print(f"# {name}: {places}", flush=True)
         machine.uuid = self.hosts.ferry(self.victim, "vm", "create", name, "--append", "test=idle", "--memory", "32M", "--restart",

@@ -9,8 +9,10 @@ own=$work/own
 mkdir -p "$own" "$own.2/boot" "$own.2/isos" "$work/declared" "$work/ssd"
 cp "$guest" "$own.2/boot/kernel"
 head -c 65536 /dev/urandom | tee "$own.2/isos/a.iso" >"$own.2/isos/b.iso"
-facts 1 --host-pool "declared=$work/declared"
-facts 2 --host-pool "declared=$work/declared" --host-pool "ssd=$work/ssd,local"
+truncate -s 2M "$own.2/isos/base" && head -c 5000 /dev/urandom >>"$own.2/isos/base"
+mkdir -p "$work/near1" "$work/near2/imports"
+facts 1 --host-pool "declared=$work/declared" --host-pool "near=$work/near1,local"
+facts 2 --host-pool "declared=$work/declared" --host-pool "near=$work/near2,local" --host-pool "ssd=$work/ssd,local"
 require "a cluster starts" hosts_start 1
 members=2
 network_add 2
@@ -54,6 +56,8 @@ quiet on 1 rm --force --yes web rival listener
 require "a machine has an undeclared kernel and ISO" create booted "$own/boot/kernel" --disk "$own/isos/a.iso,ro"
 require "one has a shared disk and such an ISO" create stopped "$guest" --disk shared:1M --disk "$own/isos/b.iso,ro"
 require "one has an undeclared disk that both hosts reach" create common "$guest" --disk "$work/common.img,size=1M"
+require "one has a shared disk with an undeclared base image, and the first one's ISO" create based "$guest" \
+    --disk "shared:based.img,base=$own/isos/base" --disk "$own/isos/a.iso,ro"
 check "a pinned machine has no deadline" await runs_on booted h2 false
 quiet on 1 kill stopped
 define() { quiet on 2 vm create "$@" --stopped --append test=idle --memory 32M; }
@@ -64,7 +68,30 @@ check "and copies the read-only files" diff -r "$own" "$own.2"
 on 1 cluster undrain h2 >/dev/null
 check "a stopped machine migrates back to its files" on 1 migrate stopped h2 --offline
 check "and starts there" eval 'quiet on 1 start stopped && await runs_on stopped h2 false'
-quiet on 1 kill booted common stopped
+echo old >>"$own.2/boot/kernel"
+says "a different kernel on the target is an error" 1 "*boot/kernel' differs*move the target's file*" on 1 migrate booted h2
+rm "$own.2/boot/kernel"
+cp "$own/isos/base" "$own.2/isos/a.iso"
+says "and so is a different ISO" 1 "*a.iso' has different contents*ferry set --remove*" on 1 migrate booted h2
+check "which isn't overwritten" cmp "$own/isos/base" "$own.2/isos/a.iso"
+quiet on 1 kill booted common stopped based
+
+head -c 8M /dev/urandom >"$own.2/large.iso"
+require "two machines have the same ISO" eval 'create slow "$guest" --disk "$own/large.iso,ro" &&
+    create fast "$guest" --disk "$own/large.iso,ro" --disk near:imports/data.img,size=1M'
+quiet on 1 migrate slow h1 --bandwidth 64K --no-wait
+is_copying() { on 2 migrate slow --status | grep "read-only files"; }
+require "the target is receiving it for one of them" await is_copying
+check "but not under its final name" test ! -e "$own/large.iso"
+quiet on 1 migrate slow --cancel
+check "the other migrates, with a disk in a subdirectory of a local pool" on 1 migrate fast h1
+check "and only the complete ISO remains" cmp "$own"/large.iso* "$own.2/large.iso"
+quiet on 1 kill slow
+rm "$work"/near2/imports/data.img*
+require "another machine has a disk with the same name" create twin "$guest" --disk near:imports/data.img,size=1M
+quiet on 1 kill twin
+says "the error doesn't advise renaming it" 1 "*is another machine's disk: choose another host*" on 1 migrate fast h2
+on 1 rm --force --yes slow fast twin >/dev/null 2>&1
 
 require "a machine has a disk that only its host reaches" create alone "$guest" --disk "$own/alone.img,size=1M"
 cp -a "$own.2"/alone.img* "$own"

@@ -707,7 +707,7 @@ START_TEST(test_old_target_gets_no_disks)
     run_source(&source, &address, 1);
     AWAIT_CALL(pthread_join(r.thread, NULL));
     check_source_goes_on(&source);
-    ck_assert_msg(strstr(source.err.message, _i ? "too old to receive disks" : "version 1.1"), "%s",
+    ck_assert_msg(strstr(source.err.message, _i ? "the target refused" : "version 1.1"), "%s",
                   source.err.message);
     end_source(&source);
     close(r.listen_fd);

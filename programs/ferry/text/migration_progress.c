@@ -100,7 +100,7 @@ void migration_progress_format(const json_t *status, unsigned columns, char *out
     char text[TEXT_SIZE], more[TEXT_SIZE];
     snprintf(out, size, "%s", progress_describe_phase(phase));
     if (strcmp(phase, "preparing") == 0 && output_number_of(status, "snapshot_bytes") > 1)
-        snprintf(out, size, "copying snapshots: %s sent",
+        snprintf(out, size, "copying snapshots or read-only files: %s sent",
                  progress_size(status, "snapshot_bytes", text));
     if (json_object_get(status, "uncompared_bytes"))
         snprintf(out, size, "comparing disks with the target's: %s left",

@@ -146,7 +146,7 @@ mv "$work/nbd" "$work/first"
 mv "$work/nbd.pid" "$work/first.pid"
 check "another server takes its address" serve memory 32M
 receive_elsewhere
-says "whose disk isn't the machine's" 1 "*is another one at the target*" \
+says "whose disk isn't the machine's" 1 "*has different contents on the target*" \
     ferry migrate mover "$(sed -n 's/^listening at //p' "$work/heard")" --downtime 3s
 wait "$receiver" # it has refused the machine, but still has its name
 end_server

@@ -181,7 +181,7 @@ at a run reader idle --disk "$work/fixed,ro" >/dev/null
 mv "$work/fixed" "$work/elsewhere"
 cp "$work/elsewhere" "$work/fixed"
 printf x | dd of="$work/fixed" bs=1 seek=5000000 conv=notrunc 2>/dev/null
-says "a read-only disk with other contents" 1 "*fixed' is another one at the target*" move a b reader
+says "a read-only disk with other contents" 1 "*fixed' has different contents on the target*" move a b reader
 cp "$work/elsewhere" "$work/fixed"
 check "one with the same contents will do" move a b reader
 check "no process is left but the machines" await no_receivers
