@@ -214,7 +214,7 @@ static bool acceptor_advance(struct acceptor *g, struct pending *pending,
         acceptor_refuse(g, pending, "the peer doesn't speak the migration protocol", NULL);
         return false;
     }
-    if (hello->major != MIGRATE_VERSION_MAJOR) {
+    if (hello->major != MIGRATE_VERSION_MAJOR || hello->minor < MIGRATE_MINOR_OLDEST) {
         snprintf(versions, sizeof(versions),
                  "the source speaks version %u.%u of the migration protocol, and this target "
                  "%u.%u: update both to the same version of ferry",

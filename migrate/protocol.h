@@ -60,17 +60,10 @@
 
 enum {
     MIGRATE_VERSION_MAJOR = 1, // another major is refused
-    // A newer minor version only adds what the older side can do without. One exception: a machine
-    // with disks needs the disk frames on both sides.
-    MIGRATE_VERSION_MINOR = 8,
-    MIGRATE_MINOR_COMING = 1,   // first minor version with COMING
-    MIGRATE_MINOR_DISKS = 2,    // first minor version with the disk frames
-    MIGRATE_MINOR_PAUSED = 2,   // first minor version with PAUSED
-    MIGRATE_MINOR_REPLY = 4,    // first minor version that answers a probe lock with its own
-    MIGRATE_MINOR_NETWORKS = 5, // of a target that links the relays of `user` networks
-    MIGRATE_MINOR_CHANGES = 6,  // of a target that takes maps of changes
-    MIGRATE_MINOR_STREAMS = 7,  // of a target that takes more data connections during the rounds
-    MIGRATE_MINOR_FETCH = 8,    // of a source that responds to FETCH
+    MIGRATE_VERSION_MINOR = 8, // a newer one only adds what the older side can do without
+    MIGRATE_MINOR_OLDEST = 6,  // older peers are rejected
+    MIGRATE_MINOR_STREAMS = 7, // of a target that takes more data connections during the rounds
+    MIGRATE_MINOR_FETCH = 8,   // of a source that responds to FETCH
     MIGRATE_ID_SIZE = 16,
     MIGRATE_STREAMS_LIMIT = 16,
     MIGRATE_TEXT_LIMIT = 600, // a message of struct error

@@ -122,8 +122,6 @@ static int send_paused_time(struct migration_source *s, struct error *err)
 {
     uint8_t bytes[8];
     struct byte_writer w;
-    if (s->target_minor < MIGRATE_MINOR_PAUSED)
-        return 0;
     byte_writer_init_fixed(&w, bytes, sizeof(bytes));
     byte_writer_u64(&w, clock_boottime_ns() - s->clock_read_ns + s->round_trip_ns / 2);
     return source_send(s, MIGRATE_PAUSED, &w, err);

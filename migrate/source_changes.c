@@ -22,7 +22,7 @@ int source_send_changes(struct migration_source *s, struct error *err)
 {
     int rc = 0;
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT && rc == 0; i++) {
-        if (!s->next_generations[i] || s->target_minor < MIGRATE_MINOR_CHANGES)
+        if (!s->next_generations[i])
             continue;
         struct changes_call call = {.source = s, .index = i};
         byte_writer_init(&call.frame);

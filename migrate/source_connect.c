@@ -337,7 +337,9 @@ int source_prepare(struct migration_source *s, struct error *err)
         byte_reader_u16(&r); // the major version: the target has refused any other
         s->target_minor = byte_reader_u16(&r);
         source_set_phase(s, PHASE_PREPARING);
-        rc = source_check_disk_version(s, err);
+        if (s->target_minor < MIGRATE_MINOR_OLDEST)
+            rc = error_set(err, EPROTONOSUPPORT, "the target uses protocol version 1.%u: update it",
+                           s->target_minor);
     }
     if (rc == 0) {
         rc = send_description(s, err);

@@ -19,22 +19,18 @@ struct disk_call {
     unsigned index, count;
     struct disk_range ranges[DISK_SAMPLE_RANGES];
     uint32_t sums[DISK_SAMPLE_RANGES];
-    bool flag;
+    bool is_regular;
     struct error *err;
     int result;
 };
 
-static void ask_regular_on_main(void *opaque)
-{
-    struct disk_call *call = opaque;
-    call->flag = machine_disk_is_regular(call->source->machine, call->index);
-}
-
-static void ask_reply_on_main(void *opaque)
+static void examine_disk_on_main(void *opaque)
 {
     struct disk_call *call = opaque;
     struct migration_source *s = call->source;
-    call->flag = machine_disk_has_reply(s->machine, call->index, s->probes[call->index]);
+    bool *is_same = &s->same_disk[call->index];
+    *is_same = *is_same && machine_disk_has_reply(s->machine, call->index, s->probes[call->index]);
+    call->is_regular = !*is_same && machine_disk_is_regular(s->machine, call->index);
 }
 
 static void sample_on_main(void *opaque)
@@ -65,17 +61,6 @@ struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned
         .probe = wanted == MIGRATE_DISKS_COPY ? 0 : s->probes[index],
         .has_changes = machine_changes_has_map(s->machine, index),
     };
-}
-
-int source_check_disk_version(struct migration_source *s, struct error *err)
-{
-    if (machine_config(s->machine)->disk_count == 0 || s->target_minor >= MIGRATE_MINOR_DISKS)
-        return 0;
-    return error_set(err, EPROTONOSUPPORT,
-                     "the target speaks version %u.%u of the migration protocol, which can't "
-                     "verify that both hosts have the same disks (%u.%u can): update ferry there",
-                     MIGRATE_VERSION_MAJOR, s->target_minor, MIGRATE_VERSION_MAJOR,
-                     MIGRATE_MINOR_DISKS);
 }
 
 // Sends the probe locks. Records which of them the target has seen, and which disks are new there.
@@ -163,19 +148,19 @@ static int compare_whole(struct migration_source *s, struct disk_call *call, str
 static int check_unmarked(struct migration_source *s, struct disk_call *call, struct error *err)
 {
     const struct disk_config *disk = &machine_config(s->machine)->disks[call->index];
-    loop_call(s->main, ask_regular_on_main, call);
     if (disk->read_only && !disk->base) {
-        if (call->flag && s->params.disks != MIGRATE_DISKS_SHARED)
+        if (call->is_regular && s->params.disks != MIGRATE_DISKS_SHARED)
             s->equal_disks |= 1u << call->index;
         s->same_disk[call->index] = true; // otherwise the attempt ends below
         return compare_whole(s, call, err);
     }
-    if (!call->flag && disk->is_qcow2) // the target's server would have to read beside this one
+    if (!call->is_regular &&
+        disk->is_qcow2) // the target's server would have to read beside this one
         return error_set(err, ENOTSUP,
                          "the qcow2 disk '%s' is on a block device, which hosts can't share: let "
                          "the target get a copy (ferry migrate --disks copy)",
                          disk->path);
-    if (!call->flag)
+    if (!call->is_regular)
         return 0; // compared when the guest is frozen
     return error_set(err, EXDEV,
                      "disk '%s' is another file at the target, or its mount doesn't share locks "
@@ -194,10 +179,7 @@ int source_check_disks(struct migration_source *s, struct error *err)
         return 0;
     int rc = compare_probes(s, count, err);
     for (call.index = 0; call.index < count && rc == 0; call.index++) {
-        if (s->same_disk[call.index] && s->target_minor >= MIGRATE_MINOR_REPLY) {
-            loop_call(s->main, ask_reply_on_main, &call);
-            s->same_disk[call.index] = call.flag;
-        }
+        loop_call(s->main, examine_disk_on_main, &call);
         if (!s->same_disk[call.index] && !(s->new_disks & 1u << call.index))
             rc = check_unmarked(s, &call, err);
     }

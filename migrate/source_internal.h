@@ -146,7 +146,6 @@ void source_send_result(struct migration_source *s);
 // thread.
 struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned index);
 // Checks that the target has the machine's disks, or wants copies. An error names the disk.
-int source_check_disk_version(struct migration_source *s, struct error *err);
 int source_check_disks(struct migration_source *s, struct error *err);
 // source_difference.c: clears the dirty bits of the blocks that the target already has.
 int source_find_difference(struct migration_source *s, struct error *err);

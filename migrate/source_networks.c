@@ -114,11 +114,8 @@ void source_networks_link(struct migration_source *s)
     // All cards share the limit, because the target doesn't wait much longer for the source.
     const uint64_t deadline = clock_monotonic_ns() + LINK_LIMIT;
     for (unsigned i = 0; i < s->user_card_count; i++) {
-        if (s->target_minor < MIGRATE_MINOR_NETWORKS)
-            source_networks_give_up(s, i, "the target runs an older version of ferry");
-        else if (clock_monotonic_ns() > deadline ||
-                 source_networks_connect(s, s->user_cards[i]) != 0 ||
-                 source_networks_await(s, s->user_cards[i], deadline) != 0)
+        if (clock_monotonic_ns() > deadline || source_networks_connect(s, s->user_cards[i]) != 0 ||
+            source_networks_await(s, s->user_cards[i], deadline) != 0)
             source_networks_give_up(
                 s, i, "the card's network doesn't run on both hosts, or its relay doesn't answer");
     }

@@ -134,7 +134,6 @@ static int start_log(struct migration_source *s, struct error *err)
     const struct ram_sender_options options = {
         .log = &s->log,
         .bandwidth = s->params.bandwidth,
-        .announce = s->target_minor >= MIGRATE_MINOR_COMING,
         .may_pack = s->target_features & MIGRATE_FEATURE_PACKED,
         .round_trip_ns = s->round_trip_ns,
         .open_stream = source_may_add_streams(s) ? source_add_stream : NULL,

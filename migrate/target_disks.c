@@ -120,16 +120,6 @@ void migration_target_use_old_disk(struct migration_target *t, unsigned index,
         log_warning("all of disk '%s' will be sent: %s", path, err.message);
 }
 
-int target_check_disk_version(struct migration_target *t, struct error *err)
-{
-    if (t->description.config.disk_count == 0 || t->hello.minor >= MIGRATE_MINOR_DISKS)
-        return 0;
-    return error_set(err, EPROTONOSUPPORT,
-                     "the source speaks version %u.%u of the migration protocol, which can't "
-                     "verify that both hosts have the same disks (%u.%u can): update ferry there",
-                     t->hello.major, t->hello.minor, MIGRATE_VERSION_MAJOR, MIGRATE_MINOR_DISKS);
-}
-
 static void target_take_changes_on_main(void *opaque)
 {
     struct disk_call *call = opaque;

@@ -144,8 +144,7 @@ static int target_handshake_take_control(struct migration_target *t, struct erro
     channel_set_limit(&t->control, SILENCE_LIMIT);
     int rc = target_send(t, MIGRATE_WELCOME, &w);
     byte_writer_free(&w);
-    rc = rc < 0 ? target_source_error(rc, err) : receive_description(t, err);
-    return rc < 0 ? rc : target_check_disk_version(t, err);
+    return rc < 0 ? target_source_error(rc, err) : receive_description(t, err);
 }
 
 static int end_taking(struct migration_target **target, struct migration_target *t, int rc,

@@ -96,8 +96,6 @@ int target_answer_of_disks(struct migration_target *t, uint32_t type,
                            const struct byte_writer *frame, struct error *err);
 // Receives the snapshots, after their first frame.
 int target_receive_snapshots(struct migration_target *t, struct error *err);
-// Refuses a machine with disks from a source that cannot compare them.
-int target_check_disk_version(struct migration_target *t, struct error *err);
 // The disks that are copied here, one bit for each.
 unsigned target_new_disks(const struct migration_target *t);
 // target_networks.c: passes a connection to the relay of a card or to the hub of ferry-guest, and

@@ -329,7 +329,7 @@ static int send_pages(struct stream *t)
 {
     struct ram_sender *s = t->sender;
     struct piece pieces[AHEAD + 1]; // ring of the pieces that are claimed and not sent yet
-    unsigned claimed = 0, sent = 0, ahead = s->options.announce && s->first_round ? AHEAD : 0;
+    unsigned claimed = 0, sent = 0, ahead = s->first_round ? AHEAD : 0;
     for (;;) {
         int rc = 0;
         while (rc == 0 && claimed - sent <= ahead && ram_sender_is_active(t, claimed == sent) &&

@@ -33,7 +33,6 @@ struct ram_sender_totals {
 struct ram_sender_options {
     struct dirty_log *log; // the sender clears it during rounds; NULL for none
     uint64_t bandwidth;    // of all connections together, in bytes per second; 0 = no limit
-    bool announce;         // the target understands COMING
     bool may_pack;         // the target understands PACKED
     uint64_t round_trip_ns;
     // Opens one more connection, or returns NULL. With this function, the sender uses as many

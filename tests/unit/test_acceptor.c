@@ -62,7 +62,8 @@ static void run_acceptor(void)
 
 static void send_hello(int fd, const char *token, bool in_pieces)
 {
-    struct migrate_hello hello = {.major = MIGRATE_VERSION_MAJOR, .index = 3};
+    struct migrate_hello hello = {
+        .major = MIGRATE_VERSION_MAJOR, .minor = MIGRATE_VERSION_MINOR, .index = 3};
     struct byte_writer w;
     struct channel channel = {.fd = fd};
     snprintf(hello.token, sizeof(hello.token), "%s", token);

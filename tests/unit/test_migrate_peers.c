@@ -21,7 +21,7 @@ struct script {
     struct channel_address data_address;
 };
 
-static uint16_t hello_minor; // version of the scripted source
+static uint16_t hello_minor = MIGRATE_MINOR_OLDEST; // version of the scripted source
 
 static void say_hello(struct channel *channel, const struct channel_address *address,
                       const uint8_t *id, int role)
@@ -250,7 +250,7 @@ START_TEST(test_silent_connections)
 }
 END_TEST
 
-// A source of an older minor version, which announces nothing, one of this and one of a later: each
+// A source of an older minor version, one of this and one of a later: each
 // hands its machine over, with its memory.
 START_TEST(test_source_of_other_version)
 {
@@ -259,12 +259,10 @@ START_TEST(test_source_of_other_version)
     uint8_t run[8 + GUEST_PAGE_SIZE] = {0}, range[16] = {0};
     byte_writer_init(&w);
     reset_evidence();
-    hello_minor = (uint16_t[]){0, MIGRATE_VERSION_MINOR, 700}[_i];
+    hello_minor = (uint16_t[]){MIGRATE_MINOR_OLDEST, MIGRATE_VERSION_MINOR, 700}[_i];
     begin_script(&s);
-    if (hello_minor >= MIGRATE_MINOR_COMING) {
-        bytes_put_u64(range + 8, PAGES / 2);
-        send_bytes(&s.data, MIGRATE_COMING, range, sizeof(range));
-    }
+    bytes_put_u64(range + 8, PAGES / 2);
+    send_bytes(&s.data, MIGRATE_COMING, range, sizeof(range));
     bytes_put_u64(run, 3 * GUEST_PAGE_SIZE);
     run[8] = 42;
     send_bytes(&s.data, MIGRATE_PAGES, run, sizeof(run));
@@ -278,7 +276,7 @@ START_TEST(test_source_of_other_version)
     ck_assert_uint_eq(next_frame(&s.control, &w), MIGRATE_STARTED);
     byte_writer_free(&w);
     end_script(&s);
-    hello_minor = 0;
+    hello_minor = MIGRATE_MINOR_OLDEST;
 }
 END_TEST
 
@@ -509,7 +507,7 @@ static void play(struct trickster *t, struct channel *control, struct channel *d
     uint8_t port[2];
     byte_writer_init(&frame);
     next_frame(control, &frame); // HELLO
-    send_bytes(control, MIGRATE_WELCOME, "\1\0\0\0", 4);
+    send_bytes(control, MIGRATE_WELCOME, "\1\0\6\0", 4);
     next_frame(control, &frame); // DESCRIBE
     next_frame(control, &frame); // IMAGE
     struct sockaddr_in name;
@@ -534,6 +532,7 @@ static void play(struct trickster *t, struct channel *control, struct channel *d
     if (t->trick > TRICK_HUGE_FRAME) {
         send_number(control, MIGRATE_ROUND_DONE,
                     2);              // with a second of downtime allowed one round is enough
+        next_frame(control, &frame); // PAUSED
         next_frame(control, &frame); // STATE
         if (t->trick == TRICK_REFUSE_STATE)
             say(control, MIGRATE_REFUSE, "bad state");
@@ -635,8 +634,7 @@ static void *recorder_main(void *opaque)
     // With a second of downtime allowed one round is enough.
     record_round(r, &control, &data);
     record_round(r, &control, &data);
-    if (r->minor >= MIGRATE_MINOR_PAUSED)
-        ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_PAUSED);
+    ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_PAUSED);
     ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_STATE);
     channel_send_frame(&control, MIGRATE_LOADED, NULL);
     ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_COMMIT);
@@ -659,11 +657,6 @@ static void *old_target_main(void *opaque)
     bytes_put_u16(welcome, MIGRATE_VERSION_MAJOR);
     bytes_put_u16(welcome + 2, r->minor);
     send_bytes(&control, MIGRATE_WELCOME, welcome, sizeof(welcome));
-    if (r->minor >= MIGRATE_MINOR_DISKS) {
-        ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_DESCRIBE);
-        ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_IMAGE);
-        send_bytes(&control, MIGRATE_REFUSE, "\2\0\0\0no", 6);
-    }
     ck_assert_uint_eq(next_frame(&control, &frame), MIGRATE_ABORT);
     channel_close(&control);
     byte_writer_free(&frame);
@@ -673,7 +666,8 @@ static void *old_target_main(void *opaque)
 // A target of an older minor version gets no frame that it doesn't know.
 START_TEST(test_target_of_other_version)
 {
-    struct recorder r = {.minor = (uint16_t[]){0, MIGRATE_VERSION_MINOR, 700}[_i]};
+    struct recorder r = {.minor =
+                             (uint16_t[]){MIGRATE_MINOR_OLDEST, MIGRATE_VERSION_MINOR, 700}[_i]};
     struct channel_address address;
     struct source_side source;
     reset_evidence();
@@ -685,18 +679,17 @@ START_TEST(test_target_of_other_version)
     ck_assert_msg(source.result == 0, "%s", source.err.message);
     ck_assert(source.machine->migrated);
     ck_assert_uint_gt(r.pages, 0);
-    ck_assert(r.minor < MIGRATE_MINOR_COMING ? r.announced == 0 : r.announced > 0);
+    ck_assert(r.announced > 0);
     end_source(&source);
     close(r.listen_fd);
     no_zero_pages = false;
 }
 END_TEST
 
-// A target that can't show which disks it has gets no machine with disks, and one that can't
-// receive disks may refuse it.
+// A target that is too old is rejected before anything is sent.
 START_TEST(test_old_target_gets_no_disks)
 {
-    struct recorder r = {.minor = _i ? MIGRATE_MINOR_DISKS : MIGRATE_MINOR_DISKS - 1};
+    struct recorder r = {.minor = MIGRATE_MINOR_OLDEST - 1};
     struct channel_address address;
     struct source_side source;
     reset_evidence();
@@ -707,35 +700,26 @@ START_TEST(test_old_target_gets_no_disks)
     run_source(&source, &address, 1);
     AWAIT_CALL(pthread_join(r.thread, NULL));
     check_source_goes_on(&source);
-    ck_assert_msg(strstr(source.err.message, _i ? "the target refused" : "version 1.1"), "%s",
-                  source.err.message);
+    ck_assert_msg(strstr(source.err.message, "version 1.5"), "%s", source.err.message);
     end_source(&source);
     close(r.listen_fd);
 }
 END_TEST
 
-// And a source of that version brings none.
-START_TEST(test_old_source_brings_no_disks)
+// So is a source, which wouldn't verify that both hosts have the same disks.
+START_TEST(test_old_source_is_rejected)
 {
-    struct script s = {.data.fd = -1};
+    struct script s;
+    struct channel old;
     struct byte_writer w;
-    char reason[MIGRATE_TEXT_LIMIT];
-    struct byte_reader r;
     reset_evidence();
-    disk_count = 1;
-    hello_minor = MIGRATE_MINOR_DISKS - 1;
+    begin_script(&s);
     byte_writer_init(&w);
-    start_target(&s.target);
-    say_hello(&s.control, &s.target.params.listen, s.id, MIGRATE_ROLE_CONTROL);
-    ck_assert_uint_eq(next_frame(&s.control, &w), MIGRATE_WELCOME);
-    byte_writer_reset(&w);
-    describe(&w);
-    channel_send_frame(&s.control, MIGRATE_DESCRIBE, &w);
-    send_bytes(&s.control, MIGRATE_IMAGE, "\0\0\0\0\0\0\0\0\0kernel", 15);
-    ck_assert_uint_eq(next_frame(&s.control, &w), MIGRATE_REFUSE);
-    byte_reader_init(&r, w.data, w.length);
-    ck_assert(byte_reader_string(&r, reason, sizeof(reason)));
-    ck_assert_msg(strstr(reason, "version 1.1"), "%s", reason);
+    hello_minor = MIGRATE_MINOR_OLDEST - 1;
+    say_hello(&old, &s.data_address, s.id, MIGRATE_ROLE_CONTROL);
+    ck_assert_uint_eq(next_frame(&old, &w), MIGRATE_REFUSE);
+    ck_assert_ptr_nonnull(memmem(w.data, w.length, "version 1.5", 11));
+    channel_close(&old);
     byte_writer_free(&w);
     end_script(&s);
 }
@@ -756,8 +740,8 @@ int main(void)
     tcase_add_loop_test(tc, test_hostile_target, 0, TRICKS);
     tcase_add_loop_test(tc, test_source_of_other_version, 0, 3);
     tcase_add_loop_test(tc, test_target_of_other_version, 0, 3);
-    tcase_add_loop_test(tc, test_old_target_gets_no_disks, 0, 2);
-    tcase_add_test(tc, test_old_source_brings_no_disks);
+    tcase_add_test(tc, test_old_target_gets_no_disks);
+    tcase_add_test(tc, test_old_source_is_rejected);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

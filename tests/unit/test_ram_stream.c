@@ -1,5 +1,5 @@
 // RAM from a real sender to a real receiver over connections of this host: all of it arrives, and
-// what comes next is announced to those who know what that means.
+// what comes next is announced.
 #include <check.h>
 #include <pthread.h>
 #include <stdatomic.h>
@@ -71,11 +71,10 @@ static void on_failed(void *opaque, const struct error *err)
     ck_abort_msg("%s", err->message);
 }
 
-// Two rounds; `_i` is streams, twice: with announcements and without.
+// Two rounds, over one connection and over several.
 START_TEST(test_all_arrives)
 {
-    unsigned streams = _i / 2 ? STREAMS : 1;
-    bool announce = _i % 2;
+    unsigned streams = _i ? STREAMS : 1;
     struct side from = {0}, to = {0};
     struct ram_receiver *receiver;
     struct ram_sender *sender;
@@ -93,7 +92,7 @@ START_TEST(test_all_arrives)
         ram_receiver_start(&receiver, &to.memory, NULL, NULL, to.channels, streams, &events, &err),
         0);
     ck_assert_int_eq(ram_sender_start(&sender, &from.memory, NULL, from.channels, streams,
-                                      &(struct ram_sender_options){.announce = announce}, &err),
+                                      &(struct ram_sender_options){0}, &err),
                      0);
     ck_assert_int_eq(ram_sender_round(sender, &pages, 1, true, &err), 0);
     AWAIT(atomic_load(&done) == 1);
@@ -147,8 +146,7 @@ static void *read_wire(void *opaque)
     return NULL;
 }
 
-// A whole piece is announced before its first page, a single page and what is zero never; and
-// nothing at all to a target of an earlier version.
+// A whole piece is announced before its first page, a single page and what is zero never.
 START_TEST(test_announcements)
 {
     struct side from = {0}, to = {0};
@@ -165,13 +163,13 @@ START_TEST(test_announcements)
     page_bitmap_fill(&pages, &from.memory);
     pthread_create(&reader, NULL, read_wire, &wire);
     ck_assert_int_eq(ram_sender_start(&sender, &from.memory, NULL, from.channels, 1,
-                                      &(struct ram_sender_options){.announce = _i == 1}, &err),
+                                      &(struct ram_sender_options){0}, &err),
                      0);
     ck_assert_int_eq(ram_sender_round(sender, &pages, 1, true, &err), 0);
     AWAIT_CALL(pthread_join(reader, NULL));
-    ck_assert_uint_eq(wire.frames, _i == 1 ? 3 : 0);
-    ck_assert_uint_eq(wire.announced, _i == 1 ? 3 * 512 - 19 : 0);
-    ck_assert_uint_eq(wire.unannounced, _i == 1 ? 1 : 3 * 512 - 19 + 1);
+    ck_assert_uint_eq(wire.frames, 3);
+    ck_assert_uint_eq(wire.announced, 3 * 512 - 19);
+    ck_assert_uint_eq(wire.unannounced, 1);
     ram_sender_stop(sender);
     page_bitmap_free(&pages);
     free_side(&from, 1);
@@ -183,8 +181,8 @@ int main(void)
 {
     Suite *suite = suite_create("ram stream");
     TCase *tc = tcase_create("ram stream");
-    tcase_add_loop_test(tc, test_all_arrives, 0, 4);
-    tcase_add_loop_test(tc, test_announcements, 0, 2);
+    tcase_add_loop_test(tc, test_all_arrives, 0, 2);
+    tcase_add_test(tc, test_announcements);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -160,7 +160,7 @@ int main(void)
     need(dirty_log_start(&dirty, &kvm, &memory, DIRTY_LOG_GRADUAL, &err) == 0,
          "the dirty log starts");
     need(dirty.manual, "KVM has manual clearing");
-    const struct ram_sender_options options = {.log = &dirty, .announce = true};
+    const struct ram_sender_options options = {.log = &dirty};
     need(ram_sender_start(&sender, &memory, NULL, &source, 1, &options, &err) == 0,
          "the sender starts");
 
