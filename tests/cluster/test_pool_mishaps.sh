@@ -27,7 +27,7 @@ says "a binding to another host warns that the machine has to migrate" 0 "*must 
 quiet on 1 vm set web --host h2
 await has_deadline web false
 ferryd_stop 2
-says "a change that the machine's host doesn't confirm says so" 0 "*'web' is not protected*enabled for it yet*" on 1 vm set web --any-host
+says "a change that the machine's host doesn't confirm says so" 0 "*'web' is not protected*hasn't confirmed yet*" on 1 vm set web --any-host
 ferryd_continue 2
 await has_deadline web true
 cat /dev/zero >"$work/all/filler" 2>/dev/null
