@@ -1,7 +1,6 @@
 // Answers the source's questions about the disks, which show whether both sides have the same ones
 // (source_disks.c).
 #include <errno.h>
-#include <unistd.h>
 
 #include "base/log.h"
 #include "migrate/target_internal.h"
