@@ -82,11 +82,12 @@ void host_pools_poll(struct host_pools *pools, const struct record_view *view, c
         bool ended = waitpid(pools->process.pid, NULL, WNOHANG) == pools->process.pid;
         if (!ended && now - pools->started_at <= PATIENCE_NS)
             return;
+        const size_t count = json_array_size(json_object_get(facts, "pools"));
         host_pools_take_output(pools, facts);
         if (ended)
             worker_close(&pools->process);
-        else if (pools->has_failed) // only a new worker would notice a remount
-            kill(pools->process.pid, SIGKILL);
+        else if (pools->has_failed && now - pools->started_at > count * PATIENCE_NS)
+            kill(pools->process.pid, SIGKILL); // only a new worker would notice a remount
         return;
     }
     const uint64_t interval = pools->has_failed ? RETRY_NS : INTERVAL_NS;

@@ -174,10 +174,10 @@ static int named_files_locate(struct file_search *search, const struct whereabou
     return 0;
 }
 
-static void named_files_set_holder(const struct file_search *search, const struct host_entry *host,
-                                   struct change *change)
+// Returns the machine's owner record in `change`, adding it if necessary.
+static struct owner_record *named_files_edit_owner(const struct machine_entry *entry,
+                                                   struct change *change)
 {
-    const struct machine_entry *entry = search->entry;
     unsigned i = 0;
     while (i < change->put_count && change->puts[i].key.kind != RECORD_OWNER)
         i++;
@@ -185,10 +185,7 @@ static void named_files_set_holder(const struct file_search *search, const struc
         change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
         change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
     }
-    struct owner_record *owner = &change->puts[i].value.owner;
-    own_disks_set_holder(owner, host);
-    if (!owner->ran) // see whereabouts_tie_to()
-        owner->new_disks = (entry->owner.mod ? owner->new_disks : UINT16_MAX) & ~search->found;
+    return &change->puts[i].value.owner;
 }
 
 // Makes search->host the holder if a new file ties the machine to it. A holder needs no proof, so
@@ -207,7 +204,7 @@ static int named_files_bind(const struct file_search *search, const struct where
         return 0;
     if (!owner->ran || (owner->stage == OWNER_NONE && !whereabouts_tie(old, RESOURCES_ALL) &&
                         whereabouts_host_has(old, host, RESOURCES_DATA)))
-        named_files_set_holder(search, host, change);
+        own_disks_set_holder(named_files_edit_owner(search->entry, change), host);
     else if (strcmp(current, host->name) != 0 && !where->resources[tie - there.resources].is_waived)
         return error_set(err, EINVAL,
                          "cannot use '%s' on host '%s': the machine is on '%s'. Migrate it first",
@@ -242,6 +239,10 @@ int named_files_check(struct api_call *call, const struct machine_entry *entry,
     search.is_fixed = search.host[0];
     r = r ?: named_files_locate(&search, &where, &call->err);
     r = r ?: named_files_bind(&search, &where, &old, change, &call->err);
+    if (!r && !owner->ran && owner->stage == OWNER_NONE) {
+        struct owner_record *next = named_files_edit_owner(entry, change);
+        next->new_disks = (owner->mod ? next->new_disks : UINT16_MAX) & ~search.found;
+    }
     api_call_close(&search.call);
     return r;
 }

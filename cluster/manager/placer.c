@@ -15,7 +15,6 @@
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_copy.h"
-#include "vmm/helpers/port_forward.h"
 
 // A version is a hash of the revisions of all records from which a host or machine is made.
 // `number` may equal `version`, if a machine depends on one host in two ways. They must not cancel.
@@ -196,10 +195,8 @@ struct placer_claims {
     size_t count, capacity;
 };
 
-static int placer_add_claim(struct placer_claims *claims, struct placement_claim claim,
-                            const char *address, const char *interface)
+static int placer_add_claim(struct placer_claims *claims, struct placement_claim claim)
 {
-    snprintf(claim.name, sizeof(claim.name), "%s%s", address, interface);
     if (array_reserve(claims->list, claims->count, claims->capacity))
         return -ENOMEM;
     claims->list[claims->count++] = claim;
@@ -209,20 +206,18 @@ static int placer_add_claim(struct placer_claims *claims, struct placement_claim
 // Adds a configuration's taps and published ports. Returns 0 or -ENOMEM.
 static int placer_list_claims(struct placer_claims *claims, const struct machine_config *config)
 {
-    struct port_forward ports;
     int r = 0;
-    for (const struct net_config *net = config->nets; net < config->nets + config->net_count;
-         net++) {
-        if (net->kind == NET_TAP && net->interface)
-            r |= placer_add_claim(claims, (struct placement_claim){.kind = CLAIM_TAP}, "",
-                                  net->interface);
+    for (unsigned i = 0; i < config->net_count; i++) {
+        const struct net_config *net = &config->nets[i];
+        struct placement_claim claim = {.kind = CLAIM_TAP};
+        if (net->kind == NET_TAP && net->interface) {
+            snprintf(claim.at.interface, sizeof(claim.at.interface), "%s", net->interface);
+            r |= placer_add_claim(claims, claim);
+        }
         for (const char *at = net->forwards; at && *at; at = port_forwards_next_entry(at)) {
-            if (!port_forwards_read_entry(at, &ports))
-                continue;
-            const struct placement_claim claim = {.kind = *at == 't' ? CLAIM_TCP : CLAIM_UDP,
-                                                  .first = ports.first,
-                                                  .last = ports.last};
-            r |= placer_add_claim(claims, claim, ports.address, ports.interface);
+            claim.kind = *at == 't' ? CLAIM_TCP : CLAIM_UDP;
+            if (port_forwards_read_entry(at, &claim.at))
+                r |= placer_add_claim(claims, claim);
         }
     }
     return r;

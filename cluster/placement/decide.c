@@ -33,8 +33,7 @@ static const struct placement_claim *decide_find_overlap(const struct known_mach
     for (unsigned i = 0; i < m->claim_count; i++) {
         for (unsigned k = 0; k < other->claim_count; k++) {
             const struct placement_claim *a = &m->claims[i], *b = &other->claims[k];
-            if (a->kind == b->kind && a->first <= b->last && b->first <= a->last &&
-                (!a->name[0] || !b->name[0] || strcmp(a->name, b->name) == 0))
+            if (a->kind == b->kind && port_forward_overlaps(&a->at, &b->at))
                 return a;
         }
     }
@@ -641,11 +640,12 @@ static void explain_rejection(const struct placement *p, const struct known_host
         break;
     case PLACEMENT_CLAIMED:
         if (h->claimed->kind == CLAIM_TAP)
-            snprintf(out, size, "tap '%s' is in use by another machine", h->claimed->name);
+            snprintf(out, size, "tap '%s' is in use by another machine", h->claimed->at.interface);
+        else if (h->claimed->at.first == h->claimed->at.last)
+            snprintf(out, size, "port %u is in use by another machine", h->claimed->at.first);
         else
-            snprintf(out, size, "%s %u is in use by another machine",
-                     h->claimed->first == h->claimed->last ? "port" : "a port in the range from",
-                     h->claimed->first);
+            snprintf(out, size, "one of ports %u-%u is in use by another machine",
+                     h->claimed->at.first, h->claimed->at.last);
         break;
     case PLACEMENT_AWAY:
         snprintf(out, size, "must be away from %s", placement_word_text(p, h->away));

@@ -19,6 +19,7 @@
 #include <stdint.h>
 
 #include "vmm/cpu/features/cpu_profile.h"
+#include "vmm/helpers/port_forward.h"
 
 enum { PLACEMENT_RULES_LIMIT = 16, PLACEMENT_REASON_SIZE = 200 };
 
@@ -73,8 +74,7 @@ struct placement_rule {
 // A tap or a range of ports, which only one machine on each host can use.
 struct placement_claim {
     enum { CLAIM_TAP, CLAIM_TCP, CLAIM_UDP } kind;
-    uint16_t first, last; // 0 for a tap
-    char name[96];        // the tap, or the ports' address and interface; "" for all addresses
+    struct port_forward at; // a tap only sets `interface`
 };
 
 // What mainly room.h and balance.h need to know about a machine.

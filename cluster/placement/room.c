@@ -95,7 +95,7 @@ static struct room_word *room_count_words(const struct placement *p)
         for (unsigned k = 0; k < m->labels.count; k++)
             words[m->labels.list[k]].bearers += hosts;
         for (unsigned k = 0; k < m->claim_count; k++)
-            for (unsigned port = m->claims[k].first; port <= m->claims[k].last; port++)
+            for (unsigned port = m->claims[k].at.first; port <= m->claims[k].at.last; port++)
                 words[port % p->word_count].claims += hosts;
         for (unsigned k = 0; k < m->rule_count; k++) {
             const struct known_rule *rule = &m->rules[k];
@@ -125,8 +125,8 @@ static bool room_fits_for_certain(const struct placement *p, const struct room_w
         spoiled += rule->strict ? words[rule->value].bearers : 0;
     }
     for (unsigned i = 0; i < m->claim_count; i++)
-        for (unsigned port = m->claims[i].first;
-             port <= m->claims[i].last && spoiled < p->host_count; port++)
+        for (unsigned port = m->claims[i].at.first;
+             port <= m->claims[i].at.last && spoiled < p->host_count; port++)
             spoiled += words[port % p->word_count].claims - 1;
     return !is_attracted && placement_has_hosts(p, m, spoiled + 1);
 }

@@ -401,6 +401,7 @@ struct owner_record {
     bool ran; // it has run before, so its disks have epoch files
     // Disks without epoch files: one bit for each disk added since the last run, in the order of
     // the description.
+    // Before the first start, it marks the disks that didn't exist when they were named.
     uint32_t new_disks;
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
     bool stopped_with_cluster; // `ferry cluster stop` has taken it from that host
@@ -712,7 +713,7 @@ enum { RECORD_KEY_SIZE = 24 + RECORD_NAME_SIZE };
 //   of the record, and show the machine to everybody.
 // - Settings with the failsafe mode have version 4. An older manager would fence hosts that rely on
 //   confirmations.
-// The missing numbers announced capabilities that every supported host has.
+// Versions 5 to 7 and 9 marked capabilities that every supported host now has.
 enum {
     FORMAT_VERSION = 1,
     FORMAT_UNBOUNDED = 2,

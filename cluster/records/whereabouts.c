@@ -511,7 +511,7 @@ struct tie_text whereabouts_explain(const struct whereabouts *where, const struc
     const char *why = tie->pool[0] ? "is in a local pool" : "isn't in a pool";
     char name[120], lines[RECORD_TEXT_SIZE] = "";
     if (tie->kind == RESOURCE_NIC && fnmatch("@(*:*|+([0-9.]))", tie->name, FNM_EXTMATCH) == 0) {
-        why = "is an address of its host, on which it publishes a port";
+        why = "is a host-specific address with a published port";
         snprintf(text.fix, sizeof(text.fix),
                  "publish the port on all addresses or, for a floating address, add `host-net = "
                  "%s` to each ferryd.conf",

@@ -149,7 +149,7 @@ static void backup_worker_omit_uncreated(struct backup_worker *worker)
     struct snapshot_op *op = &worker->op;
     for (unsigned i = op->config.disk_count; i-- > 0;) {
         const struct disk_config *disk = &op->config.disks[i];
-        const bool is_new = json_field_number(op->request, "new_disks") >> i & 1;
+        const bool is_new = json_field_number(op->request, "absent_disks") >> i & 1;
         if (!is_new || disk->no_backup || !(disk->size || disk->base) || disk->path[0] != '/' ||
             access(disk->path, F_OK) == 0 || errno != ENOENT)
             continue;
@@ -174,7 +174,7 @@ static int backup_worker_save_machine(struct backup_worker *worker, json_t *mach
     int r = snapshot_op_open(op, machine, err);
     if (!r)
         r = runs ? snapshot_op_connect(op, err) : snapshot_op_prepare_disks(op, err);
-    if (!r && !runs && !json_field_flag(json_object_get(machine, "expected"), "restored"))
+    if (!r && !runs)
         backup_worker_omit_uncreated(worker);
     if (!r)
         r = backup_worker_read_machine(worker, options, err);

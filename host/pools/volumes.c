@@ -268,9 +268,10 @@ void volumes_print_space(const json_t *facts)
         query->has_thread =
             !json_object_get(query->pool, "type") &&
             pthread_create(&query->thread, NULL, volumes_print_pool_space, query) == 0;
-        if (!query->has_thread)
-            volumes_print_pool_space(query);
     }
+    for (size_t i = 0; i < count; i++)
+        if (!queries[i].has_thread)
+            volumes_print_pool_space(&queries[i]);
     for (size_t i = 0; i < count; i++)
         if (queries[i].has_thread)
             pthread_join(queries[i].thread, NULL);

@@ -220,7 +220,7 @@ const struct option_spec command_line_options[] = {
                 "a label that machines can ask for; can be repeated", .live = true,
                 .repeats = true),
     CALL_OPTION("host-net", "NET", command_line_add_net,
-                "Declare an interface or floating address that machines can use; can be repeated",
+                "Declare an interface or floating address that machines can use (repeatable)",
                 .live = true, .repeats = true),
     CALL_OPTION("host-pool", "NAME=/DIR|TYPE:WHERE[,local]", add_pool,
                 "Storage pool for machines' files: a directory, lvm:GROUP or rbd:POOL (repeatable)",

@@ -49,7 +49,7 @@ quiet on 1 vm create rival --wait --kernel "$guest" --append test=idle --memory 
 check "until a machine on the other host publishes it too" await protection_is web "same port"
 says "which also prevents a migration" 1 "*port 8080 is in use*" on 1 migrate web h1
 require "a machine listens on its host's address" create listener "$guest" --net user,tcp=10.77.0.2/8081:80
-check "which pins it" protection_is listener "'10.77.0.2' is an address of its host"
+check "which pins it" protection_is listener "'10.77.0.2' is a host-specific address"
 quiet on 1 rm --force --yes web rival listener
 
 # ---- migrations and drains ----

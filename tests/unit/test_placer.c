@@ -141,6 +141,7 @@ static const struct {
     {PORT("udp=70-80"), PORT("udp=80-90"), true},
     {PORT("tcp=127.0.0.1/80"), PORT("tcp=80"), true},
     {PORT("tcp=127.0.0.1/80"), PORT("tcp=127.0.0.2/80"), false},
+    {PORT("tcp=127.0.0.1/80"), PORT("tcp=0.0.0.0/80"), true},
     {TAP("t0"), TAP("t0"), true},
     {TAP("t0"), TAP("t1"), false},
 };

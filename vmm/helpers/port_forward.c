@@ -300,6 +300,14 @@ bool port_forward_address_covers(const char *outer, const char *inner)
     return !*outer || strcmp(outer, inner) == 0 || strcmp(outer, all) == 0;
 }
 
+bool port_forward_overlaps(const struct port_forward *a, const struct port_forward *b)
+{
+    return a->first <= b->last && b->first <= a->last &&
+           (port_forward_address_covers(a->address, b->address) ||
+            port_forward_address_covers(b->address, a->address)) &&
+           (!*a->interface || !*b->interface || strcmp(a->interface, b->interface) == 0);
+}
+
 bool port_forwards_read_entry(const char *entry, struct port_forward *forward)
 {
     char spec[PORT_FORWARD_SIZE];
@@ -321,13 +329,7 @@ static unsigned port_forwards_find_common(const char *entry, const char *other)
 {
     struct port_forward a, b;
     if (*entry != *other || !port_forwards_read_entry(entry, &a) ||
-        !port_forwards_read_entry(other, &b))
-        return 0;
-    const bool share_address = port_forward_address_covers(a.address, b.address) ||
-                               port_forward_address_covers(b.address, a.address);
-    const bool share_interface =
-        !*a.interface || !*b.interface || strcmp(a.interface, b.interface) == 0;
-    if (!share_address || !share_interface || a.first > b.last || b.first > a.last)
+        !port_forwards_read_entry(other, &b) || !port_forward_overlaps(&a, &b))
         return 0;
     return a.first > b.first ? a.first : b.first;
 }

@@ -99,6 +99,7 @@ json_t *api_snapshots_make_request(struct api_call *call, const struct machine_e
         {"expected", disk_expectation_to_json(&expected)},
         {"storage", storage},
         {"new_disks", json_integer(unused)},
+        {"absent_disks", json_integer(owner->restored ? 0 : owner->new_disks)},
         {0},
     });
     if (!request)

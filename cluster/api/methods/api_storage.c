@@ -130,10 +130,11 @@ static int api_storage_require_unused(struct api_call *call, const char *host, c
             const json_t *pool = whereabouts_pool_of(where.facts, where.resources[k].name);
             if (where.resources[k].kind & RESOURCES_DATA &&
                 strcmp(storage_key_of(pool).text, key) == 0)
-                return error_set(&call->err, EBUSY,
-                                 "cannot adopt new storage while '%s' is still using the original. "
-                                 "Stop the pool's machines first, and copy their disks afterwards",
-                                 entry->machine.name);
+                return error_set(
+                    &call->err, EBUSY,
+                    "cannot adopt new storage while '%s' is still using the original. Stop the "
+                    "pool's machines, copy their disks to the new storage, then try again",
+                    entry->machine.name);
         }
     }
     return 0;
