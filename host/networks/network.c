@@ -464,7 +464,7 @@ int network_attach(const char *name, const char *tap, const struct network_card 
         r = network_forwarding_apply(err);
     const json_t *port = json_list_find(ports, "interface", tap);
     if (!r && network_may_route(&network))
-        network_publish_forget_stale(&network, port);
+        network_publish_forget_stale(port);
     if (!r && port_relay_is_missing(port)) {
         // Only the card's predecessor can hold a port now. The watcher starts the relay after it.
         struct error why = {0};

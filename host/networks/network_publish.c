@@ -4,7 +4,6 @@
 #include <string.h>
 // These need the types of <netinet/in.h>.
 #include <linux/netfilter/nf_conntrack_common.h>
-#include <linux/netfilter/nf_conntrack_tcp.h>
 #include <linux/netfilter/nfnetlink.h>
 #include <linux/netfilter/nfnetlink_conntrack.h>
 #include <linux/rtnetlink.h>
@@ -226,8 +225,7 @@ struct publish_end {
 struct publish_sweep {
     const struct host_links *host;
     const char *forwards;
-    uint32_t address;     // of the card
-    bool spares_loopback; // route_localnet still serves the connections of version 0.3.0
+    uint32_t address; // of the card
 };
 
 static const struct nfgenmsg publish_ipv4 = {.nfgen_family = AF_INET};
@@ -301,18 +299,17 @@ static bool publish_sweep_connection(const void *head, struct netlink_bytes entr
     // A TCP client notices a dead connection, and makes a new one, unless it still has no answer.
     const bool keeps_trying = !is_tcp || !publish_has_status(entry, IPS_SEEN_REPLY);
     const bool is_stale = reaches_card ? reached.port != target : target && keeps_trying;
-    if (is_stale && !(sweep->spares_loopback && is_tcp && publish_is_loopback(asked.address)))
+    if (is_stale)
         publish_forget(original);
     return true;
 }
 
-void network_publish_forget_stale(const struct network *network, const json_t *port)
+void network_publish_forget_stale(const json_t *port)
 {
     const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
     auto_host_links struct host_links host = {0};
     struct publish_sweep sweep = {&host, json_field_text(port, "forward"),
-                                  subnet_parse_address(json_field_text(port, "ip")),
-                                  network_publish_has_localnet(network)};
+                                  subnet_parse_address(json_field_text(port, "ip"))};
     if (sweep.address && (!*sweep.forwards || host_links_read(&host, NULL) == 0))
         netlink_dump(&query, publish_sweep_connection, &sweep);
 }
@@ -341,43 +338,10 @@ bool network_publish_has_localnet(const struct network *network)
     return network->own_bridge && host_read_sysctl("ipv4/conf/%s/route_localnet", network->bridge);
 }
 
-struct publish_localnet_search {
-    const json_t *ports;
-    bool is_found;
-};
-
-static bool publish_search_localnet(const void *head, struct netlink_bytes entry, void *opaque)
+void network_publish_reset_localnet(const struct network *network)
 {
-    struct publish_localnet_search *search = opaque;
-    char address[SUBNET_ADDRESS_SIZE];
-    const struct netlink_bytes tcp =
-        netlink_find(netlink_find(entry, CTA_PROTOINFO), CTA_PROTOINFO_TCP);
-    const struct netlink_bytes state = netlink_find(tcp, CTA_PROTOINFO_TCP_STATE);
-    if (state.size != 1 || *state.data != TCP_CONNTRACK_ESTABLISHED)
-        return true;
-    const struct publish_end asked =
-        publish_read_end(netlink_find(entry, CTA_TUPLE_ORIG), CTA_IP_V4_DST, CTA_PROTO_DST_PORT);
-    const struct publish_end reached =
-        publish_read_end(netlink_find(entry, CTA_TUPLE_REPLY), CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT);
-    const json_t *port =
-        json_list_find(search->ports, "ip", subnet_format_address(reached.address, address));
-    search->is_found = publish_is_loopback(asked.address) && json_object_get(port, "forward");
-    return !search->is_found;
-}
-
-void network_publish_reset_localnet(const struct network *network, const json_t *ports,
-                                    bool spares_connections)
-{
-    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
-    struct publish_localnet_search search = {.ports = ports};
     char path[64];
-    if (!network_publish_has_localnet(network))
-        return;
-    if (spares_connections)
-        netlink_dump(&query, publish_search_localnet, &search);
     snprintf(path, sizeof(path), "ipv4/conf/%s/route_localnet", network->bridge);
-    if (search.is_found || network_write_sysctl(path, "0", NULL) != 0)
-        return;
-    for (size_t i = 0; i < json_array_size(ports); i++)
-        network_publish_forget_stale(network, json_array_get(ports, i));
+    if (network_publish_has_localnet(network))
+        network_write_sysctl(path, "0", NULL);
 }

@@ -40,7 +40,7 @@ void network_publish_write_rules(FILE *out, const struct network *network, const
 // coming. This makes it forget those that would miss a new card's published ports, and those that
 // would reach the card through the ports of an earlier machine. `port` is from
 // network_ports_list().
-void network_publish_forget_stale(const struct network *network, const json_t *port);
+void network_publish_forget_stale(const json_t *port);
 // The same for connections that guests have begun while the network's NAT was missing, and that
 // have had no answer.
 void network_publish_forget_untranslated(const struct network *network);
@@ -48,7 +48,4 @@ void network_publish_forget_untranslated(const struct network *network);
 // Version 0.3.0 has translated connections to localhost, too, and has set route_localnet for the
 // bridge. Returns whether that is still set.
 bool network_publish_has_localnet(const struct network *network);
-// Resets the setting. With `spares_connections`, it stays while such a TCP connection to one of the
-// `ports` is open, which would break.
-void network_publish_reset_localnet(const struct network *network, const json_t *ports,
-                                    bool spares_connections);
+void network_publish_reset_localnet(const struct network *network);

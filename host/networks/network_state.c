@@ -249,12 +249,10 @@ static bool network_compare_relays(const struct network *network, const char *di
     bool differs = network_publish_has_localnet(network);
     size_t i;
     if (differs)
-        network_report(
-            differences, NETWORK_RISK,
-            "close the old connections to its ports at localhost, and run `ferry net up`",
-            "version 0.3.0 has set route_localnet for %s, so only the network's rules "
-            "keep the guests away from the host's 127.0.0.1",
-            network->bridge);
+        network_report(differences, NETWORK_RISK, "run `ferry net up`",
+                       "version 0.3.0 has set route_localnet for %s, so only the network's rules "
+                       "keep the guests away from the host's 127.0.0.1",
+                       network->bridge);
     json_array_foreach (ports, i, port) {
         if (!port_relay_is_missing(port))
             continue;
@@ -350,12 +348,11 @@ static int network_apply_rules(const struct network *network, const char *direct
                                struct error *err)
 {
     json_auto_t *ports = network_ports_list(network, directory);
-    if (network_rules_are_lost(network))
-        network_publish_reset_localnet(network, ports, false);
+    network_publish_reset_localnet(network);
     const int r = network_rules_set(network, directory, err);
     for (size_t i = 0; !r && i < json_array_size(ports); i++)
         if (json_object_get(json_array_get(ports, i), "forward"))
-            network_publish_forget_stale(network, json_array_get(ports, i));
+            network_publish_forget_stale(json_array_get(ports, i));
     if (!r && network->nat)
         network_publish_forget_untranslated(network);
     return r;
@@ -373,7 +370,7 @@ static bool network_apply_relays(const struct network *network, const char *dire
         if (port_relay_is_missing(port) && port_relay_start(network, port, &(struct error){0}) != 0)
             is_done = false;
     }
-    network_publish_reset_localnet(network, ports, true);
+    network_publish_reset_localnet(network);
     return is_done && !network_publish_has_localnet(network);
 }
 
