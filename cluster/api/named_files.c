@@ -212,6 +212,11 @@ static int named_files_bind(const struct file_search *search, const struct where
     return 0;
 }
 
+bool named_files_are_unchecked(const struct machine_entry *entry)
+{
+    return !entry->owner.ran && !entry->owner.holder.host[0] && own_disks_may_have_data(entry);
+}
+
 int named_files_check(struct api_call *call, const struct machine_entry *entry,
                       const struct machine_record *after, struct change *change)
 {
@@ -228,7 +233,8 @@ int named_files_check(struct api_call *call, const struct machine_entry *entry,
     int r = api_read_hosts(&search.call);
     call->err = search.call.err;
     // Until its first run, a machine can be bound to any other host that has its files.
-    if (owner->ran || !after->host[0] || strcmp(before->host, after->host) == 0)
+    if ((owner->ran || !after->host[0] || strcmp(before->host, after->host) == 0) &&
+        !named_files_are_unchecked(entry))
         whereabouts_declared(&old, view, entry, before->next ?: before->description, NULL);
     const char *declarer = after->host[0] ? after->host : call->api->host;
     whereabouts_declared(&where, view, &edited, search.text, old.holder[0] ? NULL : declarer);

@@ -94,58 +94,68 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
 
 // ---- bases ----
 
-// Whether `path` is one of the machine's bases, as either a plain path or POOL:FILE.
-static bool record_rules_has_base(const struct record_view *view, const struct machine_entry *entry,
-                                  const char *path)
+// Whether `path` is one of the machine's files of this kind, as either a plain path or POOL:FILE.
+static bool record_rules_has_file(const struct record_view *view, const struct machine_entry *entry,
+                                  enum resource_kind kind, const char *path)
 {
-    if (!strstr(entry->machine.description ?: "", "\"base\""))
+    const char *text = entry->machine.description ?: "";
+    if (!strstr(text,
+                kind == RESOURCE_BASE ? "\"base\"" : basename(path + pool_name_length(path) + 1)))
         return false;
     char file[PATH_MAX], base[PATH_MAX];
     auto_whereabouts struct whereabouts where = {0};
-    whereabouts_declared(&where, view, entry, entry->machine.description, NULL);
+    whereabouts_declared(&where, view, entry, text, NULL);
     const bool is_resolved = facts_resolve(where.facts, path, file, NULL) == 0;
     for (unsigned i = 0; i < where.count; i++) {
         const char *name = where.resources[i].name;
         const bool is_alias = is_resolved && facts_resolve(where.facts, name, base, NULL) == 0 &&
                               strcmp(base, file) == 0;
-        if (where.resources[i].kind == RESOURCE_BASE && (is_alias || strcmp(name, path) == 0))
+        if (where.resources[i].kind == kind && (is_alias || strcmp(name, path) == 0))
             return true;
     }
     return false;
 }
 
-static int record_rules_check_not_base(struct api_call *call, const char *path)
+// A machine only claims its disks at its first start, so until then, this check protects them.
+static int record_rules_check_writable(struct api_call *call, const char *host, const char *path,
+                                       bool is_added)
 {
     struct record_view own;
     int r = api_all_begin(call, &own);
     for (size_t i = 0; i < call->view.machine_count && !r; i++) {
         const struct machine_entry *other = &call->view.machines[i];
-        if (other->owner.ran && !other->tombstone.mod &&
-            record_rules_has_base(&call->view, other, path))
+        const char *holder = other->owner.holder.host;
+        const bool ran = other->owner.ran;
+        const bool is_elsewhere = host[0] && holder[0] && strcmp(host, holder) != 0;
+        if (other->tombstone.mod || (!ran && (is_elsewhere || !is_added)))
+            continue;
+        if (record_rules_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
             r = error_set(&call->err, EBUSY,
-                          "writing to '%s' would destroy a disk of '%s', which is based on that "
-                          "file. Use a copy or ',ro', or remove the disk from that machine",
+                          "writing to '%s' would destroy a disk of '%s'%s. Use a copy or ',ro', or "
+                          "remove the disk from that machine",
                           path,
                           api_sees(call, other->machine.tenant) ? other->machine.name
-                                                                : "another machine");
+                                                                : "another machine",
+                          ran ? ", which is based on that file" : "");
     }
     api_all_end(call, &own);
     return r;
 }
 
 // Refuses a writable file on which a machine's disk is based. Locks protect such a file only while
-// that machine runs. Disks that the description `known` has, too, are skipped; it may be NULL.
+// that machine runs. Except at a start, it skips the disks in `known`, which may be NULL.
 static int record_rules_check_bases(struct api_call *call, const char *known,
-                                    const struct machine_record *machine)
+                                    const struct machine_record *machine, bool starts)
 {
     auto_description struct cluster_description before = {0}, after = {0};
     cluster_description_parse(&before, known, NULL);
     cluster_description_parse(&after, record_rules_next(machine), NULL);
     for (unsigned i = 0; i < after.config.disk_count; i++) {
         const struct disk_config *disk = &after.config.disks[i];
+        const struct disk_config *old = machine_config_find_path(&before.config, disk->path);
         if (!disk->read_only && !tombstone_is_named_for(disk->path, machine->name) &&
-            !disk_config_equal(machine_config_find_path(&before.config, disk->path), disk) &&
-            record_rules_check_not_base(call, disk->path))
+            (starts || !disk_config_equal(old, disk)) &&
+            record_rules_check_writable(call, machine->host, disk->path, !old))
             return -call->err.code;
     }
     return 0;
@@ -270,7 +280,7 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
         put->value.machine.end.host[0] = 0;
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
     if (!r && (is_edited || starts))
-        r = record_rules_check_bases(call, starts ? NULL : record_rules_next(before), after);
+        r = record_rules_check_bases(call, record_rules_next(before), after, starts);
     if (!r && is_edited)
         r = record_rules_check_deletions(call, record_rules_next(before), after);
     if (!r && is_edited)
@@ -284,8 +294,8 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
         r = api_reserve(call, put->key.name, after, change);
     }
     // Clones, restored machines and arriving machines only have files that ferry chose.
-    if (!r && is_changed && call->method &&
-        text_list_has("vm.create vm.set vm.rules", ' ', call->method->name))
+    if (!r && (is_changed || (starts && named_files_are_unchecked(entry))) && call->method &&
+        text_list_has("vm.create vm.set vm.rules vm.start", ' ', call->method->name))
         r = named_files_check(call, entry, after, change);
     return r;
 }

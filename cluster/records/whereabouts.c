@@ -438,12 +438,13 @@ const struct resource *whereabouts_tie_to(struct whereabouts *where, const struc
     if (!host[0] || strcmp(whereabouts_holder(&entry->owner), host) != 0)
         return NULL;
     whereabouts_of(where, view, entry);
-    // Until the first attempt to start the machine, only disks that don't exist count as new.
+    // A pinned disk can't be copied, so it mustn't block a drain before it even exists.
     const struct owner_record *owner = &entry->owner;
     const uint32_t absent = owner->ran || owner_last_host(owner)[0] ? 0 : owner->new_disks;
     for (struct resource *one = where->resources; one < where->resources + where->count; one++)
         if (one->class != RESOURCE_SHARED && !one->is_waived &&
-            !(one->kind == RESOURCE_DISK && absent >> one->disk & 1))
+            !(one->kind == RESOURCE_DISK && one->class == RESOURCE_PINNED &&
+              absent >> one->disk & 1))
             return one;
     return NULL;
 }

@@ -147,8 +147,11 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
 static void backup_worker_omit_uncreated(struct backup_worker *worker)
 {
     struct snapshot_op *op = &worker->op;
-    for (unsigned i = op->config.disk_count; i-- > 0;) {
-        const struct disk_config *disk = &op->config.disks[i];
+    // Unlike op->config, this still has the base of an overlay that doesn't exist.
+    auto_config struct machine_config named = {0};
+    machine_config_read(&named, json_object_get(op->request, "description"), ORIGIN_HOST, NULL);
+    for (unsigned i = named.disk_count; i-- > 0;) {
+        const struct disk_config *disk = &named.disks[i];
         const bool is_new = json_field_number(op->request, "absent_disks") >> i & 1;
         if (!is_new || disk->no_backup || !(disk->size || disk->base) || disk->path[0] != '/' ||
             access(disk->path, F_OK) == 0 || errno != ENOENT)

@@ -40,6 +40,10 @@ says "each host can verify it" 0 "*is intact*" on 2 backup verify db
 cp "$work/raw" "$work/near2/import.img"
 import() { quiet on 1 vm create "$1" --stopped --kernel "$guest" --append test=idle --memory 32M --disk "$2"; }
 require "a disk is imported" import new near:import.img
+check "another machine can't write to it" refuses "would destroy a disk of 'new'" on 1 vm create dup --kernel "$guest" --disk near:import.img
+import late near:late.img,size=1M && truncate -s 1M "$work/near1/late.img" "$work/near2/late.img"
+check "a first start looks for disks that were copied later" refuses "another copy" on 1 start late
+quiet on 1 vm delete late --wait && rm "$work"/near?/late.img
 quiet on 1 backup schedule new --every day --at "$(date -d +12hours +%R)" --to "$nas"
 check "a schedule backs it up" eval 'await nothing_is_due && await has_backups new 1'
 check "it can be snapshotted" on 1 snapshot new pristine
@@ -52,9 +56,14 @@ check "with its snapshot" await on 1 restore new pristine --yes --disks-only
 quiet on 1 set new --disk near:1M
 says "a backup omits a disk that isn't created yet" 0 "*disk1 is omitted*" on 1 backup new --to "$nas"
 cp "$work/raw" "$work/pool/import.img"
+quiet on 1 set new --disk near:overlay.img,base=data:import.img
+says "or such an overlay" 0 "*disk2 is omitted*" on 1 backup new --to "$nas"
+quiet on 1 set new --remove disk2
+truncate -s 1M "$work/pool/lost.img" && import lost data:lost.img,size=1M && rm "$work/pool/lost.img"
+says "but not an imported disk that disappeared" 1 "*No such file*" on 1 backup lost --to "$nas"
 check "a shared import has a snapshot" eval 'import brief data:import.img && on 2 snapshot brief first'
 quiet on 1 backup schedule rm new --to "$nas"
-quiet on 1 vm delete new twin brief --wait
+quiet on 1 vm delete new twin brief lost --wait
 check "and only the user's file outlasts it" await eval 'test "$(ls "$work/pool")" = import.img'
 rm -f "$work"/*/import.img "$work/near2/import.img.epoch"
 

@@ -25,6 +25,8 @@ create() { # NAME HOST KERNEL [DISK]
 require "two machines have files outside of pools" eval 'create web h2 "$guest" && create mail h2 "$guest" "$srv/mail-5d0c12f7/disk"'
 require "two have disks in a pool's subdirectory" eval 'create deep h2 data:kernel data:sub/deep.img &&
     create early h3 data:kernel "$srv/vm/sub/early.img"'
+truncate -s 1M "$work/import.img"
+require "one is imported, but not started" on 1 vm create import --stopped --kernel data:kernel --memory 32M --disk "$work/import.img"
 epochs() { for name in web mail deep; do machine_field "$name" epoch; done | xargs; }
 before=$(epochs)
 upgrade() { # HOST
@@ -54,6 +56,7 @@ check "with that line, only one proof for each pool remains" await storage_is "d
 check "and the cluster is healthy" await on 1 cluster status
 check "the machines have deadlines again" await eval 'machine_runs_with web .deadline && machine_runs_with mail .deadline'
 check "none of them was stopped" test "$(epochs)" = "$before"
+check "a change finds the host of the import, so that it can migrate" eval 'on 1 set import --memory 40M && on 1 migrate import h3 --offline'
 power_off 2
 for name in web mail deep; do
     check "'$name' fails over" await machine_runs_off "$name" h2

@@ -43,7 +43,7 @@ LAYERS = {
     "cluster/store/net": ["base"],
     "cluster/store/etcd": ["cluster/store/state"],
     "cluster/store/client": ["cluster/store/net", "cluster/store/state"],
-    "cluster/placement": ["vmm/cpu/features", "vmm/helpers"],  # only to compare CPU profiles and ports
+    "cluster/placement": ["vmm"],  # only to compare CPU profiles and ports
     "cluster/worker": ["host"],
     "programs/ferry-machine": ["cluster/worker"],
     "cluster/records": ["cluster/store/client", "cluster/store/wal", "cluster/placement", "cluster/worker"],

@@ -86,15 +86,12 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
     char reason[RECORD_TEXT_SIZE];
     bool again = owner->migration.stage == MIGRATION_ABORTED;
     if (migration_failed_tries(&waits->call->view, owner) >= DRAIN_TRIES_LIMIT) {
-        auto_whereabouts struct whereabouts where = {0};
-        const struct resource *tie = whereabouts_tie_to(&where, &waits->call->view, entry, from);
-        record_text_fit(reason, 80,
-                        tie && tie->class == RESOURCE_PINNED ? whereabouts_explain(&where, tie).why
-                                                             : "see the logs");
+        record_text_fit(reason, 110,
+                        owner->migration.reason[0] ? owner->migration.reason : "see the logs");
         snprintf(text, RECORD_TEXT_SIZE,
-                 "it doesn't leave '%s': %u migrations were aborted (%.80s); a new "
-                 "`ferry cluster drain` or `ferry migrate` tries again",
-                 from, owner->migration.tries, reason);
+                 "%u migrations were aborted (%.110s). To retry, run `ferry migrate` or `ferry "
+                 "cluster drain`",
+                 owner->migration.tries, reason);
         return true;
     }
     if (api_waits_have_queue(waits) &&

@@ -159,8 +159,8 @@ bool member_gone_key_parse(struct store_bytes key, uint64_t *id);
 enum { CLIENT_HOST_KEY_SIZE = 7 + 16 };
 void client_host_key(uint8_t key[CLIENT_HOST_KEY_SIZE], uint64_t id);
 // Keys for the cluster's own CA, if it has one. "\0ca/certificate" contains its certificate as PEM.
-// "\0certificate/" and a member's id contain the last certificate of that member. Only older
-// versions use "\0ca/key" (member_ca.c).
+// "\0certificate/" and a member's id contain the last certificate of that member. Only clusters
+// on etcd use "\0ca/key".
 #define MEMBER_CA_CERTIFICATE_KEY "\0ca/certificate"
 #define MEMBER_CA_KEY_KEY         "\0ca/key"
 
