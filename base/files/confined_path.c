@@ -295,10 +295,8 @@ bool private_directory_mark(const char *path)
     static const char text[] =
         "ferry offers no file below this directory to a cluster's clients.\n";
     char name[PATH_MAX];
-    struct stat st;
     if (snprintf(name, sizeof(name), "%s/" PRIVATE_MARKER_FILE, path) >= (int)sizeof(name))
         return false;
-    const bool is_old = lstat(name, &st) == 0 && !st.st_size;
     auto_close int fd = open(name, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
-    return fd >= 0 && write(fd, text, sizeof(text) - 1) > 0 && is_old;
+    return fd >= 0 && write(fd, text, sizeof(text) - 1) > 0;
 }

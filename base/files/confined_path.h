@@ -41,5 +41,5 @@ int path_confine(const char *prefix, size_t directory_length);
 bool path_is_reserved(const char *path);
 // Marks an existing directory as private: ferry keeps keys, records or sockets there. Does nothing
 // if that isn't possible: a process that can't write there can't reveal much of it either. Returns
-// whether it has replaced a mark of ferry 0.3.0, which is empty.
+// whether it succeeded.
 bool private_directory_mark(const char *path);

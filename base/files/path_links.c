@@ -377,12 +377,6 @@ int path_links_record(const json_t *links)
     return json_object_size(additions) ? path_links_add("links", additions) : 0;
 }
 
-int path_links_note_upgrade(void)
-{
-    json_auto_t *upgrade = json_pack("{s:I}", "time", (json_int_t)time(NULL));
-    return path_links_add("upgrade", upgrade);
-}
-
 // Only a file server sets a ctime, and renaming a link changes it.
 static bool path_links_is_older_than_upgrade(const json_t *record, const char *location)
 {

@@ -45,11 +45,8 @@ bool path_links_changed_since_shared(const char *resolved);
 bool path_links_are_stable(const json_t *links);
 // Lets ferry follow these links from now on. Returns 0 or -errno.
 int path_links_record(const json_t *links);
-// Notes that a cluster's host has run ferry 0.3.0 until now, which followed all links. Returns 0 or
-// -errno.
-int path_links_note_upgrade(void);
-// Records the links of a path if each is stable, or is older than that upgrade and lies in no
-// shared directory. Otherwise the path can't be opened. Returns 0 or -errno.
+// Records the links of a path if each is stable, or predates the host's upgrade to 0.4.0 and isn't
+// in a shared directory. Otherwise the path can't be opened. Returns 0 or -errno.
 int path_links_record_stable(const char *path);
 // Records the links of a path from the host's configuration, such as a pool's directory. Returns 0,
 // -ELOOP if a new link lies in a shared directory, or another -errno.

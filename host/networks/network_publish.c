@@ -20,13 +20,9 @@
 bool network_publish_next(const char **list, struct published_ports *next)
 {
     while (*list && **list) {
-        char entry[PORT_FORWARD_SIZE + 8];
-        const size_t length = strcspn(*list, ",");
-        snprintf(entry, sizeof(entry), "%.*s", (int)length, *list);
-        *list += length + ((*list)[length] == ',');
-        if (length <= strlen("tcp=") ||
-            port_forward_parse(entry + strlen("tcp="), &next->ports, &(struct error){0}) ||
-            !next->ports.first || strchr(next->ports.address, ':'))
+        const char *entry = *list;
+        *list = port_forwards_next_entry(entry);
+        if (!port_forwards_read_entry(entry, &next->ports) || strchr(next->ports.address, ':'))
             continue;
         next->address = subnet_parse_address(next->ports.address);
         next->is_tcp = entry[0] == 't';

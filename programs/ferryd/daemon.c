@@ -181,9 +181,7 @@ static void mark_own_directories(const struct host_daemon *daemon)
 {
     const char *images = getenv("FERRY_IMAGE_DIR");
     char data[PATH_MAX];
-    if (private_directory_mark(daemon->options.data) && path_links_note_upgrade() != 0)
-        log_error("the upgrade can't be noted in the data directory, so machines whose paths have "
-                  "symbolic links may not start");
+    private_directory_mark(daemon->options.data);
     private_directory_mark(daemon->agent.local.dir.path);
     if (images && *images)
         private_directory_mark(images);

@@ -164,14 +164,20 @@ START_TEST(only_a_stable_link_gets_another_target)
 }
 END_TEST
 
+// Writes what 0.4.0 recorded when it replaced 0.3.0.
+static void note_upgrade(time_t when)
+{
+    json_auto_t *record = json_pack("{s:{s:I}}", "upgrade", "time", (json_int_t)when);
+    mkdir(in_root("data"), 0700);
+    ck_assert_int_eq(json_dump_file(record, in_root("data/links.json"), 0), 0);
+}
+
 START_TEST(keeps_the_links_from_before_an_upgrade)
 {
     ck_assert_int_eq(chmod(in_root("offered"), 0777), 0);
     ck_assert_int_eq(path_links_record_stable(in_root("offered/near")), 0);
     ck_assert_int_eq(try_open("offered/near"), -ELOOP);
-    write_file(".ferry-private");
-    ck_assert(private_directory_mark(root) && !private_directory_mark(root));
-    ck_assert_int_eq(path_links_note_upgrade(), 0);
+    note_upgrade(time(NULL) + 1);
     ck_assert_int_eq(path_links_record_stable(in_root("offered/near")), 0);
     ck_assert_int_eq(try_open("offered/near"), 0);
 }
@@ -181,13 +187,9 @@ END_TEST
 START_TEST(the_upgrade_gives_no_trust_to_other_links)
 {
     ck_assert_int_eq(chmod(in_root("offered"), 0777), 0);
-    ck_assert_int_eq(path_links_note_upgrade(), 0);
-    if (_i == 0) {
-        json_auto_t *record = json_pack("{s:{s:i}}", "upgrade", "time", 1);
-        ck_assert_int_eq(json_dump_file(record, in_root("data/links.json"), 0), 0);
-    } else {
+    note_upgrade(_i == 0 ? 1 : time(NULL) + 1);
+    if (_i == 1)
         ck_assert_int_eq(path_links_record_shared(in_root("offered")), 0);
-    }
     ck_assert_int_eq(path_links_record_stable(in_root("offered/near")), 0);
     ck_assert_int_eq(try_open("offered/near"), -ELOOP);
 }

@@ -215,23 +215,12 @@ int port_forward_check_allowed(const struct port_forward *forward, bool tcp, str
 
 int port_forwards_check_free(const char *forwards, struct error *err)
 {
-    while (forwards && *forwards) {
-        char spec[PORT_FORWARD_SIZE + 4];
-        size_t length = strcspn(forwards, ",");
-        struct port_forward forward;
-        if (length < sizeof(spec)) {
-            memcpy(spec, forwards, length);
-            spec[length] = 0;
-            bool tcp = strncmp(spec, "tcp=", 4) == 0;
-            int r = length > 4 ? port_forward_parse(spec + 4, &forward, err) : 0;
-            if (!r && length > 4)
-                r = port_forward_check_free(&forward, tcp, err);
-            if (r)
-                return r;
-        }
-        forwards += length + (forwards[length] == ',');
-    }
-    return 0;
+    struct port_forward forward;
+    int r = 0;
+    for (const char *at = forwards; !r && at && *at; at = port_forwards_next_entry(at))
+        if (port_forwards_read_entry(at, &forward))
+            r = port_forward_check_free(&forward, *at == 't', err);
+    return r;
 }
 
 uint16_t port_forwards_find_ssh(const char *forwards)
@@ -311,7 +300,7 @@ bool port_forward_overlaps(const struct port_forward *a, const struct port_forwa
 bool port_forwards_read_entry(const char *entry, struct port_forward *forward)
 {
     char spec[PORT_FORWARD_SIZE];
-    entry += strlen("tcp=");
+    entry += strnlen(entry, strlen("tcp="));
     snprintf(spec, sizeof(spec), "%.*s", (int)strcspn(entry, ","), entry);
     if (port_forward_parse(spec, forward, &(struct error){0}) != 0)
         return false;

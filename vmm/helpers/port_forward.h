@@ -35,7 +35,7 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
 // Checks whether the host's ports are free. Returns 0, or -EADDRINUSE with a message that names the
 // port.
 int port_forward_check_free(const struct port_forward *forward, bool tcp, struct error *err);
-// Does both for a list such as "tcp=8080:80,udp=53". NULL is an empty list.
+// Does the same for a valid list such as "tcp=8080:80,udp=53". NULL is an empty list.
 int port_forwards_check_free(const char *forwards, struct error *err);
 // Parses the first entry of such a list. Returns false if it has no port numbers.
 bool port_forwards_read_entry(const char *entry, struct port_forward *forward);
