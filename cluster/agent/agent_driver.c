@@ -1,6 +1,5 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/agent_slot.h"
-#include "cluster/agent/deadline.h"
 #include "cluster/agent/host_report.h"
 #include "cluster/agent/hung_starts.h"
 #include "cluster/agent/lease_targets.h"
@@ -14,13 +13,11 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/array.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/agent/old_copies.h"
 #include "cluster/records/constraints.h"
-#include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/quota.h"

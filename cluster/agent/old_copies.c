@@ -8,7 +8,6 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/agent/agent_slot.h"
-#include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/cluster_description.h"

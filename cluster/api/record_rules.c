@@ -3,13 +3,11 @@
 #include <assert.h>
 #include <string.h>
 
-#include "base/json_fields.h"
 #include "base/text/text_list.h"
 #include "cluster/api/addressing.h"
 #include "cluster/api/balance/survey.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/named_files.h"
-#include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"

@@ -14,7 +14,6 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
-#include "cluster/worker/cluster_copy.h"
 
 // A version is a hash of the revisions of all records from which a host or machine is made.
 // `number` may equal `version`, if a machine depends on one host in two ways. They must not cancel.

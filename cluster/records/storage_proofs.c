@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/json_fields.h"
-#include "base/text/text_list.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/networks.h"
 #include "cluster/records/whereabouts.h"

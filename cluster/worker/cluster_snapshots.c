@@ -24,7 +24,6 @@
 #include "host/guest/machine_freeze.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
-#include "host/machines/machine_files.h"
 #include "host/machines/machine_trial.h"
 #include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_seal.h"
@@ -32,7 +31,6 @@
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
 #include "migrate/snapshot/snapshot.h"
-#include "migrate/snapshot_carrier.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine_migration.h"
 

@@ -8,7 +8,6 @@
 #include "base/files/free_space.h"
 #include "base/json_fields.h"
 #include "devices/pci.h"
-#include "host/machines/machine_options.h"
 #include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshot_tree.h"

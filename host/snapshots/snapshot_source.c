@@ -14,7 +14,6 @@
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
-#include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 

@@ -37,7 +37,6 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/store/client/store_admin.h"
-#include "cluster/store/net/connection.h"
 #include "programs/ferryd/optional_services.h"
 
 enum { POLL_SETTINGS_MS = 300 };

@@ -10,7 +10,6 @@
 #include "base/units.h"
 #include "devices/block/block_nbd.h"
 #include "devices/net/net_mac.h"
-#include "devices/virtio/virtio_vsock.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/layout.h"
 

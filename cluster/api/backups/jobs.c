@@ -17,7 +17,6 @@
 #include "cluster/api/copy_plan.h"
 #include "cluster/api/reach.h"
 #include "cluster/records/whereabouts.h"
-#include "cluster/worker/cluster_backups.h"
 #include "cluster/worker/worker_start.h"
 #include "host/backups/backup.h"
 #include "host/machines/machine_descriptions.h"

@@ -6,7 +6,6 @@
 
 #include "base/array.h"
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/api/methods.h"

@@ -5,7 +5,6 @@
 #include "base/ids.h"
 #include "base/tls/certificates.h"
 #include "cluster/api/methods.h"
-#include "cluster/member/member.h"
 
 enum { SECONDS_OF_A_YEAR = 365 * 24 * 3600 };
 

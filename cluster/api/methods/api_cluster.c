@@ -4,7 +4,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
@@ -17,7 +16,6 @@
 #include "cluster/api/verdicts/host_verdict.h"
 #include "cluster/api/verdicts/verdicts.h"
 #include "cluster/images/image_context.h"
-#include "cluster/records/facts.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/loads.h"
 #include "cluster/records/machine_counts.h"

@@ -9,7 +9,6 @@
 #include "cluster/api/methods.h"
 #include "cluster/images/image_context.h"
 #include "cluster/images/image_wire.h"
-#include "cluster/records/facts.h"
 #include "cluster/records/networks.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/images/catalogue.h"

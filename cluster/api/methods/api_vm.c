@@ -13,7 +13,6 @@
 #include "cluster/api/balance/survey.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/methods/api_waits.h"
-#include "cluster/records/facts.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
@@ -21,7 +20,6 @@
 #include "cluster/records/tombstones.h"
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
-#include "cluster/worker/cluster_copy.h"
 #include "vmm/config/cluster_description.h"
 
 enum { LIST_LIMIT = 1000 }; // rows per answer, which must fit into one line

@@ -5,8 +5,6 @@
 
 #include "base/json_fields.h"
 #include "programs/ferry/access/daemon_access.h"
-#include "programs/ferry/command.h"
-#include "programs/ferry/commands.h"
 #include "programs/ferry/text/output.h"
 
 enum { CALL_MS = 70000 }; // a host waits up to a minute for its storage

@@ -11,7 +11,6 @@
 #include "host/machines/host_path.h"
 #include "host/machines/machine_options.h"
 #include "programs/ferry/access/daemon_access.h"
-#include "programs/ferry/cluster/cluster.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/placement_options.h"
 #include "programs/ferry/cluster/vm.h"

@@ -12,7 +12,6 @@
 #include "cluster/worker/cluster_machine.h"
 #include "host/pools/volumes.h"
 #include "programs/ferry/access/daemon_access.h"
-#include "programs/ferry/access/machine_link.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/options/set_options.h"

@@ -13,7 +13,6 @@
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/cluster_disks.h"
-#include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/snapshots/disk_export.h"
 #include "programs/ferry/text/output.h"

@@ -5,7 +5,6 @@
 #include "base/text/hex.h"
 #include "base/units.h"
 #include "host/images/import/appliance_rules.h"
-#include "host/networks/subnet.h"
 #include "programs/libvirt/domains/domain_xml.h"
 #include "programs/libvirt/domains/vnc_port.h"
 #include "vmm/config/card_changes.h"
