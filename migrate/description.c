@@ -145,19 +145,15 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
                                struct error *err)
 {
     json_auto_t *object = json_pack(
-        "{s:s, s:i, s:[I, I], s:o, s:o}", "version", FERRY_VERSION, "streams", (int)d->streams,
-        "images", (json_int_t)d->image_size[0], (json_int_t)d->image_size[1], "disks",
-        disks_to_json(d), "machine", description_machine_to_json(&d->config));
+        "{s:s, s:i, s:[I, I], s:o, s:o, s:s*, s:s*}", "version", FERRY_VERSION, "streams",
+        (int)d->streams, "images", (json_int_t)d->image_size[0], (json_int_t)d->image_size[1],
+        "disks", disks_to_json(d), "machine", description_machine_to_json(&d->config), "command",
+        d->command, "moves_command", d->moves_command);
     bool complete = json_object_update_new(object, migrate_processor_to_json(&d->cpuid)) == 0;
     if (d->config.lineage.restores &&
         json_object_set_new(object, "restored", machine_lineage_to_json(&d->config.lineage)) != 0)
         complete = false;
     if (d->has_holes && json_object_set_new(object, "ballooned", json_true()) != 0)
-        complete = false;
-    if (d->command && json_object_set_new(object, "command", json_string(d->command)) != 0)
-        complete = false;
-    if (d->moves_command &&
-        json_object_set_new(object, "moves_command", json_string(d->moves_command)) != 0)
         complete = false;
     char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     if (text)

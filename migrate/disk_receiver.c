@@ -74,11 +74,8 @@ static struct arriving_disk *find_disk(struct disk_receiver *r, uint32_t index, 
 // once per MiB, because that takes a round trip on network storage.
 static bool disk_receiver_hits_margin(struct arriving_disk *disk, uint64_t length, uint64_t offset)
 {
-    struct free_space space;
     const uint64_t before = atomic_fetch_add(&disk->written, length);
-    if (before >> 20 == (before + length) >> 20 ||
-        free_space_measure(disk->fd, NULL, &space) != 0 ||
-        space.available >= free_space_margin(&space))
+    if (before >> 20 == (before + length) >> 20 || free_space_check(disk->fd, 0) == 0)
         return false;
     return disk->is_served || !disk->is_filled || file_range_is_hole(disk->fd, SECTOR, offset);
 }

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/control/control_server.h"
 #include "base/filter/thread_filter.h"
 #include "base/json_fields.h"
@@ -99,16 +100,6 @@ static int read_params(const json_t *object, struct migration_params *params, st
     return rc;
 }
 
-// Takes the descriptor params["tls"][key]. -1 after a failure.
-static int take_tls_fd(struct control_request *request, const json_t *tls, const char *key,
-                       struct error *err)
-{
-    int fd = control_request_take_fd(request, json_object_get(tls, key), err);
-    if (fd < 0)
-        error_prefix(err, "\"tls\": \"%s\"", key);
-    return fd;
-}
-
 static int read_tls(struct control_request *request, const json_t *object,
                     struct migration_params *params, struct error *err)
 {
@@ -139,9 +130,9 @@ static int read_tls(struct control_request *request, const json_t *object,
     for (unsigned i = 0; i < 3; i++) {
         sources[i] = (struct tls_source){.name = keys[i], .fd = -1};
         if (rc == 0)
-            sources[i].fd = take_tls_fd(request, tls, keys[i], err);
+            sources[i].fd = control_request_take_fd(request, json_object_get(tls, keys[i]), err);
         if (rc == 0 && sources[i].fd < 0)
-            rc = -err->code;
+            rc = error_prefix(err, "\"tls\": \"%s\"", keys[i]);
     }
     if (rc == 0)
         rc = tls_credentials_load_signed(&params->tls, sources[0], sources[1].fd, sources[2], err);
@@ -167,23 +158,14 @@ static int read_connector(struct control_request *request, const json_t *object,
     return params->connector < 0 ? error_prefix(err, "\"connector\"") : 0;
 }
 
-static int read_command_forwarder(struct control_request *request, const json_t *object,
-                                  struct migration_params *params, struct error *err)
+// Takes the socket of an optional helper. Without one, *fd remains 0.
+static int read_helper(struct control_request *request, const json_t *object, const char *key,
+                       int *fd, struct error *err)
 {
-    const json_t *forwarder = json_object_get(object, "commands");
-    params->commands = forwarder ? control_request_take_fd(request, forwarder, err) : 0;
-    return params->commands < 0 ? error_prefix(err, "\"commands\"") : 0;
-}
-
-static int read_snapshot_helper(struct control_request *request, const json_t *object,
-                                struct migration_params *params, struct error *err)
-{
-    const json_t *helper = json_object_get(object, "snapshots");
-    int fd = helper ? control_request_take_fd(request, helper, err) : 0;
-    if (fd < 0)
-        return error_prefix(err, "\"snapshots\"");
-    params->snapshots = fd;
-    return 0;
+    const json_t *helper = json_object_get(object, key);
+    const int taken = helper ? control_request_take_fd(request, helper, err) : 0;
+    *fd = taken < 0 ? 0 : taken;
+    return taken < 0 ? error_prefix(err, "\"%s\"", key) : 0;
 }
 
 // ---- methods ----
@@ -287,8 +269,8 @@ static void migrate_control_start(void *opaque, struct control_request *request,
         rc = error_set(&err, EBUSY, "can't migrate: the machine is %s", machine_state_name(state));
     else if (machine_space_reason(mc->machine)) // the writes that wait can't migrate
         rc = error_set(&err, EBUSY,
-                       "writes are waiting for disk space: free some and retry, or discard them "
-                       "with `ferry kill` and migrate with --offline");
+                       "cannot migrate while writes are waiting for disk space: free up space and "
+                       "retry, or discard them with `ferry kill` and migrate with --offline");
     else if (machine_is_in_doubt(mc->machine))
         rc = error_set(
             &err, EBUSY,
@@ -306,9 +288,11 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0)
         rc = read_connector(request, object, &params, &err);
     if (rc == 0)
-        rc = read_snapshot_helper(request, object, &params, &err);
+        rc = read_helper(request, object, "snapshots", &params.snapshots, &err);
     if (rc == 0)
-        rc = read_command_forwarder(request, object, &params, &err);
+        rc = read_helper(request, object, "commands", &params.commands, &err);
+    if (rc == 0)
+        rc = read_helper(request, object, "boot_files", &params.boot_files, &err);
     if (rc == 0)
         rc = machine_config_set_text(
             &params.command, json_string_value(json_object_get(object, "saved_command")), &err);
@@ -479,10 +463,8 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
                             &listener, &err);
     } else {
         snapshot_disks_end(&disks);
-        if (fd >= 0)
-            close(fd);
-        if (pause_socket >= 0)
-            close(pause_socket);
+        descriptor_close(&fd);
+        descriptor_close(&pause_socket);
     }
     if (rc < 0)
         control_request_fail_error(request, &err);

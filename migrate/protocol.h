@@ -37,7 +37,7 @@
 //                               <-      DISK_SUMS
 //   PAUSED                      ->
 //   data: last round            ->
-//   STATE                       ->                              to older targets after ROUND_DONE
+//   STATE                       ->
 //                               <-      ROUND_DONE n
 //                               <-      LOADED or REFUSE
 //   ... disks flushed and unlocked, arbiter asked ...
@@ -61,8 +61,7 @@
 enum {
     MIGRATE_VERSION_MAJOR = 1, // another major is refused
     MIGRATE_VERSION_MINOR = 8, // a newer one only adds what the older side can do without
-    MIGRATE_MINOR_OLDEST = 6,  // older peers are rejected
-    MIGRATE_MINOR_STREAMS = 7, // of a target that takes more data connections during the rounds
+    MIGRATE_MINOR_OLDEST = 7,  // older peers are rejected
     MIGRATE_MINOR_FETCH = 8,   // of a source that responds to FETCH
     MIGRATE_ID_SIZE = 16,
     MIGRATE_STREAMS_LIMIT = 16,
@@ -85,7 +84,7 @@ enum {
     MIGRATE_PACKED_LIMIT = 2 << 20, // bytes of a PACKED frame, and of the frames inside it
 };
 
-// What a target offers in READY.
+// What a target offers in READY. All offer SHORT_SWITCH and RESULT, which 0.4.0 sources check.
 enum migrate_feature {
     MIGRATE_FEATURE_PACKED = 1 << 0,       // its host has libzstd
     MIGRATE_FEATURE_SHORT_SWITCH = 1 << 1, // PING, and STATE before the last ROUND_DONE

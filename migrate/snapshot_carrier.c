@@ -143,10 +143,10 @@ void snapshot_carrier_finish(int *helper, bool has_migrated)
                           has_migrated ? SNAPSHOT_HELPER_MIGRATED : SNAPSHOT_HELPER_NOT_MIGRATED);
     shutdown(*helper, SHUT_RD); // wakes a helper that waits to send
     poll(&(struct pollfd){.fd = *helper}, 1, FINISH_MS);
-    snapshot_carrier_close(helper);
+    migration_helper_close(helper);
 }
 
-void snapshot_carrier_close(int *helper)
+void migration_helper_close(int *helper)
 {
     if (*helper)
         close(*helper);

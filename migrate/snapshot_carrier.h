@@ -48,4 +48,4 @@ void snapshot_carrier_tell(int helper, enum snapshot_message message);
 // Tells a helper the outcome, waits a while for its end, and closes *helper, unless that is 0.
 void snapshot_carrier_finish(int *helper, bool has_migrated);
 // Closes *helper without an outcome, unless it is 0. Snapshots that are complete stay.
-void snapshot_carrier_close(int *helper);
+void migration_helper_close(int *helper);

@@ -131,16 +131,13 @@ static int send_rest(struct migration_source *s, struct error *err)
 {
     struct byte_writer frame;
     byte_writer_init(&frame);
-    const bool is_short = s->target_features & MIGRATE_FEATURE_SHORT_SWITCH;
     // Behind the last round, PAUSED would wait in the link's queues for an unknown time.
     int rc = send_paused_time(s, err);
     if (rc == 0)
         rc = source_send_round(s, false, err);
-    if (rc == 0 && !is_short)
-        rc = source_wait_round_done(s, err);
     if (rc == 0)
         rc = source_send(s, MIGRATE_STATE, &s->state, err);
-    if (rc == 0 && is_short)
+    if (rc == 0)
         rc = source_wait_round_done(s, err);
     if (rc == 0)
         rc = source_expect(s, MIGRATE_LOADED, &frame, err);
@@ -314,13 +311,12 @@ static void source_on_finished(uv_async_t *finished)
 void migration_params_free(struct migration_params *params)
 {
     descriptor_close(&params->connector);
-    if (params->commands > 0)
-        close(params->commands);
-    params->commands = 0;
+    migration_helper_close(&params->commands);
+    migration_helper_close(&params->boot_files);
     free(params->command);
     free(params->moves_command);
     params->command = params->moves_command = NULL;
-    snapshot_carrier_close(&params->snapshots);
+    migration_helper_close(&params->snapshots);
     tls_credentials_free(params->tls);
     params->tls = NULL;
 }

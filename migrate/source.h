@@ -48,9 +48,10 @@ struct migration_params {
     bool adapts_streams;         // open more of them while that raises the rate
     unsigned throttle_limit;     // thousandths of a vCPU's time that throttling may take; 0 = none
     struct tls_credentials *tls; // for a tls:// target
-    int connector; // opens the connections (base/net/connector.h); -1: the source does it itself
-    int snapshots; // the helper that sends the snapshots (snapshot_carrier.h); 0: none
-    int commands;  // the helper that forwards the clients of ferry-guest; 0: none
+    int connector;  // opens the connections (base/net/connector.h); -1: the source does it itself
+    int snapshots;  // the helper that sends the snapshots (snapshot_carrier.h); 0: none
+    int commands;   // the helper that forwards the clients of ferry-guest; 0: none
+    int boot_files; // the helper that opens the current kernel and initrd; 0: none
     char *command, *moves_command; // for the description; may be NULL
     char tls_peer[80];  // the certificate that the target must have (tls_subject_is()); "" = any
     char tls_name[256]; // the host whose certificate the target must have; "" = any of the CA

@@ -43,7 +43,5 @@ void source_commands_settle(struct migration_source *s)
         guest_hub_prepare_forwarding(hub, -1, -1, NULL);
     else if (hub && !(s->target_features & MIGRATE_FEATURE_COMMAND))
         guest_hub_announce(hub, GUEST_FRAME_NO_SUCCESSOR);
-    if (s->params.commands)
-        close(s->params.commands);
-    s->params.commands = 0;
+    migration_helper_close(&s->params.commands);
 }

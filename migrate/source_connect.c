@@ -1,6 +1,7 @@
 // The connections of a migration's source, and what it sends before the first page.
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/control/descriptor_message.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
 #include "migrate/description.h"
@@ -47,11 +49,10 @@ void source_read_reason(const struct byte_writer *frame, char *out, size_t size)
             *p = '?'; // the text may be printed on a terminal
 }
 
-// Sends a file (machine_image_fd()). A disk's file has no announced size, so its holes are skipped,
-// and an empty piece marks its end.
-static int send_image(struct migration_source *s, unsigned which, uint64_t size, struct error *err)
+// Sends a file (machine_image_fd()). Holes in a disk's file are skipped; an empty piece ends it.
+static int send_image(struct migration_source *s, unsigned which, int fd, uint64_t size,
+                      struct error *err)
 {
-    const int fd = machine_image_fd(s->machine, which);
     const size_t piece = send_rate_piece(&s->snapshot_rate, MIGRATE_IMAGE_CHUNK);
     auto_free uint8_t *buffer = aligned_alloc(4096, MIGRATE_IMAGE_CHUNK); // for direct I/O
     struct byte_writer w;
@@ -80,10 +81,20 @@ static int send_image(struct migration_source *s, unsigned which, uint64_t size,
 static int source_serve_fetch(struct migration_source *s, unsigned which, struct error *err)
 {
     enum { NS_PER_BYTE = 50 }; // the target syncs and hashes the file before it responds
-    const off_t size = lseek(machine_image_fd(s->machine, which), 0, SEEK_END);
-    if (size < 0 || !s->arbiter.present || !(s->offered_disks << 2 >> which & 1))
+    const unsigned bit = which >= 2 && which < 2 + MACHINE_DISKS_LIMIT ? 1u << (which - 2) : 0;
+    const bool is_offered = s->arbiter.present && s->offered_disks & ~s->fetched_disks & bit;
+    const int fd = is_offered ? machine_image_fd(s->machine, which) : -1;
+    const off_t size = lseek(fd, 0, SEEK_END);
+    if (size < 0)
         return error_set(err, EPROTO, "the target is missing a file that can't be copied");
-    const int rc = send_image(s, which, (uint64_t)size, err);
+    s->fetched_disks |= bit;
+    const struct disk_config *disk = &machine_config(s->machine)->disks[which - 2];
+    struct stat st;
+    if (fstat(fd, &st) == 0 && st.st_nlink == 0)
+        log_warning("migration: '%s' was replaced or deleted, but the target receives the old "
+                    "version, because the guest is still using it",
+                    disk->base ?: disk->path);
+    const int rc = send_image(s, which, fd, (uint64_t)size, err);
     channel_set_limit(&s->control, SILENCE_LIMIT + s->snapshot_rate.bytes * NS_PER_BYTE);
     return rc == -EPIPE || rc == -ECONNRESET ? 0 : rc; // the target's reason is read next
 }
@@ -99,7 +110,7 @@ int source_expect(struct migration_source *s, uint32_t wanted, struct byte_write
     bool is_fetch;
     do {
         rc = channel_receive_frame(&s->control, MIGRATE_TEXT_LIMIT + 4, &type, frame);
-        is_fetch = rc == 0 && type == MIGRATE_FETCH && wanted == MIGRATE_READY && frame->length;
+        is_fetch = !rc && type == MIGRATE_FETCH && wanted == MIGRATE_READY && frame->length == 1;
         if (is_fetch && source_serve_fetch(s, frame->data[0], err) < 0)
             return -err->code;
     } while (is_fetch || (rc == 0 && type == MIGRATE_PONG && is_copying));
@@ -194,11 +205,22 @@ static void describe_on_main(void *opaque)
     }
     d->cpuid = *machine_cpuid(m);
     d->streams = call->source->params.streams;
-    for (unsigned i = 0; i < 2; i++) {
-        struct stat st;
-        if (machine_image_fd(m, i) >= 0 && fstat(machine_image_fd(m, i), &st) == 0)
-            d->image_size[i] = (uint64_t)st.st_size;
-    }
+}
+
+// Returns a new descriptor for the kernel (0) or initrd (1), or -1. In a cluster, this is the file
+// that the next boot would use, unless that was deleted. Call it for both files, in this order.
+static int open_boot_file(struct migration_source *s, unsigned which, uint64_t *size)
+{
+    // A cancellation ends the wait, and so does the target's timeout.
+    struct pollfd fds[] = {{s->params.boot_files, POLLIN, 0}, {s->control.fd, POLLRDHUP, 0}};
+    struct stat st;
+    int fd = -1;
+    if (s->params.boot_files && TEMP_FAILURE_RETRY(poll(fds, 2, -1)) > 0)
+        descriptor_message_receive(s->params.boot_files, &(char){0}, 1, &fd, MSG_DONTWAIT);
+    if (fd < 0)
+        fd = fcntl(machine_image_fd(s->machine, which), F_DUPFD_CLOEXEC, 0);
+    *size = fd >= 0 && fstat(fd, &st) == 0 ? (uint64_t)st.st_size : 0;
+    return fd;
 }
 
 static int send_description(struct migration_source *s, struct error *err)
@@ -213,6 +235,8 @@ static int send_description(struct migration_source *s, struct error *err)
     int rc = call.result;
     if (rc < 0 && !err->code)
         error_set_errno(err, -rc, "describing the machine");
+    auto_close int kernel = open_boot_file(s, 0, &d->image_size[0]);
+    auto_close int initrd = open_boot_file(s, 1, &d->image_size[1]);
     d->command = s->params.command;
     d->moves_command = s->params.moves_command;
     if (rc == 0)
@@ -220,7 +244,7 @@ static int send_description(struct migration_source *s, struct error *err)
     if (rc == 0)
         rc = source_send(s, MIGRATE_DESCRIBE, &w, err);
     for (unsigned i = 0; i < 2 && rc == 0; i++)
-        rc = send_image(s, i, d->image_size[i], err);
+        rc = send_image(s, i, i ? initrd : kernel, d->image_size[i], err);
     byte_writer_free(&w);
     machine_config_free(&d->config);
     free(d);
@@ -269,8 +293,7 @@ static bool source_is_direct(const struct channel *channel)
 
 bool source_may_add_streams(const struct migration_source *s)
 {
-    return s->params.adapts_streams && s->target_minor >= MIGRATE_MINOR_STREAMS &&
-           source_is_direct(&s->data[0]);
+    return s->params.adapts_streams && source_is_direct(&s->data[0]);
 }
 
 struct channel *source_add_stream(void *source, unsigned index)
@@ -332,14 +355,12 @@ int source_prepare(struct migration_source *s, struct error *err)
                            "certificate? (its log says why)");
     }
     if (rc == 0) {
-        struct byte_reader r;
-        byte_reader_init(&r, frame.data, frame.length);
-        byte_reader_u16(&r); // the major version: the target has refused any other
-        s->target_minor = byte_reader_u16(&r);
+        // The target has already checked the major version.
+        const unsigned minor = frame.length < 4 ? 0 : bytes_get_u16(frame.data + 2);
         source_set_phase(s, PHASE_PREPARING);
-        if (s->target_minor < MIGRATE_MINOR_OLDEST)
+        if (minor < MIGRATE_MINOR_OLDEST)
             rc = error_set(err, EPROTONOSUPPORT, "the target uses protocol version 1.%u: update it",
-                           s->target_minor);
+                           minor);
     }
     if (rc == 0) {
         rc = send_description(s, err);

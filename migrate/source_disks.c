@@ -120,7 +120,8 @@ static int compare_ranges(struct migration_source *s, struct disk_call *call, st
             rc = error_set(err, EXDEV, "disk '%s' has different contents on the target: %s",
                            machine_config(s->machine)->disks[call->index].path,
                            s->arbiter.present
-                               ? "make it the same on both hosts, or detach it (ferry set --remove)"
+                               ? "copy it there, restart the machine if the file was replaced, or "
+                                 "detach it (ferry set --remove)"
                                : "make it the same on both hosts, or pass --disks copy");
     byte_writer_free(&frame);
     return rc;
@@ -154,8 +155,7 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
         s->same_disk[call->index] = true; // otherwise the attempt ends below
         return compare_whole(s, call, err);
     }
-    if (!call->is_regular &&
-        disk->is_qcow2) // the target's server would have to read beside this one
+    if (!call->is_regular && disk->is_qcow2) // two servers would read it at the same time
         return error_set(err, ENOTSUP,
                          "the qcow2 disk '%s' is on a block device, which hosts can't share: let "
                          "the target get a copy (ferry migrate --disks copy)",
@@ -163,8 +163,8 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
     if (!call->is_regular)
         return 0; // compared when the guest is frozen
     return error_set(err, EXDEV,
-                     "disk '%s' is another file at the target, or its mount doesn't share locks "
-                     "(NFS: nolock, local_lock): %s",
+                     "disk '%s' is a different file on the target, or its mount doesn't share "
+                     "locks (NFS: nolock, local_lock): %s",
                      disk->path,
                      s->arbiter.present
                          ? "only disks in a local pool are copied"

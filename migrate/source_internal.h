@@ -58,7 +58,6 @@ struct migration_source {
     struct error err;
 
     struct channel control;
-    uint16_t target_minor;   // version, from WELCOME
     uint8_t target_features; // enum migrate_feature, from READY
     uint64_t round_trip_ns;  // the shortest one so far
     struct channel data[MIGRATE_STREAMS_LIMIT];
@@ -76,6 +75,7 @@ struct migration_source {
     uint64_t probes[MACHINE_DISKS_LIMIT]; // on the disks, for the target to find
     bool same_disk[MACHINE_DISKS_LIMIT];  // the target has proved that it has this disk
     unsigned offered_disks;               // one bit for each disk that may be copied
+    unsigned fetched_disks;               // and for each one whose ISO or base image was sent
     unsigned equal_disks;   // one bit for each read-only file of which it has a copy already
     unsigned new_disks;     // one bit for each disk of which the target wants a copy
     unsigned similar_disks; // those of them that it may have in part

@@ -44,8 +44,6 @@ static uint64_t source_latency(const struct migration_source *s)
 {
     // The last round and the state go there, LOADED comes back, and COMMIT goes there.
     unsigned ways = 3;
-    if (!(s->target_features & MIGRATE_FEATURE_SHORT_SWITCH))
-        ways += 2; // the state waits for ROUND_DONE
     if (s->arbiter.present)
         ways += 2; // the cluster's store is assumed to be as far away as the target
     return s->round_trip_ns * (ways + 2 * source_count_frozen_checks(s)) / 2;
@@ -74,10 +72,8 @@ static int source_ping(struct migration_source *s, struct error *err)
 int source_check_latency(struct migration_source *s, struct error *err)
 {
     // The kernel only knows the way to the nearest proxy, such as ssh.
-    const bool pings = s->target_features & MIGRATE_FEATURE_SHORT_SWITCH;
-    s->round_trip_ns = pings ? SILENCE_LIMIT : channel_round_trip_ns(&s->control);
-    for (unsigned i = 0; pings && i < MOST_PINGS && (i < LEAST_PINGS || source_is_too_far(s));
-         i++) {
+    s->round_trip_ns = SILENCE_LIMIT;
+    for (unsigned i = 0; i < MOST_PINGS && (i < LEAST_PINGS || source_is_too_far(s)); i++) {
         int rc = source_ping(s, err);
         if (rc < 0)
             return rc;

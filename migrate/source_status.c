@@ -111,8 +111,6 @@ static struct migration_result source_result(const struct migration_source *s, u
 
 void source_send_result(struct migration_source *s)
 {
-    if (!(s->target_features & MIGRATE_FEATURE_RESULT))
-        return;
     pthread_mutex_lock(&s->lock);
     const struct migration_result result = source_result(s, s->ended_ns);
     pthread_mutex_unlock(&s->lock);

@@ -83,19 +83,9 @@ static int target_take_abort(struct migration_target *t, const struct byte_write
     return error_set(err, ECANCELED, "the source gave up: %s", reason);
 }
 
-struct machine_offer *migration_target_offer(struct migration_target *t)
-{
-    return &t->description.offer;
-}
-
 struct machine_config *migration_target_config(struct migration_target *t)
 {
     return &t->description.config;
-}
-
-const struct cpuid_table *migration_target_cpuid(const struct migration_target *t)
-{
-    return &t->description.cpuid;
 }
 
 int migration_target_image(const struct migration_target *t, unsigned which)
@@ -690,7 +680,7 @@ static int target_run(struct migration_target *t, struct error *err)
     byte_writer_free(&frame);
     if (rc < 0)
         return rc;
-    snapshot_carrier_close(&t->snapshots);
+    migration_helper_close(&t->snapshots);
     // From its first instruction on the guest may attack this process. Signatures are still needed
     // to answer questions, and end with them.
     if (t->params.tls)
@@ -852,7 +842,7 @@ void migration_target_free(struct migration_target *t)
     close_listener(t);
     descriptor_close(&t->accepted_fd);
     descriptor_close(&t->acceptor_stop_fd);
-    snapshot_carrier_close(&t->snapshots);
+    migration_helper_close(&t->snapshots);
     disk_receiver_destroy(&t->disks);
     for (unsigned i = 0; i < 2; i++)
         descriptor_close(&t->image_fds[i]);

@@ -76,10 +76,8 @@ int migration_target_take(struct migration_target **target, const struct channel
 void migration_answer_unauthenticated(struct channel *channel);
 // What the source says about the machine, and the machine to build. Both belong to the target. The
 // second has only the guest's hardware: the caller adds the host's part before the start.
-struct machine_offer *migration_target_offer(struct migration_target *target);
-struct machine_config *migration_target_config(struct migration_target *target);
 struct migrate_description *migration_target_description(struct migration_target *target);
-const struct cpuid_table *migration_target_cpuid(const struct migration_target *target);
+struct machine_config *migration_target_config(struct migration_target *target);
 // Whether the control connection comes from this host: from a source here, or from a tunnel.
 bool migration_target_has_local_peer(const struct migration_target *target);
 // Returns the machine's kernel (0) or initrd (1), or -1 if none came with it.

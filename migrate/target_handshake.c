@@ -7,11 +7,13 @@
 #include <unistd.h>
 
 #include "base/files/file_range.h"
+#include "base/files/free_space.h"
 #include "base/net/tcp.h"
 #include "migrate/acceptor.h"
 #include "migrate/target_internal.h"
 
 #define FRAME_LIMIT (60 * NSEC_PER_SEC) // for one whole frame before READY
+enum { PARTIAL_SECTOR = 4095 };         // bytes by which a file can exceed the size of its disk
 
 static int make_images(struct migration_target *t, struct error *err)
 {
@@ -49,11 +51,14 @@ static int take_image(struct migration_target *t, struct byte_writer *frame, uns
     const uint8_t sent = byte_reader_u8(&r);
     const uint64_t offset = byte_reader_u64(&r);
     const size_t length = byte_reader_left(&r);
-    const uint64_t limit = which < 2 ? t->description.image_size[which] : INT64_MAX;
+    const uint64_t limit = which < 2 ? t->description.image_size[which]
+                                     : t->description.disks[which - 2].size + PARTIAL_SECTOR;
     const bool is_next = which < 2 ? length && offset == *done : offset >= *done;
     if (r.failed || sent != which || !is_next || offset > limit || length > limit - offset)
         return error_set(err, EPROTO, "the source sent an invalid piece of an image");
-    rc = fd < 0 ? 0 : file_range_write(fd, byte_reader_view(&r, length), length, offset);
+    if (fd >= 0)
+        rc = free_space_check(fd, length)
+                 ?: file_range_write(fd, byte_reader_view(&r, length), length, offset);
     *done = offset + length;
     return rc < 0 ? error_set_errno(err, -rc, "keeping the machine's images") : (int)length;
 }
@@ -74,6 +79,9 @@ int migration_target_fetch(struct migration_target *t, unsigned which, int fd)
         rc = take_image(t, &frame, which, fd, &done, &(struct error){0});
     byte_writer_free(&frame);
     channel_set_limit(&t->control, SILENCE_LIMIT);
+    if (rc == 0 && !t->description.config.disks[which - 2].base &&
+        done < t->description.disks[which - 2].size)
+        return -EPROTO; // only a base image can be smaller than its disk
     return rc == 0 && ftruncate(fd, (off_t)done) != 0 ? -errno : rc;
 }
 

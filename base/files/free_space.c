@@ -1,6 +1,7 @@
 #include "base/files/free_space.h"
 
 #include <errno.h>
+#include <stdbool.h>
 #include <sys/param.h>
 #include <sys/statvfs.h>
 
@@ -23,4 +24,11 @@ int free_space_measure(int fd, const char *path, struct free_space *space)
 uint64_t free_space_margin(const struct free_space *space)
 {
     return MIN(space->size / 50, UINT64_C(1) << 30);
+}
+
+int free_space_check(int fd, uint64_t bytes)
+{
+    struct free_space space;
+    const bool is_known = free_space_measure(fd, NULL, &space) == 0;
+    return is_known && space.available < free_space_margin(&space) + bytes ? -ENOSPC : 0;
 }

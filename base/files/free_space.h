@@ -16,3 +16,5 @@ struct free_space {
 int free_space_measure(int fd, const char *path, struct free_space *space);
 // Returns the bytes that an arriving machine must leave free, so that its neighbors keep running.
 uint64_t free_space_margin(const struct free_space *space);
+// Returns -ENOSPC if adding `bytes` to the file `fd` would cut into that margin, and otherwise 0.
+int free_space_check(int fd, uint64_t bytes);

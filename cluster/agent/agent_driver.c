@@ -257,14 +257,12 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
         return;
     const struct local_start start = {.uuid = slot->uuid,
                                       .description = entry->machine.description,
-                                      .path_policy = entry->machine.path_policy};
+                                      .path_policy = entry->machine.path_policy,
+                                      .copy_rules = slot->copy_rules};
     bool sends_snapshots = !options.no_snapshots && start.description &&
                            (host_is_cluster(owner->migration.target) || slot->has_local_snapshots);
-    int snapshots =
-        sends_snapshots ? local_start_snapshot_sender(&driver->local, &start, &err) : -1;
-    if ((sends_snapshots && snapshots < 0) ||
-        local_migrate(&driver->local, slot->uuid, owner->epoch, &owner->migration, &options,
-                      certificate_of(driver, owner->migration.target), snapshots, &err))
+    if (local_migrate(&driver->local, &start, owner->epoch, &owner->migration, &options,
+                      certificate_of(driver, owner->migration.target), sends_snapshots, &err))
         agent_slot_note_failure(slot, owner, err.message);
 }
 

@@ -634,8 +634,10 @@ int local_outbound_path(const struct local_machines *machines, const char *uuid,
     return length < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
-int local_start_snapshot_sender(struct local_machines *machines, const struct local_start *start,
-                                struct error *err)
+// Starts a worker for a migrating machine, and adds its socket to the request as `key`.
+static int local_add_helper(struct local_machines *machines, const struct local_start *start,
+                            const char *task, const char *key, json_t *params, int *fds,
+                            unsigned *count, struct error *err)
 {
     int ends[2];
     auto_description struct cluster_description own = {0};
@@ -647,17 +649,17 @@ int local_start_snapshot_sender(struct local_machines *machines, const struct lo
         return -err->code;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0)
         return error_set_errno(err, errno, "creating a socket");
-    r = worker_start_detached("send-snapshots", description, ends[1], -1, err);
+    r = worker_start_detached(task, description, ends[1], -1, err);
     close(ends[1]);
-    if (r)
-        close(ends[0]);
-    return r ? r : ends[0];
+    migration_helper_add(params, key, ends[0], fds, count);
+    return r;
 }
 
-int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
+int local_migrate(struct local_machines *machines, const struct local_start *start, uint64_t epoch,
                   const struct migration_record *migration, const struct migration_options *options,
-                  const char *peer, int snapshots, struct error *err)
+                  const char *peer, bool sends_snapshots, struct error *err)
 {
+    const char *uuid = start->uuid;
     int fds[MIGRATION_FDS_LIMIT];
     unsigned fd_count = 0;
     // For a migration to another cluster, ferryd carries the connections over TLS. The address is
@@ -671,10 +673,12 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
                                     "migration_id", migration->id);
     struct control_client *client = local_link_open(machines, uuid, KILL_TIMEOUT_MS, err);
     int r = client ? 0 : -err->code;
-    if (snapshots >= 0 && client)
-        migration_snapshots_add(params, snapshots, fds, &fd_count);
-    else if (snapshots >= 0)
-        close(snapshots);
+    if (!r && sends_snapshots)
+        r = local_add_helper(machines, start, "send-snapshots", "snapshots", params, fds, &fd_count,
+                             err);
+    if (!r && !departs && start->description && start->copy_rules.unshared_files)
+        r = local_add_helper(machines, start, "boot-files", "boot_files", params, fds, &fd_count,
+                             err);
     const struct migration_limits limits = {
         .downtime_ns = options->downtime_ns ?: MIGRATION_DEFAULT,
         .throttle = options->cpu_kept ? 1000 - options->cpu_kept : MIGRATION_DEFAULT,

@@ -111,13 +111,9 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
 // Reads the last line that a worker has written to its stdout or stderr.
 void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE]);
 // Tells a machine to migrate. `peer` is as above.
-int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
+int local_migrate(struct local_machines *machines, const struct local_start *start, uint64_t epoch,
                   const struct migration_record *migration, const struct migration_options *options,
-                  const char *peer, int snapshots, struct error *err);
-// Starts the process that sends a machine's snapshots. Returns its socket, which local_migrate()
-// takes over as `snapshots` (-1: none), or -errno with a message.
-int local_start_snapshot_sender(struct local_machines *machines, const struct local_start *start,
-                                struct error *err);
+                  const char *peer, bool sends_snapshots, struct error *err);
 // Tells a machine to cancel its migration. The machine refuses if it is too late.
 int local_cancel(struct local_machines *machines, const char *uuid, struct error *err);
 // Reads the phase of a machine's last migration, and why it failed or how long it will still take.

@@ -1,15 +1,20 @@
 #include "cluster/worker/worker_program.h"
 
+#include <fcntl.h>
 #include <jansson.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/options.h"
+#include "base/sandbox/helper_process.h"
 #include "cluster/worker/cluster_backups.h"
 #include "cluster/worker/cluster_disk.h"
 #include "cluster/worker/cluster_inventory.h"
@@ -159,6 +164,19 @@ static int worker_print_space(json_t *request, struct error *err)
     return r;
 }
 
+static int worker_send_boot_files(json_t *description, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    const int r = machine_config_read(&config, description, ORIGIN_HOST, err);
+    for (unsigned i = 0; i < 2 && !r; i++) {
+        const char *path = i ? config.initrd : config.kernel;
+        auto_close int fd = path ? path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY, 0) : -1;
+        struct stat st;
+        helper_send(HELPER_SOCKET, "", 1, fstat(fd, &st) == 0 && S_ISREG(st.st_mode) ? fd : -1);
+    }
+    return r;
+}
+
 static int worker_try_start(json_t *request, json_t **result, struct error *err)
 {
     const bool is_restore = json_is_true(json_object_get(request, "restore"));
@@ -193,6 +211,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"storage", .run = cluster_storage_examine},
                  {"snapshots", .ask = cluster_snapshots_ask},
                  {"send-snapshots", .run = cluster_snapshots_send},
+                 {"boot-files", .run = worker_send_boot_files},
                  {"backup", .run = cluster_backups_run_job},
                  {"read-backups", .ask = cluster_backups_read},
                  {"disks", .ask = cluster_inventory_ask},

@@ -9,6 +9,7 @@
 //   remove    cluster_disk_remove()
 //   snapshots cluster_snapshots_ask(). Prints {"result": ...}
 //   send-snapshots  cluster_snapshots_send()
+//   boot-files  sends the open kernel and initrd of a machine to the socket at descriptor 3
 //   backup    cluster_backups_run_job()
 //   read-backups  cluster_backups_read(). Prints {"result": ...}
 //   disks     cluster_inventory_ask(). Prints {"result": ...}

@@ -332,7 +332,9 @@ int incoming_disks_commit(const struct incoming_disks *incoming,
             continue;
         const char *staged = incoming_disks_path(incoming, config, i, buffer);
         bool has_map = block_overlay_map_path(staged, map) == 0 && access(map, F_OK) == 0;
-        r = disk_files_replace(staged, config->disks[i].path, has_map, err);
+        const bool is_new_iso = config->disks[i].read_only && !has_map && !incoming->stamps[i].size;
+        r = is_new_iso ? disk_files_move(staged, config->disks[i].path, err)
+                       : disk_files_replace(staged, config->disks[i].path, has_map, err);
     }
     return r;
 }

@@ -525,8 +525,7 @@ static int incoming_files_create_disk(struct migration_target *target, unsigned 
         r = error_set_errno(err, errno, "the disk '%s'", path);
         disk_files_undo_creation(path);
     }
-    if (fd >= 0)
-        close(fd);
+    descriptor_close(&fd);
     return r;
 }
 

@@ -718,8 +718,7 @@ int saved_migration_open(const char *runtime_dir, const char *name, bool create,
         r = error_set(err, ENOENT, "another command just removed or renamed '%s'", name);
     if (!r)
         return fd;
-    if (fd >= 0)
-        close(fd);
+    descriptor_close(&fd);
     return r;
 }
 

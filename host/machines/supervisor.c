@@ -394,8 +394,7 @@ static bool accept_incoming_disks(const struct supervisor_task *task, int socket
     if (!err.code && !task->new_disks) // no disk depends on this sync, so the guest needn't wait
         saved_machine_sync(task->runtime_dir, task->config->name, NULL);
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
-        if (old[i] >= 0)
-            close(old[i]);
+        descriptor_close(&old[i]);
     return err.code == 0;
 }
 

@@ -216,12 +216,11 @@ int trial_listen(const struct machine_trial *trial, const char *path, struct err
     int r = trial_try_socket(trial, path, err);
     if (r)
         return r;
-    const int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd >= 0 && bind(fd, &unnamed, sizeof(unnamed.sa_family)) == 0 && listen(fd, 0) == 0)
         return fd;
     r = error_set_errno(err, errno, "creating a socket");
-    if (fd >= 0)
-        close(fd);
+    descriptor_close(&fd);
     return r;
 }
 

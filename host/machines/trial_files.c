@@ -312,12 +312,11 @@ int trial_open_variables(const struct machine_trial *trial, const struct machine
     auto_close int file = trial_find_variables(trial, config, err);
     if (file < 0 && file != -ENODATA)
         return file;
-    const int copy = memfd_create("uefi-variables", MFD_CLOEXEC);
+    int copy = memfd_create("uefi-variables", MFD_CLOEXEC);
     if (copy >= 0 && (file < 0 || sendfile(copy, file, NULL, SIZE_LIMIT) >= 0))
         return copy;
     const int r = error_set_errno(err, errno, "the UEFI variables '%s'", config->firmware_vars);
-    if (copy >= 0)
-        close(copy);
+    descriptor_close(&copy);
     return r;
 }
 

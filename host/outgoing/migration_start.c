@@ -89,7 +89,7 @@ void migration_keys_close(struct migration_keys *keys)
 int migration_start_call(struct control_client *client, const struct migration_start *start,
                          json_t *params, struct error *err)
 {
-    int fds[MIGRATION_FDS_LIMIT + 1];
+    int fds[MIGRATION_FDS_LIMIT];
     unsigned fd_count = 0;
     int r = start->tls ? migration_tls_add(params, start->tls, tls_signer_start_process, fds,
                                            &fd_count, err)
@@ -115,7 +115,7 @@ int migration_start_call(struct control_client *client, const struct migration_s
     if (r == 0 && !start->no_snapshots && saved_machine_exists(start->runtime_dir, start->name))
         r = snapshot_send_start(start->runtime_dir, start->name, &helper, err);
     if (helper >= 0)
-        migration_snapshots_add(params, helper, fds, &fd_count);
+        migration_helper_add(params, "snapshots", helper, fds, &fd_count);
     if (r == 0 && control_client_has_feature(client, "guest-program")) {
         r = command_forwarder_start(&fds[fd_count], err);
         if (r == 0)

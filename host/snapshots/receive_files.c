@@ -152,15 +152,11 @@ struct arriving_file {
 static int receive_write(void *opaque, const uint8_t *data, size_t length, uint64_t offset)
 {
     const struct arriving_file *file = opaque;
-    struct free_space space;
     uint64_t stored = roundup(length, BLOCK_READER_BLOCK);
     if (stored > *file->files->allowance)
         return -EDQUOT;
     *file->files->allowance -= stored;
-    if (free_space_measure(file->fd, NULL, &space) == 0 &&
-        space.available < free_space_margin(&space))
-        return -ENOSPC;
-    return file_range_write(file->fd, data, length, offset);
+    return free_space_check(file->fd, 0) ?: file_range_write(file->fd, data, length, offset);
 }
 
 static int receive_create_whole(struct arriving_file *file, const char *name,

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "devices/block/overlay_mark.h"
 #include "vmm/disks/machine_changes.h"
@@ -156,11 +157,8 @@ void snapshot_disks_end(struct snapshot_disks *d)
         }
         file->changes = NULL;
         block_map_free(&file->map);
-        if (file->fd >= 0)
-            close(file->fd);
-        if (file->map_fd >= 0)
-            close(file->map_fd);
-        file->fd = file->map_fd = -1;
+        descriptor_close(&file->fd);
+        descriptor_close(&file->map_fd);
         free(file->path);
         file->path = NULL;
     }

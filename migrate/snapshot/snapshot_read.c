@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/crc32c.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
@@ -155,8 +156,7 @@ static int snapshot_reader_copy_image(const struct snapshot_file *f, unsigned wh
     int fd = memfd_create(which == 0 ? "kernel" : "initrd", MFD_CLOEXEC);
     if (fd < 0 || ftruncate(fd, (off_t)size) < 0) {
         int code = errno;
-        if (fd >= 0)
-            close(fd);
+        descriptor_close(&fd);
         return error_set_errno(err, code, "allocating memory for the machine's images");
     }
     void *buffer = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
@@ -297,8 +297,7 @@ void snapshot_close(struct snapshot_file *f)
 {
     if (!f)
         return;
-    if (f->fd >= 0)
-        close(f->fd);
+    descriptor_close(&f->fd);
     migrate_description_free(&f->description);
     byte_writer_free(&f->metadata);
     free(f);

@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
@@ -138,11 +139,8 @@ static void snapshot_limit_disks(void *opaque)
 static void snapshot_writer_close_files(struct snapshot_writer *s)
 {
     snapshot_disks_end(&s->disks);
-    if (s->fd >= 0)
-        close(s->fd);
-    if (s->pause_socket >= 0)
-        close(s->pause_socket);
-    s->fd = s->pause_socket = -1;
+    descriptor_close(&s->fd);
+    descriptor_close(&s->pause_socket);
 }
 
 static void snapshot_writer_release_on_main(void *opaque)

@@ -381,8 +381,9 @@ static int create_incoming(struct process *p, struct error *err)
         oom_score_raise(&p->oom_score); // all other processes of the machine have been started
         if (!p->request->own_images)
             migration_target_give_images(target, &p->files);
-        r = machine_create_incoming(&p->machine, p->config, migration_target_cpuid(target),
-                                    &p->files, &p->loop, p->hub, &p->listener, err);
+        r = machine_create_incoming(&p->machine, p->config,
+                                    &migration_target_description(target)->cpuid, &p->files,
+                                    &p->loop, p->hub, &p->listener, err);
     }
     if (r)
         machine_files_close(&p->files);

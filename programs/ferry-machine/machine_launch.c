@@ -338,8 +338,9 @@ static int machine_launch_prepare_name(struct start_request *request,
 int machine_launch_admit(struct machine_config *config, struct start_request *request,
                          const char *origin, const char *command, struct error *err)
 {
-    struct machine_offer *offer = request->incoming ? migration_target_offer(request->incoming)
-                                                    : snapshot_offer(request->snapshot);
+    struct machine_offer *offer = request->incoming
+                                      ? &migration_target_description(request->incoming)->offer
+                                      : snapshot_offer(request->snapshot);
     auto_config struct machine_config known = {0};
     bool is_requested = request->requested;
     if (request->origin && !is_requested && offer->has_host_settings)

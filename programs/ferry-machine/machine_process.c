@@ -688,13 +688,10 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
     migration_target_stop(p->request->incoming);
     migrate_control_destroy(p->migrate);
     control_destroy(p->control);
-    if (p->control_fd >= 0)
-        close(p->control_fd);
+    descriptor_close(&p->control_fd);
     lease_listener_stop(p->lease_listener);
-    if (p->lease_fd >= 0)
-        close(p->lease_fd);
-    if (p->changes_fd >= 0)
-        close(p->changes_fd);
+    descriptor_close(&p->lease_fd);
+    descriptor_close(&p->changes_fd);
     struct guest_hub *guest_hub = machine_guest_release(p->machine);
     machine_destroy(p->machine);
     const bool is_reported = !p->request->observer || end == SUPERVISOR_NOT_STARTED ||
@@ -729,10 +726,8 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
         (request->incoming || !saved_machine_has_files(request->runtime_dir, p->config->name)))
         saved_machine_remove(request->runtime_dir, p->config->name, NULL);
     // Release this lock first, because the next start begins when the directory is free.
-    if (p->machine_lock >= 0)
-        close(p->machine_lock);
-    if (p->way_in >= 0)
-        close(p->way_in);
+    descriptor_close(&p->machine_lock);
+    descriptor_close(&p->way_in);
     if (end == SUPERVISOR_NOT_STARTED && !process_may_return(p))
         runtime_machine_undo_claim(&p->dir, &p->runtime);
     else

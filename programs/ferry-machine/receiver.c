@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/free_space.h"
 #include "base/ids.h"
 #include "base/options.h"
 #include "base/retry.h"
@@ -98,8 +99,6 @@ static struct incoming_files plan_incoming_pool_disks(const struct receiver *rec
 static struct incoming_files receiver_plan_files(const struct receiver *receiver)
 {
     const char *directory = receiver->new_disks;
-    if (receiver->request.lease)
-        return plan_incoming_pool_disks(receiver);
     bool off = directory ? strcmp(directory, "off") == 0 : receiver->insecure;
     const bool on = !off && !receiver->request.grants->config;
     return (struct incoming_files){.may_bring_disks = on,
@@ -168,7 +167,7 @@ int receiver_open(struct receiver *receiver, struct error *err)
 // Copies a read-only file (machine_image_fd()), which appears at `path` only once it's complete and
 // durable. If another migration was faster, its file is kept, and compared like any existing one.
 static int receiver_copy_file(struct start_request *request, unsigned which, const char *path,
-                              struct error *err)
+                              bool replaces, struct error *err)
 {
     char partial[PATH_MAX], uuid[UUID_TEXT_SIZE];
     if (incoming_files_make_parents(path, &request->lease->uuid, err) != 0)
@@ -183,30 +182,35 @@ static int receiver_copy_file(struct start_request *request, unsigned which, con
                                     &(struct sparse_writer){.fd = fd, .limit = INT64_MAX})
                       : migration_target_fetch(request->incoming, which, fd);
     if (!r)
-        r = disk_files_link(fd, partial) ?: disk_files_move(partial, path, NULL);
+        r = free_space_check(fd, 0) ?: disk_files_link(fd, partial);
+    if (!r)
+        r = replaces ? disk_files_replace(partial, path, false, NULL)
+                     : disk_files_move(partial, path, NULL);
     disk_files_delete_staged(partial);
     request->awaits_renewal |= which >= 2;
     return r && r != -EEXIST ? error_set_errno(err, -r, "cannot copy '%s'", path) : 0;
 }
 
-// A shared file isn't compared, because it may have been updated since the machine booted.
+// Ensures that the next boot uses the same file here as it would on the source.
 static int receiver_provide_boot_file(struct receiver *receiver, unsigned which, const char *path,
                                       struct error *err)
 {
     struct start_request *request = &receiver->request;
     const int image = migration_target_image(request->incoming, which);
-    const bool is_unshared = path && receiver->unshared_files >> which & 1;
-    if (is_unshared && pool_is_copied(path, &request->lease->uuid) &&
-        !machine_saving_is_same_image(image, path))
-        disk_files_delete_staged(path); // ferry's own copy from an earlier stay
-    if (receiver->creatable_files >> which & 1 && incoming_files_is_missing(request->lease, path) &&
-        receiver_copy_file(request, which, path, err) != 0)
+    if (!path || image < 0 || machine_saving_is_same_image(image, path))
+        return 0;
+    const bool is_unshared = receiver->unshared_files >> which & 1;
+    // ferry's own copy from an earlier stay may be out of date.
+    const bool replaces = is_unshared && pool_is_copied(path, &request->lease->uuid);
+    if (receiver->creatable_files >> which & 1 &&
+        (replaces || incoming_files_is_missing(request->lease, path)) &&
+        receiver_copy_file(request, which, path, replaces, err) != 0)
         return -err->code;
     if (!is_unshared || access(path, F_OK) != 0 || machine_saving_is_same_image(image, path))
         return 0;
     return error_set(err, EXDEV,
-                     "its '%s' differs from the file that the machine booted: update or "
-                     "move the target's file, or restart the machine if both were updated",
+                     "'%s' on the target differs from the source's file: replace or move the "
+                     "target's file, or restart the machine if you updated both",
                      path);
 }
 
@@ -216,18 +220,18 @@ static int receiver_provide_files(struct receiver *receiver, const struct machin
                                   struct error *err)
 {
     struct start_request *request = &receiver->request;
-    const struct machine_config *record = &request->grants->devices;
     int r = receiver_provide_boot_file(receiver, 0, config->kernel, err)
                 ?: receiver_provide_boot_file(receiver, 1, config->initrd, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
-        const struct disk_config *disk = &config->disks[i];
+        const struct disk_config *disk = &request->grants->devices.disks[i];
+        const struct disk_config *sent = &config->disks[i];
         const char *path = disk->base ?: disk->path;
-        if (receiver->creatable_files >> (2 + i) & 1 && disk->number == record->disks[i].number &&
-            (disk->base || disk->read_only) && !disk->is_qcow2 &&
+        if (receiver->creatable_files >> (2 + i) & 1 && sent->number == disk->number &&
+            !sent->base == !disk->base && sent->read_only == disk->read_only &&
             strcmp(basename(path), "seed.iso") != 0 &&
             incoming_files_is_missing(request->lease, path) &&
             migration_target_can_fetch(request->incoming, i))
-            r = receiver_copy_file(request, 2 + i, path, err);
+            r = receiver_copy_file(request, 2 + i, path, false, err);
     }
     if (!r && incoming_files_is_missing(request->lease, config->firmware_vars))
         r = incoming_files_make_parents(config->firmware_vars, &request->lease->uuid, err);

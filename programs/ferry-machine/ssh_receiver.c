@@ -170,8 +170,7 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
     // The machine's process must not have the key.
     json_object_del(request, "key");
     for (int i = 0; i < 3; i++)
-        if (o->fds[i] >= 0)
-            close(o->fds[i]);
+        descriptor_close(&o->fds[i]);
     return status;
 }
 

@@ -69,11 +69,20 @@ on 1 cluster undrain h2 >/dev/null
 check "a stopped machine migrates back to its files" on 1 migrate stopped h2 --offline
 check "and starts there" eval 'quiet on 1 start stopped && await runs_on stopped h2 false'
 echo old >>"$own.2/boot/kernel"
-says "a different kernel on the target is an error" 1 "*boot/kernel' differs*move the target's file*" on 1 migrate booted h2
+says "a different kernel on the target is an error" 1 "*boot/kernel' on the target differs*move the target's file*" on 1 migrate booted h2
 rm "$own.2/boot/kernel"
 cp "$own/isos/base" "$own.2/isos/a.iso"
 says "and so is a different ISO" 1 "*a.iso' has different contents*ferry set --remove*" on 1 migrate booted h2
 check "which isn't overwritten" cmp "$own/isos/base" "$own.2/isos/a.iso"
+cp "$own/isos/a.iso" "$own.2/isos/a.iso"
+update_kernel() { cat "$1/boot/kernel" "$own/isos/b.iso" >"$1/next" && mv "$1/next" "$1/boot/kernel"; }
+update_kernel "$own"
+says "an updated kernel doesn't revert to the target's old one" 1 "*kernel' on the target differs*" on 1 migrate booted h2
+update_kernel "$own.2"
+check "the machine migrates once both hosts have the update" on 1 migrate booted h2
+update_kernel "$own.2" && rm "$own/boot/kernel"
+check "or if the target has no kernel" on 1 migrate booted h1
+check "in which case it receives the new one" cmp "$own/boot/kernel" "$own.2/boot/kernel"
 quiet on 1 kill booted common stopped based
 
 head -c 8M /dev/urandom >"$own.2/large.iso"

@@ -620,6 +620,22 @@ START_TEST(a_link_stays_and_its_target_is_replaced)
 }
 END_TEST
 
+START_TEST(an_iso_that_appears_during_the_migration_is_kept)
+{
+    char staged[PATH_MAX];
+    leave("user.img");
+    describe(&arriving, "web", DISKS("'path': '~/a.iso', 'read_only': true"));
+    incoming = (struct incoming_disks){.ways = {INCOMING_STAGED}};
+    scene_put(incoming_disks_path(&incoming, &arriving, 0, staged) + strlen(scene_path("")), "new");
+    scene_put("a.iso", "other");
+    ck_assert_int_eq(incoming_disks_commit(&incoming, &arriving, &err), -EEXIST);
+    ck_assert(scene_reads("a.iso", "other"));
+    ck_assert_int_eq(unlink(scene_path("a.iso")), 0);
+    ck_assert_int_eq(incoming_disks_commit(&incoming, &arriving, &err), 0);
+    ck_assert(scene_reads("a.iso", "new"));
+}
+END_TEST
+
 // Of several old copies, the others may be all that is left of their states.
 START_TEST(only_the_last_used_copy_is_replaced)
 {
@@ -935,6 +951,7 @@ int main(void)
     tcase_add_loop_test(tests, an_image_stays_while_it_may_be_needed, 0, COUNT(images));
     tcase_add_test(tests, a_change_of_the_inventory_excludes_others);
     tcase_add_test(tests, a_link_stays_and_its_target_is_replaced);
+    tcase_add_test(tests, an_iso_that_appears_during_the_migration_is_kept);
     tcase_add_loop_test(tests, only_the_last_used_copy_is_replaced, 0, 4);
     tcase_add_test(tests, a_file_that_the_user_has_taken_back_is_not_replaced);
     tcase_add_loop_test(tests, a_copy_that_never_ran_becomes_an_old_one, 0, 2);

@@ -1,6 +1,7 @@
 // Each side of a migration against a peer that is scripted: questions, hostile bytes, older
 // versions.
 #include <netinet/in.h>
+#include <poll.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -500,6 +501,20 @@ static void *drain_main(void *opaque)
     return NULL;
 }
 
+// Responds to PING until the source opens its data connection.
+static void accept_data(int listen_fd, struct channel *control, struct channel *data)
+{
+    struct pollfd fds[] = {{listen_fd, POLLIN, 0}, {control->fd, POLLIN, 0}};
+    struct byte_writer frame;
+    byte_writer_init(&frame);
+    while (poll(fds, 2, -1) > 0 && !fds[0].revents) {
+        ck_assert_uint_eq(next_frame(control, &frame), MIGRATE_PING);
+        channel_send_frame(control, MIGRATE_PONG, NULL);
+    }
+    channel_adopt(data, accept(listen_fd, NULL, NULL));
+    byte_writer_free(&frame);
+}
+
 static void play(struct trickster *t, struct channel *control, struct channel *data)
 {
     struct byte_writer frame;
@@ -507,7 +522,7 @@ static void play(struct trickster *t, struct channel *control, struct channel *d
     uint8_t port[2];
     byte_writer_init(&frame);
     next_frame(control, &frame); // HELLO
-    send_bytes(control, MIGRATE_WELCOME, "\1\0\6\0", 4);
+    send_bytes(control, MIGRATE_WELCOME, "\1\0\7\0", 4);
     next_frame(control, &frame); // DESCRIBE
     next_frame(control, &frame); // IMAGE
     struct sockaddr_in name;
@@ -518,9 +533,11 @@ static void play(struct trickster *t, struct channel *control, struct channel *d
         say(control, MIGRATE_REFUSE, "no\x1b[2J");
     else
         send_bytes(control, MIGRATE_READY, port, t->trick == TRICK_GARBAGE_READY ? 1 : 2);
+    while (t->trick == TRICK_GARBAGE_READY && next_frame(control, &frame) == MIGRATE_PING)
+        channel_send_frame(control, MIGRATE_PONG, NULL);
     if (t->trick <= TRICK_GARBAGE_READY)
         goto out;
-    channel_adopt(data, accept(t->listen_fd, NULL, NULL));
+    accept_data(t->listen_fd, control, data);
     pthread_create(&drain, NULL, drain_main, data);
     if (t->trick == TRICK_EARLY_STARTED)
         channel_send_frame(control, MIGRATE_STARTED, NULL);
@@ -629,7 +646,7 @@ static void *recorder_main(void *opaque)
     getsockname(r->listen_fd, (struct sockaddr *)&name, &size);
     bytes_put_u16(port, ntohs(name.sin_port));
     send_bytes(&control, MIGRATE_READY, port, sizeof(port));
-    channel_adopt(&data, accept(r->listen_fd, NULL, NULL));
+    accept_data(r->listen_fd, &control, &data);
     ck_assert_uint_eq(next_frame(&data, &frame), MIGRATE_HELLO);
     // With a second of downtime allowed one round is enough.
     record_round(r, &control, &data);
@@ -687,7 +704,7 @@ START_TEST(test_target_of_other_version)
 END_TEST
 
 // A target that is too old is rejected before anything is sent.
-START_TEST(test_old_target_gets_no_disks)
+START_TEST(test_old_target_is_rejected)
 {
     struct recorder r = {.minor = MIGRATE_MINOR_OLDEST - 1};
     struct channel_address address;
@@ -700,7 +717,7 @@ START_TEST(test_old_target_gets_no_disks)
     run_source(&source, &address, 1);
     AWAIT_CALL(pthread_join(r.thread, NULL));
     check_source_goes_on(&source);
-    ck_assert_msg(strstr(source.err.message, "version 1.5"), "%s", source.err.message);
+    ck_assert_msg(strstr(source.err.message, "version 1.6"), "%s", source.err.message);
     end_source(&source);
     close(r.listen_fd);
 }
@@ -718,7 +735,7 @@ START_TEST(test_old_source_is_rejected)
     hello_minor = MIGRATE_MINOR_OLDEST - 1;
     say_hello(&old, &s.data_address, s.id, MIGRATE_ROLE_CONTROL);
     ck_assert_uint_eq(next_frame(&old, &w), MIGRATE_REFUSE);
-    ck_assert_ptr_nonnull(memmem(w.data, w.length, "version 1.5", 11));
+    ck_assert_ptr_nonnull(memmem(w.data, w.length, "version 1.6", 11));
     channel_close(&old);
     byte_writer_free(&w);
     end_script(&s);
@@ -740,7 +757,7 @@ int main(void)
     tcase_add_loop_test(tc, test_hostile_target, 0, TRICKS);
     tcase_add_loop_test(tc, test_source_of_other_version, 0, 3);
     tcase_add_loop_test(tc, test_target_of_other_version, 0, 3);
-    tcase_add_test(tc, test_old_target_gets_no_disks);
+    tcase_add_test(tc, test_old_target_is_rejected);
     tcase_add_test(tc, test_old_source_is_rejected);
     suite_add_tcase(suite, tc);
     return run_suite(suite);

@@ -146,7 +146,7 @@ static void *read_wire(void *opaque)
     return NULL;
 }
 
-// A whole piece is announced before its first page, a single page and what is zero never.
+// Whole pieces are announced in advance; single pages and zero pages aren't.
 START_TEST(test_announcements)
 {
     struct side from = {0}, to = {0};

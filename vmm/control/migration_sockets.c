@@ -93,14 +93,12 @@ int migration_sockets_add(json_t *params, const char *to, const char *fallback,
     r = start(&target, &fds[*count], err);
     if (r < 0)
         return r;
-    json_t *connector = json_pack("{s:i}", "fd", (int)(*count)++);
-    return json_object_set_new(params, "connector", connector) < 0
-               ? error_set_errno(err, ENOMEM, "adding the connector for '%s' to the request", to)
-               : 0;
+    migration_helper_add(params, "connector", fds[*count], fds, count);
+    return 0;
 }
 
-void migration_snapshots_add(json_t *params, int helper, int *fds, unsigned *count)
+void migration_helper_add(json_t *params, const char *key, int helper, int *fds, unsigned *count)
 {
-    json_object_set_new(params, "snapshots", json_pack("{s:i}", "fd", (int)*count));
+    json_object_set_new(params, key, json_pack("{s:i}", "fd", (int)*count));
     fds[(*count)++] = helper;
 }

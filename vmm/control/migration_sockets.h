@@ -9,7 +9,7 @@
 #include "base/net/connector.h"
 #include "base/tls/tls_signer.h"
 
-enum { MIGRATION_FDS_LIMIT = 5 }; // three for TLS, the connector, and the snapshots
+enum { MIGRATION_FDS_LIMIT = 6 }; // three for TLS, the connector, and two other helpers
 
 typedef int tls_signer_start(const struct tls_files *files, enum tls_signer_role role, int *socket,
                              struct error *err);
@@ -31,6 +31,5 @@ connector_start migration_connector_start_process;
 // Returns 0 or -errno with a message.
 int migration_sockets_add(json_t *params, const char *to, const char *fallback,
                           connector_start *start, int *fds, unsigned *count, struct error *err);
-// Adds the socket of the helper that sends the machine's snapshots (migrate/snapshot_carrier.h) to
-// `fds`.
-void migration_snapshots_add(json_t *params, int helper, int *fds, unsigned *count);
+// Adds a helper's socket to `fds` and, as `key`, to `params`.
+void migration_helper_add(json_t *params, const char *key, int helper, int *fds, unsigned *count);

@@ -128,7 +128,7 @@ struct guest_memory *machine_memory(struct machine *m)
 }
 int machine_image_fd(const struct machine *m, unsigned index)
 {
-    return index == 0 ? m->kernel_fd : -1;
+    return index == 1 ? -1 : m->kernel_fd; // which also stands in for every ISO
 }
 void machine_net_mac(const struct machine_config *config, unsigned index, uint8_t mac[6])
 {
