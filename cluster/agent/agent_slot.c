@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "base/clock.h"
 #include "base/json_fields.h"
@@ -134,7 +135,7 @@ void agent_slot_explain_storage(struct agent_slot *slot, const char *missing_fil
     else if (*missing_file && report->view.process == LOCAL_LIVE && !report->is_blocked)
         snprintf(report->reason, sizeof(report->reason),
                  MISSING_FILE_REASON
-                 " '%.80s' no longer exists: put it back, or remove it with `ferry set`",
+                 " '%.80s' no longer exists: put it back, or back up the machine and detach it",
                  missing_file);
     else
         return;
@@ -292,6 +293,27 @@ static void agent_slot_plan_copies(const struct agent_driver *driver, struct age
     }
 }
 
+// Returns a machine on this host whose base image is an old copy of one of these disks, or "".
+static const char *agent_slot_find_dependent(const struct agent_driver *driver,
+                                             const struct record_view *all,
+                                             const struct whereabouts *where)
+{
+    char path[PATH_MAX];
+    for (unsigned i = 0; i < where->count; i++) {
+        const struct resource *disk = &where->resources[i];
+        if (disk->kind != RESOURCE_DISK || disk->class != RESOURCE_LOCAL ||
+            facts_resolve(driver->options->facts, disk->name, path, NULL))
+            continue;
+        for (size_t k = 0; k < all->machine_count; k++) {
+            const struct machine_entry *other = &all->machines[k];
+            if (strcmp(whereabouts_holder(&other->owner), driver->host) == 0 &&
+                whereabouts_has_file(all, other, RESOURCE_BASE, path) && access(path, F_OK) == 0)
+                return other->machine.name;
+        }
+    }
+    return "";
+}
+
 void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_slot *slot,
                                const struct record_view *all)
 {
@@ -314,6 +336,8 @@ void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_s
     slot->copy_rules = (struct copy_rules){0};
     if (migration_is_under_way(&entry->owner) && !owner_is_arriving(&entry->owner))
         agent_slot_plan_copies(driver, slot, &where, entry->machine.path_policy);
+    if (strcmp(entry->owner.migration.target, driver->host) == 0)
+        strcpy(slot->dependent, agent_slot_find_dependent(driver, all, &where));
     slot->is_bound = agent_slot_is_tied(driver, &where, &entry->owner);
     slot->protection = where.protection;
     if (entry->machine.next) { // a takeover is a new start

@@ -46,6 +46,7 @@ struct agent_slot {
     bool has_own_disks, has_local_snapshots, is_bound;
     uint32_t local_disks, protection;
     struct copy_rules copy_rules;
+    char dependent[NAME_LIMIT + 1]; // a machine whose base image the incoming disks would replace
     char proofs[DISK_PROOFS_SIZE];
     uint64_t storage_version;      // of the records that these came from
     uint64_t awaits_storage_since; // when its start began to wait for a marker or a proof, or 0

@@ -85,7 +85,10 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
         if (one->kind & RESOURCES_DATA && (is_holder || one->is_new))
             json_object_set_new(file, "is_new", json_boolean(one->is_new));
         json_object_set_new(files, one->name, file);
-        if (!one->is_new && one->kind != RESOURCE_VARIABLES)
+        // A migration may have merged a local base image into its overlay.
+        const bool is_optional = one->kind == RESOURCE_VARIABLES ||
+                                 (one->kind == RESOURCE_BASE && one->class == RESOURCE_LOCAL);
+        if (!one->is_new && !is_optional)
             json_array_append_new(needed, json_string(one->name));
     }
 }

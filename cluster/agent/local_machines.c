@@ -24,6 +24,7 @@
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/worker_start.h"
+#include "host/machines/forwarding.h"
 #include "host/machines/machine_program.h"
 #include "migrate/migration_limits.h"
 #include "vmm/control/migration_sockets.h"
@@ -518,6 +519,8 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
     json_t *description = local_describe(machines, start, &own, err)
                               ? NULL
                               : machine_config_to_request(&own.config, err);
+    for (unsigned i = 0; description && i < own.config.net_count; i++)
+        forwarding_release_ports(machines->dir.path, start->uuid, own.config.nets[i].forwards);
     const json_t *copy = cluster_copy_of(&own);
     if (start->restore && start->restore[0] &&
         strcmp(start->restore, json_field_text(copy, "state")) == 0)

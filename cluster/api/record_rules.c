@@ -92,28 +92,6 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
 
 // ---- bases ----
 
-// Whether `path` is one of the machine's files of this kind, as either a plain path or POOL:FILE.
-static bool record_rules_has_file(const struct record_view *view, const struct machine_entry *entry,
-                                  enum resource_kind kind, const char *path)
-{
-    const char *text = entry->machine.description ?: "";
-    if (!strstr(text,
-                kind == RESOURCE_BASE ? "\"base\"" : basename(path + pool_name_length(path) + 1)))
-        return false;
-    char file[PATH_MAX], base[PATH_MAX];
-    auto_whereabouts struct whereabouts where = {0};
-    whereabouts_declared(&where, view, entry, text, NULL);
-    const bool is_resolved = facts_resolve(where.facts, path, file, NULL) == 0;
-    for (unsigned i = 0; i < where.count; i++) {
-        const char *name = where.resources[i].name;
-        const bool is_alias = is_resolved && facts_resolve(where.facts, name, base, NULL) == 0 &&
-                              strcmp(base, file) == 0;
-        if (where.resources[i].kind == kind && (is_alias || strcmp(name, path) == 0))
-            return true;
-    }
-    return false;
-}
-
 // A machine only claims its disks at its first start, so until then, this check protects them.
 static int record_rules_check_writable(struct api_call *call, const char *host, const char *path,
                                        bool is_added)
@@ -127,7 +105,7 @@ static int record_rules_check_writable(struct api_call *call, const char *host, 
         const bool is_elsewhere = host[0] && holder[0] && strcmp(host, holder) != 0;
         if (other->tombstone.mod || (!ran && (is_elsewhere || !is_added)))
             continue;
-        if (record_rules_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
+        if (whereabouts_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
             r = error_set(&call->err, EBUSY,
                           "writing to '%s' would destroy a disk of '%s'%s. Use a copy or ',ro', or "
                           "remove the disk from that machine",

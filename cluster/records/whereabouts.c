@@ -449,6 +449,27 @@ const struct resource *whereabouts_tie_to(struct whereabouts *where, const struc
     return NULL;
 }
 
+bool whereabouts_has_file(const struct record_view *view, const struct machine_entry *entry,
+                          enum resource_kind kind, const char *path)
+{
+    const char *text = entry->machine.description ?: "";
+    if (!strstr(text,
+                kind == RESOURCE_BASE ? "\"base\"" : basename(path + pool_name_length(path) + 1)))
+        return false;
+    char file[PATH_MAX], base[PATH_MAX];
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_declared(&where, view, entry, text, NULL);
+    const bool is_resolved = facts_resolve(where.facts, path, file, NULL) == 0;
+    for (unsigned i = 0; i < where.count; i++) {
+        const char *name = where.resources[i].name;
+        const bool is_alias = is_resolved && facts_resolve(where.facts, name, base, NULL) == 0 &&
+                              strcmp(base, file) == 0;
+        if (where.resources[i].kind == kind && (is_alias || strcmp(name, path) == 0))
+            return true;
+    }
+    return false;
+}
+
 bool whereabouts_needs_backup(const struct whereabouts *where)
 {
     for (unsigned i = 0; i < where->count; i++) {

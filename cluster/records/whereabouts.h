@@ -91,6 +91,9 @@ const struct resource *whereabouts_tie_to(struct whereabouts *where, const struc
                                           const struct machine_entry *entry, const char *host);
 // Whether a resource's proof is a real one, rather than a placeholder that no host has.
 bool whereabouts_is_proof(const char *proof);
+// Whether `path` is one of the machine's files of this kind, as either a plain path or POOL:FILE.
+bool whereabouts_has_file(const struct record_view *view, const struct machine_entry *entry,
+                          enum resource_kind kind, const char *path);
 // Whether losing the holder loses a disk that backups include.
 bool whereabouts_needs_backup(const struct whereabouts *where);
 // Returns one bit for each disk of these kinds and this class.

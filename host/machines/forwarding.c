@@ -106,6 +106,19 @@ int forwarding_end(const char *directory, const char *name, bool keeps_others, s
     return 0;
 }
 
+void forwarding_release_ports(const char *directory, const char *name, const char *forwards)
+{
+    json_auto_t *list = forwards && *forwards ? forwarding_list(directory, NULL) : NULL;
+    for (size_t i = 0; i < json_array_size(list); i++) {
+        const json_t *nic = json_array_get(list, i);
+        json_auto_t *both = json_sprintf("%s,%s", forwards, json_field_text(nic, "forwards"));
+        if (*json_field_text(nic, "cluster_name") &&
+            strcmp(json_field_text(nic, "name"), name) != 0 && json_field_flag(nic, "has_ports") &&
+            port_forwards_check_distinct(json_string_value(both), NULL) != 0)
+            forwarding_ask(directory, nic, FORWARDING_RELEASE);
+    }
+}
+
 void forwarding_limit(const char *directory, uint64_t limit_ns)
 {
     auto_free char **files = directory_names(AT_FDCWD, directory);

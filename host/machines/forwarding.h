@@ -19,6 +19,9 @@ json_t *forwarding_list(const char *directory, const char *name);
 // frames of former hosts go on passing through. Returns 0, also if there was none, or -errno with a
 // message.
 int forwarding_end(const char *directory, const char *name, bool keeps_others, struct error *err);
+// Frees the ports in `forwards` (NULL: none) for the machine `name`, by ending any forwarding of
+// those ports to another cluster machine.
+void forwarding_release_ports(const char *directory, const char *name, const char *forwards);
 // Sets a time limit on every existing forwarding, counted from when that forwarding first got a
 // limit. 0 removes the limits. Doesn't wait for the helpers.
 void forwarding_limit(const char *directory, uint64_t limit_ns);

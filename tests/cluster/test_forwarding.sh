@@ -29,4 +29,7 @@ check "which ends that host's forwarding" await has_no_helpers 1
 invariant "and not the other one's" streams_work second
 says "a user ends that by the machine's name" 0 web on 2 migrate --stop-forwarding web
 check "the machine's port answers on its host" port_answers 10.77.0.3
+check "it migrates again" eval 'on 1 cluster undrain h1 && on 1 migrate web h1'
+check "and another machine takes over the forwarded port" on 1 vm create rival --kernel "$guest" --append test=idle --memory 32M \
+    --net user,tcp=8080:7 --wait
 finish

@@ -203,4 +203,10 @@ check "another machine can have the detached disk" create heir --disk "own:$last
 stop heir && quiet on 1 snapshot heir first && write "own1/$last" "later" && tap del
 check "a restore needs the machine's tap" refuses "no such interface" on 1 restore heir first --yes
 check "and changes nothing without it" has "own1/$last" later
+
+# ---- an old copy is a base image ----
+require "a template leaves a copy behind" eval 'create golden --disk own:golden.img,size=1M && migrate golden h2'
+require "on which an overlay is based" eval 'create child --disk own:child.img,base=own:golden.img && stop child'
+check "so the template can't return" refuses "base image of 'child'" migrate golden h1
+check "and the overlay still starts" start child
 finish

@@ -277,6 +277,9 @@ int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, 
     *epoch = record.epoch;
     if (is_known && !disk_epoch_find_copy(path, uuid))
         return 0;
+    if (access(path, F_OK) != 0 && errno == ENOENT)
+        return error_set(err, ESTALE, "disk '%s' is missing: put it back, or restore a backup",
+                         path);
     return error_set(err, ESTALE,
                      "'%s': can't determine when the machine last used this disk: start the "
                      "machine once (pools with sanlock never report this)",
