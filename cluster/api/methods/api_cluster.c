@@ -13,6 +13,7 @@
 #include "cluster/api/methods.h"
 #include "cluster/api/methods/api_lease.h"
 #include "cluster/api/methods/api_maintenance.h"
+#include "cluster/api/named_files.h"
 #include "cluster/api/verdicts/host_verdict.h"
 #include "cluster/api/verdicts/verdicts.h"
 #include "cluster/images/image_context.h"
@@ -697,8 +698,19 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
 int api_check_disks(struct api_call *call, const struct host_entry *host)
 {
     char names[RECORD_TEXT_SIZE] = "";
-    for (size_t i = 0; i < call->view.machine_count && !host->status.declared_dead; i++)
-        api_cluster_name_held(&call->view, &call->view.machines[i], host, names);
+    for (size_t i = 0; i < call->view.machine_count && !host->status.declared_dead; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        auto_whereabouts struct whereabouts where = {0};
+        if (!entry->owner.new_disks && named_files_are_unchecked(entry)) // an import from 0.4.0
+            whereabouts_declared(&where, &call->view, entry, entry->machine.description,
+                                 host->name);
+        if (!entry->machine.host[0] && whereabouts_tie(&where, RESOURCE_DISK))
+            return error_set(&call->err, EBUSY,
+                             "host '%s' may have the only disks of '%s', which has never run. Name "
+                             "the host that has them with `ferry set %s --host HOST`",
+                             host->name, entry->machine.name, entry->machine.name);
+        api_cluster_name_held(&call->view, entry, host, names);
+    }
     return names[0] ? error_set(&call->err, EBUSY,
                                 "host '%s' has the only disks of %s, or other files or NICs that "
                                 "they need: drain it while it runs, or "
