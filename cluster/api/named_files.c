@@ -17,6 +17,7 @@ struct file_search {
     const char *host;                  // the host that must have the files, or ""
     bool is_fixed;                     // the machine was already tied to that host
     uint32_t found;                    // one bit for each checked disk that may exist
+    uint32_t imported; // likewise for those that its former host has, which can't be recreated
 };
 
 // Returns the file's state on a host, or FILE_UNKNOWN with the reason in search->call.err.
@@ -97,7 +98,8 @@ static int named_file_check(struct file_search *search, const struct resource *f
     const struct record_view *view = &search->call.view;
     const char *host = search->host[0] ? search->host : search->call.api->host;
     const bool is_created =
-        file->kind == RESOURCE_VARIABLES || (disk && (disk->size || disk->base));
+        file->kind == RESOURCE_VARIABLES ||
+        (disk && (disk->size || disk->base) && !(search->imported >> file->disk & 1));
     enum file_state state = named_file_probe(search, host, file);
     // Read-only files may have been copied to only some of the hosts.
     for (size_t i = 0; i < view->host_count && !search->host[0] && !is_created; i++)
@@ -242,6 +244,10 @@ int named_files_check(struct api_call *call, const struct machine_entry *entry,
     const bool is_tied = whereabouts_tie(&old, RESOURCES_ALL);
     if (!search.host[0])
         search.host = is_tied && owner->stage == OWNER_NONE ? old.holder : owner->host;
+    struct machine_record moved = {.description = before->description,
+                                   .next = after->next ?: after->description};
+    if (!owner->ran && owner->holder.host[0])
+        search.imported = ~machine_record_new_disks(&moved, owner->new_disks);
     search.is_fixed = search.host[0];
     r = r ?: named_files_locate(&search, &where, &call->err);
     r = r ?: named_files_bind(&search, &where, &old, change, &call->err);

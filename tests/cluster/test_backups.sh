@@ -39,7 +39,8 @@ says "each host can verify it" 0 "*is intact*" on 2 backup verify db
 # ---- disks that a machine hasn't used yet ----
 cp "$work/raw" "$work/near2/import.img"
 import() { quiet on 1 vm create "$1" --stopped --kernel "$guest" --append test=idle --memory 32M --disk "$2"; }
-require "a disk is imported" import new near:import.img
+require "a disk is imported" import new near:import.img,size="$(stat -c %s "$work/raw")"
+check "another host doesn't replace it with an empty one" refuses "doesn't exist on host 'h1'" on 1 set new --host h1
 check "another machine can't write to it" refuses "would destroy a disk of 'new'" on 1 vm create dup --kernel "$guest" --disk near:import.img
 import late near:late.img,size=1M && truncate -s 1M "$work/near1/late.img" "$work/near2/late.img"
 check "a first start looks for disks that were copied later" refuses "another copy" on 1 start late

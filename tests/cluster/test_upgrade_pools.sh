@@ -25,6 +25,7 @@ create() { # NAME HOST KERNEL [DISK]
 require "two machines have files outside of pools" eval 'create web h2 "$guest" && create mail h2 "$guest" "$srv/mail-5d0c12f7/disk"'
 require "two have disks in a pool's subdirectory" eval 'create deep h2 data:kernel data:sub/deep.img &&
     create early h3 data:kernel "$srv/vm/sub/early.img"'
+require "and one will migrate" create mover h1 "$guest"
 truncate -s 1M "$work/import.img"
 require "one is imported, but not started" on 1 vm create import --stopped --kernel data:kernel --memory 32M --disk "$work/import.img"
 epochs() { for name in web mail deep; do machine_field "$name" epoch; done | xargs; }
@@ -49,6 +50,7 @@ for name in web mail; do
     check "the status prints the line that protects '$name' again, and its side effects" \
         await status_warns "'$name'.*host-pool = .*remote operators.*default pool"
 done
+check "an old process with a pinned kernel migrates" eval 'on 1 migrate mover h2 && on 1 rm --force --yes mover'
 check "the machine in the subdirectory needs none" eval '! status_warns "deep" && machine_runs_with deep .deadline'
 on 1 cluster status --format json | grep -o 'host-pool = [^`]*' | sort -u >>"$work/ferryd.conf"
 kill -HUP "$(ferryd_pid 1)" "$(ferryd_pid 2)" "$(ferryd_pid 3)"
