@@ -491,8 +491,7 @@ bool placer_set_machine(struct placement *placement, const struct record_view *v
 
 struct placement *placer_create(const struct record_view *view)
 {
-    static const struct placement_policy policy = {.cpu_ratio = PLACER_CPU_RATIO};
-    struct placement *placement = placement_create(&policy);
+    struct placement *placement = placement_create(PLACER_CPU_RATIO);
     if (!placement || placer_update(placement, view))
         return placement;
     placement_destroy(placement);

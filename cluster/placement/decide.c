@@ -365,10 +365,8 @@ static int64_t share(uint64_t used, uint64_t capacity)
 }
 
 // Scores the host's utilization with the machine, in thousandths. Imbalance is penalized, because
-// once one resource is exhausted, the rest of the other can't be used. Packing prefers full hosts,
-// and ranks unused ones last, the largest first.
-static int64_t decide_score_load(const struct known_host *h, const struct known_machine *m,
-                                 bool pack)
+// once one resource is exhausted, the rest of the other can't be used.
+static int64_t decide_score_load(const struct known_host *h, const struct known_machine *m)
 {
     const bool here = m->at == h || m->to == h;
     const uint64_t cpu_used = h->cpu_used + (here ? 0 : (uint64_t)m->cpus * 1000);
@@ -376,16 +374,13 @@ static int64_t decide_score_load(const struct known_host *h, const struct known_
     const int64_t cpus = share(cpu_used, h->cpu_capacity);
     const int64_t memory = share(memory_used, h->memory_capacity);
     const int64_t imbalance = llabs(cpus - memory) / 4;
-    if (!pack)
-        return SCORE_UNIT - (cpus > memory ? cpus : memory) - imbalance;
-    const bool alone = cpu_used == (uint64_t)m->cpus * 1000 && memory_used == m->memory;
-    return alone ? -(cpus + memory) / 2 : (cpus + memory) / 2 - imbalance;
+    return SCORE_UNIT - (cpus > memory ? cpus : memory) - imbalance;
 }
 
-static int64_t add_up(const struct placement *p, const struct known_host *h,
-                      const struct known_machine *m, struct placement_verdict *s)
+static int64_t add_up(const struct known_host *h, const struct known_machine *m,
+                      struct placement_verdict *s)
 {
-    s->load = decide_score_load(h, m, p->policy.pack);
+    s->load = decide_score_load(h, m);
     s->rules = h->rule_score * SCORE_UNIT;
     const int64_t near = m->traits.returns ? SCORE_RETURN : SCORE_NEAR;
     s->near = words_have(&m->near, h->word) ? near : 0;
@@ -428,7 +423,7 @@ static void decide_choose(struct placement *p, const struct question *q,
         h->is_possible = reason == PLACEMENT_FITS;
         if (!h->is_possible)
             continue;
-        h->score = add_up(p, h, q->machine, &parts);
+        h->score = add_up(h, q->machine, &parts);
         const enum doubt doubt = decide_doubt(h, q->machine);
         h->fits = doubt == DOUBT_NONE;
         // Among equal hosts the first name wins.
@@ -676,7 +671,7 @@ static void decide_judge(const struct placement *p, const struct known_machine *
         explain_rejection(p, h, q, v->reason, lacking, v->text, sizeof(v->text));
         return;
     }
-    v->score = add_up(p, h, m, v);
+    v->score = add_up(h, m, v);
     static const char *const doubts[] = {
         [DOUBT_NONE] = "",
         [DOUBT_HOST] = ", but only as a last resort: the host is degraded",

@@ -310,10 +310,9 @@ static void free_host(struct known_host *h)
     free(h);
 }
 
-static uint64_t scale(uint64_t amount, uint32_t own, uint32_t policy)
+static uint64_t scale(uint64_t amount, uint32_t ratio)
 {
-    const uint32_t ratio = own ?: policy ?: 1000;
-    return (uint64_t)((unsigned __int128)amount * ratio / 1000);
+    return (uint64_t)((unsigned __int128)amount * (ratio ?: 1000) / 1000);
 }
 
 static void fill_host(struct placement *p, const struct placement_host *host, struct known_host *h,
@@ -326,8 +325,8 @@ static void fill_host(struct placement *p, const struct placement_host *host, st
     h->draining = host->draining;
     h->cpus = host->cpus;
     h->processor = host->processor;
-    h->cpu_capacity = scale((uint64_t)host->cpus * 1000, host->cpu_ratio, p->policy.cpu_ratio);
-    h->memory_capacity = scale(host->memory, host->memory_ratio, p->policy.memory_ratio);
+    h->cpu_capacity = scale((uint64_t)host->cpus * 1000, host->cpu_ratio ?: p->cpu_ratio);
+    h->memory_capacity = scale(host->memory, host->memory_ratio);
     h->cpu_id = intern(p, host->cpu_id, rc);
     intern_all(p, host->labels, &h->labels, rc);
     intern_all(p, host->pools, &h->pools, rc);
@@ -526,12 +525,12 @@ const char *placement_machine_at(const struct placement *p, unsigned index, uint
 
 // ---- life ----
 
-struct placement *placement_create(const struct placement_policy *policy)
+struct placement *placement_create(uint32_t cpu_ratio)
 {
     struct placement *p = calloc(1, sizeof(*p));
     if (!p)
         return NULL;
-    p->policy = *policy;
+    p->cpu_ratio = cpu_ratio;
     p->word_count = 1; // 0 is none
     if (grow_words(p) < 0) {
         placement_destroy(p);
@@ -588,7 +587,7 @@ struct placement *placement_copy(const struct placement *from)
     if (!p)
         return NULL;
     *p = (struct placement){
-        .policy = from->policy,
+        .cpu_ratio = from->cpu_ratio,
         .hosts = calloc(from->host_count + 1, sizeof(void *)),
         .host_capacity = from->host_count + 1,
         .machines = calloc(from->machine_count + 1, sizeof(void *)),

@@ -45,7 +45,7 @@ struct placement_host {
     bool draining;       // machines leave it, and none starts there
     uint32_t cpus;
     uint64_t memory;
-    uint32_t cpu_ratio, memory_ratio; // overcommit in thousandths; 0: the policy's
+    uint32_t cpu_ratio, memory_ratio; // overcommit in thousandths; 0: see placement_create()
     const char *cpu_id; // machines with the CPU "host" only migrate between equal IDs; may be NULL
     struct placement_processor processor;
     placement_names labels, pools, nets;
@@ -133,15 +133,11 @@ struct placement_machine {
     uint64_t version; // for the caller: see placement_machine_at()
 };
 
-struct placement_policy {
-    uint32_t cpu_ratio, memory_ratio; // overcommit in thousandths; 0: 1000
-    bool pack;                        // fill hosts instead of spreading the load
-};
-
 struct placement;
 
-// Returns NULL if out of memory.
-struct placement *placement_create(const struct placement_policy *policy);
+// `cpu_ratio` is the overcommit, in thousandths, of hosts that set none. If it is 0, and for
+// memory, the default is 1000. Returns NULL if out of memory.
+struct placement *placement_create(uint32_t cpu_ratio);
 void placement_destroy(struct placement *placement);
 // Returns an independent copy, or NULL if out of memory. That is much faster than building one.
 struct placement *placement_copy(const struct placement *placement);

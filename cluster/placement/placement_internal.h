@@ -92,7 +92,7 @@ struct known_machine {
 };
 
 struct placement {
-    struct placement_policy policy;
+    uint32_t cpu_ratio;
     struct known_host **hosts; // in the order of their names
     unsigned host_count;
     size_t host_capacity;

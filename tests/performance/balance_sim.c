@@ -116,7 +116,7 @@ static void day_measure_host(struct day *day, unsigned host, unsigned step)
 
 static struct placement *day_describe(const struct day *day)
 {
-    struct placement *placement = placement_create(&(struct placement_policy){.cpu_ratio = 8000});
+    struct placement *placement = placement_create(8000);
     int r = placement ? 0 : -1;
     for (unsigned i = 0; i < day->host_count && !r; i++)
         r = placement_set_host(placement, &(struct placement_host){.name = day->names[i],

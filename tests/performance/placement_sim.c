@@ -4,8 +4,6 @@
 //
 //   imbalance          how much fuller the fullest hosts (99 of 100 are emptier) are than the mean
 //                      of all; 0 is what liquid machines would give
-//   packed hosts       hosts in use when packing, beside the fewest that have as many CPUs and as
-//                      much memory as the machines want, the largest first
 //   full               the share of the scarcer resource that is promised when a machine finds no
 //                      host for the first time; 1 is all of it
 //   room               the time to play the loss of each host, and to copy the placement for that.
@@ -139,30 +137,8 @@ static int compare_numbers(const void *a, const void *b)
     return x < y ? -1 : x > y;
 }
 
-static int compare_amounts(const void *a, const void *b)
-{
-    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
-    return x > y ? -1 : x < y;
-}
-
-// The fewest hosts that have so much of one resource.
-static unsigned fewest(const struct simulation *s, bool memory, uint64_t wanted)
-{
-    uint64_t *amounts = calloc(s->hosts, sizeof(*amounts)), sum = 0;
-    unsigned count = 0;
-    if (!amounts)
-        exit(1);
-    for (unsigned i = 0; i < s->hosts; i++)
-        amounts[i] = memory ? s->host_memory[i] : s->host_cpus[i];
-    qsort(amounts, s->hosts, sizeof(*amounts), compare_amounts);
-    while (count < s->hosts && sum < wanted)
-        sum += amounts[count++];
-    free(amounts);
-    return count;
-}
-
 struct quality {
-    double imbalance, packed, bound, used_share, copy_ms, room_ms;
+    double imbalance, used_share, copy_ms, room_ms;
 };
 
 static void measure_room(const struct simulation *s, struct quality *q)
@@ -181,7 +157,6 @@ static void measure(const struct simulation *s, struct quality *q)
 {
     uint32_t *full = calloc(s->hosts, sizeof(*full));
     uint64_t sum = 0, cpus_all = 0, memory_all = 0;
-    unsigned used = 0;
     if (!full)
         exit(1);
     for (unsigned i = 0; i < s->hosts; i++) {
@@ -190,28 +165,22 @@ static void measure(const struct simulation *s, struct quality *q)
         uint32_t memory = (uint32_t)(host->memory_used * 1000 / host->memory_capacity);
         full[i] = cpus > memory ? cpus : memory;
         sum += full[i];
-        used += full[i] > 0;
         cpus_all += s->host_cpus[i];
         memory_all += s->host_memory[i];
     }
     qsort(full, s->hosts, sizeof(*full), compare_numbers);
-    unsigned by_cpus = fewest(s, false, s->cpus_wanted);
-    unsigned by_memory = fewest(s, true, s->memory_wanted);
     double cpu_share = (double)s->cpus_wanted / (double)cpus_all;
     double memory_share = (double)s->memory_wanted / (double)memory_all;
     *q = (struct quality){
         .imbalance = ((double)full[s->hosts * 99 / 100] - (double)sum / s->hosts) / 1000,
-        .packed = used,
-        .bound = by_cpus > by_memory ? by_cpus : by_memory,
         .used_share = cpu_share > memory_share ? cpu_share : memory_share,
     };
     free(full);
 }
 
-static void begin(struct simulation *s, bool pack)
+static void begin(struct simulation *s)
 {
-    const struct placement_policy policy = {.pack = pack};
-    s->placement = placement_create(&policy);
+    s->placement = placement_create(0);
     s->next_id = s->alive = 0;
     s->cpus_wanted = s->memory_wanted = 0;
     if (!s->placement)
@@ -220,9 +189,9 @@ static void begin(struct simulation *s, bool pack)
 }
 
 // As many machines as asked for, then as many steps of one that goes and one that comes.
-static void live(struct simulation *s, bool pack, struct quality *q)
+static void live(struct simulation *s, struct quality *q)
 {
-    begin(s, pack);
+    begin(s);
     while (s->alive < s->machines && arrive(s))
         continue;
     for (unsigned i = 0; i < s->steps && s->alive > 0; i++) {
@@ -230,14 +199,13 @@ static void live(struct simulation *s, bool pack, struct quality *q)
         arrive(s);
     }
     measure(s, q);
-    if (!pack)
-        measure_room(s, q);
+    measure_room(s, q);
     placement_destroy(s->placement);
 }
 
-static void fill(struct simulation *s, bool pack, unsigned limit, struct quality *q)
+static void fill(struct simulation *s, unsigned limit, struct quality *q)
 {
-    begin(s, pack);
+    begin(s);
     while (s->alive < limit && arrive(s))
         continue;
     measure(s, q);
@@ -267,26 +235,23 @@ int main(int argc, char **argv)
     s.times_ns = calloc(most, sizeof(*s.times_ns));
     if (s.hosts == 0 || !s.host_names || !s.host_cpus || !s.host_memory || !s.ids || !s.times_ns)
         return 1;
-    struct quality spread, packed, full_spread, full_packed;
-    live(&s, false, &spread);
-    live(&s, true, &packed);
+    struct quality spread, full_spread;
+    live(&s, &spread);
     unsigned timed = s.decisions; // with the asked number of machines
-    fill(&s, false, limit, &full_spread);
-    fill(&s, true, limit, &full_packed);
+    fill(&s, limit, &full_spread);
     qsort(s.times_ns, timed, sizeof(*s.times_ns), compare_numbers);
     uint64_t sum = 0;
     for (unsigned i = 0; i < timed; i++)
         sum += s.times_ns[i];
     printf("{\"hosts\": %u, \"machines\": %u, \"decisions\": %u, \"decision_us_mean\": %.1f, "
            "\"decision_us_p50\": %.1f, \"decision_us_p99\": %.1f, \"decision_us_max\": %.1f, "
-           "\"imbalance\": %.4f, \"load\": %.4f, \"packed_hosts\": %.0f, \"packed_bound\": %.0f, "
-           "\"packed_ratio\": %.4f, \"full_balanced\": %.4f, \"full_packed\": %.4f, "
+           "\"imbalance\": %.4f, \"load\": %.4f, "
+           "\"full_balanced\": %.4f, "
            "\"room_ms\": %.0f, \"room_copy_ms\": %.1f}\n",
            s.hosts, s.machines, timed, timed ? (double)sum / timed / 1000 : 0.0,
            s.times_ns[timed / 2] / 1000.0, s.times_ns[(uint64_t)timed * 99 / 100] / 1000.0,
-           s.times_ns[timed - 1] / 1000.0, spread.imbalance, spread.used_share, packed.packed,
-           packed.bound, packed.bound > 0 ? packed.packed / packed.bound : 0,
-           full_spread.used_share, full_packed.used_share, spread.room_ms, spread.copy_ms);
+           s.times_ns[timed - 1] / 1000.0, spread.imbalance, spread.used_share,
+           full_spread.used_share, spread.room_ms, spread.copy_ms);
     free(s.host_names);
     free(s.host_cpus);
     free(s.host_memory);

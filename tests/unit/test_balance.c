@@ -26,7 +26,7 @@ static void set_host(struct placement_host h)
 // Three idle hosts with 8 CPUs and 32 GiB.
 static void set_up(void)
 {
-    p = placement_create(&(struct placement_policy){.cpu_ratio = 8000});
+    p = placement_create(8000);
     for (int i = 0; i < HOSTS; i++) {
         set_host(host(names[i]));
         reports[i] = (struct balance_report){
@@ -208,7 +208,7 @@ START_TEST(test_the_check_agrees_with_a_real_loss)
         char foreseen[TEXT_SIZE] = "", real[TEXT_SIZE] = "", id[16];
         const unsigned lost = 1 + rand_r(&seed) % 4, host_count = 2 + rand_r(&seed) % 7;
         placement_destroy(p);
-        p = placement_create(&(struct placement_policy){.cpu_ratio = 8000});
+        p = placement_create(8000);
         for (unsigned i = 0; i < host_count; i++)
             set_host(host(hosts[i]));
         for (unsigned i = 0; i < lost + host_count; i++) {

@@ -9,12 +9,10 @@
 #include "tests/unit/run_suite.h"
 
 static struct placement *p;
-static struct placement_policy policy;
 
 static void set_up(void)
 {
-    policy = (struct placement_policy){0};
-    p = placement_create(&policy);
+    p = placement_create(0);
 }
 static void tear_down(void)
 {
@@ -200,21 +198,16 @@ START_TEST(test_room_and_reservations)
 }
 END_TEST
 
-START_TEST(test_balance_and_packing)
+START_TEST(test_emptiest_host_wins)
 {
-    for (int pack = 0; pack < 2; pack++) {
-        struct placement_policy other = {.pack = pack};
-        placement_destroy(p);
-        p = placement_create(&other);
-        add_host("a");
-        add_host("b");
-        add_host("c");
-        add_machine("x", "b");
-        add_machine("y", "b");
-        add_machine("z", "c");
-        add_machine("new", NULL);
-        ck_assert_str_eq(decide("new"), pack ? "b" : "a");
-    }
+    add_host("a");
+    add_host("b");
+    add_host("c");
+    add_machine("x", "b");
+    add_machine("y", "b");
+    add_machine("z", "c");
+    add_machine("new", NULL);
+    ck_assert_str_eq(decide("new"), "a");
 }
 END_TEST
 
@@ -224,7 +217,7 @@ START_TEST(test_deterministic)
     static const char *const names[] = {"h3", "h1", "h2", "h0"};
     for (int order = 0; order < 4; order++) {
         placement_destroy(p);
-        p = placement_create(&policy);
+        p = placement_create(0);
         for (int i = 0; i < 4; i++)
             add_host(names[(i + order) % 4]);
         char id[16];
@@ -644,7 +637,7 @@ int main(void)
     tcase_add_test(tc, test_filters);
     tcase_add_test(tc, test_copies_of_disks);
     tcase_add_test(tc, test_room_and_reservations);
-    tcase_add_test(tc, test_balance_and_packing);
+    tcase_add_test(tc, test_emptiest_host_wins);
     tcase_add_test(tc, test_deterministic);
     tcase_add_test(tc, test_rules);
     tcase_add_test(tc, test_rules_of_others);

@@ -9,8 +9,7 @@ static struct placement *p;
 
 static void set_up(void)
 {
-    const struct placement_policy policy = {0};
-    p = placement_create(&policy);
+    p = placement_create(0);
 }
 
 static void tear_down(void)
@@ -30,14 +29,8 @@ START_TEST(test_scores)
     static const char *const host_labels[] = {"l", NULL}, *const labels[] = {"lx", NULL},
                              *const near[] = {"b", NULL};
     static const struct {
-        struct placement_policy policy;
-        struct {
-            int load, rules, near;
-        } hosts[3];
-    } cases[] = {
-        {{0}, {{469, -8000, 0}, {32, 3000, 250}, {719, 0, 0}}},
-        {{.pack = true}, {{406, -8000, 0}, {594, 3000, 250}, {-187, 0, 0}}},
-    };
+        int load, rules, near;
+    } scores[] = {{469, -8000, 0}, {32, 3000, 250}, {719, 0, 0}};
     static const char *const targets[] = {NULL, "a", "b", "c"};
     const struct placement_rule rules[] = {
         {.scope = PLACEMENT_HOST, .value = "a", .weight = 2},
@@ -46,11 +39,11 @@ START_TEST(test_scores)
         {.scope = PLACEMENT_LABEL, .value = "lx", .weight = 7, .away = true}};
     const struct placement_rule of_y = {
         .scope = PLACEMENT_MACHINE, .value = "m", .weight = 1, .away = true};
-    for (unsigned i = 0; i < 2 * 4; i++) {
+    for (unsigned i = 0; i < 4; i++) {
         struct placement_host a = host("a");
         struct placement_machine x = machine("x"), y = machine("y"), m = machine("m");
         placement_destroy(p);
-        p = placement_create(&cases[i / 4].policy);
+        p = placement_create(0);
         a.labels = host_labels;
         ck_assert_int_eq(placement_set_host(p, &a), 0);
         add_host("b");
@@ -58,15 +51,14 @@ START_TEST(test_scores)
         x.host = "a", x.memory = 12 * GIB, x.labels = labels;
         y.host = "b", y.memory = 12 * GIB, y.cpus = 5, y.rules = &of_y, y.rule_count = 1;
         m.cpus = 2, m.memory = 4 * GIB, m.near = near, m.rules = rules, m.rule_count = 4;
-        m.migrating_to = targets[i % 4];
+        m.migrating_to = targets[i];
         ck_assert_int_eq(placement_set_machine(p, &x), 0);
         ck_assert_int_eq(placement_set_machine(p, &y), 0);
         ck_assert_int_eq(placement_set_machine(p, &m), 0);
         for (unsigned j = 0; j < 3; j++) {
             struct placement_verdict v;
             char text[PLACEMENT_REASON_SIZE];
-            int load = cases[i / 4].hosts[j].load, by_rules = cases[i / 4].hosts[j].rules,
-                by_near = cases[i / 4].hosts[j].near;
+            int load = scores[j].load, by_rules = scores[j].rules, by_near = scores[j].near;
             snprintf(text, sizeof(text), "fits: %d (load %d, rules %d, near %d)",
                      load + by_rules + by_near, load, by_rules, by_near);
             ck_assert_int_eq(placement_explain_host(p, "m", targets[j + 1], &v), 0);

@@ -7,8 +7,8 @@ import subprocess
 from harness import BUILD, Case, Metric, Unavailable
 
 PROGRAM = os.path.join(BUILD, "performance/placement_sim")
-FIGURES = ("decision_us_mean", "decision_us_p99", "decision_us_max", "imbalance", "packed_ratio", "full_balanced",
-           "full_packed", "room_ms", "room_copy_ms")
+FIGURES = ("decision_us_mean", "decision_us_p99", "decision_us_max", "imbalance", "full_balanced",
+           "room_ms", "room_copy_ms")
 
 
 def measure():
@@ -22,8 +22,8 @@ def measure():
 CASES = [
     Case("placement", "A decision of placement, 1,000 hosts and 10,000 machines",
          [Metric("decision_us_mean", "us", goal=1000), Metric("decision_us_p99", "us", goal=1000),
-          Metric("decision_us_max", "us"), Metric("imbalance", ""), Metric("packed_ratio", ""),
-          Metric("full_balanced", "", at_least=True), Metric("full_packed", "", at_least=True),
+          Metric("decision_us_max", "us"), Metric("imbalance", ""),
+          Metric("full_balanced", "", at_least=True),
           Metric("room_ms", "ms", goal=2000), Metric("room_copy_ms", "ms")],
          {"ferry": measure}, needs_kvm=False),
 ]
