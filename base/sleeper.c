@@ -93,6 +93,8 @@ void sleeping_thread_join(struct sleeping_thread *thread)
 
 void sleeping_thread_stop(struct sleeping_thread *thread)
 {
+    if (!thread->running)
+        return;
     sleeping_thread_join(thread);
     sleeper_close(&thread->sleeper);
 }

@@ -45,7 +45,7 @@ int sleeping_thread_start(struct sleeping_thread *thread, void *(*run)(void *opa
 // Ends a thread that runs, and waits for that. Others may still wake its sleeper, until the caller
 // closes it.
 void sleeping_thread_join(struct sleeping_thread *thread);
-// The same, and closes the sleeper.
+// The same, and closes the sleeper. Does nothing if the thread wasn't started.
 void sleeping_thread_stop(struct sleeping_thread *thread);
 // For the thread itself: sleeps until `latest_ns`, or until it was woken and `earliest_ns` has come
 // (CLOCK_BOOTTIME). A stop ends the sleep at once.

@@ -155,7 +155,6 @@ static int boot_kernel(struct machine *m, struct error *err)
         .kernel_name = m->config.kernel,
         .initrd = initrd.bytes,
         .initrd_size = initrd.size,
-        .initrd_name = m->config.initrd,
         .command_line = m->config.append,
     };
     if (r == 0)
@@ -203,7 +202,6 @@ static int boot_from_files(struct machine *m, int fd, struct error *err)
         .kernel_name = name,
         .initrd = initrd.bytes,
         .initrd_size = initrd.size,
-        .initrd_name = name,
         .command_line = files.command_line,
     };
     if (r == 0)

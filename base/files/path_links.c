@@ -19,6 +19,7 @@
 #include "base/files/json_file.h"
 #include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
+#include "base/json_fields.h"
 
 // {"links": {LOCATION: TARGET}, "upgrade": {"time": SECONDS},
 //  "shared": {DIRECTORY: {"inode": NUMBER, "born": NANOSECONDS, "since": NANOSECONDS}}}
@@ -277,10 +278,7 @@ static bool path_links_leads_to_own(const json_t *link)
         return true; // the directory of one machine
     if (images && *images)
         path_links_trace(images, resolved, own);
-    for (size_t i = 0; i < json_array_size(own); i++)
-        if (json_equal(json_array_get(own, i), link))
-            return true;
-    return false;
+    return json_list_has_value(own, link);
 }
 
 static bool path_links_is_followed(const json_t *record, const json_t *link)

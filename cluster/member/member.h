@@ -125,11 +125,9 @@ const char *member_certificate_fault_later(struct member *member,
                                            const struct tls_subject *subject);
 // Reads this host's certificate, its key and the CA again. Later connections use them.
 int member_reload_tls(struct member *member, struct error *err);
-// Connects to another host's address for clients with this host's certificate. `protocol` is
-// PROTOCOL_STREAM or PROTOCOL_CONTROL. Returns NULL if there is no TLS or if the address is
-// invalid.
+// Connects to another host's address for clients with this host's certificate. Returns NULL if
+// there is no TLS or if the address is invalid.
 struct connection *member_dial_host(struct member *member, const char *address,
-                                    const char *protocol,
                                     const struct connection_callbacks *callbacks, void *owner);
 // Closes everything. The loop must run until the handles are closed. Then call member_free().
 void member_stop(struct member *member);

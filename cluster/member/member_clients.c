@@ -596,17 +596,11 @@ static void member_clients_follow_access(struct member *member)
 }
 
 struct connection *member_dial_host(struct member *member, const char *address,
-                                    const char *protocol,
                                     const struct connection_callbacks *callbacks, void *owner)
 {
-    struct connection *connection = NULL;
-    if (member->tls && !member->stopping)
-        connection = connection_dial(&member->connections, address, member->tls, callbacks, owner);
-    if (connection) {
-        connection_offer(connection, &protocol, 1);
-        connection_limit_silence(connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC, true);
-    }
-    return connection;
+    if (!member->tls || member->stopping)
+        return NULL;
+    return connection_dial(&member->connections, address, member->tls, callbacks, owner);
 }
 
 // Whether a client has left more than its share unread for too long. Such a client is cut off.

@@ -1,5 +1,7 @@
 #include "devices/virtio/latency.h"
 
+#include "base/counter.h"
+
 unsigned latency_bucket(uint64_t ns)
 {
     uint64_t us = ns / 1000;
@@ -7,18 +9,11 @@ unsigned latency_bucket(uint64_t ns)
     return bucket < LATENCY_BUCKETS ? bucket : LATENCY_BUCKETS - 1;
 }
 
-// Only one thread writes, so the addition needs no locked instruction.
-static void latency_add(_Atomic uint64_t *counter, uint64_t amount)
-{
-    atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + amount,
-                          memory_order_relaxed);
-}
-
 void latency_record(struct latency *l, uint64_t ns, uint64_t bytes)
 {
-    latency_add(&l->total_ns, ns);
-    latency_add(&l->bytes, bytes);
-    latency_add(&l->buckets[latency_bucket(ns)], 1);
+    counter_add(&l->total_ns, ns);
+    counter_add(&l->bytes, bytes);
+    counter_add(&l->buckets[latency_bucket(ns)], 1);
 }
 
 void latency_read(const struct latency *l, struct latency_snapshot *s)

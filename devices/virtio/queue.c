@@ -5,6 +5,8 @@
 #include <stdatomic.h>
 #include <string.h>
 
+#include "base/counter.h"
+
 #if __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
 #error "rings are little-endian and accessed as they are"
 #endif
@@ -47,13 +49,6 @@ static uint64_t used_event_offset(const struct virtqueue *q)
 static uint64_t available_event_offset(const struct virtqueue *q)
 {
     return USED_RING + (uint64_t)q->size * USED_ELEMENT_SIZE;
-}
-
-static void count(_Atomic uint64_t *counter, uint64_t by)
-{
-    // Only one thread writes the counter, so a plain add of a relaxed value is enough.
-    atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + by,
-                          memory_order_relaxed);
 }
 
 void virtqueue_init(struct virtqueue *q, struct guest_memory *memory,
@@ -244,7 +239,7 @@ void virtqueue_push_head(struct virtqueue *q, uint16_t head, uint32_t written)
     guest_memory_written(q->memory, q->used_gpa + USED_RING + slot * USED_ELEMENT_SIZE,
                          sizeof(element));
     q->next_used++;
-    count(&q->requests, 1);
+    counter_add(&q->requests, 1);
 }
 
 // 2.7.10: notify if the index has moved past the event index.
@@ -272,11 +267,11 @@ void virtqueue_publish(struct virtqueue *q)
     else
         wanted = !(load_u16(q->available + AVAILABLE_FLAGS) & VRING_AVAIL_F_NO_INTERRUPT);
     if (!wanted && !q->interrupt_due) {
-        count(&q->suppressed, 1);
+        counter_add(&q->suppressed, 1);
         return;
     }
     q->interrupt_due = false;
-    count(&q->interrupts, 1);
+    counter_add(&q->interrupts, 1);
     q->owner->interrupt(q);
 }
 

@@ -8,6 +8,7 @@
 #include "host/clones/clone_identity.h"
 #include "host/clones/template_files.h"
 #include "host/machines/copy_identity.h"
+#include "host/machines/host_path.h"
 #include "host/machines/image_name.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_spawn.h"
@@ -104,7 +105,7 @@ int clone_create_disks(const struct clone_template *from, struct machine_config 
     r = machine_files_create_disks(config, UINT32_MAX, true, err);
     if (r < 0)
         return r;
-    r = template_files_path(from->directory, TEMPLATE_VARIABLES, path, err);
+    r = host_path_join(from->directory, TEMPLATE_VARIABLES, path, err);
     return r || !config->firmware_vars || access(path, F_OK) != 0
                ? r
                : snapshot_copy_file(path, config->firmware_vars, err);
@@ -161,7 +162,7 @@ int clone_start(const struct new_clone *c, struct error *err)
                                           .is_clone = true,
                                           .load_whole = c->is_preloaded,
                                           .record = c->record};
-    int r = template_files_path(c->from->directory, TEMPLATE_STATE, state, err);
+    int r = host_path_join(c->from->directory, TEMPLATE_STATE, state, err);
     if (r)
         return r;
     *err = (struct error){0};

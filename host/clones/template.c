@@ -20,6 +20,7 @@
 #include "host/clones/template_files.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/relocation.h"
+#include "host/machines/host_path.h"
 #include "host/machines/image_name.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_descriptions.h"
@@ -118,7 +119,7 @@ static int template_create_directory(struct clone_template *t,
     t->is_new = r == 0;
     t->janitor = r ? 0 : janitor_start(template_clean, t);
     if (!r)
-        r = template_files_path(t->root, TEMPLATES_DIRECTORY, above, NULL) ?: sync_directory_of(above) ?: sync_directory_of(t->directory);
+        r = host_path_join(t->root, TEMPLATES_DIRECTORY, above, NULL) ?: sync_directory_of(above) ?: sync_directory_of(t->directory);
     return r ? error_set_errno(err, -r, "making a template in '%s'", t->root) : 0;
 }
 
@@ -131,7 +132,7 @@ static json_t *template_stamp_files(const struct clone_template *t)
     json_t *stamps = json_object();
     auto_free char **files = directory_names(t->lock, ".");
     for (char **file = files; file && *file; file++)
-        if (!strchr(*file, '.') && template_files_path(t->directory, *file, path, NULL) == 0)
+        if (!strchr(*file, '.') && host_path_join(t->directory, *file, path, NULL) == 0)
             json_object_set_new(stamps, *file, template_stamp_file(path));
     return stamps;
 }
@@ -222,7 +223,7 @@ static int template_take_image(const struct clone_template *t, char **image, con
     char path[PATH_MAX];
     if (!*image || !template_is_transient(t, *image))
         return 0;
-    return template_files_path(t->directory, file, path, err) ?: snapshot_copy_file(*image, path, err) ?: machine_config_set_text(image, path, err);
+    return host_path_join(t->directory, file, path, err) ?: snapshot_copy_file(*image, path, err) ?: machine_config_set_text(image, path, err);
 }
 
 // Records what clones that continue from the memory get at their next start. If `next` is
@@ -393,7 +394,7 @@ static int template_of_described(struct clone_template *t, const struct template
     if (!r)
         r = template_create_directory(t, request, err);
     if (!r)
-        r = template_files_path(t->directory, "work", work, err);
+        r = host_path_join(t->directory, "work", work, err);
     if (r)
         return r;
     if (mkdir(work, 0700) != 0)

@@ -9,23 +9,16 @@
 #include "base/files/confined_path.h"
 #include "base/files/sync_directory.h"
 #include "devices/block/block_base.h"
+#include "host/machines/host_path.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
-
-int template_files_path(const char *directory, const char *file, char out[PATH_MAX],
-                        struct error *err)
-{
-    return snprintf(out, PATH_MAX, "%s/%s", directory, file) < PATH_MAX
-               ? 0
-               : error_set(err, ENAMETOOLONG, "'%s' is too long", directory);
-}
 
 int template_files_disk_path(const char *directory, unsigned number, char out[PATH_MAX],
                              struct error *err)
 {
     char file[24];
     snprintf(file, sizeof(file), "disk%u", number);
-    return template_files_path(directory, file, out, err);
+    return host_path_join(directory, file, out, err);
 }
 
 // The original's process has written the snapshot's files. If a hostile process kept one open, it
@@ -93,13 +86,13 @@ int template_files_write(const struct snapshot_source *source, const char *direc
         if (!source->then.disks[i].read_only)
             r = template_files_write_disk(source, &source->then.disks[i], directory, flags, err);
     if (!r && snapshot_source_has_variables(source)) {
-        r = template_files_path(directory, TEMPLATE_VARIABLES, path, err);
+        r = host_path_join(directory, TEMPLATE_VARIABLES, path, err);
         if (!r)
             r = snapshot_source_copy_file(source, source->then.firmware_vars, path, err);
     }
     if (r || !(flags & TEMPLATE_WITH_MEMORY))
         return r;
-    r = template_files_path(directory, TEMPLATE_STATE, path, err);
+    r = host_path_join(directory, TEMPLATE_STATE, path, err);
     if (!r)
         r = snapshot_source_open_state(source, &state, err);
     return r ? r : template_files_store(source, &state, "state", path, flags, err);

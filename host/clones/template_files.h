@@ -23,7 +23,5 @@ enum template_flags {
 // shared where the file system has reflinks. After a failure, the caller deletes the directory.
 int template_files_write(const struct snapshot_source *source, const char *directory,
                          unsigned flags, struct error *err);
-int template_files_path(const char *directory, const char *file, char out[PATH_MAX],
-                        struct error *err);
 int template_files_disk_path(const char *directory, unsigned number, char out[PATH_MAX],
                              struct error *err);

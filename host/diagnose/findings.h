@@ -19,8 +19,6 @@ void why_add(struct why *why, const char *kind, double weight, const char *actio
 double why_number(const json_t *object, const char *key);
 // Returns by how much a counter has grown: 0 if it was reset.
 double why_growth(const json_t *before, const json_t *after, const char *key);
-// Returns the element of a list whose "id" is that of `like`, or NULL.
-const json_t *why_find(const json_t *list, const json_t *like);
 
 void why_check_cpu(struct why *why);
 void why_check_devices(struct why *why);

@@ -37,16 +37,6 @@ double why_growth(const json_t *before, const json_t *after, const char *key)
     return growth > 0 ? growth : 0;
 }
 
-const json_t *why_find(const json_t *list, const json_t *like)
-{
-    const json_t *element;
-    size_t i;
-    json_array_foreach (list, i, element)
-        if (strcmp(json_field_text(element, "id"), json_field_text(like, "id")) == 0)
-            return element;
-    return NULL;
-}
-
 // Adds a finding if the machine isn't running, and returns whether it did so. No other checks apply
 // then.
 static bool why_check_state(struct why *why)

@@ -44,7 +44,8 @@ static double mean_of_others(const struct why *why, const json_t *disk)
         const json_t *then = json_object_get(json_object_get(old, name), "devices");
         json_array_foreach (json_object_get(stats, "devices"), i, device)
             if (device != disk)
-                add_answers(&answers, why_find(then, device), device);
+                add_answers(&answers, json_list_find(then, "id", json_field_text(device, "id")),
+                            device);
     }
     return mean_ms(&answers);
 }
@@ -162,7 +163,7 @@ void why_check_devices(struct why *why)
     size_t i;
     why_devices_check_networks(why);
     json_array_foreach (json_object_get(why->stats, "devices"), i, device) {
-        const json_t *before = why_find(old, device);
+        const json_t *before = json_list_find(old, "id", json_field_text(device, "id"));
         const char *kind = json_field_text(device, "kind");
         bool is_disk = strcmp(kind, "virtio-blk") == 0;
         if (is_disk || strcmp(kind, "virtio-fs") == 0)

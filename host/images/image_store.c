@@ -178,12 +178,8 @@ int image_store_open_image(const struct image_store *store, const char *digest, 
     if (dir < 0)
         return error_set_errno(err, errno, "image '%.12s'", digest);
     *image = (struct image){.lock = dir};
-    int file = regular_file_open(dir, "image.json");
-    json_t *json = file < 0 ? NULL : json_file_read(file, 0, NULL);
-    bool whole = json && fstatat(dir, "disk", &st, AT_SYMLINK_NOFOLLOW) == 0;
-    if (file >= 0)
-        close(file);
-    if (!whole) {
+    json_t *json = image_store_read_json(dir, "image.json");
+    if (!json || fstatat(dir, "disk", &st, AT_SYMLINK_NOFOLLOW) != 0) {
         json_decref(json);
         image_release(image);
         return error_set(err, EIO,

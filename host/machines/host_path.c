@@ -599,3 +599,10 @@ int host_path_check_tree(const char *path, const char *pattern, const char *runt
     fts_close(tree);
     return r;
 }
+
+int host_path_join(const char *directory, const char *name, char *out, struct error *err)
+{
+    return snprintf(out, PATH_MAX, "%s/%s", directory, name) < PATH_MAX
+               ? 0
+               : error_set(err, ENAMETOOLONG, "'%s' is too long", directory);
+}

@@ -77,3 +77,5 @@ int host_path_check_unshared(const char *path, const char *pattern,
 // entries that match `pattern`, leads out of a folder that was shared earlier.
 int host_path_check_tree(const char *path, const char *pattern, const char *runtime_dir,
                          struct error *err);
+// Writes DIRECTORY/NAME to `out`, which has PATH_MAX bytes. Returns 0 or -ENAMETOOLONG.
+int host_path_join(const char *directory, const char *name, char *out, struct error *err);

@@ -175,19 +175,11 @@ struct login_files {
     const char *host_key, *public_host_key; // as in struct ssh_key
 };
 
-// Writes the path of a file in the machine's data directory to `out`, which has PATH_MAX bytes.
-static int file_path(const char *directory, const char *name, char *out, struct error *err)
-{
-    return snprintf(out, PATH_MAX, "%s/%s", directory, name) < PATH_MAX
-               ? 0
-               : error_set(err, ENAMETOOLONG, "'%s' is too long", directory);
-}
-
 static int login_read_file(const char *directory, const char *name, char **text, struct error *err)
 {
     char path[PATH_MAX];
     size_t length;
-    int r = file_path(directory, name, path, err);
+    int r = host_path_join(directory, name, path, err);
     if (r)
         return r;
     r = work_file_read(AT_FDCWD, path, KEY_LIMIT, text, &length);
@@ -200,7 +192,7 @@ static int login_write_file(const struct login_files *files, const char *name, c
     char path[PATH_MAX], suffixed[NAME_MAX];
     struct whole_file file;
     snprintf(suffixed, sizeof(suffixed), "%s%s", name, files->suffix ?: "");
-    int r = file_path(files->directory, suffixed, path, err);
+    int r = host_path_join(files->directory, suffixed, path, err);
     if (!r)
         r = whole_file_open(&file, path, err);
     if (r)
@@ -229,7 +221,7 @@ static int login_make_own_key(const struct login_files *files, struct login_keys
     if (!r)
         r = login_write_public_key(files, "ssh_key.pub", &key, err);
     if (!r)
-        r = file_path(files->directory, "ssh_key.pub", path, err);
+        r = host_path_join(files->directory, "ssh_key.pub", path, err);
     return r ? r : login_keys_add(keys, path, err);
 }
 
@@ -390,7 +382,7 @@ int login_create(struct machine_config *config, const char *directory,
                                       .host_key = host_key.private_text,
                                       .public_host_key = host_key.public_line};
     char seed[PATH_MAX];
-    int r = file_path(directory, "seed.iso", seed, err);
+    int r = host_path_join(directory, "seed.iso", seed, err);
     if (!r)
         r = login_add_port(config, 0, err);
     if (!r)

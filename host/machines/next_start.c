@@ -155,15 +155,9 @@ int next_start_merge_on_host(struct machine_config *next, const struct machine_c
 void next_start_forget_details(struct machine_config *config)
 {
     machine_slots_sort_disks(config); // a running machine lists hot-plugged disks last
-    machine_config_reset(config, CONFIG_SLOTS, &(struct error){0});
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        config->disks[i].slot = 0;
+    machine_slots_forget(config);
+    for (unsigned i = 0; i < config->disk_count; i++)
         config->disks[i].size = 0;
-    }
-    for (unsigned i = 0; i < config->net_count; i++)
-        config->nets[i].slot = 0;
-    for (unsigned i = 0; i < config->share_count; i++)
-        config->shares[i].slot = 0;
 }
 
 config_members next_start_differences(const struct machine_config *a,

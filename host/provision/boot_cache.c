@@ -10,6 +10,7 @@
 #include "host/clones/clone.h"
 #include "host/clones/clone_identity.h"
 #include "host/clones/template_files.h"
+#include "host/machines/host_path.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_program.h"
 #include "host/machines/machine_spawn.h"
@@ -156,7 +157,7 @@ int boot_cache_spawn(struct boot_cache *cache, struct machine_config *config,
     struct start_request continuing = *request;
     continuing.name = config->name;
     continuing.again = continuing.is_clone = true;
-    if (template_files_path(cache->found.directory, TEMPLATE_STATE, state, err) ||
+    if (host_path_join(cache->found.directory, TEMPLATE_STATE, state, err) ||
         clone_create_disks(&cache->found, config, false, err) ||
         saved_machine_write(request->runtime_dir, config, err))
         return STATUS_FAILED;

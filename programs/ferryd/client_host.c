@@ -436,17 +436,11 @@ static void callers_tick(struct client_host *host, uint64_t now)
 }
 
 struct connection *client_host_dial_host(struct client_host *host, const char *address,
-                                         const char *protocol,
                                          const struct connection_callbacks *callbacks, void *owner)
 {
-    struct connection *connection = NULL;
-    if (host->tls && !host->stopping)
-        connection = connection_dial(&host->connections, address, host->tls, callbacks, owner);
-    if (connection) {
-        connection_offer(connection, &protocol, 1);
-        connection_limit_silence(connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC, true);
-    }
-    return connection;
+    if (!host->tls || host->stopping)
+        return NULL;
+    return connection_dial(&host->connections, address, host->tls, callbacks, owner);
 }
 
 // ---- polling the leader ----

@@ -34,7 +34,6 @@ const char *client_host_certificate_fault_later(struct client_host *host,
                                                 const struct tls_subject *subject);
 // Like member_dial_host().
 struct connection *client_host_dial_host(struct client_host *host, const char *address,
-                                         const char *protocol,
                                          const struct connection_callbacks *callbacks, void *owner);
 // Like member_reload_tls().
 int client_host_reload_tls(struct client_host *host, struct error *err);

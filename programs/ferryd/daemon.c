@@ -676,9 +676,9 @@ static void join_threads(uv_work_t *work)
     front_stop(daemon->web);
     front_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
-    backup_scheduler_stop(&daemon->backups);
-    verdict_log_stop(&daemon->verdict_log);
-    balancer_stop(&daemon->balancer);
+    sleeping_thread_stop(&daemon->backups.thread);
+    sleeping_thread_stop(&daemon->verdict_log.thread);
+    sleeping_thread_stop(&daemon->balancer.thread);
     image_server_destroy(daemon->remote.streams.images);
     // Signals all threads before it waits for the first thread, because each may be in the middle
     // of a request.

@@ -45,7 +45,7 @@ struct host_daemon_options {
     // (member_certificate_fault()).
     const char *(*fault)(void *context, const struct tls_subject *subject);
     // Connects to another host's address for clients with this host's certificate
-    // (member_dial_host()).
+    // (member_dial_host()). `protocol` is PROTOCOL_STREAM or PROTOCOL_CONTROL.
     struct connection *(*dial)(void *context, const char *address, const char *protocol,
                                const struct connection_callbacks *callbacks, void *owner);
     void *context;

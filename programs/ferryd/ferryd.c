@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/files/standard_files.h"
 #include "base/ids.h"
@@ -240,10 +241,16 @@ static struct connection *dial_host(void *context, const char *address, const ch
                                     const struct connection_callbacks *callbacks, void *owner)
 {
     struct daemon *daemon = context;
+    struct connection *connection = NULL;
     if (daemon->client_host)
-        return client_host_dial_host(daemon->client_host, address, protocol, callbacks, owner);
-    return daemon->member ? member_dial_host(daemon->member, address, protocol, callbacks, owner)
-                          : NULL;
+        connection = client_host_dial_host(daemon->client_host, address, callbacks, owner);
+    else if (daemon->member)
+        connection = member_dial_host(daemon->member, address, callbacks, owner);
+    if (connection) {
+        connection_offer(connection, &protocol, 1);
+        connection_limit_silence(connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC, true);
+    }
+    return connection;
 }
 
 static bool belongs_to_cluster(const struct member_options *o)

@@ -4,6 +4,7 @@
 #include <stdarg.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "base/text/printable.h"
 #include "programs/libvirt/xml_rest.h"
 
@@ -52,10 +53,7 @@ void xml_note(json_t *notes, const char *format, ...)
     va_end(arguments);
     printable_make(line, strlen(line), false);
     json_auto_t *note = json_string(line) ?: json_string("(a text that isn't UTF-8)");
-    for (size_t i = 0; i < json_array_size(notes); i++)
-        if (json_equal(json_array_get(notes, i), note))
-            return;
-    if (json_array_size(notes) < NOTES_LIMIT)
+    if (!json_list_has_value(notes, note) && json_array_size(notes) < NOTES_LIMIT)
         json_array_append(notes, note);
 }
 

@@ -36,7 +36,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         .kernel_name = "fuzz",
         .initrd = choice & 1 ? initrd : NULL,
         .initrd_size = choice & 1 ? sizeof(initrd) : 0,
-        .initrd_name = "initrd",
         .command_line = choice & 2 ? "console=ttyS0" : "",
     };
     struct boot_image_info info;

@@ -51,7 +51,6 @@ static struct boot_images images_of(const struct test_image *image)
     return (struct boot_images){.kernel = image->bytes,
                                 .kernel_size = image->size,
                                 .kernel_name = "/some/where/a kernel",
-                                .initrd_name = "initrd",
                                 .command_line = "console=ttyS0 quiet"};
 }
 

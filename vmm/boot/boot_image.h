@@ -25,7 +25,6 @@ struct boot_images {
     const char *kernel_name; // for error messages
     const uint8_t *initrd;   // NULL for none
     size_t initrd_size;
-    const char *initrd_name;
     const char *command_line; // "" for none
 };
 

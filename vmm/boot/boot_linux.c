@@ -212,15 +212,9 @@ int boot_linux_load(struct boot_plan *plan, uint64_t rsdp, struct boot_entry *en
     struct linux_image image;
     uint64_t kernel = 0;
     uint8_t zero_page[GUEST_PAGE_SIZE] = {0};
-    const struct boot_piece zero_piece = {.what = "the zero page",
-                                          .gpa = LAYOUT_BOOT_INFO,
-                                          .size = sizeof(zero_page),
-                                          .bytes = zero_page,
-                                          .length = sizeof(zero_page)};
-    struct boot_piece initrd = {.what = "the initrd",
-                                .size = images->initrd ? images->initrd_size : 0,
-                                .bytes = images->initrd,
-                                .length = images->initrd ? images->initrd_size : 0};
+    const struct boot_piece zero_piece =
+        boot_piece_at("the zero page", LAYOUT_BOOT_INFO, zero_page, sizeof(zero_page));
+    struct boot_piece initrd = boot_piece_at("the initrd", 0, images->initrd, images->initrd_size);
     int r = boot_linux_parse(images, &image, err);
     if (r)
         return r;

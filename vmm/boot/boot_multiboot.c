@@ -198,15 +198,10 @@ int boot_multiboot_load(struct boot_plan *plan, const struct multiboot_header *h
     if (strlen(images->command_line) + name_capacity >= sizeof(command_line))
         return error_set(err, E2BIG, "the command line is longer than the limit of 64 KiB");
     join_command_line(images, command_line, sizeof(command_line));
-    const struct boot_piece block_piece = {.what = "the multiboot info",
-                                           .gpa = LAYOUT_BOOT_INFO,
-                                           .size = sizeof(block),
-                                           .bytes = block,
-                                           .length = sizeof(block)};
-    struct boot_piece module = {.what = "the module (initrd)",
-                                .size = images->initrd ? images->initrd_size : 0,
-                                .bytes = images->initrd,
-                                .length = images->initrd ? images->initrd_size : 0};
+    const struct boot_piece block_piece =
+        boot_piece_at("the multiboot info", LAYOUT_BOOT_INFO, block, sizeof(block));
+    struct boot_piece module =
+        boot_piece_at("the module (initrd)", 0, images->initrd, images->initrd_size);
     int r = boot_plan_add_tables(plan, BOOT_PROTECTED_MODE, entry, err);
     if (r)
         return r;

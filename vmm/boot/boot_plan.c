@@ -8,6 +8,13 @@
 #include "vmm/boot/elf_image.h"
 #include "vmm/layout.h"
 
+struct boot_piece boot_piece_at(const char *what, uint64_t gpa, const void *bytes, uint64_t length)
+{
+    const uint64_t size = bytes ? length : 0;
+    return (struct boot_piece){
+        .what = what, .gpa = gpa, .size = size, .bytes = bytes, .length = size};
+}
+
 void boot_plan_init(struct boot_plan *plan, const struct boot_images *images,
                     struct guest_memory *memory)
 {
@@ -98,11 +105,8 @@ int boot_plan_add_command_line(struct boot_plan *plan, const char *text, uint64_
         return error_set(err, E2BIG,
                          "the command line has %zu characters; this kernel takes %" PRIu64, length,
                          limit);
-    const struct boot_piece piece = {.what = "the command line",
-                                     .gpa = LAYOUT_BOOT_CMDLINE,
-                                     .size = length + 1,
-                                     .bytes = (const uint8_t *)text,
-                                     .length = length + 1};
+    const struct boot_piece piece =
+        boot_piece_at("the command line", LAYOUT_BOOT_CMDLINE, text, length + 1);
     return boot_plan_add(plan, &piece, err);
 }
 
@@ -145,11 +149,8 @@ int boot_plan_add_tables(struct boot_plan *plan, enum boot_mode mode, struct boo
     entry->data_selector = SELECTOR_DATA;
     entry->task_selector = SELECTOR_TASK;
     entry->cr0 = 0x11; // PE, ET
-    const struct boot_piece gdt = {.what = "the descriptor table",
-                                   .gpa = LAYOUT_BOOT_GDT,
-                                   .size = sizeof(plan->gdt),
-                                   .bytes = plan->gdt,
-                                   .length = sizeof(plan->gdt)};
+    const struct boot_piece gdt =
+        boot_piece_at("the descriptor table", LAYOUT_BOOT_GDT, plan->gdt, sizeof(plan->gdt));
     int r = boot_plan_add(plan, &gdt, err);
     if (r < 0 || !long_mode)
         return r;
@@ -158,11 +159,8 @@ int boot_plan_add_tables(struct boot_plan *plan, enum boot_mode mode, struct boo
     entry->cr3 = LAYOUT_BOOT_PAGES;
     entry->cr4 = 0x20;   // PAE
     entry->efer = 0x500; // LME, LMA
-    const struct boot_piece pages = {.what = "the page tables",
-                                     .gpa = LAYOUT_BOOT_PAGES,
-                                     .size = sizeof(plan->page_tables),
-                                     .bytes = plan->page_tables,
-                                     .length = sizeof(plan->page_tables)};
+    const struct boot_piece pages = boot_piece_at("the page tables", LAYOUT_BOOT_PAGES,
+                                                  plan->page_tables, sizeof(plan->page_tables));
     return boot_plan_add(plan, &pages, err);
 }
 

@@ -33,6 +33,8 @@ struct boot_plan {
     uint8_t gdt[BOOT_GDT_ENTRIES * 8];
 };
 
+// Returns a piece that consists of `bytes`, which aren't copied. It is empty if `bytes` is NULL.
+struct boot_piece boot_piece_at(const char *what, uint64_t gpa, const void *bytes, uint64_t length);
 void boot_plan_init(struct boot_plan *plan, const struct boot_images *images,
                     struct guest_memory *memory);
 // Adds a piece. Ignores an empty one. Returns 0, -ENOMEM if the range is not all usable RAM, or

@@ -47,15 +47,9 @@ int boot_pvh_load(struct boot_plan *plan, const struct elf_image *elf, uint64_t 
 {
     const struct boot_images *images = plan->images;
     uint8_t block[BLOCK_SIZE] = {0};
-    const struct boot_piece block_piece = {.what = "the start info",
-                                           .gpa = LAYOUT_BOOT_INFO,
-                                           .size = sizeof(block),
-                                           .bytes = block,
-                                           .length = sizeof(block)};
-    struct boot_piece initrd = {.what = "the initrd",
-                                .size = images->initrd ? images->initrd_size : 0,
-                                .bytes = images->initrd,
-                                .length = images->initrd ? images->initrd_size : 0};
+    const struct boot_piece block_piece =
+        boot_piece_at("the start info", LAYOUT_BOOT_INFO, block, sizeof(block));
+    struct boot_piece initrd = boot_piece_at("the initrd", 0, images->initrd, images->initrd_size);
     int r = boot_plan_add_tables(plan, BOOT_PROTECTED_MODE, entry, err);
     if (r)
         return r;

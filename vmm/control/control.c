@@ -547,15 +547,10 @@ int control_create(struct control **out, uv_loop_t *loop, int listen_fd, struct 
         r = control_screen_create(&control->screen, loop, control, machine, err);
     if (r == 0)
         r = control_server_create(&control->server, loop, listen_fd, &control->service, err);
-    if (r) {
-        control_screen_destroy(control->screen);
-        control_agent_destroy(control->agent);
-        control_balloon_destroy(control->balloon);
-        control_devices_destroy(control->devices);
-        free(control);
-    } else {
+    if (r)
+        control_destroy(control);
+    else
         *out = control;
-    }
     return r;
 }
 

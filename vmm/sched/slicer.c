@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/counter.h"
 #include "base/log.h"
 #include "vmm/sched/sched_attributes.h"
 
@@ -72,13 +73,6 @@ struct slicer {
     bool warned;
     struct slot slots[];
 };
-
-static void slicer_add(_Atomic uint64_t *counter, uint64_t more)
-{
-    // There is one writer, so this needs no locked instruction. Readers only need whole values.
-    atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + more,
-                          memory_order_relaxed);
-}
 
 static uint64_t cpu_clock(void)
 {
@@ -252,7 +246,7 @@ static void begin_run(struct slot *slot, const struct sched_policy *p)
     if (slot->slices_to_check)
         slot->interval =
             slot->slice / 8 > CHECK_INTERVAL_MIN_NS ? slot->slice / 8 : CHECK_INTERVAL_MIN_NS;
-    slicer_add(&slot->runs, 1);
+    counter_add(&slot->runs, 1);
 }
 
 static void watch_sleeper(struct slot *slot)
@@ -270,7 +264,7 @@ static void begin_sleep(struct slot *slot)
     slot->slices_to_check = CHECKED_SLICES;
     disarm(slot->check_timer);
     slot->awake_after = slot->slice / 2 > AWAKE_MIN_NS ? slot->slice / 2 : AWAKE_MIN_NS;
-    slicer_add(&slot->sleeps, 1);
+    counter_add(&slot->sleeps, 1);
     watch_sleeper(slot);
 }
 
@@ -286,7 +280,7 @@ static void end_run(struct slicer *s, struct sched_policy *p, struct slot *slot,
         sched_policy_cpu(p, slot->id) != slot->cpu) {
         // The whole budget was charged when the grant was revoked.
         sched_policy_charge(p, slot->id, (int64_t)(used - slot->budget), now);
-        slicer_add(&slot->revoked, 1);
+        counter_add(&slot->revoked, 1);
         if (!wants_more)
             sched_policy_sleep(p, slot->id, now);
         return;
@@ -308,7 +302,7 @@ static enum run_check check_run(struct slicer *s, struct slot *slot)
     }
     if (now < slot->next_check)
         return RUNS_ON; // interrupted for another reason; the timer is still armed
-    slicer_add(&slot->checks, 1);
+    counter_add(&slot->checks, 1);
     if ((cpu - slot->checked_cpu) * 2 < now - slot->checked_at && s->ops.is_asleep(slot->vcpu))
         return SLEEPS;
     // The host gives this vCPU less than a CPU. Others must not wait for it without limit.
@@ -333,12 +327,12 @@ static void count_wait(struct slot *slot, uint64_t waited, bool woke)
     for (uint64_t us = waited / 1000; us && bucket < SLICER_WAIT_BUCKETS - 1; us >>= 1)
         bucket++;
     if (waited) {
-        slicer_add(&slot->waits, 1);
-        slicer_add(&slot->steal, waited);
+        counter_add(&slot->waits, 1);
+        counter_add(&slot->steal, waited);
     }
     if (woke) {
-        slicer_add(&slot->wakes, 1);
-        slicer_add(&slot->wake_us[bucket], 1);
+        counter_add(&slot->wakes, 1);
+        counter_add(&slot->wake_us[bucket], 1);
     }
 }
 

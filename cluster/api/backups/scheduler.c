@@ -258,9 +258,3 @@ int backup_scheduler_start(struct backup_scheduler *scheduler, const struct api 
     return sleeping_thread_start(&scheduler->thread, backup_scheduler_main, scheduler,
                                  "starting the thread for scheduled backups", err);
 }
-
-void backup_scheduler_stop(struct backup_scheduler *scheduler)
-{
-    if (scheduler->thread.running)
-        sleeping_thread_stop(&scheduler->thread);
-}

@@ -15,7 +15,6 @@ struct backup_scheduler {
 };
 
 // `api` and `manages` must outlive the thread. Returns 0, or -errno with a message.
+// Stop `thread` with sleeping_thread_stop(). Jobs continue.
 int backup_scheduler_start(struct backup_scheduler *scheduler, const struct api *api,
                            const atomic_bool *manages, struct error *err);
-// Waits for the thread's end. Jobs continue. Does nothing if the thread wasn't started.
-void backup_scheduler_stop(struct backup_scheduler *scheduler);

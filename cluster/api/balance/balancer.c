@@ -122,9 +122,3 @@ int balancer_start(struct balancer *balancer, const struct api *api, const atomi
     return sleeping_thread_start(&balancer->thread, balancer_main, balancer,
                                  "starting the thread for balancing", err);
 }
-
-void balancer_stop(struct balancer *balancer)
-{
-    if (balancer->thread.running)
-        sleeping_thread_stop(&balancer->thread);
-}

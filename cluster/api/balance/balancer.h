@@ -19,6 +19,6 @@ struct balancer {
     uint64_t plan_after; // the earliest time of the next plan
 };
 
+// Stop `thread` with sleeping_thread_stop().
 int balancer_start(struct balancer *balancer, const struct api *api, const atomic_bool *manages,
                    struct error *err);
-void balancer_stop(struct balancer *balancer);

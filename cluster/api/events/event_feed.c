@@ -281,12 +281,6 @@ int event_feed_start(struct event_feed *feed, struct error *err)
                                  err);
 }
 
-void event_feed_stop(struct event_feed *feed)
-{
-    if (feed->thread.running)
-        sleeping_thread_stop(&feed->thread);
-}
-
 void event_feed_free(struct event_feed *feed)
 {
     event_log_free(feed->log);

@@ -26,7 +26,6 @@ struct event_feed {
     uint64_t written_ms; // when the last change was made
 };
 
+// Stop `thread` with sleeping_thread_stop(). The log remains until event_feed_free().
 int event_feed_start(struct event_feed *feed, struct error *err);
-// Waits for the thread. The log remains until event_feed_free().
-void event_feed_stop(struct event_feed *feed);
 void event_feed_free(struct event_feed *feed);

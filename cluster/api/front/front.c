@@ -279,7 +279,7 @@ void front_stop(struct front *front)
         pthread_cond_wait(&front->changed, &front->lock);
     pthread_mutex_unlock(&front->lock);
     front_sockets_check(front, true);
-    event_feed_stop(&front->feed);
+    sleeping_thread_stop(&front->feed.thread);
     event_feed_free(&front->feed);
     if (front->is_started)
         sleeper_close(&front->supervisor.sleeper);

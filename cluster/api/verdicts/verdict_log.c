@@ -158,9 +158,3 @@ int verdict_log_start(struct verdict_log *log, const struct api *api, const atom
     return sleeping_thread_start(&log->thread, verdict_log_main, log,
                                  "starting the thread for verdicts", err);
 }
-
-void verdict_log_stop(struct verdict_log *log)
-{
-    if (log->thread.running)
-        sleeping_thread_stop(&log->thread);
-}

@@ -12,6 +12,6 @@ struct verdict_log {
     struct sleeping_thread thread;
 };
 
+// Stop `thread` with sleeping_thread_stop().
 int verdict_log_start(struct verdict_log *log, const struct api *api, const atomic_bool *manages,
                       struct error *err);
-void verdict_log_stop(struct verdict_log *log);
