@@ -19,7 +19,7 @@ $(B)/performance/simulated_hosts: $(B)/obj/tests/performance/simulated_hosts.o $
 -include $(B)/obj/tests/performance/simulated_hosts.d
 
 # Arrivals at a simulated cluster, and a day of load (docs/internals/placement.md).
-$(B)/performance/placement_sim $(B)/performance/balance_sim: $(B)/performance/%: $(B)/obj/performance/%.o $(B)/libferry.a
+$(B)/performance/placement_sim $(B)/performance/balance_sim: $(B)/performance/%: $(B)/obj/tests/performance/%.o $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)
