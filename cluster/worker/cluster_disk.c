@@ -339,6 +339,10 @@ static bool cluster_disk_is_meant(const json_t *use, const char *path)
     // Each path or URL of a volume on a server or in a volume group has the volume's name.
     if (stat(path, &st) != 0 || !S_ISREG(st.st_mode))
         return pool_volume_is_generated(name) && strstr(file, name);
+    // The path may lead through a link that only another, perhaps unreachable, host has.
+    if (json_field_flag(use, "pinned") && pool_volume_is_generated(name) &&
+        strcmp(basename(file), name) == 0 && access(file, F_OK) != 0)
+        return true;
     // A path in a pool has no symbolic links. Other pools may hang, so don't touch them in vain.
     if (pool_name_length(json_field_text(use, "path")) && strcmp(basename(file), name) != 0)
         return false;

@@ -233,12 +233,13 @@ static int receive_offer(struct snapshot_receiver *s)
         (*parent && !json_object_get(s->offered, parent)) ||
         json_object_size(s->offered) == OFFERS_LIMIT)
         return transfer_refuse(&s->link, "an invalid snapshot");
-    // The source may give up its copy, so this host's copy must be intact.
+    // The source may give up its copy, so this host's copy must be intact. In a cluster,
+    // `ferry snapshot rm` would delete the source's good copy.
     if (here && snapshot_verify(s->home, here, &s->link.err) < 0)
         return error_prefix(&s->link.err,
-                            "remove the target's damaged copy of the snapshot '%s' (ferry snapshot "
-                            "rm, on that host)",
-                            here);
+                            "remove the target's damaged copy of the snapshot '%s' (%s)", here,
+                            s->home->directory ? "ferry disk rm MACHINE/snapshots --host TARGET"
+                                               : "ferry snapshot rm, on that host");
     if ((!here && receive_new(s, offer)) ||
         receive_give_name(s, here ? here : SNAPSHOT_PARTIAL, name))
         return error_prefix(&s->link.err, "receiving the snapshot '%s'", name);

@@ -294,14 +294,19 @@ static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
                                    const json_t *machine, const struct machine_config *config,
                                    const json_t *volumes)
 {
+    const json_t *host = json_object_get(machine, "last_host") ?: json_object_get(machine, "host");
     json_auto_t *lost =
         output_text_of(machine, "host")[0] ? vm_list_deleted_disks(&o->vm.common, name) : NULL;
     for (unsigned i = 0; i < config->disk_count; i++) {
         json_auto_t *shown = json_string(config->disks[i].path);
         const bool is_deleted = json_list_has_value(volumes, shown);
-        if (is_deleted || (!config->disks[i].read_only && !lost))
-            fprintf(stderr, "%s: %s the disk %s\n", name, is_deleted ? "deleting" : "keeping",
-                    output_text(shown));
+        if (!is_deleted && (config->disks[i].read_only || lost))
+            continue;
+        fprintf(stderr, "%s: %s the disk %s", name, is_deleted ? "deleting" : "keeping",
+                output_text(shown));
+        if (!is_deleted && json_string_length(host))
+            fprintf(stderr, ", last used on host '%s'", output_text(host));
+        fputc('\n', stderr);
     }
     for (size_t i = 0; i < json_array_size(lost); i++)
         fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,

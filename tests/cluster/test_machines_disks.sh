@@ -49,7 +49,7 @@ check "which can't be left behind in another pool" refuses "snapshots of 'web' a
 truncate -s 1M "$work/all/mine.img" && ln "$work/all/mine.img" "$work/mine"
 create linked --disk all:mine.img && quiet on 1 snapshot linked first --disks-only
 check "a restore doesn't part a user's shared file from its links" refuses "hard links" on 1 restore linked first --yes
-says "a deletion says what it does" 0 "*keeping the disk all:mine.img*deleting the snapshot first*" on 1 vm delete linked --wait
+says "a deletion says what it does" 0 "*keeping the disk all:mine.img, last used on host 'h1'*deleting the snapshot first*" on 1 vm delete linked --wait
 require "the first disk is removed" quiet on 1 vm set web --remove disk0
 check "and the snapshot is still restored on request" quiet on 1 restore web first --yes --force
 check "with the other disk's contents" has all/b.img "at the snapshot"

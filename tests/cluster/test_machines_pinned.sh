@@ -129,6 +129,10 @@ says "the other host recognizes the disk" 0 "*unknown*linked *declared:linked.im
 check "and doesn't delete it" refuses "'linked' needs" on 1 disk rm declared:linked.img --host h1
 quiet on 1 set linked --remove disk0 && quiet on 2 set blank --disk "$own/link/linked.img,ro"
 check "not even if a machine only reads it" refuses "'blank' needs" on 1 disk rm declared:linked.img --host h1
+quiet on 1 vm create gold --wait --kernel "$guest" --append test=idle --memory 32M --host h1 --disk declared:1M && quiet on 1 kill gold
+volume=$(basename "$work"/declared/gold-????????)
+require "the machine reads another machine's volume through a link" quiet on 2 set blank --disk "$own/link/$volume,ro"
+check "which outlasts its owner" eval 'quiet on 1 rm --yes gold && test -e "$work/declared/$volume"'
 quiet on 1 rm --yes blank fresh
 check "until no machine uses it" on 1 disk rm declared:linked.img --host h1
 
