@@ -234,7 +234,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
     if (slot->dependent[0])
         error_set(&start.obstacle, EBUSY,
                   "its disk would replace the base image of '%s': migrate that machine away first",
-                  slot->dependent);
+                  entry->machine.tenant[0] ? "another machine" : slot->dependent);
     if (local_receive(&driver->local, &start, owner->migration.id,
                       certificate_of(driver, owner->host), &err))
         log_warning("machine %s: %s", slot->uuid, err.message);

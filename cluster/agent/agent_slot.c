@@ -134,8 +134,8 @@ void agent_slot_explain_storage(struct agent_slot *slot, const char *missing_fil
                  "lacks the local pool of its disks");
     else if (*missing_file && report->view.process == LOCAL_LIVE && !report->is_blocked)
         snprintf(report->reason, sizeof(report->reason),
-                 MISSING_FILE_REASON
-                 " '%.80s' no longer exists: put it back, or back up the machine and detach it",
+                 MISSING_FILE_REASON " '%.75s' no longer exists: restore the file, or back up the "
+                                     "machine and detach the file",
                  missing_file);
     else
         return;
@@ -336,7 +336,8 @@ void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_s
     slot->copy_rules = (struct copy_rules){0};
     if (migration_is_under_way(&entry->owner) && !owner_is_arriving(&entry->owner))
         agent_slot_plan_copies(driver, slot, &where, entry->machine.path_policy);
-    if (strcmp(entry->owner.migration.target, driver->host) == 0)
+    if (migration_is_under_way(&entry->owner) &&
+        strcmp(entry->owner.migration.target, driver->host) == 0)
         strcpy(slot->dependent, agent_slot_find_dependent(driver, all, &where));
     slot->is_bound = agent_slot_is_tied(driver, &where, &entry->owner);
     slot->protection = where.protection;

@@ -17,7 +17,9 @@ struct file_search {
     const char *host;                  // the host that must have the files, or ""
     bool is_fixed;                     // the machine was already tied to that host
     uint32_t found;                    // one bit for each checked disk that may exist
-    uint32_t imported; // likewise for those that its former host has, which can't be recreated
+    uint32_t imported; // for each disk that the previous holder has, which must not be recreated
+    uint32_t absent;   // for each disk that no host had when it was named
+    bool is_repeated;  // see named_files_are_unchecked()
 };
 
 // Returns the file's state on a host, or FILE_UNKNOWN with the reason in search->call.err.
@@ -36,16 +38,17 @@ static enum file_state named_file_probe(struct file_search *search, const char *
 static int named_file_find(struct file_search *search, const struct resource *file,
                            struct error *err)
 {
+    const bool was_absent = file->kind == RESOURCE_DISK && search->absent >> file->disk & 1;
     if (search->is_fixed && named_file_probe(search, search->host, file) != FILE_MISSING)
         return 0;
     for (size_t i = 0; i < search->call.view.host_count; i++) {
         const struct host_entry *host = &search->call.view.hosts[i];
         json_auto_t *facts = json_loads(host->host.facts, 0, NULL);
-        if (!whereabouts_is_local(facts, file->name))
+        if (host->status.declared_dead || !whereabouts_is_local(facts, file->name))
             continue;
         const enum file_state state = named_file_probe(search, host->name, file);
         // Neither an unreachable host nor another machine's file blocks a machine that has a host.
-        if (state == FILE_MISSING ||
+        if (state == FILE_MISSING || (state == FILE_UNKNOWN && was_absent) ||
             (search->is_fixed && (state == FILE_CLAIMED || state == FILE_UNKNOWN)))
             continue;
         if (state == FILE_UNKNOWN)
@@ -159,9 +162,10 @@ static int named_files_locate(struct file_search *search, const struct whereabou
                               struct error *err)
 {
     const struct resource *files = where->resources;
-    for (unsigned i = 0; i < where->count && !search->entry->machine.host[0]; i++)
+    const bool has_host = search->entry->machine.host[0];
+    for (unsigned i = 0; i < where->count && (!has_host || search->is_repeated); i++)
         if ((files[i].kind && named_file_find(search, &files[i], err)) ||
-            (files[i].kind & RESOURCES_DATA && named_file_compare(search, i, err)))
+            (files[i].kind & RESOURCES_DATA && !has_host && named_file_compare(search, i, err)))
             return error_prefix(err, "cannot use '%s'", files[i].name);
     for (unsigned i = 0; i < where->count && !search->host[0]; i++)
         if (files[i].kind && !files[i].pool[0])
@@ -234,9 +238,10 @@ int named_files_check(struct api_call *call, const struct machine_entry *entry,
     search.call.caller = &call->api->here;
     int r = api_read_hosts(&search.call);
     call->err = search.call.err;
+    search.is_repeated = named_files_are_unchecked(entry);
     // Until its first run, a machine can be bound to any other host that has its files.
     if ((owner->ran || !after->host[0] || strcmp(before->host, after->host) == 0) &&
-        !named_files_are_unchecked(entry))
+        !search.is_repeated)
         whereabouts_declared(&old, view, entry, before->next ?: before->description, NULL);
     const char *declarer = after->host[0] ? after->host : call->api->host;
     whereabouts_declared(&where, view, &edited, search.text, old.holder[0] ? NULL : declarer);
@@ -248,6 +253,9 @@ int named_files_check(struct api_call *call, const struct machine_entry *entry,
                                    .next = after->next ?: after->description};
     if (!owner->ran && owner->holder.host[0])
         search.imported = ~machine_record_new_disks(&moved, owner->new_disks);
+    else if (search.is_repeated)
+        search.absent = machine_record_new_disks(&moved, owner->new_disks) &
+                        ~machine_record_new_disks(&moved, 0);
     search.is_fixed = search.host[0];
     r = r ?: named_files_locate(&search, &where, &call->err);
     r = r ?: named_files_bind(&search, &where, &old, change, &call->err);

@@ -93,17 +93,18 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
 // ---- bases ----
 
 // A machine only claims its disks at its first start, so until then, this check protects them.
-static int record_rules_check_writable(struct api_call *call, const char *host, const char *path,
-                                       bool is_added)
+static int record_rules_check_writable(struct api_call *call, const struct machine_record *machine,
+                                       const char *path, bool is_added)
 {
     struct record_view own;
     int r = api_all_begin(call, &own);
     for (size_t i = 0; i < call->view.machine_count && !r; i++) {
         const struct machine_entry *other = &call->view.machines[i];
-        const char *holder = other->owner.holder.host;
+        const char *host = machine->host, *holder = other->owner.holder.host;
+        const bool is_self = strcmp(other->machine.name, machine->name) == 0;
         const bool ran = other->owner.ran;
         const bool is_elsewhere = host[0] && holder[0] && strcmp(host, holder) != 0;
-        if (other->tombstone.mod || (!ran && (is_elsewhere || !is_added)))
+        if (other->tombstone.mod || (!ran && (is_self || is_elsewhere || !is_added)))
             continue;
         if (whereabouts_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
             r = error_set(&call->err, EBUSY,
@@ -131,7 +132,7 @@ static int record_rules_check_bases(struct api_call *call, const char *known,
         const struct disk_config *old = machine_config_find_path(&before.config, disk->path);
         if (!disk->read_only && !tombstone_is_named_for(disk->path, machine->name) &&
             (starts || !disk_config_equal(old, disk)) &&
-            record_rules_check_writable(call, machine->host, disk->path, !old))
+            record_rules_check_writable(call, machine, disk->path, !old || old->read_only))
             return -call->err.code;
     }
     return 0;
@@ -271,7 +272,7 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     }
     // Clones, restored machines and arriving machines only have files that ferry chose.
     if (!r && (is_changed || (starts && named_files_are_unchecked(entry))) && call->method &&
-        text_list_has("vm.create vm.set vm.rules vm.start", ' ', call->method->name))
+        text_list_has("vm.create vm.set vm.rules vm.start vm.restart", ' ', call->method->name))
         r = named_files_check(call, entry, after, change);
     return r;
 }

@@ -639,7 +639,7 @@ static void explain_rejection(const struct placement *p, const struct known_host
         else if (h->claimed->at.first == h->claimed->at.last)
             snprintf(out, size, "port %u is in use by another machine", h->claimed->at.first);
         else
-            snprintf(out, size, "one of ports %u-%u is in use by another machine",
+            snprintf(out, size, "a port in the range %u-%u is in use by another machine",
                      h->claimed->at.first, h->claimed->at.last);
         break;
     case PLACEMENT_AWAY:

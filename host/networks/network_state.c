@@ -250,7 +250,7 @@ static bool network_compare_relays(const struct network *network, const char *di
     size_t i;
     if (differs)
         network_report(differences, NETWORK_RISK, "run `ferry net up`",
-                       "version 0.3.0 has set route_localnet for %s, so only the network's rules "
+                       "version 0.3.0 enabled route_localnet for %s, so only the network's rules "
                        "keep the guests away from the host's 127.0.0.1",
                        network->bridge);
     json_array_foreach (ports, i, port) {

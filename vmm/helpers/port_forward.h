@@ -63,7 +63,7 @@ void port_forwards_mark(int *mark, const char *machine_path, bool are_open);
 bool port_forwards_are_marked(int runtime_dir, const char *name);
 // Whether a socket at the address `outer` also occupies `inner`. "" means all addresses.
 bool port_forward_address_covers(const char *outer, const char *inner);
-// Whether two forwards of the same protocol need a common port of the host.
+// Whether two forwards with the same protocol need the same host port.
 bool port_forward_overlaps(const struct port_forward *a, const struct port_forward *b);
 // Returns 0, or -EINVAL with a message if two entries of such a list need the same port.
 int port_forwards_check_distinct(const char *forwards, struct error *err);

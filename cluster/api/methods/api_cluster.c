@@ -704,11 +704,12 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
         if (!entry->owner.new_disks && named_files_are_unchecked(entry)) // an import from 0.4.0
             whereabouts_declared(&where, &call->view, entry, entry->machine.description,
                                  host->name);
-        if (!entry->machine.host[0] && whereabouts_tie(&where, RESOURCE_DISK))
+        const char *bound = entry->machine.host, *name = entry->machine.name;
+        if ((!bound[0] || strcmp(bound, host->name) == 0) && whereabouts_tie(&where, RESOURCE_DISK))
             return error_set(&call->err, EBUSY,
-                             "host '%s' may have the only disks of '%s', which has never run. Name "
-                             "the host that has them with `ferry set %s --host HOST`",
-                             host->name, entry->machine.name, entry->machine.name);
+                             "cannot remove host '%s': it may have the only disks of '%s', which "
+                             "has never run. To locate them, run: ferry set %s %s",
+                             host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
         api_cluster_name_held(&call->view, entry, host, names);
     }
     return names[0] ? error_set(&call->err, EBUSY,
