@@ -23,7 +23,7 @@ for line in table.splitlines():
         continue
     rows += 1
     subject = None
-    for word in re.finditer(r"\b([a-z]+): |`(\w+)`", cells[3]):
+    for word in re.finditer(r"\b([a-z_]+): |`(\w+)`", cells[3]):
         if word.group(1):
             subject = word.group(1) if word.group(1) in tests else subject
         elif subject and word.group(2) not in NO_TESTS and word.group(2) not in tests[subject]:
