@@ -196,7 +196,7 @@ done
 receive b --keep
 port=${place##*:}
 garbage() { socat -t 5 - "TCP:127.0.0.1:$port" >"$work/answer" 2>&1; }
-hello='\001\000\000\000\043\000\000\000\015\012\106\105\122\122\131\115\001\000\000\000\000'
+hello='\001\000\000\000\043\000\000\000\015\012\106\105\122\122\131\115\001\000\007\000\000'
 id='0123456789abcdef\000\000\000\000\000\000'
 # Who says one byte and stays is waited for, but gets no process.
 for connection in 1 2 3 4 5; do
