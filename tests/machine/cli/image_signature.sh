@@ -71,8 +71,7 @@ signed=$FERRY_IMAGE_DIR/work/pull-signed
 await sh -c "[ \$(stat -c %s '$signed/source') = 1000000 ]"
 kill -9 $pull
 wait $pull 2>/dev/null
-await flock -n "$signed/lock" true
-mkdir "$signed/box" && mv "$signed/source" "$signed/box"
+(cd "$signed" && flock lock sh -c 'mkdir box && mv source box') # the lock keeps the pull's janitor out
 rm "$web/.hold" "$web/.cut"
 : >"$web/.requests"
 check "a pull after one that was killed while it converted" ferry image pull -q signed
