@@ -28,7 +28,7 @@ for i in range(int(sys.argv[1])):
     u = str(uuid.UUID(int=i + 1))
     put(f"machines/{u}", name=f"m{i}", wish="stopped", restart="always", cpus=1, memory=1 << 30, wish_number=1,
         description={"kernel": "/srv/vmlinuz", "cpus": 1, "memory": 1 << 30, "disks": [{"path": f"data:m{i}.img"}]})
-    put(f"owners/{u}", stage="none", host="", incarnation=0, epoch=1,
+    put(f"owners/{u}", stage="none", host="", incarnation=0, epoch=1, ran=True,
         usage={"cpus": 0, "memory_mib": 0, "disk_mib": 0, "epoch": 1, "since_ms": 1, "stopped_ms": 1})
     put(f"states/{u}", state="stopped", host="", reason="", since_ms=1, restarts=0)
 for i in range(0, len(ops), 120):

@@ -37,7 +37,7 @@ for i in range(int(sys.argv[1])):
     put(f"machines/{u}", name=f"m{i}", wish="stopped", restart="always", cpus=1, memory=1 << 30, wish_number=1,
         description={"kernel": "/srv/vmlinuz", "cpus": 1, "memory": 1 << 30, "disks": [{"path": f"/srv/m{i}.img"}], **nets},
         placement={"labels": ["web"]})
-    put(f"owners/{u}", stage="none", host="", incarnation=0, epoch=1,
+    put(f"owners/{u}", stage="none", host="", incarnation=0, epoch=1, ran=True,
         usage={"since_ms": 1796083200000, "stopped_ms": 1796083200000, "epoch": 1, "cpus": 1, "memory_mib": 1024, "disk_mib": 0})
     put(f"states/{u}", state="stopped", host="", reason="", since_ms=1, restarts=0)
 for i in range(0, len(ops), 100):
@@ -83,7 +83,7 @@ time_of 20 on 1 vm stop --no-wait m77
 time_of 10 on 1 vm set m77 --restart always
 # It counts as running on the host. No incarnation has this number, so the agent leaves it alone.
 pretend_started() {
-    host_store put "ferry/owners/$(machine_field "$1" uuid)" '{"v":1,"stage":"started","host":"h1","incarnation":1000,"epoch":1}' >/dev/null
+    host_store put "ferry/owners/$(machine_field "$1" uuid)" '{"v":1,"stage":"started","host":"h1","incarnation":1000,"epoch":1,"ran":true}' >/dev/null
 }
 pretend_started m78
 echo "the first question to placement:"
