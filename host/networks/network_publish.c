@@ -221,7 +221,7 @@ struct publish_end {
 struct publish_sweep {
     const struct host_links *host;
     const char *forwards;
-    uint32_t address; // of the card
+    uint32_t address; // of the NIC
 };
 
 static const struct nfgenmsg publish_ipv4 = {.nfgen_family = AF_INET};
