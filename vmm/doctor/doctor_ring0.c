@@ -121,10 +121,10 @@ static struct kvm_segment segment(uint8_t type, bool code)
 }
 
 // Uses 64-bit mode at CPL 0. Real mode is emulated on some CPUs that run everything else natively.
-static int set_registers(const struct probe *probe)
+static int set_registers(const struct probe *probe, unsigned loops)
 {
     struct kvm_sregs sregs;
-    struct kvm_regs regs = {.rip = CODE, .rcx = LOOPS, .rflags = 2};
+    struct kvm_regs regs = {.rip = CODE, .rcx = loops, .rflags = 2};
     if (ioctl(probe->vcpu_fd, KVM_GET_SREGS, &sregs) != 0)
         return -errno;
     sregs.cs = segment(0xb, true);
@@ -139,9 +139,11 @@ static int set_registers(const struct probe *probe)
     return 0;
 }
 
-static int doctor_ring0_run_once(const struct probe *probe, uint64_t *ns, struct error *err)
+// Runs the loop, and lowers *best_ns if this was the fastest run so far.
+static int doctor_ring0_run_once(const struct probe *probe, unsigned loops, uint64_t *best_ns,
+                                 struct error *err)
 {
-    int r = set_registers(probe);
+    int r = set_registers(probe, loops);
     if (r)
         return error_set_errno(err, -r, "setting the registers of a trial vCPU");
     uint64_t start = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
@@ -149,7 +151,8 @@ static int doctor_ring0_run_once(const struct probe *probe, uint64_t *ns, struct
         if (errno != EINTR && errno != EAGAIN)
             return error_set_errno(err, errno, "KVM can't run a vCPU (KVM_RUN)");
     }
-    *ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start;
+    const uint64_t ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start;
+    *best_ns = ns < *best_ns ? ns : *best_ns;
     if (probe->run->exit_reason != KVM_EXIT_IO || probe->run->io.port != DONE_PORT)
         return error_set(err, EIO, "a trial vCPU stopped early, with exit reason %u",
                          probe->run->exit_reason);
@@ -160,18 +163,17 @@ int doctor_ring0_measure(int kvm_fd, double *mips, struct error *err)
 {
     struct probe probe;
     int r = probe_open(&probe, kvm_fd, err);
-    uint64_t best = UINT64_MAX;
+    // On a nested host, entering and leaving the guest can take longer than the whole loop.
+    uint64_t best = UINT64_MAX, overhead = UINT64_MAX;
     if (!r && probe.memory)
         write_code(probe.memory);
     for (int i = 0; i < ATTEMPTS && !r; i++) {
-        uint64_t ns = 0;
-        r = doctor_ring0_run_once(&probe, &ns, err);
-        if (!r && ns < best)
-            best = ns;
+        r = doctor_ring0_run_once(&probe, 1, &overhead, err);
+        r = r ?: doctor_ring0_run_once(&probe, LOOPS, &best, err);
     }
     probe_close(&probe);
     if (!r)
-        *mips = 2.0 * LOOPS * 1000 / (double)(best ? best : 1);
+        *mips = 2.0 * LOOPS * 1000 / (double)(best > overhead ? best - overhead : 1);
     return r;
 }
 
