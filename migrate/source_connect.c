@@ -57,7 +57,7 @@ static int send_image(struct migration_source *s, unsigned which, int fd, uint64
     auto_free uint8_t *buffer = aligned_alloc(4096, MIGRATE_IMAGE_CHUNK); // for direct I/O
     struct byte_writer w;
     byte_writer_init(&w);
-    int rc = 0;
+    int rc = buffer ? 0 : error_set(err, ENOMEM, "out of memory");
     for (uint64_t done = 0, n = 1; rc == 0 && (which < 2 ? done < size : n); done += n) {
         done = which < 2 ? done : file_range_skip_hole(fd, done, size);
         n = size - done < piece ? size - done : piece;

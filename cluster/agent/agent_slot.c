@@ -120,7 +120,7 @@ void agent_slot_explain_silence(struct agent_slot *slot)
                  "process with `ferry kill`");
 }
 
-void agent_slot_explain_storage(struct agent_slot *slot, const char *missing_file)
+void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_file)
 {
     struct local_report *report = &slot->report;
     if (report->view.process != LOCAL_LOST)
@@ -132,11 +132,11 @@ void agent_slot_explain_storage(struct agent_slot *slot, const char *missing_fil
         snprintf(report->reason, sizeof(report->reason),
                  "it runs, but can't start again or migrate while the ferryd.conf of its host "
                  "lacks the local pool of its disks");
-    else if (*missing_file && report->view.process == LOCAL_LIVE && !report->is_blocked)
+    else if (missing_file && report->view.process == LOCAL_LIVE && !report->is_blocked)
         snprintf(report->reason, sizeof(report->reason),
-                 MISSING_FILE_REASON " '%.75s' no longer exists: restore the file, or back up the "
-                                     "machine and detach the file",
-                 missing_file);
+                 MISSING_FILE_REASON
+                 " '%.70s' %.24s: restore the file, or back up the machine and detach the file",
+                 json_field_text(missing_file, "name"), json_field_text(missing_file, "why"));
     else
         return;
     report->is_blocked = true;

@@ -78,4 +78,4 @@ void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record 
 // Sets `hangs`, and gives the report a reason, if the process hasn't answered for a while.
 void agent_slot_explain_silence(struct agent_slot *slot);
 // Adds to the slot's report what is wrong with the storage of a machine that has a process.
-void agent_slot_explain_storage(struct agent_slot *slot, const char *missing_file);
+void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_file);

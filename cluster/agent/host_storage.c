@@ -84,6 +84,12 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
         json_t *file = json_pack("{s:s, s:s}", "key", storage_key_of(pool).text, "path", path);
         if (one->kind & RESOURCES_DATA && (is_holder || one->is_new))
             json_object_set_new(file, "is_new", json_boolean(one->is_new));
+        // A base in another pool is skipped, so that one hanging pool can't delay the others.
+        const char *base =
+            one->kind == RESOURCE_DISK ? where.description.config.disks[one->disk].base : NULL;
+        if (base && whereabouts_pool_of(facts, base) == pool &&
+            !facts_resolve(facts, base, path, NULL))
+            json_object_set_new(file, "base", json_string(path));
         json_object_set_new(files, one->name, file);
         // A migration may have merged a local base image into its overlay.
         const bool is_optional = one->kind == RESOURCE_VARIABLES ||
@@ -349,10 +355,12 @@ static void host_storage_take_missing(struct host_storage *storage, const char *
         json_array_foreach (json_object_get(use, "needed"), i, name) {
             const char *text = json_string_value(name);
             const json_t *file = json_object_get(json_object_get(use, "files"), text);
-            if (json_object_get(missing, storage_file_id(text).text))
-                json_object_set(use, "missing", name);
+            const char *why = json_field_text(missing, storage_file_id(text).text);
+            if (why[0])
+                json_object_set_new(use, "missing",
+                                    json_pack("{s:O, s:s}", "name", name, "why", why));
             else if (strcmp(json_field_text(file, "key"), key) == 0 &&
-                     json_equal(json_object_get(use, "missing"), name))
+                     json_equal(json_object_get(json_object_get(use, "missing"), "name"), name))
                 json_object_del(use, "missing");
         }
     }
@@ -580,9 +588,9 @@ bool host_storage_is_awaited(const struct host_storage *storage, const char *uui
     return false;
 }
 
-const char *host_storage_missing_file(const struct host_storage *storage, const char *uuid)
+const json_t *host_storage_missing_file(const struct host_storage *storage, const char *uuid)
 {
-    return json_field_text(json_object_get(storage->uses, uuid), "missing");
+    return json_object_get(json_object_get(storage->uses, uuid), "missing");
 }
 
 void host_storage_add_errors(const struct host_storage *storage, json_t *facts)

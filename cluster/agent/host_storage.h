@@ -20,8 +20,8 @@ struct host_storage {
     uint64_t hosts_version; // of the records from which the survey was made
     uint64_t polled_version;
     bool publishes_survey;
-    // By machine: {"version", "since", "files": {NAME: {"key", "path", "is_new"}}, "needed":
-    // [NAME], "missing": NAME}
+    // By machine: {"version", "since", "files": {NAME: {"key", "path", "base", "is_new"}},
+    // "needed": [NAME], "missing": {"name", "why"}}
     json_t *uses;
     json_t *keys;    // the set of keys that need an entry, besides this host's pools
     json_t *request; // of the last worker
@@ -43,9 +43,9 @@ void host_storage_poll(struct host_storage *storage, const struct host_entry *se
                        const json_t *facts);
 // Whether the pool of a new disk of this machine is still waiting for its marker or its proof.
 bool host_storage_is_awaited(const struct host_storage *storage, const char *uuid);
-// Returns a file that the machine's next start needs, but that disappeared from its shared pool, or
-// "". The string is valid until the next call that changes `storage`.
-const char *host_storage_missing_file(const struct host_storage *storage, const char *uuid);
+// Returns {"name", "why"} for a file in a pool that the machine's next start needs but can't use,
+// or NULL. The object is valid until the next call that changes `storage`.
+const json_t *host_storage_missing_file(const struct host_storage *storage, const char *uuid);
 // Adds "error" to those pools of the facts whose directory lacks its marker.
 void host_storage_add_errors(const struct host_storage *storage, json_t *facts);
 // Makes the next poll resolve all paths again, because the host's pools may have changed.

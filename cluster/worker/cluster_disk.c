@@ -13,7 +13,6 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
-#include "base/files/directory_names.h"
 #include "base/json_fields.h"
 #include "base/text/base64.h"
 #include "cluster/worker/cluster_copy.h"
@@ -21,7 +20,6 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/host_users.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_map.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
 #include "host/disks/storage_marker.h"
@@ -351,28 +349,6 @@ static bool cluster_disk_is_meant(const json_t *use, const char *path)
     return inventory_is_same_file(path, file);
 }
 
-// Whether an overlay in the same pool is based on the file. No record lists a detached overlay's
-// base, but its map identifies it.
-static bool cluster_disk_has_overlay(const char *path)
-{
-    const struct file_stamp own = file_stamp_read(path);
-    auto_free char *pool = strndup(path, pool_storage_length(path));
-    auto_free char **names = pool && own.size ? directory_names(AT_FDCWD, pool) : NULL;
-    for (char **name = names; name && *name; name++) {
-        char file[PATH_MAX];
-        struct block_map_header map;
-        if (strcmp(strrchr(*name, '.') ?: "", ".map") != 0)
-            continue;
-        snprintf(file, sizeof(file), "%s/%s", pool, *name);
-        auto_close int fd = path_open(file, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
-        if (fd >= 0 && block_map_read_header(fd, file, &map, &(struct error){0}) == 0 &&
-            map.base_digest.stamp.inode == own.inode &&
-            map.base_digest.stamp.mtime_ns == own.mtime_ns)
-            return true;
-    }
-    return false;
-}
-
 static bool cluster_disk_is_needed(const struct pool_removal *volumes, const char *path)
 {
     const struct machine_removal *removal = volumes->opaque;
@@ -383,7 +359,7 @@ static bool cluster_disk_is_needed(const struct pool_removal *volumes, const cha
         if (!json_is_true(json_object_get(user, "deleted")) && cluster_disk_is_meant(use, path))
             return true;
     }
-    return host_users_find(removal->host, path) || cluster_disk_has_overlay(path);
+    return host_users_find(removal->host, path) || pool_check_not_base(path, false, NULL) != 0;
 }
 
 // Fails if deleting the file could lose data: it may have diverged from the machine's disk, or may

@@ -575,7 +575,7 @@ static int finding_delete(const struct finding *f, struct error *err)
         return volumes_remove_one(pool, f->file, &f->machine_uuid, err);
     return f->has_snapshots
                ? cluster_snapshots_remove_directory(f->file, f->facts.state == DISK_STATE_OLD, err)
-               : pool_delete_volume(f->file, &f->machine_uuid, &f->facts, err);
+               : pool_check_not_base(f->file, false, err) ?: pool_delete_volume(f->file, &f->machine_uuid, &f->facts, err);
 }
 
 // Whether the file is a copy that isn't known to be old. Its machine may then be running from a

@@ -12,6 +12,8 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_map.h"
+#include "devices/block/block_overlay.h"
 #include "host/disks/storage_marker.h"
 #include "host/pools/pools.h"
 
@@ -24,8 +26,18 @@ struct examination {
     bool has_thread;
 };
 
+// Whether an overlay's base changed since the overlay was opened. Only a start compares the
+// contents, because that can take minutes.
+static bool cluster_storage_has_changed_base(const char *path, const char *base)
+{
+    struct block_map_header map;
+    return base[0] && block_overlay_read_map(path, &map, NULL) == 0 &&
+           map.kind == BLOCK_MAP_OVERLAY && map.base_digest.is_known &&
+           map.base_digest.stamp.mtime_ns != file_stamp_read(base).mtime_ns;
+}
+
 // Returns a new object with the sets of requested files that are "outside" the pool's own storage,
-// and that are "missing".
+// and that are "missing", each with the rest of a sentence about it.
 static json_t *cluster_storage_examine_files(const json_t *request)
 {
     json_t *outside = json_object(), *missing = json_object(), *file;
@@ -33,7 +45,10 @@ static json_t *cluster_storage_examine_files(const json_t *request)
     json_object_foreach (json_object_get(request, "files"), id, file) {
         const char *path = json_field_text(file, "path");
         json_set_change(outside, id, !storage_marker_covers(directory, path));
-        json_set_change(missing, id, access(path, F_OK) != 0 && errno == ENOENT);
+        if (access(path, F_OK) != 0 && errno == ENOENT)
+            json_object_set_new(missing, id, json_string("no longer exists"));
+        else if (cluster_storage_has_changed_base(path, json_field_text(file, "base")))
+            json_object_set_new(missing, id, json_string("has a changed base image"));
     }
     return json_pack("{s:o, s:o}", "outside", outside, "missing", missing);
 }

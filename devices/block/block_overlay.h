@@ -21,6 +21,9 @@ enum block_overlay_kind {
 
 // Writes the path of the map to `out`. -ENAMETOOLONG if it doesn't fit.
 int block_overlay_map_path(const char *path, char out[PATH_MAX]);
+// Reads the header of the image's map. Returns 0, or -errno with a message.
+struct block_map_header;
+int block_overlay_read_map(const char *path, struct block_map_header *header, struct error *err);
 // Finds out what the existing image at `path` is, by its mark or its map. Returns an enum
 // block_overlay_kind or -errno.
 int block_overlay_find_kind(const char *path, struct error *err);
@@ -45,7 +48,6 @@ int block_overlay_write_warning(int fd);
 int block_overlay_open(const char *path, const char *base, const struct block_file_config *config,
                        struct block_files *files, struct error *err);
 // The same for only the base, by the header of the image's map. Returns a descriptor or -errno.
-struct block_map_header;
 int block_overlay_open_base(const char *path, const char *base, struct block_map_header *map,
                             const struct block_file_config *config, struct error *err);
 

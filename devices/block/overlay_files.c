@@ -79,35 +79,34 @@ bool block_overlay_has_map(const char *path)
            (length > 0 && overlay_mark_exists(path));
 }
 
-int block_overlay_find_kind(const char *path, struct error *err)
+int block_overlay_read_map(const char *path, struct block_map_header *header, struct error *err)
 {
     char name[PATH_MAX];
+    *header = (struct block_map_header){0};
+    auto_close int fd = block_overlay_map_path(path, name)
+                            ?: path_open(name, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
+    return fd < 0 ? error_set_errno(err, -fd, "cannot open '%s.map'", path)
+                  : block_map_read_header(fd, name, header, err);
+}
+
+int block_overlay_find_kind(const char *path, struct error *err)
+{
     struct block_map_header header;
+    struct error why = {0};
     if (overlay_mark_exists(path))
         return BLOCK_OVERLAY_NEEDED;
-    int r = block_overlay_map_path(path, name);
+    const int r = block_overlay_read_map(path, &header, &why);
+    if (r == -ENOENT || r == -ENOTDIR)
+        return BLOCK_OVERLAY_NONE;
     if (r < 0)
-        return error_set_errno(err, -r, "disk image '%s'", path);
-    int fd = path_open(name, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
-    if (fd < 0)
-        return fd == -ENOENT || fd == -ENOTDIR ? BLOCK_OVERLAY_NONE
-                                               : error_set_errno(err, -fd, "'%s'", name);
-    r = block_map_read_header(fd, name, &header, err);
-    close(fd);
-    if (r < 0)
-        return r;
+        return error_set(err, -r, "%s", why.message);
     return header.kind == BLOCK_MAP_COPY ? BLOCK_OVERLAY_COPY : BLOCK_OVERLAY_NEEDED;
 }
 
 int block_overlay_check(const char *path, uint64_t size, struct error *err)
 {
-    char name[PATH_MAX];
     struct block_map_header header;
-    if (block_overlay_map_path(path, name) != 0)
-        return 0;
-    auto_close int fd = path_open(name, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
-    int r = fd < 0 ? error_set_errno(err, -fd, "cannot open '%s'", name)
-                   : block_map_read_header(fd, name, &header, err);
+    int r = block_overlay_read_map(path, &header, err);
     if (!r)
         r = block_map_check_size(&header, path, size, err);
     return r ? r : overlay_mark_check(path, &header, err);

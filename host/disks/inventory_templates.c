@@ -131,16 +131,12 @@ static bool templates_is_base_of(const struct stored_template *t, const char *ov
 {
     char path[PATH_MAX];
     struct block_map_header header;
-    struct error ignored = {0};
-    auto_close int map =
-        block_overlay_map_path(overlay, path) ? -1 : regular_file_open(AT_FDCWD, path);
-    if (map < 0 || block_map_read_header(map, path, &header, &ignored) != 0 ||
-        header.kind != BLOCK_MAP_OVERLAY)
+    if (block_overlay_read_map(overlay, &header, NULL) != 0 || header.kind != BLOCK_MAP_OVERLAY)
         return false;
     for (char **file = t->files; file && *file; file++) {
         auto_close int fd = inventory_is_disk_name(*file) ? regular_file_open(t->fd, *file) : -1;
         if (fd >= 0 && snprintf(path, sizeof(path), "%s/%s", t->directory, *file) < PATH_MAX &&
-            block_base_check(fd, path, overlay, &header, &ignored) != -ESTALE)
+            block_base_check(fd, path, overlay, &header, &(struct error){0}) != -ESTALE)
             return true;
     }
     return false;

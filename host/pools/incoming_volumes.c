@@ -23,6 +23,7 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     struct disk_evidence found;
     struct stat st;
     int r = managed_disk_examine_locked(disk->path, lock, &found, err);
+    r = r ?: pool_check_not_base(disk->path, true, err);
     if (r)
         return r;
     if (lstat(disk->path, &st) != 0 && errno == ENOENT) // at most its side files are left

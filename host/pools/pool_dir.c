@@ -14,11 +14,14 @@
 #include "base/files/directory_names.h"
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
+#include "devices/block/block_map.h"
+#include "devices/block/block_overlay.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
 #include "vmm/config/machine_config.h"
+#include "vmm/disks/disk_epoch.h"
 
 // The facts for a volume that ferry has made for a machine which the user has deleted.
 static const struct disk_facts of_deleted_machine = {.made_by_ferry = true, .is_requested = true};
@@ -156,6 +159,34 @@ static bool pool_dir_has(const char *path, const char *suffix)
     struct stat st;
     return snprintf(name, sizeof(name), "%s%s", path, suffix) < (int)sizeof(name) &&
            lstat(name, &st) == 0;
+}
+
+int pool_check_not_base(const char *path, bool only_claimed, struct error *err)
+{
+    const struct file_stamp own = file_stamp_read(path);
+    auto_free char *pool = strndup(path, pool_storage_length(path));
+    auto_free char **names = pool && own.size ? directory_names(AT_FDCWD, pool) : NULL;
+    for (char **name = names; name && *name; name++) {
+        const char *suffix = strrchr(*name, '.');
+        char overlay[PATH_MAX];
+        struct block_map_header map;
+        if (!suffix || strcmp(suffix, ".map") != 0)
+            continue;
+        snprintf(overlay, sizeof(overlay), "%s/%.*s", pool, (int)(suffix - *name), *name);
+        if (block_overlay_read_map(overlay, &map, NULL) != 0 || map.kind != BLOCK_MAP_OVERLAY ||
+            map.base_digest.stamp.inode != own.inode ||
+            map.base_digest.stamp.mtime_ns != own.mtime_ns || access(overlay, F_OK) != 0)
+            continue;
+        struct disk_evidence found;
+        disk_epoch_examine(overlay, &found);
+        if (!only_claimed ||
+            (found.status != DISK_EVIDENCE_UNCLAIMED && found.copy != DISK_COPY_OLD))
+            return error_set(err, EBUSY,
+                             "'%s' is the base image of '%s', which would be destroyed: remove "
+                             "that disk first with `ferry disk rm`",
+                             basename(path), basename(overlay));
+    }
+    return 0;
 }
 
 int pool_delete_volume(const char *path, const struct uuid *machine, const struct disk_facts *facts,

@@ -13,6 +13,7 @@
 #include "host/disks/managed_disks.h"
 #include "host/disks/storage_marker.h"
 #include "host/machines/image_check.h"
+#include "host/pools/pools.h"
 #include "programs/ferry-machine/cluster_clone.h"
 #include "programs/ferry-machine/machine_launch.h"
 #include "programs/ferry-machine/receiver_command.h"
@@ -267,6 +268,9 @@ static int machine_program_check_disks(struct parsed_request *parsed, char state
 {
     struct machine_config *config = &parsed->grants.devices;
     int r = managed_disks_check(config, &parsed->expected, parsed->lease.new_disks, err);
+    for (unsigned i = 0; i < config->disk_count && !r && !parsed->request.offline; i++)
+        if (managed_disk_is_file(&config->disks[i]))
+            r = pool_check_not_base(config->disks[i].path, true, err);
     if (r)
         return r;
     managed_disks_read_identities(config);

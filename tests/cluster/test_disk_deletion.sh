@@ -39,9 +39,12 @@ check "disk rm knows the host's own machines, too" refuses "'local' needs" on 1 
 create gold --host h1 --wait --disk all:1M --disk all:1M && quiet on 1 kill gold
 unused=$(volume gold 0) base=$(volume gold 1)
 require "a machine has an overlay" create thin --host h2 --wait --disk "all:thin.ov,base=all:$base"
-quiet on 1 kill thin && quiet on 1 set thin --remove disk0 && quiet on 1 rm gold --yes
+quiet on 1 kill thin && quiet on 1 set thin --remove disk0
+check "a start doesn't write to the base of a detached overlay" refuses "base image of 'thin.ov'" on 1 start gold
+quiet on 1 rm gold --force --yes
 check "rm deletes an unused volume" await is_gone "$work/all/$unused"
 check "but keeps the base of a detached overlay" ls "$work/all/$base"
+check "and so does disk rm" await refuses "base image of 'thin.ov'" on 1 disk rm "all:$base" --host h1
 quiet on 1 rm thin --yes
 
 truncate -s 1M "$work/image" && printf '\125\252' | dd of="$work/image" bs=1 seek=510 conv=notrunc status=none

@@ -30,14 +30,19 @@ runs_on() { machine_runs_with "$1" ".host == \"$2\" and .deadline == $3"; }
 restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; }
 
 # ---- a file disappears from a pool ----
-reports_iso() { kill -HUP "$(ferryd_pid 2)" && sleep 0.5 && on 1 cluster status 2>&1 | grep "tidied.iso' no longer exists"; }
+reports() { kill -HUP "$(ferryd_pid 2)" && sleep 0.5 && on 1 cluster status 2>&1 | grep "$1"; }
+reports_iso() { reports "tidied.iso' no longer exists"; }
 for pool in shared ssd; do
     cp "$own.2/isos/a.iso" "$work/$pool/tidied.iso"
-    require "a machine has an ISO in the pool '$pool'" create tidied "$guest" --disk $pool:tidied.iso,ro --disk $pool:1M
+    truncate -s 1M "$work/$pool/tidied.base"
+    require "a machine has an ISO in the pool '$pool'" create tidied "$guest" --disk $pool:tidied.iso,ro \
+        --disk $pool:tidied.ov,base=$pool:tidied.base
     mv "$work/$pool/tidied.iso" "$work/$pool/old.iso"
     check "the status reports that it's missing" await reports_iso
     mv "$work/$pool/old.iso" "$work/$pool/tidied.iso"
-    check "until it's back" await not reports_iso
+    check "until it's back" await not reports "can't restart"
+    echo other >"$work/$pool/tidied.base"
+    check "it also reports a replaced base image" await reports "tidied.ov' has a changed base image"
     quiet on 1 rm --force --yes tidied
 done
 

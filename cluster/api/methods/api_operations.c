@@ -205,7 +205,6 @@ static json_t *operation_json(const struct api_call *call, const struct record *
         json_object_set_new(object, "power_cut", json_true());
     if (object && operation->result)
         json_object_set_new(object, "result", json_loads(operation->result, 0, NULL));
-    json_object_del(json_object_get(object, "result"), "rest"); // 0.3.0 has stored the text there
     return object;
 }
 
