@@ -9,6 +9,7 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include "base/files/bounded_read.h"
 #include "base/log.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/machine_internal.h"
@@ -29,15 +30,7 @@ struct machine_lease {
 
 int machine_lease_boot_id(char *out, size_t size)
 {
-    int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return -errno;
-    ssize_t n = read(fd, out, size - 1);
-    int r = n < 0 ? -errno : 0;
-    close(fd);
-    out[n < 0 ? 0 : n] = 0;
-    out[strcspn(out, "\n")] = 0;
-    return r;
+    return bounded_read_line("/proc/sys/kernel/random/boot_id", out, size);
 }
 
 // ---- loss of the lease ----

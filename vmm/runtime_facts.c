@@ -4,18 +4,13 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/files/bounded_read.h"
 #include "base/files/regular_file.h"
 #include "vmm/runtime_dir.h"
 
 static bool runtime_dir_read_boot_id(char *out, size_t size)
 {
-    int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return false;
-    ssize_t n = read(fd, out, size - 1);
-    close(fd);
-    out[n > 0 ? n : 0] = 0;
-    out[strcspn(out, "\n")] = 0;
+    bounded_read_line("/proc/sys/kernel/random/boot_id", out, size);
     return *out;
 }
 

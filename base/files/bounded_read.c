@@ -6,6 +6,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -73,4 +74,11 @@ ssize_t bounded_read_file(char *out, size_t size, const char *format, ...)
     ssize_t n = fd < 0 ? -errno : bounded_read_at(fd, out, size - 1, 0);
     out[n > 0 ? n : 0] = 0;
     return n;
+}
+
+int bounded_read_line(const char *path, char *out, size_t size)
+{
+    const ssize_t n = bounded_read_file(out, size, "%s", path);
+    out[strcspn(out, "\n")] = 0;
+    return n < 0 ? (int)n : 0;
 }

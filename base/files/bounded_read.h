@@ -12,3 +12,5 @@ int bounded_read(int fd, size_t limit, char **text, size_t *length);
 // path. `out` always ends with a zero, and is "" after an error. Returns the length, or -errno.
 ssize_t bounded_read_file(char *out, size_t size, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+// Reads the first line of such a file, without its newline. Returns 0 or -errno.
+int bounded_read_line(const char *path, char *out, size_t size);

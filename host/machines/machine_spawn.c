@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -137,13 +136,10 @@ static struct spawn_document spawn_begin(const struct start_request *request)
 // Returns a descriptor with the request, which a new program inherits, or -errno with a message.
 static int spawn_write_request(const json_t *object, struct error *err)
 {
-    int fd = memfd_create("start request", 0);
-    int r = fd < 0 ? -errno : json_file_write(fd, object);
-    if (!r)
-        lseek(fd, 0, SEEK_SET);
-    if (r && fd >= 0)
-        close(fd);
-    return r ? error_set_errno(err, -r, "writing the start request") : fd;
+    const int fd = json_file_in_memory(object);
+    if (fd >= 0)
+        fcntl(fd, F_SETFD, 0);
+    return fd < 0 ? error_set_errno(err, -fd, "writing the start request") : fd;
 }
 
 // ---- the program ----

@@ -10,6 +10,7 @@
 
 #include "base/clock.h"
 #include "base/control/local_socket.h"
+#include "base/files/bounded_read.h"
 #include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/files/path_links.h"
@@ -91,17 +92,6 @@ static int take_host_lock(struct host_daemon *daemon, struct error *err)
     return 0;
 }
 
-static int daemon_read_word(const char *path, char *out, size_t size)
-{
-    FILE *file = fopen(path, "re");
-    if (!file)
-        return -errno;
-    int r = fgets(out, (int)size, file) ? 0 : -ENODATA;
-    fclose(file);
-    out[strcspn(out, "\n")] = 0;
-    return r;
-}
-
 // Two processes with one identity would both start the host's machines. They may have different
 // runtime directories, so the lock there isn't enough.
 static int lock_identity(struct host_daemon *daemon, const char *path, struct error *err)
@@ -128,7 +118,7 @@ static int obtain_identity(struct host_daemon *daemon, struct error *err)
     char path[PATH_MAX], text[UUID_TEXT_SIZE + 1];
     struct uuid uuid;
     snprintf(path, sizeof(path), "%s/" HOST_IDENTITY_FILE, daemon->options.data);
-    int r = daemon_read_word(path, daemon->identity, sizeof(daemon->identity));
+    int r = bounded_read_line(path, daemon->identity, sizeof(daemon->identity));
     if (r == 0 && uuid_parse(daemon->identity, &uuid) == 0)
         return lock_identity(daemon, path, err);
     if (r != -ENOENT)
@@ -224,8 +214,8 @@ static int daemon_set_up(struct host_daemon *daemon, struct error *err)
     const struct host_daemon_options *o = &daemon->options;
     const char *boot_id = o->boot_id;
     int r = boot_id ? 0
-                    : daemon_read_word("/proc/sys/kernel/random/boot_id", daemon->boot_id,
-                                       sizeof(daemon->boot_id));
+                    : bounded_read_line("/proc/sys/kernel/random/boot_id", daemon->boot_id,
+                                        sizeof(daemon->boot_id));
     if (r)
         return error_set_errno(err, -r, "reading the kernel's boot ID");
     if (boot_id)

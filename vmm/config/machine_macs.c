@@ -16,6 +16,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/files/bounded_read.h"
 #include "base/files/data_dir.h"
 #include "base/files/replace_file.h"
 #include "base/ids.h"
@@ -26,16 +27,6 @@
 enum { SEED_DIGITS = 32 };
 #define SEED_FILE "mac-seed"
 
-static void machine_macs_read_line(const char *path, char *line, size_t size)
-{
-    FILE *file = fopen(path, "re");
-    line[0] = 0;
-    if (file && fgets(line, (int)size, file))
-        line[strcspn(line, "\n")] = 0;
-    if (file)
-        fclose(file);
-}
-
 // Reads the number of the data directory, or makes it. Without a directory, each machine gets
 // another number.
 static void read_seed(char seed[SEED_DIGITS + 1])
@@ -45,7 +36,7 @@ static void read_seed(char seed[SEED_DIGITS + 1])
     bool has_directory = data_dir_path("", directory, NULL) == 0 && data_dir_create(directory) == 0;
     snprintf(path, sizeof(path), "%s/" SEED_FILE, directory);
     if (has_directory)
-        machine_macs_read_line(path, seed, SEED_DIGITS + 1);
+        bounded_read_line(path, seed, SEED_DIGITS + 1);
     if (has_directory && strlen(seed) == SEED_DIGITS)
         return;
     random_bytes(bytes, sizeof(bytes));
@@ -94,7 +85,7 @@ void machine_config_choose_macs(struct machine_config *config)
             continue;
         if (!seed[0]) {
             read_seed(seed);
-            machine_macs_read_line("/etc/machine-id", host, sizeof(host));
+            bounded_read_line("/etc/machine-id", host, sizeof(host));
             const unsigned migrations = machine_macs_count_migrations(config->name);
             int length = snprintf(text, sizeof(text), "%s %s %s", seed, host, config->name);
             if (migrations)

@@ -14,6 +14,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/files/bounded_read.h"
 #include "base/files/free_space.h"
 #include "base/library.h"
 #include "base/optional_features.h"
@@ -59,18 +60,6 @@ static void doctor_find(struct examination *e, enum doctor_verdict verdict, cons
     if (verdict > e->summary->worst)
         e->summary->worst = verdict;
     e->report(&finding, e->opaque);
-}
-
-// Reads the first line of a small file. Returns "" if it cannot be read.
-static const char *read_line(const char *path, char *out, size_t size)
-{
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    ssize_t n = fd < 0 ? 0 : read(fd, out, size - 1);
-    if (fd >= 0)
-        close(fd);
-    out[n > 0 ? n : 0] = 0;
-    out[strcspn(out, "\n")] = 0;
-    return out;
 }
 
 // ---- CPU and kernel ----
@@ -214,7 +203,7 @@ static void examine_halts(struct examination *e, int kvm_fd)
                                         "/sys/module/kvm_amd/parameters/pause_filter_count"};
     char polls[40], loop[40] = "";
     bool can_be_told = ioctl(kvm_fd, KVM_CHECK_EXTENSION, KVM_CAP_HALT_POLL) > 0;
-    read_line("/sys/module/kvm/parameters/halt_poll_ns", polls, sizeof(polls));
+    bounded_read_line("/sys/module/kvm/parameters/halt_poll_ns", polls, sizeof(polls));
     if (*polls && strcmp(polls, "0") != 0)
         doctor_find(
             e, DOCTOR_NOTE, "halts",
@@ -226,7 +215,7 @@ static void examine_halts(struct examination *e, int kvm_fd)
     else
         doctor_find(e, DOCTOR_NOTE, "halts", "", "KVM doesn't poll before a halted vCPU sleeps");
     for (unsigned i = 0; i < 2 && !*loop; i++)
-        read_line(loops[i], loop, sizeof(loop));
+        bounded_read_line(loops[i], loop, sizeof(loop));
     bool exits = *loop && strcmp(loop, "0") != 0;
     doctor_find(e, DOCTOR_NOTE, "spinning",
                 exits ? "a spinning vCPU yields to another vCPU of its machine"
@@ -284,7 +273,7 @@ static void examine_cpu_time(struct examination *e)
 static void examine_huge_pages(struct examination *e)
 {
     char line[100], pages[40];
-    read_line("/sys/kernel/mm/transparent_hugepage/enabled", line, sizeof(line));
+    bounded_read_line("/sys/kernel/mm/transparent_hugepage/enabled", line, sizeof(line));
     if (strstr(line, "[always]") || strstr(line, "[madvise]"))
         doctor_find(e, DOCTOR_GOOD, "huge pages", "guest RAM is backed by 2 MiB pages",
                     "transparent huge pages: %s", line);
@@ -292,7 +281,8 @@ static void examine_huge_pages(struct examination *e)
         doctor_find(e, DOCTOR_NOTE, "huge pages",
                     "guest RAM is backed by 4 KiB pages, which costs speed",
                     "transparent huge pages: %s", *line ? line : "none");
-    read_line("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages", pages, sizeof(pages));
+    bounded_read_line("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages", pages,
+                      sizeof(pages));
     if (*pages && strcmp(pages, "0") != 0)
         doctor_find(e, DOCTOR_NOTE, "hugetlb", "", "%s pages of 2 MiB are reserved", pages);
 }
@@ -301,7 +291,7 @@ static void examine_cgroups(struct examination *e)
 {
     char controllers[200];
     struct stat st;
-    read_line("/sys/fs/cgroup/cgroup.controllers", controllers, sizeof(controllers));
+    bounded_read_line("/sys/fs/cgroup/cgroup.controllers", controllers, sizeof(controllers));
     if (strstr(controllers, "cpu"))
         doctor_find(e, DOCTOR_GOOD, "cgroups", "", "version 2: %s", controllers);
     else if (stat("/sys/fs/cgroup/cpu/cpu.shares", &st) == 0)
