@@ -106,6 +106,12 @@ fill() {
     head -c 1000000 /dev/urandom | etcdctl_all put /other/data >/dev/null
     etcdctl_all alarm list | grep -q NOSPACE
 }
+is_nearly_full() {
+    head -c 500000 /dev/urandom | etcdctl_all put /other/data >/dev/null
+    etcdctl_all endpoint status -w json | jq -e 'any(.Status.dbSize > 12000000)'
+}
+require "etcd approaches its quota" await is_nearly_full
+check "the status warns before it's full" await status_says "% of its space quota"
 check "etcd's space is used up" await fill
 check "the status says so" await status_says "its space is used up, so it refuses changes"
 revision() {

@@ -85,7 +85,7 @@ start_etcd() {
         ssh "$host" systemd-run --working-directory="$PWD" etcd --name "$host" --data-dir /var/lib/etcd \
             --listen-client-urls https://0.0.0.0:2379 --advertise-client-urls "https://$host:2379" \
             --listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls "http://10.0.0.${host#host}:2380" \
-            --initial-cluster "${members#,}" --election-timeout 3000 \
+            --initial-cluster "${members#,}" --election-timeout 3000 --auto-compaction-retention 1h \
             --cert-file "$host.pem" --key-file "$host.key" --trusted-ca-file ca.pem
     done
     await etcdctl --endpoints "https://$1:2379" --cacert ca.pem --cert "$1.pem" --key "$1.key" endpoint health

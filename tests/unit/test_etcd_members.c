@@ -82,6 +82,28 @@ START_TEST(test_a_member_that_lags)
 }
 END_TEST
 
+START_TEST(test_quota)
+{
+    static const struct {
+        const char *metrics, *problem;
+    } cases[] = {
+        {NULL, "75% of the default space quota"},
+        {"# TYPE etcd_server_quota_backend_bytes gauge\netcd_server_quota_backend_bytes 2e+09\n",
+         "81% of its space quota"},
+        {"\netcd_server_quota_backend_bytes 8.589934592e+09\n", NULL},
+        {"\netcd_server_quota_backend_bytes -1\n", NULL},
+    };
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct etcd_member member = {0};
+        json_auto_t *metrics = json_string(cases[i].metrics);
+        take(&member, "{\"dbSize\": \"1610612736\"}");
+        etcd_member_take_metrics(&member, &(struct etcd_result){.answer = metrics});
+        has(etcd_members_list(&member, 1), 0, "voter", true, cases[i].problem);
+        json_decref(member.text);
+    }
+}
+END_TEST
+
 START_TEST(test_codes_of_sentences)
 {
     static const struct {
@@ -110,6 +132,7 @@ int main(void)
     tcase_add_test(tests, test_answers);
     tcase_add_test(tests, test_no_answer);
     tcase_add_test(tests, test_a_member_that_lags);
+    tcase_add_test(tests, test_quota);
     tcase_add_test(tests, test_codes_of_sentences);
     suite_add_tcase(suite, tests);
     return run_suite(suite);

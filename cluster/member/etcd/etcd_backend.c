@@ -29,7 +29,8 @@ enum {
     CONTACT_SECONDS = 3,   // time without an answer until etcd counts as lost
     REFUSAL_SECONDS = 60,  // between two reports of a refused change
     SAVE_SECONDS = 10,     // between two saves of the last revision
-    DESCRIBE_SECONDS = 10, // between two checks of etcd's members
+    DESCRIBE_SECONDS = 5,  // between two checks of etcd's members
+    CHECKS_PER_QUOTA = 60, // the metrics are large, and the quota only changes when etcd restarts
     // Limit of concurrent writes to etcd, each of which needs a connection. With the writes of
     // 1,000 hosts at once, a busy etcd wouldn't answer any in time.
     WRITES_AT_ONCE = 32,
@@ -58,6 +59,7 @@ struct writing {
 struct description {
     struct member *member;
     unsigned endpoint;
+    unsigned responses; // since the last failed check
 };
 
 struct etcd_store {
@@ -624,10 +626,21 @@ static void save_revision(struct member *member)
 
 // ---- etcd's own members ----
 
-static void described(void *context, const struct etcd_result *result)
+static void etcd_backend_take_metrics(void *context, const struct etcd_result *result)
 {
     const struct description *one = context;
+    etcd_member_take_metrics(&one->member->etcd->members[one->endpoint], result);
+}
+
+static void described(void *context, const struct etcd_result *result)
+{
+    struct description *one = context;
     struct etcd_store *store = one->member->etcd;
+    if (!result->answer)
+        one->responses = 0;
+    else if (one->responses++ % CHECKS_PER_QUOTA == 0)
+        (void)etcd_call_at(store->etcd, one->endpoint, ETCD_METRICS, json_object(), WRITE_NS,
+                           etcd_backend_take_metrics, one);
     etcd_member_take(&store->members[one->endpoint], store->file.options.endpoints[one->endpoint],
                      result);
 }

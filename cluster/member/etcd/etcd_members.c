@@ -1,6 +1,13 @@
 #include "cluster/member/etcd/etcd_members.h"
 
+#include <stdlib.h>
+#include <string.h>
+
 #include "base/json_fields.h"
+#include "base/units.h"
+
+// With three idle hosts, the rest of the default quota lasts for about ten days.
+static const double QUOTA_WARNING = 0.7, DEFAULT_QUOTA = 2.0 * (1 << 30);
 
 // Says what an operator has to do about an alarm or another error of etcd.
 static json_t *problem_of(const char *error)
@@ -38,6 +45,7 @@ void etcd_member_take(struct etcd_member *member, const char *endpoint,
     const json_t *answer = result->answer;
     uint64_t id = etcd_number(json_object_get(answer, "header"), "member_id");
     member->index = etcd_number(answer, "raftIndex");
+    member->size = etcd_number(answer, "dbSize");
     json_decref(member->text);
     member->text = json_from_fields((struct json_field[]){
         {"name", json_string(endpoint)},
@@ -46,6 +54,28 @@ void etcd_member_take(struct etcd_member *member, const char *endpoint,
         {"problems", problems_of(result)},
         {NULL, NULL},
     });
+}
+
+void etcd_member_take_metrics(struct etcd_member *member, const struct etcd_result *result)
+{
+    static const char metric[] = "\netcd_server_quota_backend_bytes ";
+    const char *line = strstr(json_string_value(result->answer) ?: "", metric);
+    if (line)
+        member->quota = strtod(line + strlen(metric), NULL);
+}
+
+static void etcd_member_warn_of_quota(const struct etcd_member *member, json_t *problems)
+{
+    const double used = (double)member->size / (member->quota ?: DEFAULT_QUOTA);
+    char size[32];
+    if (used >= QUOTA_WARNING && !json_array_size(problems))
+        json_array_append_new(
+            problems,
+            json_sprintf("its database uses %s, which is %.0f%% of %s space quota, and etcd "
+                         "rejects all changes once it's full: turn on --auto-compaction-retention, "
+                         "then compact and defragment it (docs/guide/etcd.md)",
+                         units_format_size(member->size, size, sizeof(size)), 100 * used,
+                         member->quota ? "its" : "the default"));
 }
 
 json_t *etcd_members_list(const struct etcd_member *members, unsigned count)
@@ -58,6 +88,7 @@ json_t *etcd_members_list(const struct etcd_member *members, unsigned count)
     for (unsigned i = 0; i < count; i++) {
         uint64_t behind = newest - members[i].index;
         json_t *text = json_deep_copy(members[i].text);
+        etcd_member_warn_of_quota(&members[i], json_object_get(text, "problems"));
         if (members[i].index && behind > ETCD_MEMBER_LAG)
             json_array_append_new(json_object_get(text, "problems"),
                                   json_sprintf("it is %lu changes behind", behind));

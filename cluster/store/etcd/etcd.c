@@ -194,7 +194,9 @@ static void send_call(struct etcd_call *call)
     const struct etcd_options *o = &etcd->options;
     char url[ETCD_URL_SIZE + 64], *header;
     call->used = call->endpoint == ANY_ENDPOINT ? etcd->endpoint : call->endpoint;
-    snprintf(url, sizeof(url), "%s/v3/%s", o->endpoints[call->used], call->method);
+    const bool is_metrics = strcmp(call->method, ETCD_METRICS) == 0;
+    snprintf(url, sizeof(url), "%s/%s%s", o->endpoints[call->used], is_metrics ? "" : "v3/",
+             call->method);
     call->headers = curl_library.curl_slist_append(NULL, "Content-Type: application/json");
     call->headers = curl_library.curl_slist_append(call->headers, "Expect:"); // don't wait for it
     if (etcd->token && asprintf(&header, "Authorization: %s", etcd->token) >= 0) {
@@ -213,7 +215,7 @@ static void send_call(struct etcd_call *call)
     SET(HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1);
     SET(SSL_ENABLE_ALPN, 0L); // etcd offers only HTTP/2 there, but speaks both
     SET(QUICK_EXIT, 1L);      // never wait for the thread that looks up a name
-    SET(POST, 1L);
+    SET(POST, (long)!is_metrics);
     SET(POSTFIELDSIZE, (long)strlen(call->body));
     SET(READFUNCTION, give);
     SET(READDATA, call);
@@ -458,11 +460,21 @@ static void take_error(struct etcd_call *call, long status, const json_t *answer
 static void etcd_take_end(struct etcd_call *call, CURLcode code)
 {
     long status = 0;
+    curl_library.curl_easy_getinfo(call->curl, CURLINFO_RESPONSE_CODE, &status);
+    if (strcmp(call->method, ETCD_METRICS) == 0) { // a failure is no reason to leave the endpoint
+        json_auto_t *text = code == CURLE_OK && status == 200
+                                ? json_stringn((const char *)call->in.data, call->in.length)
+                                : NULL;
+        const struct etcd_result result = {.outcome = text ? ETCD_DONE : ETCD_REFUSED,
+                                           .message = "etcd's metrics are unavailable",
+                                           .answer = text};
+        etcd_finish(call, &result);
+        return;
+    }
     if (code != CURLE_OK) {
         take_failure(call, code);
         return;
     }
-    curl_library.curl_easy_getinfo(call->curl, CURLINFO_RESPONSE_CODE, &status);
     json_auto_t *answer = json_loadb((const char *)call->in.data, call->in.length, 0, NULL);
     if (status == 200 && answer && !call->stream) {
         const struct etcd_result result = {.outcome = ETCD_DONE, .answer = answer};

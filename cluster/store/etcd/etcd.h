@@ -13,6 +13,9 @@
 
 enum { ETCD_ENDPOINTS_MAX = 16, ETCD_URL_SIZE = 300 };
 
+// A method outside the gateway. Its answer is a string in the Prometheus text format.
+#define ETCD_METRICS "metrics"
+
 struct etcd_options {
     unsigned endpoint_count;
     char endpoints[ETCD_ENDPOINTS_MAX][ETCD_URL_SIZE]; // "https://HOST:PORT"
