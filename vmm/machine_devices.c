@@ -197,6 +197,7 @@ static int create_disk_device(struct machine *m, unsigned index, struct block_ba
     struct virtio_blk_options config = {.backend = connected,
                                         .serial = *disk->serial ? disk->serial : NULL,
                                         .queues = m->config.cpus,
+                                        .write_through = disk->cache == BLOCK_CACHE_WRITETHROUGH,
                                         .limits = disk->limits};
     int rc = connected ? 0 : create_backend(m, index, &config.backend, err);
     if (rc < 0)

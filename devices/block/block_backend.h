@@ -8,9 +8,12 @@
 // nothing is in flight. There are three exceptions: after a lost lease, requests that were not
 // passed to the host are held until the lease is reinstated and kick is called. Without a
 // connection to its server, a disk holds its requests until there is one again and kick was called.
-// Writes for which the host has no space are held until a later kick or drain finds some.
+// The same applies while that server has no space for writes that it has already acknowledged.
+//
+// A request that runs out of space fails, and virtio-blk submits it again later.
 #pragma once
 
+#include <errno.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <sys/uio.h>
@@ -49,6 +52,8 @@ struct block_request {
     unsigned iov_count;
     bool may_unmap; // write zeroes may free the storage
     int result;     // at completion: 0 or -errno
+    // Set by the backend if a flush failed without dropping data, so that it's safe to retry.
+    bool kept_data;
     // For the backend, while it owns the request.
     struct block_request *next;
     uint64_t progress;
@@ -58,6 +63,12 @@ struct block_request {
     struct overlay_split *split;
     bool fresh;
 };
+
+// Whether `result` (0 or -errno) reports a full file system or an exceeded quota.
+static inline bool block_is_out_of_space(int result)
+{
+    return result == -ENOSPC || result == -EDQUOT;
+}
 
 // The offsets of the last writes. At these offsets a disk differs from an older copy of it.
 enum { BLOCK_TRAIL = 32 };
@@ -113,7 +124,7 @@ struct block_backend {
     bool can_discard, can_write_zeroes;
     bool holding; // after drain: requests are held, or writes that its server may still lose
     int unsaved;  // after drain: 0, or -errno if the backend could not store its own data
-    int lacking;  // after drain: 0, or -ENOSPC or -EDQUOT if writes wait for space on the host
+    int lacking;  // set by the user after drain: -ENOSPC or -EDQUOT while waiting for space, or 0
     // Called on the I/O thread when writes begin to wait for space. Set by the user before attach.
     // NULL: such writes fail.
     void (*no_space)(void *opaque);
@@ -138,9 +149,10 @@ struct block_backend {
 struct block_rings;
 
 enum block_cache {
-    BLOCK_CACHE_WRITEBACK, // through the host's page cache, a flush is an fdatasync
-    BLOCK_CACHE_NONE,      // O_DIRECT, and a flush is an fdatasync
-    BLOCK_CACHE_UNSAFE,    // a flush does nothing: for data that may be lost
+    BLOCK_CACHE_WRITEBACK,    // through the host's page cache, a flush is an fdatasync
+    BLOCK_CACHE_NONE,         // O_DIRECT, and a flush is an fdatasync
+    BLOCK_CACHE_UNSAFE,       // a flush does nothing: for data that may be lost
+    BLOCK_CACHE_WRITETHROUGH, // like writeback, but virtio-blk flushes after every write
 };
 
 enum block_engine {

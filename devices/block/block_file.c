@@ -32,38 +32,9 @@ static void note_write(struct block_file *f, const struct block_request *request
         execution_trace_begin(f->backend.trace, clock_boottime_ns());
 }
 
-// A failed sync is not repeated, because the kernel may have dropped the data.
-bool block_file_wait_for_space(struct block_file *f, struct block_request *request, int result)
-{
-    if ((result != -ENOSPC && result != -EDQUOT) || !f->backend.no_space ||
-        request->operation == BLOCK_READ || request->operation == BLOCK_FLUSH)
-        return false;
-    if (f->backend.trace)
-        execution_trace_end(f->backend.trace, clock_boottime_ns());
-    request->next = f->held;
-    f->held = request;
-    f->lacking = result;
-    f->backend.no_space(f->backend.no_space_opaque);
-    return true;
-}
-
-void block_file_cancel_held(struct block_file *f)
-{
-    struct block_request *list = f->held;
-    f->held = NULL;
-    f->lacking = 0;
-    while (list) {
-        struct block_request *request = list;
-        list = request->next;
-        request->result = -ECANCELED;
-        f->backend.completed(f->backend.opaque, request);
-    }
-}
-
 void block_file_release(struct block_file *f)
 {
-    f->lacking = 0;
-    while (f->held && !f->lacking && block_file_may_submit(f)) {
+    while (f->held && block_file_may_submit(f)) {
         struct block_request *request = f->held;
         f->held = request->next;
         note_write(f, request);
@@ -403,8 +374,6 @@ static int run(struct block_file *f, struct block_request *request)
 int block_file_run(struct block_file *f, struct block_request *request)
 {
     int rc = run(f, request);
-    if (block_file_wait_for_space(f, request, rc))
-        return BLOCK_FILE_HELD;
     if (rc == BLOCK_FILE_HELD) {
         request->next = f->held; // in any order: the guest waits for all of them
         f->held = request;
@@ -470,16 +439,6 @@ static void sync_drain(struct block_backend *backend)
     struct block_file *f = block_file_from_backend(backend);
     block_file_release(f);
     backend->holding = f->held != NULL;
-    backend->lacking = f->lacking;
-}
-
-static void sync_cancel(struct block_backend *backend)
-{
-    sync_drain(backend);
-    while (backend->lacking) { // an overlay may go on with further requests
-        block_file_cancel_held(block_file_from_backend(backend));
-        sync_drain(backend);
-    }
 }
 
 // Reads size and block sizes of the storage.
@@ -542,7 +501,6 @@ static const struct block_backend_ops sync_ops = {
     .submit = sync_submit,
     .kick = sync_kick,
     .drain = sync_drain,
-    .cancel = sync_cancel,
     .refresh = block_file_refresh,
     .find = block_file_find,
     .sync = block_file_sync,

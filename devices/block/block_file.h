@@ -21,9 +21,8 @@ struct block_file {
     uint32_t sector_size;      // the requested size; 0: as the image has it
     uint32_t direct_alignment; // for buffers, offsets and lengths with O_DIRECT; else 1
     struct block_uring *uring; // NULL with the synchronous engine
-    // Started, but not finished, because the lease was lost or the host has no space.
+    // Started, but not finished, because the lease was lost.
     struct block_request *held;
-    int lacking; // -ENOSPC or -EDQUOT since the last attempt to write what is held; else 0
 
     // The kernel reports a failed write-back only to the first flush of an open file.
     pthread_mutex_t sync_lock; // allows one block_file_sync() at a time
@@ -37,8 +36,7 @@ int block_file_check(struct block_file *file, struct block_request *request);
 // Whether requests may be passed to the host now, which needs a valid lease.
 bool block_file_may_submit(struct block_file *file);
 // Runs the request on this thread from request->progress on, and returns its result.
-// BLOCK_FILE_HELD if the lease was lost before the end, or if there is no space: then file->held
-// keeps the request.
+// BLOCK_FILE_HELD if the lease was lost before the end: then file->held keeps the request.
 enum { BLOCK_FILE_HELD = 1 };
 int block_file_run(struct block_file *file, struct block_request *request);
 // Whether O_DIRECT accepts the request as it is. Always true without O_DIRECT.
@@ -54,13 +52,8 @@ int block_file_fallocate_mode(const struct block_request *request);
 bool block_file_lacks_fallocate(const struct block_request *request, int result);
 // Advances the request by the transferred bytes; 0, or -EIO if there were none.
 int block_file_advance(struct block_request *request, ssize_t bytes);
-// Restarts the held requests. Stops at the first one for which there is no space.
+// Restarts the held requests.
 void block_file_release(struct block_file *file);
-// Holds a request that has failed with `result` if it may wait for space on the host. Data that it
-// has already written stays written. Returns whether the request is held.
-bool block_file_wait_for_space(struct block_file *file, struct block_request *request, int result);
-// Completes the held requests with -ECANCELED. Nothing is in flight.
-void block_file_cancel_held(struct block_file *file);
 // Reports the completion to the user of the backend.
 void block_file_complete(struct block_file *file, struct block_request *request, int result);
 // Call it when the host has reported a flush of the guest as successful. Returns the result for the

@@ -126,9 +126,8 @@ static void nbd_become_ready(struct block_nbd *n)
     n->phase = NBD_READY;
     n->given_up = false;
     nbd_set_timer(n, 0);
-    if (!n->is_closed)
+    if (connection_state_set(&n->connection, NULL) && !n->is_closed)
         log_info("disk '%s': connected again", n->address);
-    connection_state_set(&n->connection, NULL);
 }
 
 // Why the connection can't be used any longer, or NULL.
@@ -292,6 +291,11 @@ static void nbd_submit(struct block_backend *backend, struct block_request *requ
 static void nbd_kick(struct block_backend *backend)
 {
     struct block_nbd *n = nbd_from_backend(backend);
+    if (n->is_full && !n->in_flight && !n->flushing && !n->unflushed.being_repeated) {
+        n->is_full = false;
+        n->phase = NBD_REPEATING;
+        unflushed_repeat(&n->unflushed);
+    }
     n->paused = false;
     if (n->waiting || n->ending || n->phase == NBD_REPEATING)
         advance_and_settle(n);
@@ -328,6 +332,7 @@ static void nbd_drain(struct block_backend *backend)
     n->draining = false;
     n->paused = true;
     backend->holding = n->waiting || n->unflushed.first || n->flush_error;
+    backend->unsaved = n->is_full ? -ENOSPC : 0;
 }
 
 static void nbd_cancel(struct block_backend *backend)

@@ -31,6 +31,7 @@ struct nbd_request {
     int error;                     // of any command: 0 or -errno
     bool unanswered;               // the connection ended before a command's answer
     bool flush_after;              // a write without a copy: it completes after a flush
+    bool is_flushing;              // its current command is a flush
     uint64_t covered;              // the number of the last write that its flush covers
     uint8_t *bounce;
     struct unflushed_write *copy;
@@ -68,6 +69,9 @@ struct block_nbd {
     bool flushing; // ferry's own flush is under way
     uint64_t own_covered;
     int flush_error; // of ferry's own flush, or of a repeated write: the guest's next flush fails
+    // A flush or a repeated write ran out of space, so the server may have dropped any unflushed
+    // write. Requests wait until a kick has sent all copies again.
+    bool is_full;
 
     bool is_closed;  // the helper has no server for the file, until BLOCK_NBD_OPEN
     uint32_t serial; // of the last command

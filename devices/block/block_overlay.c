@@ -400,6 +400,7 @@ static void complete_all(struct block_overlay *o, struct block_request *list, in
     while (list) {
         struct block_request *request = list;
         list = request->next;
+        request->kept_data = !o->failed;
         overlay_complete(o, request, result);
     }
 }
@@ -553,8 +554,6 @@ static int overlay_attach(struct block_backend *backend, struct io_thread *threa
 {
     struct block_overlay *o = overlay_from_backend(backend);
     o->files->lease = backend->lease;
-    o->files->no_space = backend->no_space;
-    o->files->no_space_opaque = backend->no_space_opaque;
     return o->files->ops->attach(o->files, thread);
 }
 
@@ -577,19 +576,10 @@ static void overlay_drain(struct block_backend *backend)
         o->files->ops->drain(o->files);
     }
     backend->holding = o->files->holding;
-    backend->lacking = o->files->lacking;
     backend->unsaved = o->failed                        ? -EIO
                        : !block_map_is_unsaved(&o->map) ? 0
                        : o->save_error                  ? o->save_error
                                                         : -EIO;
-}
-
-static void overlay_cancel(struct block_backend *backend)
-{
-    struct block_overlay *o = overlay_from_backend(backend);
-    if (o->files->ops->cancel)
-        o->files->ops->cancel(o->files);
-    overlay_drain(backend);
 }
 
 static void overlay_detach(struct block_backend *backend)
@@ -614,7 +604,7 @@ static int overlay_refresh(struct block_backend *backend)
 {
     struct block_overlay *o = overlay_from_backend(backend);
     overlay_drain(backend);
-    if (backend->holding)
+    if (backend->holding || block_is_out_of_space(backend->unsaved))
         return -EBUSY;
     int r = o->files->ops->refresh(o->files);
     if (r == 0 && o->files->size < backend->size)
@@ -679,7 +669,6 @@ static const struct block_backend_ops overlay_ops = {
     .submit = overlay_submit,
     .kick = overlay_kick,
     .drain = overlay_drain,
-    .cancel = overlay_cancel,
     .refresh = overlay_refresh,
     .reload = overlay_reload,
     .find = overlay_find,

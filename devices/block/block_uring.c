@@ -135,8 +135,6 @@ static void uring_finish(struct block_file *f, struct block_request *request, in
         uring_begin(f, request);
         return;
     }
-    if (block_file_wait_for_space(f, request, result))
-        return;
     if (request->operation == BLOCK_DISCARD && block_file_lacks_fallocate(request, result))
         result = 0; // only a hint, which this file system does not support
     block_file_complete(f, request, result < 0 ? result : 0);
@@ -228,7 +226,7 @@ static void uring_drain(struct block_backend *backend)
     uring_start_waiting(f);
     while (u->in_flight > 0 || u->waiting) {
         struct io_uring_cqe *cqe;
-        if (u->in_flight == 0 && (f->lacking || !block_file_may_submit(f)))
+        if (u->in_flight == 0 && !block_file_may_submit(f))
             break;
         if (u->in_flight == 0)
             uring_start_waiting(f); // the lease was reinstated in this moment
@@ -241,17 +239,6 @@ static void uring_drain(struct block_backend *backend)
         uring_reap(f);
     }
     backend->holding = u->in_flight > 0 || u->waiting || f->held;
-    backend->lacking = f->lacking;
-}
-
-static void uring_cancel(struct block_backend *backend)
-{
-    struct block_file *f = uring_from_backend(backend);
-    uring_drain(backend);
-    while (backend->lacking && f->uring->in_flight == 0) { // requests that waited come next
-        block_file_cancel_held(f);
-        uring_drain(backend);
-    }
 }
 
 static int uring_attach(struct block_backend *backend, struct io_thread *thread)
@@ -285,7 +272,6 @@ static const struct block_backend_ops block_uring_ops = {
     .submit = uring_submit,
     .kick = uring_kick,
     .drain = uring_drain,
-    .cancel = uring_cancel,
     .refresh = block_file_refresh,
     .find = block_file_find,
     .sync = block_file_sync,

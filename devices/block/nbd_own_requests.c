@@ -80,7 +80,9 @@ static void own_request_run(void *opaque)
     const uint64_t end = clock_monotonic_ns() + limit_ms * NSEC_PER_MSEC;
     const bool writes = own->operation == OWN_WRITE || own->operation == OWN_ZERO;
     own->error = -ENOTCONN;
-    if (n->phase != NBD_READY ||
+    if (n->is_full) // the server may have dropped the guest's latest writes
+        own->error = -ENOSPC;
+    if (n->phase != NBD_READY || n->is_full ||
         ((writes || own->operation == OWN_FLUSH) && n->own_writes == NBD_OWN_LOST) ||
         own_request_send(own) < 0)
         return;
@@ -165,7 +167,7 @@ static void own_sync_advance(void *opaque)
     struct own_sync *sync = opaque;
     struct block_nbd *n = sync->nbd;
     sync->last = sync->last ?: n->unflushed.answered;
-    sync->result = n->flush_error;
+    sync->result = n->is_full ? -ENOSPC : n->flush_error;
     if (n->flush_error || !n->unflushed.first || n->unflushed.first->number > sync->last ||
         !nbd_may_send(n))
         return;
@@ -246,7 +248,7 @@ static int own_command_exchange(struct block_nbd *n, const struct block_nbd_requ
 
 static int own_command_await_server(struct block_nbd *n, uint64_t end, struct error *err)
 {
-    while (n->handle && n->phase != NBD_READY)
+    while (n->handle && n->phase != NBD_READY && !n->is_full)
         nbd_wait_for_answers(n, end);
     n->is_closed = false;
     return n->handle ? 0 : error_set(err, ENOTCONN, "its new server can't be used");

@@ -22,7 +22,7 @@ static bool has_lease(const struct block_nbd *n)
 
 bool nbd_may_send(const struct block_nbd *n)
 {
-    return n->phase == NBD_READY && !n->ending && has_lease(n);
+    return n->phase == NBD_READY && !n->ending && !n->is_full && has_lease(n);
 }
 
 static bool writes(const struct block_request *request)
@@ -40,10 +40,21 @@ static bool nbd_requests_is_answer(struct block_nbd *n, int error)
     return error != ENOTCONN && error != ESHUTDOWN;
 }
 
+// Takes the outcome of a flush or a repeated write. Returns whether the copies are still needed.
+static bool nbd_requests_note_space(struct block_nbd *n, int error)
+{
+    if (error == ENOSPC && n->backend.no_space) {
+        n->is_full = true;
+        n->backend.no_space(n->backend.no_space_opaque);
+    }
+    return n->is_full;
+}
+
 static int nbd_requests_command_ended(void *opaque, int *error)
 {
     struct nbd_request *r = opaque;
-    if (!nbd_requests_is_answer(r->nbd, *error))
+    if (!nbd_requests_is_answer(r->nbd, *error) ||
+        (r->is_flushing && nbd_requests_note_space(r->nbd, *error)))
         r->unanswered = true;
     else if (*error)
         r->error = -*error;
@@ -56,7 +67,7 @@ static int own_flush_ended(void *opaque, int *error)
 {
     struct block_nbd *n = opaque;
     n->flushing = false;
-    if (!nbd_requests_is_answer(n, *error))
+    if (!nbd_requests_is_answer(n, *error) || nbd_requests_note_space(n, *error))
         return 1;
     if (*error)
         n->flush_error = -*error;
@@ -70,7 +81,7 @@ static int repeat_ended(void *opaque, int *error)
     struct block_nbd *n = write->owner;
     if (!nbd_requests_is_answer(n, *error))
         return 1;
-    if (*error)
+    if (*error && !nbd_requests_note_space(n, *error))
         n->flush_error = -*error;
     unflushed_repeated(&n->unflushed, write);
     return 1;
@@ -167,6 +178,7 @@ static void nbd_requests_begin_flush(struct nbd_request *r)
     n->flush_error = 0;
     if (r->error < 0)
         return;
+    r->is_flushing = true;
     r->covered = n->unflushed.answered;
     note(r, nbd_library.nbd_aio_flush(n->handle, ended(r), 0));
 }
@@ -232,7 +244,7 @@ static void nbd_requests_begin(struct nbd_request *r, void (*send)(struct nbd_re
     r->commands = 1; // so that it doesn't end before its last command was sent
     r->error = 0;
     r->covered = 0;
-    r->unanswered = false;
+    r->unanswered = r->is_flushing = false;
     r->nbd->in_flight++;
     send(r);
     if (--r->commands == 0)
@@ -321,7 +333,7 @@ static void handle_ended(struct nbd_request *r)
 {
     struct block_nbd *n = r->nbd;
     n->in_flight--;
-    if (r->unanswered) { // it waits for the next connection
+    if (r->unanswered) { // it waits for the next connection, or for space
         unflushed_free(&n->unflushed, r->copy);
         r->copy = NULL;
         enqueue(r);
@@ -381,7 +393,7 @@ void nbd_requests_add(struct block_nbd *n, struct block_request *request)
 
 void nbd_requests_disconnected(struct block_nbd *n)
 {
-    n->flushing = false;
+    n->flushing = n->is_full = false;
     unflushed_repeat(&n->unflushed);
     for (unsigned i = 0; i < NBD_IN_FLIGHT_LIMIT; i++) {
         struct nbd_request *r = &n->requests[i];
@@ -408,7 +420,7 @@ bool nbd_requests_repeat(struct block_nbd *n)
         n->flush_error = -EIO;
         unflushed_repeated(&n->unflushed, write);
     }
-    return !n->ending && unflushed_is_repeated(&n->unflushed);
+    return !n->ending && !n->is_full && unflushed_is_repeated(&n->unflushed);
 }
 
 void nbd_requests_free(struct block_nbd *n)

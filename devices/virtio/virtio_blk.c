@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <inttypes.h>
 #include <linux/virtio_blk.h>
+#include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -35,26 +36,15 @@ enum {
     HEADER_SIZE = 16,
     RANGE_SIZE = 16, // struct virtio_blk_discard_write_zeroes
 
-    // Device configuration (5.2.4).
-    CONFIG_CAPACITY = 0,
-    CONFIG_SEG_MAX = 12,
-    CONFIG_BLK_SIZE = 20,
-    CONFIG_PHYSICAL_EXPONENT = 24,
-    CONFIG_MIN_IO_SIZE = 26,
-    CONFIG_QUEUES = 34,
-    CONFIG_MAX_DISCARD = 36,
-    CONFIG_MAX_DISCARD_SEG = 40,
-    CONFIG_DISCARD_ALIGNMENT = 44,
-    CONFIG_MAX_WRITE_ZEROES = 48,
-    CONFIG_MAX_WRITE_ZEROES_SEG = 52,
-    CONFIG_WRITE_ZEROES_MAY_UNMAP = 56,
-    CONFIG_SIZE = 60,
+    CONFIG_SIZE = 60, // of the device configuration (5.2.4)
 
     // The largest number of sectors in one such request. A file system can deallocate any length
     // quickly. Zeroes may have to be written, so those requests are limited to 32 MiB.
     DISCARD_SECTORS = 1 << 22,
     WRITE_ZEROES_SECTORS = 1 << 16,
 };
+
+#define CONFIG(field) offsetof(struct virtio_blk_config, field)
 
 #define ERRORS_APART_NS (10 * NSEC_PER_SEC)
 #define RECOVERY_NS     (5 * NSEC_PER_SEC) // without errors, before a failing disk counts as working
@@ -70,9 +60,10 @@ enum {
 
 struct blk_request {
     struct block_request block; // first: completions get back from here
-    struct blk_request *next_free;
+    struct blk_request *next;   // in the free list, or among the requests that share a flush
+    struct blk_request *next_held;
     struct virtio_queue *queue;
-    _Atomic uint64_t started; // when the backend received it, in ns; 0 once it has completed
+    _Atomic uint64_t started; // when the device received it, in ns; 0 once it has completed
     uint32_t type;
     uint32_t written; // bytes of data for the guest, if the request succeeded
     uint32_t weight;  // its share of virtio_blk.bytes_in_flight
@@ -90,6 +81,10 @@ struct virtio_blk {
     struct blk_request *requests, *free;
     atomic_uint fresh;
     uint64_t bytes_in_flight;
+    struct blk_request *held; // waiting for free space
+    bool write_through;
+    struct blk_request *flushing, *unflushed; // served by the current flush, and by the next one
+    uint64_t flush_failed_ns;
     struct latency latencies[VIRTIO_BLK_FLUSHES + 1];
     bool starved; // chains wait in a queue because the limit of bytes or requests was reached
     // How long to poll for new requests, and since when there are none.
@@ -117,7 +112,7 @@ static struct blk_request *blk_take_request(struct virtio_blk *blk)
 {
     struct blk_request *r = blk->free;
     if (r)
-        blk->free = r->next_free;
+        blk->free = r->next;
     else if (blk->fresh < REQUESTS)
         r = &blk->requests[blk->fresh++];
     return r;
@@ -125,7 +120,7 @@ static struct blk_request *blk_take_request(struct virtio_blk *blk)
 
 static void free_request(struct virtio_blk *blk, struct blk_request *r)
 {
-    r->next_free = blk->free;
+    r->next = blk->free;
     blk->free = r;
 }
 
@@ -144,6 +139,7 @@ static void blk_finish(struct virtio_blk *blk, struct blk_request *r, uint8_t st
     virtqueue_push_head(ring, r->chain.head, data == in_bytes - 1 ? in_bytes : data);
     if (status == VIRTIO_BLK_S_OK)
         virtio_queue_count_bytes(r->queue, r->block.length);
+    atomic_store_explicit(&r->started, 0, memory_order_relaxed);
     free_request(blk, r);
 }
 
@@ -157,15 +153,13 @@ static enum virtio_blk_latency latency_kind(uint32_t type)
 static void virtio_blk_submit(struct virtio_blk *blk, struct blk_request *r,
                               enum block_operation operation)
 {
+    const bool reads = operation == BLOCK_READ;
     r->block.operation = operation;
-    if (operation == BLOCK_WRITE || operation == BLOCK_WRITE_ZEROES) {
-        block_trail_note(&blk->backend->trail, r->block.offset);
-        if (blk->cached)
-            rate_limiter_charge(&blk->cache, 0,
-                                block_changes_mark(blk->cached, r->block.offset, r->block.length));
-    }
-    if (!r->started) // a write-through request is submitted again as a flush
-        atomic_store_explicit(&r->started, clock_monotonic_ns(), memory_order_relaxed);
+    r->block.kept_data = false;
+    r->block.iov = r->iov;
+    if (reads || operation == BLOCK_WRITE)
+        r->block.iov_count =
+            virtqueue_chain_slice(&r->chain, reads, reads ? 0 : HEADER_SIZE, r->weight, r->iov);
     blk->backend->ops->submit(blk->backend, &r->block);
 }
 
@@ -175,6 +169,11 @@ static void submit_bytes(struct virtio_blk *blk, struct blk_request *r,
 {
     r->weight = (uint32_t)r->block.length; // the chain's length has 32 bits
     blk->bytes_in_flight += r->weight;
+    if (operation != BLOCK_READ)
+        block_trail_note(&blk->backend->trail, r->block.offset);
+    if (operation != BLOCK_READ && blk->cached)
+        rate_limiter_charge(&blk->cache, 0,
+                            block_changes_mark(blk->cached, r->block.offset, r->block.length));
     virtio_blk_submit(blk, r, operation);
 }
 
@@ -226,33 +225,94 @@ static void blk_mark_changed(struct virtio_blk *blk, uint64_t offset, uint64_t l
                             block_changes_mark(blk->backend->changes, offset, length));
 }
 
+static bool blk_is_failure(int result)
+{
+    return result < 0 && result != -EOPNOTSUPP && result != -ECANCELED;
+}
+
+static void blk_report(struct virtio_blk *blk, struct blk_request *r, int result)
+{
+    r->block.result = result;
+    blk->bytes_in_flight -= r->weight;
+    latency_record(&blk->latencies[latency_kind(r->type)], clock_monotonic_ns() - r->started,
+                   r->weight);
+    if (blk_is_failure(result))
+        note_error(blk, &r->block);
+    blk_finish(blk, r,
+               result == 0             ? VIRTIO_BLK_S_OK
+               : result == -EOPNOTSUPP ? VIRTIO_BLK_S_UNSUPP
+                                       : VIRTIO_BLK_S_IOERR);
+}
+
+// The kernel reports a write-back error to only one flush, no matter whose data it dropped. So
+// write-through flushes never overlap, and a failed one fails every write that is in progress.
+static void blk_begin_flush(struct virtio_blk *blk)
+{
+    if (blk->flushing || !blk->unflushed)
+        return;
+    blk->flushing = blk->unflushed;
+    blk->unflushed = NULL;
+    virtio_blk_submit(blk, blk->flushing, BLOCK_FLUSH);
+}
+
+static void blk_flush_in_turn(struct virtio_blk *blk, struct blk_request *r)
+{
+    r->next = blk->unflushed;
+    blk->unflushed = r;
+    blk_begin_flush(blk);
+}
+
+static void blk_end_flush(struct virtio_blk *blk, int result)
+{
+    if (result < 0)
+        blk->flush_failed_ns = clock_monotonic_ns();
+    while (blk->flushing) {
+        struct blk_request *r = blk->flushing;
+        blk->flushing = r->next;
+        blk_report(blk, r, !result && r->started <= blk->flush_failed_ns ? -EIO : result);
+    }
+    blk_begin_flush(blk);
+}
+
 static void blk_completed(void *opaque, struct block_request *block)
 {
     struct virtio_blk *blk = opaque;
     struct blk_request *r = (struct blk_request *)block; // its first member
-    if (block->operation != BLOCK_READ && block->operation != BLOCK_FLUSH)
+    const bool writes = block->operation != BLOCK_READ && block->operation != BLOCK_FLUSH;
+    if (writes)
         blk_mark_changed(blk, block->offset, block->length);
-    const bool failed =
-        block->result < 0 && block->result != -EOPNOTSUPP && block->result != -ECANCELED;
-    if (failed || blk->failing)
-        blk_track_health(blk, block, failed);
-    // A driver without FLUSH expects each write to be stable when it completes (5.2.6.2).
-    bool write_through = r->type != VIRTIO_BLK_T_IN && r->type != VIRTIO_BLK_T_FLUSH &&
-                         !virtio_device_has(&blk->virtio, F_FLUSH);
-    if (block->result == 0 && write_through && block->operation != BLOCK_FLUSH) {
-        virtio_blk_submit(blk, r, BLOCK_FLUSH);
+    // Retrying a flush that dropped data would report that data as durable.
+    if (block_is_out_of_space(block->result) && blk->backend->no_space &&
+        (block->operation != BLOCK_FLUSH || block->kept_data)) {
+        r->next_held = blk->held;
+        blk->held = r;
+        blk->backend->no_space(blk->backend->no_space_opaque);
         return;
     }
-    blk->bytes_in_flight -= r->weight;
-    latency_record(&blk->latencies[latency_kind(r->type)], clock_monotonic_ns() - r->started,
-                   r->weight);
-    atomic_store_explicit(&r->started, 0, memory_order_relaxed);
-    if (failed)
-        note_error(blk, block);
-    blk_finish(blk, r,
-               block->result == 0             ? VIRTIO_BLK_S_OK
-               : block->result == -EOPNOTSUPP ? VIRTIO_BLK_S_UNSUPP
-                                              : VIRTIO_BLK_S_IOERR);
+    if (block->result || blk->failing)
+        blk_track_health(blk, block, blk_is_failure(block->result));
+    // A driver without FLUSH expects each write to be stable when it completes (5.2.6.2).
+    if (writes && !block->result &&
+        (blk->write_through || !virtio_device_has(&blk->virtio, F_FLUSH)))
+        blk_flush_in_turn(blk, r);
+    else if (r == blk->flushing)
+        blk_end_flush(blk, block->result);
+    else
+        blk_report(blk, r, block->result);
+}
+
+static void blk_retry_held(struct virtio_blk *blk)
+{
+    struct blk_request *list = blk->held;
+    if (!list)
+        return;
+    blk->held = NULL;
+    while (list) {
+        struct blk_request *r = list;
+        list = r->next_held;
+        virtio_blk_submit(blk, r, r->block.operation);
+    }
+    blk->backend->ops->kick(blk->backend);
 }
 
 static void settled(void *opaque)
@@ -290,9 +350,6 @@ static void blk_begin_transfer(struct virtio_blk *blk, struct blk_request *r, ui
     r->block.offset = sector << SECTOR_SHIFT;
     r->block.length = length;
     r->written = reads ? length : 0;
-    r->block.iov = r->iov;
-    r->block.iov_count =
-        virtqueue_chain_slice(&r->chain, reads, reads ? 0 : HEADER_SIZE, length, r->iov);
     submit_bytes(blk, r, reads ? BLOCK_READ : BLOCK_WRITE);
 }
 
@@ -349,6 +406,7 @@ static int blk_begin(struct virtio_blk *blk, struct blk_request *r)
         r->chain.in_bytes == 0)
         return -EPROTO;
     rate_limiter_charge(&blk->limiter, 1, 0);
+    atomic_store_explicit(&r->started, clock_monotonic_ns(), memory_order_relaxed);
     r->type = bytes_get_u32(header);
     r->written = r->weight = 0;
     r->block.length = 0;
@@ -361,7 +419,10 @@ static int blk_begin(struct virtio_blk *blk, struct blk_request *r)
         blk_begin_transfer(blk, r, bytes_get_u64(header + 8));
         break;
     case VIRTIO_BLK_T_FLUSH:
-        virtio_blk_submit(blk, r, BLOCK_FLUSH);
+        if (blk->write_through)
+            blk_flush_in_turn(blk, r);
+        else
+            virtio_blk_submit(blk, r, BLOCK_FLUSH);
         break;
     case VIRTIO_BLK_T_GET_ID:
         answer_id(blk, r);
@@ -437,6 +498,7 @@ static bool blk_serve(struct virtio_device *d, unsigned index)
     struct virtio_queue *q = &d->queues[index];
     bool again = true;
     virtqueue_disable_notifications(&q->ring);
+    blk_retry_held(blk);
     for (unsigned n = 0; n < VIRTQUEUE_TURN; n++) {
         bool none = virtqueue_waiting(&q->ring) == 0;
         if (none || (n && n % REQUESTS_A_PART == 0))
@@ -479,17 +541,26 @@ static bool blk_serve(struct virtio_device *d, unsigned index)
 
 // Creation and state
 
+static void blk_drain(struct virtio_blk *blk)
+{
+    struct block_backend *backend = blk->backend;
+    backend->ops->drain(backend);
+    const int error = blk->held ? blk->held->block.result : backend->unsaved;
+    backend->lacking = block_is_out_of_space(error) ? error : 0;
+    for (unsigned i = 0; i < blk->virtio.queue_count; i++)
+        virtqueue_publish(&blk->virtio.queues[i].ring);
+}
+
 static void blk_stop(struct virtio_device *d)
 {
     struct virtio_blk *blk = blk_from_virtio(d);
+    blk_retry_held(blk);
     rate_limiter_stop(&blk->limiter);
     rate_limiter_stop(&blk->changes);
     rate_limiter_stop(&blk->backup);
     rate_limiter_stop(&blk->cache);
-    blk->backend->ops->drain(blk->backend);
-    d->holding = blk->backend->holding;
-    for (unsigned i = 0; i < d->queue_count; i++)
-        virtqueue_publish(&d->queues[i].ring);
+    blk_drain(blk);
+    d->holding = blk->backend->holding || blk->backend->lacking;
     blk->starved = false;
 }
 
@@ -497,13 +568,19 @@ static void blk_stop(struct virtio_device *d)
 // so these can be done now.
 static void blk_cancel(struct virtio_device *d)
 {
-    struct block_backend *backend = blk_from_virtio(d)->backend;
-    if (backend->ops->cancel)
-        backend->ops->cancel(backend);
-    else
-        backend->ops->drain(backend);
-    for (unsigned i = 0; i < d->queue_count; i++)
-        virtqueue_publish(&d->queues[i].ring);
+    struct virtio_blk *blk = blk_from_virtio(d);
+    do {
+        while (blk->held) {
+            struct blk_request *r = blk->held;
+            blk->held = r->next_held;
+            r->block.result = -ECANCELED;
+            blk_completed(blk, &r->block);
+        }
+        if (blk->backend->ops->cancel)
+            blk->backend->ops->cancel(blk->backend);
+        blk_drain(blk);
+    } while (blk->held);
+    blk->backend->lacking = 0; // only a running device retries, so the guest has to continue
 }
 
 static void blk_detach(void *opaque)
@@ -551,43 +628,33 @@ static const struct virtio_device_ops virtio_blk_ops = {
     .destroy = blk_destroy,
 };
 
-static uint8_t exponent_of(uint32_t physical, uint32_t logical)
-{
-    uint8_t exponent = 0;
-    while (logical < physical) {
-        logical *= 2;
-        exponent++;
-    }
-    return exponent;
-}
-
 static uint64_t blk_fill_config(struct virtio_blk *blk, unsigned queues)
 {
     const struct block_backend *b = blk->backend;
     uint8_t *config = blk->virtio.config;
     uint32_t logical_sectors = b->logical_block_size >> SECTOR_SHIFT;
+    uint32_t physical_blocks = b->physical_block_size / b->logical_block_size ?: 1;
     uint64_t features = F_SEG_MAX | F_BLK_SIZE | F_FLUSH | F_TOPOLOGY;
-    bytes_put_u64(config + CONFIG_CAPACITY, b->size >> SECTOR_SHIFT);
-    bytes_put_u32(config + CONFIG_SEG_MAX,
+    bytes_put_u64(config + CONFIG(capacity), b->size >> SECTOR_SHIFT);
+    bytes_put_u32(config + CONFIG(seg_max),
                   VIRTQUEUE_CHAIN_LIMIT - 2); // without those for header and status
-    bytes_put_u32(config + CONFIG_BLK_SIZE, b->logical_block_size);
-    config[CONFIG_PHYSICAL_EXPONENT] = exponent_of(b->physical_block_size, b->logical_block_size);
-    bytes_put_u16(config + CONFIG_MIN_IO_SIZE,
-                  (uint16_t)(b->physical_block_size / b->logical_block_size));
-    bytes_put_u16(config + CONFIG_QUEUES, (uint16_t)queues);
+    bytes_put_u32(config + CONFIG(blk_size), b->logical_block_size);
+    config[CONFIG(physical_block_exp)] = (uint8_t)__builtin_ctz(physical_blocks);
+    bytes_put_u16(config + CONFIG(min_io_size), (uint16_t)physical_blocks);
+    bytes_put_u16(config + CONFIG(num_queues), (uint16_t)queues);
     if (b->read_only)
         features |= F_RO;
     if (b->can_discard) {
         features |= F_DISCARD;
-        bytes_put_u32(config + CONFIG_MAX_DISCARD, DISCARD_SECTORS);
-        bytes_put_u32(config + CONFIG_MAX_DISCARD_SEG, 1);
-        bytes_put_u32(config + CONFIG_DISCARD_ALIGNMENT, logical_sectors);
+        bytes_put_u32(config + CONFIG(max_discard_sectors), DISCARD_SECTORS);
+        bytes_put_u32(config + CONFIG(max_discard_seg), 1);
+        bytes_put_u32(config + CONFIG(discard_sector_alignment), logical_sectors);
     }
     if (b->can_write_zeroes) {
         features |= F_WRITE_ZEROES;
-        bytes_put_u32(config + CONFIG_MAX_WRITE_ZEROES, WRITE_ZEROES_SECTORS);
-        bytes_put_u32(config + CONFIG_MAX_WRITE_ZEROES_SEG, 1);
-        config[CONFIG_WRITE_ZEROES_MAY_UNMAP] = 1;
+        bytes_put_u32(config + CONFIG(max_write_zeroes_sectors), WRITE_ZEROES_SECTORS);
+        bytes_put_u32(config + CONFIG(max_write_zeroes_seg), 1);
+        config[CONFIG(write_zeroes_may_unmap)] = 1;
     }
     blk->virtio.config_size = CONFIG_SIZE;
     return features;
@@ -621,6 +688,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     }
     blk->requests = requests;
     blk->backend = config->backend;
+    blk->write_through = config->write_through;
     blk->backend->completed = blk_completed;
     blk->backend->settled = settled;
     blk->backend->opaque = blk;
@@ -679,7 +747,7 @@ int virtio_blk_refresh_size(struct device *device, struct error *err)
                                device->id);
     uint8_t capacity[8];
     bytes_put_u64(capacity, blk->backend->size >> SECTOR_SHIFT);
-    virtio_device_config_change(&blk->virtio, CONFIG_CAPACITY, capacity, sizeof(capacity));
+    virtio_device_config_change(&blk->virtio, CONFIG(capacity), capacity, sizeof(capacity));
     return 0;
 }
 
@@ -775,7 +843,7 @@ uint64_t virtio_blk_size(const struct device *device)
 {
     struct virtio_blk *blk = blk_from_device(device);
     uint8_t capacity[8];
-    virtio_device_config_copy(&blk->virtio, CONFIG_CAPACITY, capacity, sizeof(capacity));
+    virtio_device_config_copy(&blk->virtio, CONFIG(capacity), capacity, sizeof(capacity));
     return bytes_get_u64(capacity) << SECTOR_SHIFT;
 }
 

@@ -12,6 +12,7 @@ struct virtio_blk_options {
     struct block_backend *backend; // belongs to the device after a successful create
     const char *serial;            // the answer to GET_ID, truncated to 20 bytes; NULL = env->id
     unsigned queues;               // 0 = 1
+    bool write_through;            // a write completes only when it's durable
     struct rate_limits limits;
 };
 

@@ -105,7 +105,7 @@ static void disk_rescue_print_options(const struct disk_config *disk)
     if (disk->sector_size)
         fprintf(stderr, ",sector=%u", (unsigned)disk->sector_size);
     if (disk->cache != BLOCK_CACHE_WRITEBACK)
-        fprintf(stderr, ",cache=%s", disk->cache == BLOCK_CACHE_NONE ? "none" : "unsafe");
+        fprintf(stderr, ",cache=%s", config_disk_cache_names[disk->cache]);
     if (disk->no_backup)
         fprintf(stderr, ",backup=off");
     if (limits->bytes_per_second)

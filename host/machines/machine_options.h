@@ -57,7 +57,8 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
             "Options: ro; size=SIZE: creates a missing image, and enlarges a smaller one; "        \
             "format=raw or qcow2 (the default for NAME.qcow2); backing=FILE: allows a backing "    \
             "file of a qcow2 image; "                                                              \
-            "base=IMAGE: the raw image that a new disk is based on; cache=writeback, none "        \
+            "base=IMAGE: the raw image that a new disk is based on; cache=writeback, "             \
+            "writethrough (every write is durable), none "                                         \
             "(bypasses the host's page cache) or unsafe (flushes do nothing); sector=512 or "      \
             "4096, as the guest sees it; serial=TEXT; reconnect-delay=TIME: how long requests "    \
             "wait for an NBD server before they fail (until it is back); backup=off: backups "     \

@@ -41,8 +41,8 @@ struct new_machine_options {
 #define OPTIONS_FIRST_BOOT(type, options)                                                          \
     SIZE_OPTION("disk-size", "SIZE", type, options.disk_size,                                      \
                 "size of the disk of a machine from an image (10G)"),                              \
-        CHOICE_OPTION("disk-cache", "writeback|none|unsafe", config_disk_cache_names, type,        \
-                      options.disk_cache,                                                          \
+        CHOICE_OPTION("disk-cache", "writeback|writethrough|none|unsafe", config_disk_cache_names, \
+                      type, options.disk_cache,                                                    \
                       "the cache mode of that disk, as for --disk (writeback)"),                   \
         OPTIONS_LOGIN(type, options.login)
 #define OPTIONS_LASTING(type, config, options)                                                     \

@@ -85,7 +85,8 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
     free(disk->base);
     disk->base = NULL;
     disk_config_make_raw(disk);
-    disk->cache = BLOCK_CACHE_WRITEBACK; // the data directory may lack direct I/O
+    if (disk->cache != BLOCK_CACHE_WRITETHROUGH)
+        disk->cache = BLOCK_CACHE_WRITEBACK; // the data directory may lack direct I/O
     const bool needs_consent = describe_needs_consent(&source->home, disk);
     r = disk_identity_create(&disk->identity, err);
     disk->identity.needs_consent = needs_consent;

@@ -121,7 +121,6 @@ START_TEST(writes_wait_for_space)
     blk->ops->quiesce(blk);
     ck_assert_uint_gt(atomic_load(&missing), 0);
     ck_assert_int_eq(backend->lacking, -ENOSPC);
-    ck_assert(backend->holding);
     ck_assert_uint_gt(count_statuses(NO_STATUS), 0);
     ck_assert_uint_eq(count_statuses(0) + count_statuses(NO_STATUS), REQUESTS);
     // Still none: the attempt changes nothing.

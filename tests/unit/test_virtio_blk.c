@@ -241,6 +241,75 @@ START_TEST(writes_are_stable_without_flush)
 }
 END_TEST
 
+// Completes the oldest request in flight with the result that `opaque` points to.
+static void complete_oldest(void *opaque)
+{
+    struct block_request **last = &disk.held;
+    while ((*last)->next)
+        last = &(*last)->next;
+    struct block_request *request = *last;
+    *last = NULL;
+    disk.held_count--;
+    request->result = *(int *)opaque;
+    disk.backend.completed(disk.backend.opaque, request);
+    disk.backend.settled(disk.backend.opaque);
+}
+
+static void complete_with(int result)
+{
+    fake_machine_settle(&machine);
+    ck_assert_uint_gt(disk.held_count, 0);
+    io_thread_call(machine.thread, complete_oldest, &result);
+}
+
+static void ignore_missing_space(void *opaque)
+{
+}
+
+// If the first flush fails, it may have dropped any of the writes, even if only space was missing.
+START_TEST(write_through_waits_for_a_flush)
+{
+    const int first_flush = (int[]){0, -EIO, -ENOSPC}[_i];
+    struct request writes[3];
+    tear_down();
+    write_through = true;
+    set_up();
+    write_through = false;
+    disk.hold = true;
+    disk.backend.no_space = ignore_missing_space;
+    driver_start(&driver, ALL, 1, QUEUE_SIZE);
+    for (unsigned i = 0; i < 3; i++) {
+        writes[i] = prepare(OUT, i, SECTOR);
+        start_request(&writes[i], OUT, SECTOR);
+    }
+    for (unsigned i = 0; i < 3; i++)
+        complete_with(0);
+    ck_assert_uint_eq(virtio_blk_waiting(blk), 3);
+    ck_assert_uint_eq(disk.operations[BLOCK_FLUSH], 1);
+    complete_with(first_flush);
+    ck_assert_uint_eq(virtio_blk_waiting(blk), 2);
+    complete_with(0);
+    for (unsigned i = 0; i < 3; i++)
+        ck_assert_uint_eq(status_of(&writes[i]), first_flush ? IOERR : OK);
+}
+END_TEST
+
+START_TEST(flush_that_kept_its_data_waits_for_space)
+{
+    disk.hold = true;
+    disk.backend.no_space = ignore_missing_space;
+    driver_start(&driver, ALL, 1, QUEUE_SIZE);
+    const struct request flush = prepare(FLUSH, 0, 0);
+    start_request(&flush, FLUSH, 0);
+    fake_machine_settle(&machine);
+    disk.held->kept_data = true;
+    complete_with(-EDQUOT);
+    ck_assert_uint_eq(virtio_blk_waiting(blk), 1);
+    blk->ops->quiesce(blk);
+    ck_assert_uint_eq(status_of(&flush), OK);
+}
+END_TEST
+
 START_TEST(request_without_status_breaks_the_queue)
 {
     const struct driver_segment header = {driver_alloc(&driver, 16, 16), 16};
@@ -522,6 +591,8 @@ static Suite *make_suite(void)
     tcase_add_test(t, unknown_types_are_unsupported);
     tcase_add_test(t, host_errors_reach_the_guest);
     tcase_add_test(t, writes_are_stable_without_flush);
+    tcase_add_loop_test(t, write_through_waits_for_a_flush, 0, 3);
+    tcase_add_test(t, flush_that_kept_its_data_waits_for_space);
     tcase_add_loop_test(t, request_without_status_breaks_the_queue, 0, 2);
     tcase_add_test(t, deep_queues_are_served_in_the_end);
     tcase_add_test(t, bytes_in_flight_are_limited);

@@ -34,6 +34,7 @@ enum {
 static struct fake_machine machine;
 static struct device *blk;
 static struct virtio_driver driver;
+static bool write_through; // for the next make_device()
 
 static inline void make_device(struct block_backend *backend, unsigned queues)
 {
@@ -42,8 +43,10 @@ static inline void make_device(struct block_backend *backend, unsigned queues)
                                            .io_thread = machine.thread,
                                            .id = "disk0",
                                            .slot = SLOT};
-    const struct virtio_blk_options config = {
-        .backend = backend, .queues = queues, .serial = "a serial of many bytes"};
+    const struct virtio_blk_options config = {.backend = backend,
+                                              .queues = queues,
+                                              .write_through = write_through,
+                                              .serial = "a serial of many bytes"};
     struct error err = {0};
     ck_assert_msg(virtio_blk_create(&blk, &env, &config, &err) == 0, "%s", err.message);
     ck_assert_int_eq(pci_bus_assign(&machine.pci, NULL), 0);

@@ -22,6 +22,7 @@ const uint32_t config_sector_sizes[] = {512, 4096, 0};
 const char *const config_disk_cache_names[] = {[BLOCK_CACHE_WRITEBACK] = "writeback",
                                                [BLOCK_CACHE_NONE] = "none",
                                                [BLOCK_CACHE_UNSAFE] = "unsafe",
+                                               [BLOCK_CACHE_WRITETHROUGH] = "writethrough",
                                                NULL};
 
 // Returns the index of a name in a list that ends with NULL, or -1 if the list does not contain it.

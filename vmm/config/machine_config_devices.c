@@ -101,7 +101,9 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
     if (strcmp(key, "cache") == 0) {
         int cache = text ? config_find_name(config_disk_cache_names, text, strlen(text)) : -1;
         if (cache < 0)
-            return error_set(err, EINVAL, "cache: must be \"writeback\", \"none\" or \"unsafe\"");
+            return error_set(
+                err, EINVAL,
+                "cache: must be \"writeback\", \"writethrough\", \"none\" or \"unsafe\"");
         disk->cache = (enum block_cache)cache;
         return 0;
     }

@@ -131,7 +131,7 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
         else if (!r && !is_backing && !config_set_disk_option(disk, option))
             r = error_set(err, EINVAL,
                           "disk '%s': '%s' is not an option of a disk (known: ro, size=SIZE, "
-                          "base=IMAGE, cache=writeback, cache=none, cache=unsafe, sector=512, "
+                          "base=IMAGE, cache=writeback|writethrough|none|unsafe, sector=512, "
                           "sector=4096, serial=TEXT, format=raw, format=qcow2, backing=FILE, "
                           "backup=off, reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
                           "; a comma in a path is written twice)",

@@ -125,6 +125,8 @@ int machine_offer_describe(const struct machine_offer *offer, struct machine_con
         struct disk_config disk = {
             .identity = offer->disks[i].identity, .is_raw = true, .path = strdup("")};
         guest_disk_apply(seen, &disk);
+        if (offer->disks[i].cache == BLOCK_CACHE_WRITETHROUGH) // the guest may rely on it
+            disk.cache = BLOCK_CACHE_WRITETHROUGH;
         r = config_add_disk(config, &disk, err);
     }
     for (unsigned i = 0; i < hardware->card_count && !r; i++) {
@@ -265,7 +267,8 @@ bool machine_offer_list_dropped(const struct machine_config *config,
     for (unsigned i = 0; i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
         has_limits |= !machine_limits_are_none(&disk->limits);
-        has_disk_options |= disk->cache != BLOCK_CACHE_WRITEBACK || disk->reconnect_delay.limited;
+        has_disk_options |= disk->cache == BLOCK_CACHE_NONE || disk->cache == BLOCK_CACHE_UNSAFE ||
+                            disk->reconnect_delay.limited;
     }
     for (unsigned i = 0; i < config->net_count; i++) {
         has_limits |= !machine_limits_are_none(&config->nets[i].limits);

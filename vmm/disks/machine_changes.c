@@ -193,7 +193,7 @@ void machine_changes_save(struct machine *m)
     // A write that is still held has no mark, but may be done in part. After a failed flush, blocks
     // may return to their earlier contents. The server of a qcow2 disk may write when it ends.
     for (unsigned i = 0; i < m->config.disk_count; i++)
-        if (m->disks[i]->holding || m->disks[i]->unsaved ||
+        if (m->disks[i]->holding || m->disks[i]->lacking || m->disks[i]->unsaved ||
             virtio_blk_errors(machine_changes_device(m, i)) ||
             machine_disk_open_server(m, i, false, &(struct error){0}) != 0)
             machine_changes_void(m, i, CHANGES_WRITE_FAILED);

@@ -166,7 +166,7 @@ void machine_disk_retry(struct machine *m, unsigned index)
 int machine_disks_settle(struct machine *m, struct error *err)
 {
     for (unsigned i = 0; i < m->config.disk_count; i++) {
-        if (!m->disks[i]->holding)
+        if (!m->disks[i]->holding && !m->disks[i]->lacking)
             continue;
         // The server may be back since the machine was stopped, or there may be space again.
         machine_disk_retry(m, i);

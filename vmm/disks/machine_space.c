@@ -6,6 +6,7 @@
 #include <uv.h>
 
 #include "base/log.h"
+#include "devices/block/block_nbd.h"
 #include "vmm/machine_internal.h"
 
 // Time until the next attempt. It doubles each time.
@@ -46,12 +47,13 @@ int machine_space_check(const struct machine *m, struct error *err)
 {
     for (unsigned i = 0; i < m->config.disk_count; i++)
         if (m->disks[i]->lacking)
-            return error_set(err, ENOSPC,
-                             "%s for disk '%s' on this host: free some, and the machine continues "
-                             "by itself",
-                             m->disks[i]->lacking == -EDQUOT ? "the quota leaves no space"
-                                                             : "there is no space",
-                             m->config.disks[i].path);
+            return error_set(
+                err, ENOSPC,
+                "%s for disk '%s' on %s: free some, and the machine continues "
+                "by itself",
+                m->disks[i]->lacking == -EDQUOT ? "the quota leaves no space" : "there is no space",
+                m->config.disks[i].path,
+                block_nbd_is_address(m->config.disks[i].path) ? "its server" : "this host");
     return 0;
 }
 

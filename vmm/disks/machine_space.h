@@ -1,6 +1,6 @@
 // Pauses a machine while its host has no space for what the guest writes. Otherwise the guest would
-// get I/O errors, and its file systems would break. The writes wait in the disk's backend
-// (devices/block/block_backend.h), and are tried again until the machine can continue.
+// get I/O errors, and its file systems would break. The writes wait in virtio-blk, whatever the
+// kind of disk, and are tried again until the machine can continue.
 #pragma once
 
 #include "base/error.h"

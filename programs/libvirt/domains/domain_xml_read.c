@@ -126,9 +126,10 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
     if (disk.read_only) { // these settings only concern writes
         xml_take(node, "@snapshot");
         xml_take(node, "shareable");
-        xml_take_if(node, "driver/@cache", "writethrough|directsync");
     }
-    if (xml_take_if(node, "driver/@cache", "none"))
+    if (xml_take_if(node, "driver/@cache", "writethrough|directsync") && !disk.read_only)
+        disk.cache = BLOCK_CACHE_WRITETHROUGH;
+    else if (xml_take_if(node, "driver/@cache", "none"))
         disk.cache = BLOCK_CACHE_NONE;
     else if (xml_take_if(node, "driver/@cache", "unsafe"))
         disk.cache = BLOCK_CACHE_UNSAFE;

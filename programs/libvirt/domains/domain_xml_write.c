@@ -56,7 +56,7 @@ static void dump_files(struct xml_writer *xml, const struct domain_config *descr
         format = DOMAIN_OVERLAY_FORMAT;
     if (disk->cache != BLOCK_CACHE_WRITEBACK)
         xml_line(xml, "<driver name='qemu' type='%s' cache='%s'/>", format,
-                 disk->cache == BLOCK_CACHE_NONE ? "none" : "unsafe");
+                 config_disk_cache_names[disk->cache]);
     else
         xml_line(xml, "<driver name='qemu' type='%s'/>", format);
     dump_source(xml, disk->path);

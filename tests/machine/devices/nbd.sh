@@ -94,6 +94,20 @@ check "what was asked of it fails when the delay is over" await failed busy
 says "the machine runs" 0 "*running*" ferry ps
 ferry kill busy >/dev/null
 
+# While the file "full" exists, a flush fails and drops every write since the previous one.
+truncate -s 1M "$work/cached" "$work/durable" "$work/full"
+check "a server that runs out of space in a flush" serve eval get_size='echo 1M' \
+    pread="dd if=$work/cached skip=\$4 count=\$3 iflag=skip_bytes,count_bytes status=none" \
+    pwrite="dd of=$work/cached seek=\$4 oflag=seek_bytes conv=notrunc status=none" \
+    flush="cd $work; [ -e full ] || exec cp cached durable; cp durable cached; echo ENOSPC full >&2; exit 1"
+run full "blk size=64K exit=none" --disk "$disk" >/dev/null </dev/null
+check "pauses the machine" await is_state full paused
+says "until there is space" 1 "*no space for disk*on its server*" ferry resume full
+rm "$work/full"
+check "and then receives the dropped writes again" await passed full 1
+ferry kill full >/dev/null
+end_server
+
 # The cache keeps what is written until a flush, and loses it with the server.
 truncate -s 32M "$work/disk.img"
 serve_forgetful() { serve --filter=cache file "$work/disk.img" cache=writeback; }

@@ -14,7 +14,10 @@ disk_with() { echo "<disk>$1<source file='$work/disk'/><target dev='vda'/></disk
 refuses "fw_cfg" "fw_cfg" "" "<sysinfo type='fwcfg'><entry name='opt/com.coreos/config'>{}</entry></sysinfo>"
 refuses "a serial number in SMBIOS" "<entry name='serial'>" "" \
     "<sysinfo type='smbios'><system><entry name='serial'>ds=nocloud;s=http://a/</entry></system></sysinfo>"
-refuses "a disk without a write cache" "cache='writethrough'" "$(disk_with "<driver cache='writethrough'/>")"
+for cache in writethrough directsync; do
+    says "cache='$cache' makes every write durable" 0 "*cache='writethrough'*" virsh \
+        "define $(domain_xml $cache idle "$(disk_with "<driver cache='$cache'/>")"); dumpxml $cache; undefine $cache"
+done
 refuses "a disk whose errors pause the guest" "error_policy='stop'" "$(disk_with "<driver error_policy='stop'/>")"
 refuses "a second source" "<source file='$work/disk'>" "$(disk_with "<source file='$work/seed.iso'/>")"
 refuses "nested virtualisation" "vmx" "" "<cpu><feature policy='require' name='vmx'/></cpu>"
