@@ -133,9 +133,7 @@ void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_f
                  "it runs, but can't start again or migrate while the ferryd.conf of its host "
                  "lacks the local pool of its disks");
     else if (missing_file && report->view.process == LOCAL_LIVE && !report->is_blocked)
-        snprintf(report->reason, sizeof(report->reason),
-                 MISSING_FILE_REASON
-                 " '%.70s' %.24s: restore the file, or back up the machine and detach the file",
+        snprintf(report->reason, sizeof(report->reason), MISSING_FILE_REASON " '%.70s' %.80s",
                  json_field_text(missing_file, "name"), json_field_text(missing_file, "why"));
     else
         return;

@@ -44,7 +44,8 @@ static int named_file_find(struct file_search *search, const struct resource *fi
     for (size_t i = 0; i < search->call.view.host_count; i++) {
         const struct host_entry *host = &search->call.view.hosts[i];
         json_auto_t *facts = json_loads(host->host.facts, 0, NULL);
-        if (host->status.declared_dead || !whereabouts_is_local(facts, file->name))
+        if ((host->status.declared_dead && (!search->is_repeated || was_absent)) ||
+            !whereabouts_is_local(facts, file->name))
             continue;
         const enum file_state state = named_file_probe(search, host->name, file);
         // Neither an unreachable host nor another machine's file blocks a machine that has a host.

@@ -9,7 +9,7 @@
 #include "vmm/config/cluster_description.h"
 
 // How a running machine's state reports a file that disappeared. The file's name follows.
-#define MISSING_FILE_REASON "it can't restart or fail over, because"
+#define MISSING_FILE_REASON "it might not restart or fail over, because"
 
 // A purpose is a set of these bits: the kinds of resources that an operation uses.
 enum resource_kind {

@@ -37,7 +37,7 @@ static bool cluster_storage_has_changed_base(const char *path, const char *base)
 }
 
 // Returns a new object with the sets of requested files that are "outside" the pool's own storage,
-// and that are "missing", each with the rest of a sentence about it.
+// and that are "missing", each with the reason and a remedy.
 static json_t *cluster_storage_examine_files(const json_t *request)
 {
     json_t *outside = json_object(), *missing = json_object(), *file;
@@ -45,10 +45,12 @@ static json_t *cluster_storage_examine_files(const json_t *request)
     json_object_foreach (json_object_get(request, "files"), id, file) {
         const char *path = json_field_text(file, "path");
         json_set_change(outside, id, !storage_marker_covers(directory, path));
+        const char *why = NULL;
         if (access(path, F_OK) != 0 && errno == ENOENT)
-            json_object_set_new(missing, id, json_string("no longer exists"));
+            why = "no longer exists: restore the file, or back up the machine and detach the file";
         else if (cluster_storage_has_changed_base(path, json_field_text(file, "base")))
-            json_object_set_new(missing, id, json_string("has a changed base image"));
+            why = "has a changed base image: back up the machine, and check it with `ferry why`";
+        json_object_set_new(missing, id, json_string(why));
     }
     return json_pack("{s:o, s:o}", "outside", outside, "missing", missing);
 }

@@ -91,9 +91,13 @@ int cluster_trial_run(const json_t *request, unsigned restored_disks, const char
         r = volumes_try(json_object_get(request, "volumes"), err);
     if (r)
         return r;
-    for (unsigned i = 0; i < next.disk_count; i++)
-        if (managed_disk_is_file(&next.disks[i]))
-            trial.replaced_disks |= restored_disks & ~trial.new_disks & 1u << i;
+    for (unsigned i = 0; i < next.disk_count; i++) {
+        if (!managed_disk_is_file(&next.disks[i]))
+            continue;
+        if (pool_check_not_base(next.disks[i].path, true, err) != 0)
+            return -err->code;
+        trial.replaced_disks |= restored_disks & ~trial.new_disks & 1u << i;
+    }
     cluster_trial_mark_prepared(request, &trial);
     r = machine_trial_run(&trial, err);
     *result = r ? NULL : json_pack("{s:s}", "untried", trial.untried);

@@ -182,8 +182,8 @@ int pool_check_not_base(const char *path, bool only_claimed, struct error *err)
         if (!only_claimed ||
             (found.status != DISK_EVIDENCE_UNCLAIMED && found.copy != DISK_COPY_OLD))
             return error_set(err, EBUSY,
-                             "'%s' is the base image of '%s', which would be destroyed: remove "
-                             "that disk first with `ferry disk rm`",
+                             "cannot overwrite or delete '%s': it's the base image of '%s'. Delete "
+                             "that file first if you no longer need it",
                              basename(path), basename(overlay));
     }
     return 0;

@@ -126,7 +126,7 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
                           struct error *err);
 // Whether a marker file says that ferry has made the file for this machine.
 bool pool_was_made_for(const char *path, const struct uuid *machine);
-// Fails with -EBUSY if an overlay in the same pool is based on the file. The overlays' maps
+// Fails with -EBUSY if an overlay in the same directory is based on the file. The overlays' maps
 // identify their bases, so this also finds detached overlays, and those that use another path.
 // `only_claimed` skips overlays that no longer belong to a machine.
 int pool_check_not_base(const char *path, bool only_claimed, struct error *err);

@@ -40,7 +40,7 @@ for pool in shared ssd; do
     mv "$work/$pool/tidied.iso" "$work/$pool/old.iso"
     check "the status reports that it's missing" await reports_iso
     mv "$work/$pool/old.iso" "$work/$pool/tidied.iso"
-    check "until it's back" await not reports "can't restart"
+    check "until it's back" await not reports "might not restart"
     echo other >"$work/$pool/tidied.base"
     check "it also reports a replaced base image" await reports "tidied.ov' has a changed base image"
     quiet on 1 rm --force --yes tidied

@@ -708,7 +708,7 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
         if ((!bound[0] || strcmp(bound, host->name) == 0) && whereabouts_tie(&where, RESOURCE_DISK))
             return error_set(&call->err, EBUSY,
                              "cannot remove host '%s': it may have the only disks of '%s', which "
-                             "has never run. To locate them, run: ferry set %s %s",
+                             "has never run. Record their host first: ferry set %s %s",
                              host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
         api_cluster_name_held(&call->view, entry, host, names);
     }
