@@ -638,7 +638,7 @@ static void described(void *context, const struct etcd_result *result)
     struct etcd_store *store = one->member->etcd;
     if (!result->answer)
         one->responses = 0;
-    else if (one->responses++ % CHECKS_PER_QUOTA == 0)
+    else if (one->responses++ % CHECKS_PER_QUOTA == 0 || !store->members[one->endpoint].quota)
         (void)etcd_call_at(store->etcd, one->endpoint, ETCD_METRICS, json_object(), WRITE_NS,
                            etcd_backend_take_metrics, one);
     etcd_member_take(&store->members[one->endpoint], store->file.options.endpoints[one->endpoint],

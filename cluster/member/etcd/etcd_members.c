@@ -68,7 +68,8 @@ static void etcd_member_warn_of_quota(const struct etcd_member *member, json_t *
 {
     const double used = (double)member->size / (member->quota ?: DEFAULT_QUOTA);
     char size[32];
-    if (used >= QUOTA_WARNING && !json_array_size(problems))
+    // A database that outgrew the default without an alarm must have a larger quota.
+    if (used >= QUOTA_WARNING && (member->quota || used < 1) && !json_array_size(problems))
         json_array_append_new(
             problems,
             json_sprintf("its database uses %s, which is %.0f%% of %s space quota, and etcd "
