@@ -1,7 +1,6 @@
 #include "programs/libvirt/check.h"
 
 #include <fcntl.h>
-#include <net/if.h>
 
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
@@ -13,12 +12,11 @@
 
 enum { FILE_LIMIT = 1 << 20 };
 
-// Adds the call's error to the obstacles if `result` is one. Returns `result`.
-static int check_note(struct libvirt_call *call, json_t *report, int result)
+// Adds the call's error to `refused` if `result` is one. Returns `result`.
+static int check_note(struct libvirt_call *call, json_t *refused, int result)
 {
     if (result)
-        json_array_append_new(json_object_get(report, "refused"),
-                              json_string(call->err->message) ?: json_string("?"));
+        xml_note(refused, "%s", call->err->message);
     return result;
 }
 
@@ -31,11 +29,11 @@ static int check_disk(struct libvirt_call *call, const struct disk_config *disk)
     struct disk_config for_reading = *disk;
     for_reading.read_only = true;
     if (*disk->path == '/' && access(disk->path, disk->read_only ? R_OK : R_OK | W_OK) != 0)
-        return error_set_errno(call->err, errno, "the disk '%s'", disk->path);
+        return error_set(call->err, errno, "the disk '%s': %m: correct its <source>", disk->path);
     return disk->is_qcow2 ? qcow2_chain_open(&chain, &for_reading, false, call->err) : 0;
 }
 
-static void check_disks(struct libvirt_call *call, struct domain_xml *xml, json_t *report)
+static void check_disks(struct libvirt_call *call, struct domain_xml *xml)
 {
     const struct machine_config *config = &xml->described.config;
     for (unsigned i = 0; i < config->disk_count; i++) {
@@ -44,11 +42,11 @@ static void check_disks(struct libvirt_call *call, struct domain_xml *xml, json_
         int r = machine_config_append_disk(&one, disk, disk->number, call->err)
                     ?: storage_resolve_disks(call, &one, xml->sources, json_object_get(xml->labels, "messages"))
                     ?: storage_complete_disks(call, &one, 0) ?: check_disk(call, &one.disks[0]);
-        check_note(call, report, r);
+        check_note(call, xml->refused, r);
     }
 }
 
-static void check_cards(struct domain_xml *xml)
+static void check_cards(struct libvirt_call *call, struct domain_xml *xml, json_t *missing_bridges)
 {
     const struct machine_config *config = &xml->described.config;
     for (const struct net_config *card = config->nets; card < config->nets + config->net_count;
@@ -57,19 +55,17 @@ static void check_cards(struct domain_xml *xml)
         struct network network;
         if (card->kind != NET_NAMED || virtual_network_is_default(card->interface))
             continue;
-        if (xml->is_bridge[card->number] && !if_nametoindex(card->interface))
-            domain_xml_add_message(xml, "the domain needs the bridge '%s', which is missing now",
-                                   card->interface);
-        else if (!xml->is_bridge[card->number] &&
-                 network_read(&network, network_xml_derive_name(card->interface, name), NULL))
+        if (xml->is_bridge[card->number])
+            check_note(call, missing_bridges,
+                       virtual_network_of_bridge(card->interface, NULL, call->err));
+        else if (network_read(&network, network_xml_derive_name(card->interface, name), NULL))
             domain_xml_add_message(xml, "the network '%s' must be defined in ferry first",
                                    card->interface);
     }
 }
 
 // What libvirtd keeps beside the XML.
-static void check_state(struct libvirt_call *call, struct domain_xml *xml, const char *name,
-                        json_t *report)
+static void check_state(struct libvirt_call *call, struct domain_xml *xml, const char *name)
 {
     char path[PATH_MAX];
     auto_free char **snapshots =
@@ -80,31 +76,47 @@ static void check_state(struct libvirt_call *call, struct domain_xml *xml, const
     if (access(libvirtd_path(path, LIBVIRTD_DEFINITIONS, "autostart/%s.xml", name), F_OK) == 0)
         domain_xml_add_message(xml, "libvirtd starts the domain at boot: disable that first");
     if (access(libvirtd_path(path, LIBVIRTD_STATE, "save/%s.save", name), F_OK) == 0)
-        check_note(call, report,
-                   error_set(call->err, EBUSY,
-                             "QEMU has saved the guest's memory, which ferry can't read: start the "
-                             "domain with libvirtd, and shut it down"));
+        xml_note(xml->refused,
+                 "QEMU has saved the guest's memory, which ferry can't read: start the "
+                 "domain with libvirtd, and shut it down");
+}
+
+// Adds the obstacles that depend on this host to xml->refused.
+static void check_host(struct libvirt_call *call, struct domain_xml *xml, json_t *missing_bridges)
+{
+    struct machine_config *config = &xml->described.config;
+    struct cpu_model model;
+    struct domain domain = {.uuid = config->uuid};
+    snprintf(domain.name, sizeof(domain.name), "%s", json_field_text(xml->labels, "name"));
+    domain_derive_name(domain.name, true, domain.machine);
+    check_note(call, xml->refused, cpu_model_parse(config->cpu_model, &model, call->err));
+    check_note(call, xml->refused, variables_choose(call, &domain, xml, config));
+    check_disks(call, xml);
+    check_cards(call, xml, missing_bridges);
+}
+
+int libvirt_reject_domain(struct libvirt_call *call, const char *text)
+{
+    auto_domain_xml struct domain_xml xml = {0};
+    struct libvirt_call check = {.runtime_dir = call->runtime_dir, .err = &(struct error){0}};
+    domain_xml_read(&check, text, &xml);
+    if (json_array_append(call->values, xml.refused) == 0) { // fails if the XML is malformed
+        call->obstacles = xml.refused;
+        xml_note(xml.refused, "%s", call->err->message);
+        check_host(&check, &xml, xml.refused);
+    }
+    return -EINVAL;
 }
 
 static void check_domain(struct libvirt_call *call, const char *text, json_t *report)
 {
     auto_domain_xml struct domain_xml xml = {0};
-    struct machine_config *config = &xml.described.config;
-    struct cpu_model model;
     const int r = domain_xml_read(call, text, &xml);
-    struct domain domain = {.uuid = config->uuid};
-    snprintf(domain.name, sizeof(domain.name), "%s", json_field_text(report, "name"));
-    domain_derive_name(domain.name, true, domain.machine);
-    json_array_extend(json_object_get(report, "refused"), xml.refused);
-    if (!json_array_size(xml.refused) && check_note(call, report, r))
+    if (!json_array_size(xml.refused) && check_note(call, json_object_get(report, "refused"), r))
         return;
-    if (!r) {
-        check_note(call, report, cpu_model_parse(config->cpu_model, &model, call->err));
-        check_note(call, report, variables_choose(call, &domain, &xml, config));
-    }
-    check_disks(call, &xml, report);
-    check_cards(&xml);
-    check_state(call, &xml, domain.name, report);
+    check_host(call, &xml, json_object_get(xml.labels, "messages"));
+    check_state(call, &xml, json_field_text(report, "name"));
+    json_array_extend(json_object_get(report, "refused"), xml.refused);
     json_array_extend(json_object_get(report, "changed"), json_object_get(xml.labels, "messages"));
     json_array_extend(json_object_get(report, "dropped"), xml.dropped);
 }
@@ -130,8 +142,7 @@ static void check_network(struct libvirt_call *call, const struct xml_node *root
                                     .changed = json_object_get(report, "changed"),
                                     .refused = json_object_get(report, "refused")};
     const int r = network_xml_read(call, root, &network, reserved, &notes);
-    if (!json_array_size(notes.refused))
-        check_note(call, report, r);
+    check_note(call, notes.refused, r);
     if (!r && network.dhcp && !xml_find(root, "ip/dhcp/range"))
         check_dhcp_range(&network.subnet, report);
 }

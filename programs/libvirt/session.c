@@ -10,6 +10,7 @@
 #include "base/files/file_range.h"
 #include "base/log.h"
 #include "base/process/run_program.h"
+#include "base/text/text_list.h"
 #include "programs/libvirt/domains/domain.h"
 #include "programs/libvirt/domains/events.h"
 #include "programs/libvirt/procedures.h"
@@ -20,7 +21,14 @@ static void session_send_error(const struct libvirt_call *call, struct libvirt_h
                                int out)
 {
     log_debug("procedure %u has failed: %s", header.procedure, call->err->message);
-    libvirt_message_send_error(out, header, call->code ?: LIBVIRT_FAILED, call->err->message);
+    char list[LIBVIRT_ERROR_SIZE];
+    const size_t count = json_array_size(call->obstacles);
+    snprintf(list, sizeof(list), "found %zu obstacles:", count);
+    for (size_t i = 0; i < count; i++)
+        text_list_add(list, sizeof(list), "\n  - ", "%s",
+                      json_string_value(json_array_get(call->obstacles, i)));
+    libvirt_message_send_error(out, header, call->code ?: LIBVIRT_FAILED,
+                               count > 1 ? list : call->err->message);
 }
 
 static void session_execute(struct libvirt_call *call, struct libvirt_header header, int out)

@@ -1,6 +1,11 @@
 // The one list of what a client's XML may have besides the nodes that a reader takes (xml_take.h).
 #pragma once
 
+#define SECURE_BOOT_IS_OFF "Secure Boot is off, so the guest's boot loader isn't verified"
+#define NO_SECURE_BOOT                                                                             \
+    "ferry has no Secure Boot: to boot without it, make <feature enabled='no' "                    \
+    "name='secure-boot'/> the only entry of <firmware> in <os>"
+
 enum xml_rest_class {
     // ferry does this anyway, or the element only groups others. Its attributes and children need
     // rules of their own. The other classes cover them.
@@ -12,10 +17,10 @@ enum xml_rest_class {
 
 struct xml_rest_rule {
     enum xml_rest_class class;
-    const char *path; // for xml_is_at(); NULL ends the list
+    const char *path; // for xml_is_at(); NULL in the last rule, which matches any node
     // Optional conditions, each with the path and the patterns for xml_is().
     const char *when[2], *also[2];
-    const char *text; // the message or the advice
+    const char *text; // for a refusal, "REASON: REMEDY", or "REASON" if the remedy is removal
 };
 
 // The first rule that matches a node applies.

@@ -73,15 +73,14 @@ static bool xml_rest_classify(const struct xml_node *node, const struct xml_note
     char quote[XML_QUOTE_SIZE];
     while (rule->path && !xml_rest_matches(rule, node))
         rule++;
-    if (rule->path && rule->class == XML_IMPLIED)
+    if (rule->class == XML_IMPLIED)
         return true;
     xml_quote(node, quote);
-    if (!rule->path)
-        xml_note(notes->refused,
-                 "%s: ferry has no counterpart of that: remove the %s if the guest can do without",
-                 quote, *node->name == '@' ? "attribute" : "element");
-    else if (rule->class == XML_DROPPED)
+    if (rule->class == XML_DROPPED)
         xml_note(notes->dropped, "%s", quote);
+    else if (rule->class == XML_REFUSED && !strstr(rule->text, ": "))
+        xml_note(notes->refused, "%s: %s: remove the %s if the guest can do without it", quote,
+                 rule->text, *node->name == '@' ? "attribute" : "element");
     else
         xml_note(rule->class == XML_CHANGED ? notes->changed : notes->refused, "%s: %s", quote,
                  rule->text);
@@ -106,8 +105,8 @@ int xml_check_rest(struct libvirt_call *call, const struct xml_node *root,
     xml_rest_walk(root, &all);
     if (!json_array_size(refused))
         return 0;
-    const bool has_others = json_array_size(refused) > 1 && xml_is_at(root, "domain|network");
     call->code = LIBVIRT_UNSUPPORTED_XML;
-    return error_set(call->err, ENOTSUP, "%s%s", json_string_value(json_array_get(refused, 0)),
-                     has_others ? " (`ferry libvirt check FILE` lists the other obstacles)" : "");
+    if (json_array_append(call->values, refused) == 0)
+        call->obstacles = refused;
+    return error_set(call->err, ENOTSUP, "%s", json_string_value(json_array_get(refused, 0)));
 }

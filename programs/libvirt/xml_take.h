@@ -32,6 +32,6 @@ struct xml_notes {
 void xml_note(json_t *notes, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 // Adds the nodes that no reader has taken to `notes`, which may be NULL. If notes->refused isn't
-// empty then, returns -ENOTSUP with the first refusal as the message. Otherwise returns 0.
+// empty then, sets call->obstacles and returns -ENOTSUP with the first one. Otherwise returns 0.
 int xml_check_rest(struct libvirt_call *call, const struct xml_node *root,
                    const struct xml_notes *notes);

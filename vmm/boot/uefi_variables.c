@@ -1,11 +1,13 @@
 #include "vmm/boot/uefi_variables.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
 
 // The file is a firmware volume (UEFI PI 1.8, volume 3, 3.2.1) with a store of authenticated
 // variables, as EDK2 defines it in AuthenticatedVariableFormat.h.
@@ -16,6 +18,10 @@ enum {
     STORE_SIZE = 16,
     VARIABLE_START = 0x55aa,
     VARIABLE_ADDED = 0x3f,
+    VARIABLE_BEING_REPLACED = 0x3e,
+    VARIABLE_SIZES = 36, // offset of the name's size, which the value's size follows
+    VARIABLE_GUID = 44,
+    VARIABLE_NAME = 60,
     VARIABLE_ATTRIBUTES = 7, // non-volatile, for boot services and at run time
     VARIABLES_LIMIT = 8192,
 
@@ -86,7 +92,7 @@ static void write_option(struct byte_writer *w, const struct uefi_loader *loader
 }
 
 // Returns where the first variable belongs, or -errno.
-static off_t uefi_variables_find_start(int fd)
+static off_t uefi_variables_find_start(int fd, bool must_be_empty)
 {
     uint8_t volume[VOLUME_HEADER_LENGTH + 2], store[STORE_HEADER + 2];
     if (pread(fd, volume, sizeof(volume), 0) != (ssize_t)sizeof(volume) ||
@@ -96,7 +102,7 @@ static off_t uefi_variables_find_start(int fd)
     if (pread(fd, store, sizeof(store), at) != (ssize_t)sizeof(store) ||
         memcmp(store, authenticated_variables, sizeof(authenticated_variables)) != 0 ||
         bytes_get_u32(store + STORE_SIZE) < STORE_HEADER + VARIABLES_LIMIT ||
-        bytes_get_u16(store + STORE_HEADER) == VARIABLE_START)
+        (must_be_empty && bytes_get_u16(store + STORE_HEADER) == VARIABLE_START))
         return -EINVAL;
     return at + STORE_HEADER;
 }
@@ -105,7 +111,7 @@ int uefi_variables_add_loaders(int fd, const struct uefi_loader *loaders, unsign
 {
     uint8_t variables[VARIABLES_LIMIT], order[64], option[512];
     struct byte_writer w, list, value;
-    off_t offset = uefi_variables_find_start(fd);
+    off_t offset = uefi_variables_find_start(fd, true);
     if (offset < 0)
         return (int)offset;
     byte_writer_init_fixed(&w, variables, sizeof(variables));
@@ -122,4 +128,22 @@ int uefi_variables_add_loaders(int fd, const struct uefi_loader *loaders, unsign
     if (w.failed || list.failed)
         return -ENOSPC;
     return pwrite(fd, variables, w.length, offset) == (ssize_t)w.length ? 0 : -EIO;
+}
+
+int uefi_variables_have_platform_key(const char *path)
+{
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+    uint8_t entry[VARIABLE_NAME + sizeof(u"PK")];
+    off_t at = uefi_variables_find_start(fd, false);
+    while (at >= 0 && pread(fd, entry, sizeof(entry), at) == (ssize_t)sizeof(entry)) {
+        if (bytes_get_u16(entry) != VARIABLE_START)
+            return 0;
+        if ((entry[2] == VARIABLE_ADDED || entry[2] == VARIABLE_BEING_REPLACED) &&
+            memcmp(entry + VARIABLE_GUID, global_variable, sizeof(global_variable)) == 0 &&
+            memcmp(entry + VARIABLE_NAME, u"PK", sizeof(u"PK")) == 0)
+            return 1;
+        const uint8_t *sizes = entry + VARIABLE_SIZES;
+        at = (at + VARIABLE_NAME + bytes_get_u32(sizes) + bytes_get_u32(sizes + 4) + 3) / 4 * 4;
+    }
+    return -EINVAL;
 }

@@ -1,4 +1,4 @@
-// Adds boot entries to the variables of UEFI firmware, before its first start.
+// Inspects a UEFI variable store, and adds boot entries to a new one.
 #pragma once
 
 #include "vmm/boot/uefi_loader.h"
@@ -7,3 +7,6 @@
 // in this order, and then what it finds itself. Returns 0 or -errno: -EINVAL if the file has
 // another format.
 int uefi_variables_add_loaders(int fd, const struct uefi_loader *loaders, unsigned count);
+// Returns 1 if a Secure Boot platform key is enrolled, 0 if not, or -EINVAL for an unreadable
+// store.
+int uefi_variables_have_platform_key(const char *path);

@@ -28,7 +28,10 @@ struct domain_xml {
     bool is_bridge[MACHINE_NETS_LIMIT];        // the card names a bridge instead of a network
     bool has_filter[MACHINE_NETS_LIMIT];       // the card has a <filterref>
     bool leaves_secure_boot_open;              // libvirt would choose the firmware by itself
-    json_t *labels; // those that come from XML (docs/internals/libvirt.md)
+    bool disables_secure_boot;                 // explicitly, so enrolled keys don't matter
+    bool expects_keys;                         // libvirt would enroll keys in a new variable store
+    char vars_template[PATH_MAX]; // what libvirt would copy to create that store, or ""
+    json_t *labels;               // those that come from XML (docs/internals/libvirt.md)
     // Arrays of sentences: what doesn't matter to a guest, and why the domain is refused. The label
     // "messages" has what the guest or its user may notice.
     json_t *dropped, *refused;

@@ -3,15 +3,18 @@
 #include <errno.h>
 
 #include "base/text/hex.h"
+#include "base/text/text_list.h"
 #include "base/units.h"
 #include "host/images/import/appliance_rules.h"
 #include "programs/libvirt/domains/domain_xml.h"
 #include "programs/libvirt/domains/vnc_port.h"
+#include "programs/libvirt/xml_rest.h"
 #include "vmm/config/card_changes.h"
 
 enum { TEXT_LIMIT = 1 << 20, MIB = 1 << 20 };
 
-#define NETWORK_DISK "*://*|rbd:*"
+#define AGENT_CHANNEL "org.qemu.guest_agent.0"
+#define NETWORK_DISK  "*://*|rbd:*"
 
 struct reading {
     struct domain_xml *xml;
@@ -27,12 +30,12 @@ static const char *reading_optional(const struct xml_node *node, const char *pat
     return *xml_take_text(node, path) ? xml_text(node, path) : NULL;
 }
 
-// The server's working directory means nothing to a client.
-static int reading_check_path(const char *path, struct error *err)
+// Returns `path`, and notes an obstacle if it's relative to the server's working directory.
+static const char *reading_path(struct domain_xml *xml, const char *path)
 {
-    return !*path || *path == '/'
-               ? 0
-               : error_set(err, EINVAL, "the path '%.200s' must be absolute", path);
+    if (path && *path && *path != '/')
+        xml_note(xml->refused, "the path '%.200s' is relative: specify an absolute path", path);
+    return path;
 }
 
 // ---- disks ----
@@ -66,37 +69,37 @@ static uint64_t reading_pci_address(const struct xml_node *device)
     return address;
 }
 
-static const char *reading_file_of(const struct xml_node *node)
+static const char *reading_file_of(struct domain_xml *xml, const struct xml_node *node)
 {
-    return reading_optional(node, "source/@file") ?: xml_take_text(node, "source/@dev");
+    return reading_path(xml, reading_optional(node, "source/@file")
+                                 ?: xml_take_text(node, "source/@dev"));
 }
 
 // Reads the chain of <backingStore> below a qcow2 disk. The headers of the files have the formats.
-static int reading_backing_files(struct disk_config *disk, const struct xml_node *node,
-                                 struct error *err)
+static int reading_backing_files(struct domain_xml *xml, struct disk_config *disk,
+                                 const struct xml_node *node, struct error *err)
 {
     int r = 0;
     while (!r && (node = xml_find(node, "backingStore")) && xml_find(node, "source")) {
         xml_take_if(node, "@type", "file|block");
         xml_take_if(node, "format/@type", "raw|qcow2");
-        const char *path = reading_file_of(node);
-        r = reading_check_path(path, err) ?: disk_config_allow_backing(disk, path, err);
+        r = disk_config_allow_backing(disk, reading_file_of(xml, node), err);
     }
     return r;
 }
 
 // `virsh detach-disk` leaves an overlay's base out. The inventory knows it, as for a disk called
 // raw.
-static int reading_base(struct disk_config *disk, const struct xml_node *node, struct error *err)
+static void reading_base(struct domain_xml *xml, struct disk_config *disk,
+                         const struct xml_node *node)
 {
-    const char *base = reading_file_of(node);
+    const char *base = reading_file_of(xml, node);
     if (!*base)
-        return 0;
+        return;
     disk->base = (char *)base;
     disk->is_raw = xml_take_if(node, "format/@type", "raw");
     xml_take_if(node, "format/@type", "qcow2"); // the check of the base's contents refuses that
     xml_take_if(node, "@type", "file|block");
-    return reading_check_path(base, err);
 }
 
 // Appends the disk to the description.
@@ -105,8 +108,7 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
     struct machine_config *config = &xml->described.config;
     const unsigned number = config->disk_count;
     struct disk_source *source = &xml->sources[number];
-    const char *path = reading_file_of(node);
-    int r = reading_check_path(path, err);
+    const char *path = reading_file_of(xml, node);
     if (!*path && xml_take_if(node, "source/@name", NETWORK_DISK)) {
         path = xml_text(node, "source/@name");
         xml_take(node, "source/@protocol"); // the name repeats it
@@ -133,10 +135,9 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
         disk.cache = BLOCK_CACHE_NONE;
     else if (xml_take_if(node, "driver/@cache", "unsafe"))
         disk.cache = BLOCK_CACHE_UNSAFE;
-    if (!r && xml_take_if(node, "driver/@type", DOMAIN_OVERLAY_FORMAT))
-        r = reading_base(&disk, xml_find(node, "backingStore"), err);
-    if (!r)
-        r = disk_config_set_serial(&disk, xml_take_text(node, "serial"), err)
+    if (xml_take_if(node, "driver/@type", DOMAIN_OVERLAY_FORMAT))
+        reading_base(xml, &disk, xml_find(node, "backingStore"));
+    int r = disk_config_set_serial(&disk, xml_take_text(node, "serial"), err)
                 ?: machine_config_append_disk(config, &disk, number, err);
     if (!r && *disk.serial)
         r = machine_config_refuse_equal_serials(config, config->disk_count - 1, err);
@@ -144,7 +145,7 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
         r = machine_config_set_text(&source->pool, xml_take_text(node, "source/@pool"), err)
                 ?: machine_config_set_text(&source->volume, xml_take_text(node, "source/@volume"),
                                            err);
-    return !r && disk.is_qcow2 ? reading_backing_files(&config->disks[number], node, err) : r;
+    return !r && disk.is_qcow2 ? reading_backing_files(xml, &config->disks[number], node, err) : r;
 }
 
 // Moves the last disk to its place in the order of the targets.
@@ -174,7 +175,7 @@ static int reading_disk(struct reading *reading, const struct xml_node *node)
     const char *target = xml_take_text(node, "target/@dev");
     json_t *drives = xml->described.drives;
     const bool is_cdrom = xml_is(node, "@device", "cdrom");
-    const bool is_empty = !*reading_file_of(node) && !*xml_text(node, "source/@volume") &&
+    const bool is_empty = !*reading_file_of(xml, node) && !*xml_text(node, "source/@volume") &&
                           !xml_is(node, "@type", "network");
     if (is_empty && xml_is(node, "@device", "floppy")) {
         domain_xml_add_message(xml, "the empty floppy drive is left out");
@@ -183,8 +184,7 @@ static int reading_disk(struct reading *reading, const struct xml_node *node)
     }
     if (!*target || strlen(target) >= DOMAIN_TARGET_SIZE ||
         domain_find_target(&xml->described, target) || json_object_get(drives, target))
-        return error_set(reading->err, EINVAL,
-                         "each disk needs a <target dev> of its own, such as vda");
+        return error_set(reading->err, EINVAL, "<target dev='%.20s'>: use a unique name", target);
     if (is_cdrom)
         json_object_set(drives, target, json_boolean(reading_boot_order(node) == 1));
     if (is_cdrom && is_empty) {
@@ -192,7 +192,7 @@ static int reading_disk(struct reading *reading, const struct xml_node *node)
         return 0;
     }
     if (reading->config->disk_count == MACHINE_DISKS_LIMIT)
-        return error_set(reading->err, ENOTSUP, "a machine has at most %d disks",
+        return error_set(reading->err, ENOTSUP, "a machine has at most %d disks: remove the others",
                          MACHINE_DISKS_LIMIT);
     if (!xml_take_if(node, "target/@bus", "|virtio"))
         domain_xml_add_message(
@@ -240,7 +240,7 @@ static int reading_filter(struct reading *reading, const struct xml_node *filter
             continue;
         if (card->rules.address)
             return error_set(reading->err, ENOTSUP,
-                             "<filterref>: a card with a filter has one IP address");
+                             "<filterref>: a filtered NIC has one IP address: remove the others");
         r = card_rules_set_option(&card->rules, "ip", xml_take_text(node, "@value"), reading->err);
     }
     return r;
@@ -300,6 +300,29 @@ static void reading_order_cards(const struct xml_node **cards, size_t count)
         }
 }
 
+// Reads "-netdev user,hostfwd=... -device virtio-net-pci,..." at `arg`. Before libvirt 9.0, these
+// QEMU arguments were the only way to forward a port. Other arguments are left for xml_rest.c.
+static int reading_qemu_nic(struct reading *reading, const struct xml_node *arg)
+{
+    const struct xml_node *device = arg->next ? arg->next->next : NULL;
+    if (!xml_is(arg, "@value", "user,*") || xml_is(device, "@value", "*,mac=*") ||
+        !xml_take_if(device, "@value", "virtio-net*,netdev=*|e1000*,netdev=*"))
+        return 0;
+    char net[NET_FORWARDS_SIZE] = "user", address[16], host[6], guest[6];
+    for (const char *at = xml_take_text(arg, "@value"); (at = strchr(at + 1, ','));) {
+        const char *protocol = strncmp(at, ",hostfwd=udp", 12) == 0 ? "udp" : "tcp";
+        if (sscanf(at, ",hostfwd%*[=tcpud]:%15[0-9.]:%5[0-9]-:%5[0-9]", address, host, guest) == 3)
+            text_list_add(net, sizeof(net), ",", "%s=%s/%s:%s", protocol, address, host, guest);
+        else if (sscanf(at, ",hostfwd%*[=tcpud:]%5[0-9]-:%5[0-9]", host, guest) == 2)
+            text_list_add(net, sizeof(net), ",", "%s=%s:%s", protocol, host, guest);
+        else if (strncmp(at, ",id=", 4) != 0)
+            xml_note(reading->xml->refused, "-netdev option '%.*s' isn't supported: remove it",
+                     (int)strcspn(at + 1, ","), at + 1);
+    }
+    domain_xml_add_message(reading->xml, "QEMU's -netdev becomes a virtio NIC (--net %s)", net);
+    return machine_config_add_net(reading->config, net, reading->err);
+}
+
 // ---- other devices ----
 
 // Returns the VNC port that a <graphics> asks for: 0 for any, or -1 for none.
@@ -342,16 +365,15 @@ static int reading_graphics(struct reading *reading, const struct xml_node *node
         return 0;
     }
     if (is_vnc && reading->has_vnc) // or one password would replace the other
-        return error_set(reading->err, ENOTSUP, "a domain has one <graphics type='vnc'>");
+        return error_set(reading->err, ENOTSUP,
+                         "a domain has one <graphics type='vnc'>: remove the others");
     reading->has_vnc |= is_vnc;
     const int port = reading_port_of(reading->xml, node);
     if (port > 0 && port < VNC_FIRST_PORT)
-        return error_set(reading->err, ENOTSUP, "<graphics port>: VNC's ports begin at %d",
-                         VNC_FIRST_PORT);
+        xml_note(reading->xml->refused, "<graphics port>: use port %d or higher", VNC_FIRST_PORT);
     if (port >= 0 && strlen(password) > VNC_PASSWORD_LENGTH)
-        return error_set(reading->err, ENOTSUP,
-                         "<graphics passwd>: a password for VNC has up to %d bytes",
-                         VNC_PASSWORD_LENGTH);
+        xml_note(reading->xml->refused, "<graphics passwd>: shorten it to VNC's limit of %d bytes",
+                 VNC_PASSWORD_LENGTH);
     if (port >= 0)
         json_object_set_new(labels, "vnc",
                             json_pack("{s:i, s:s}", "port", port, "password", password));
@@ -360,26 +382,16 @@ static int reading_graphics(struct reading *reading, const struct xml_node *node
 
 static int reading_share(struct reading *reading, const struct xml_node *node)
 {
-    if (!xml_take_if(node, "driver/@type", "virtiofs"))
+    if (!xml_is(node, "@type", "|mount"))
         return 0;
     const struct share_config share = {.path = (char *)xml_take_text(node, "source/@dir"),
                                        .tag = (char *)xml_take_text(node, "target/@dir"),
                                        .read_only = xml_take(node, "readonly")};
-    return reading_check_path(share.path, reading->err)
-               ?: machine_config_append_share(reading->config, &share, reading->err);
-}
-
-static int reading_device(struct reading *reading, const struct xml_node *node)
-{
-    if (xml_is_at(node, "disk"))
-        return reading_disk(reading, node);
-    if (xml_is_at(node, "graphics"))
-        return reading_graphics(reading, node);
-    if (xml_is_at(node, "filesystem"))
-        return reading_share(reading, node);
-    if (xml_is_at(node, "channel") && xml_take_if(node, "target/@name", "org.qemu.guest_agent.0"))
-        reading->config->guest_agent = true;
-    return 0;
+    if (!xml_take_if(node, "driver/@type", "virtiofs"))
+        domain_xml_add_message(reading->xml, "the guest must mount '%s' as virtiofs instead of 9p",
+                               share.tag);
+    reading_path(reading->xml, share.path);
+    return machine_config_append_share(reading->config, &share, reading->err);
 }
 
 // Reads the devices of which a machine has one at most.
@@ -393,65 +405,66 @@ static void reading_single_devices(struct machine_config *config, const struct x
         xml_take(devices, "serial");
 }
 
-// Notes a refusal, so that the reading goes on and finds the others, too. Returns other errors.
-static int reading_note_refusal(struct reading *reading, const struct xml_node *node, int result)
+// If `result` is an error, records it as an obstacle so that reading can continue after `node`.
+static void reading_note(struct reading *reading, const struct xml_node *node, int result)
 {
-    if (result != -ENOTSUP)
-        return result;
+    if (!result)
+        return;
     xml_note(reading->xml->refused, "%s", reading->err->message);
     xml_take_whole(node);
-    return 0;
 }
 
-static int reading_devices(struct reading *reading, const struct xml_node *devices)
+static void reading_devices(struct reading *reading, const struct xml_node *devices)
 {
     const struct xml_node *cards[MACHINE_NETS_LIMIT], *node = devices ? devices->children : NULL;
     size_t card_count = 0;
-    int r = 0;
-    for (; node && !r; node = node->next) {
-        if (!xml_is_at(node, "interface"))
-            r = reading_device(reading, node);
-        else if (card_count < MACHINE_NETS_LIMIT)
+    for (; node; node = node->next) {
+        int r = 0;
+        if (xml_is_at(node, "channel"))
+            reading->config->guest_agent |= xml_take_if(node, "target/@name", AGENT_CHANNEL);
+        else if (xml_is_at(node, "disk"))
+            r = reading_disk(reading, node);
+        else if (xml_is_at(node, "graphics"))
+            r = reading_graphics(reading, node);
+        else if (xml_is_at(node, "filesystem"))
+            r = reading_share(reading, node);
+        else if (xml_is_at(node, "interface") && card_count < MACHINE_NETS_LIMIT)
             cards[card_count++] = node;
-        else
-            r = error_set(reading->err, ENOTSUP, "a machine has at most %d network cards",
+        else if (xml_is_at(node, "interface"))
+            r = error_set(reading->err, ENOTSUP, "a machine has at most %d NICs: remove the others",
                           MACHINE_NETS_LIMIT);
-        r = reading_note_refusal(reading, node, r);
+        reading_note(reading, node, r);
     }
     reading_order_cards(cards, card_count);
-    for (size_t i = 0; i < card_count && !r; i++)
-        r = reading_note_refusal(reading, cards[i], reading_card(reading, cards[i]));
+    for (size_t i = 0; i < card_count; i++)
+        reading_note(reading, cards[i], reading_card(reading, cards[i]));
     reading_single_devices(reading->config, devices);
     reading_order_disks(reading);
-    return r;
 }
 
 // ---- the domain ----
 
-// Sets *bytes to 0 if the element is missing.
-static int reading_size(const struct xml_node *node, uint64_t *bytes, struct error *err)
+// Returns the size in bytes, or 0 if the element is missing.
+static uint64_t reading_size(struct domain_xml *xml, const struct xml_node *node)
 {
-    *bytes = 0;
+    uint64_t bytes = 0;
     xml_take(node, "@unit");
-    if (node && !appliance_parse_number(xml_take_text(node, ""), libvirt_unit_of(node), bytes))
-        return error_set(err, EINVAL, "the memory size '%.40s' or its unit is not valid",
-                         node->text);
-    return 0;
+    if (node && !appliance_parse_number(xml_take_text(node, ""), libvirt_unit_of(node), &bytes))
+        xml_note(xml->refused, "<%s>%.40s: specify a whole number, with a unit such as 'MiB'",
+                 node->name, node->text);
+    return bytes;
 }
 
-static int reading_memory(struct reading *reading, const struct xml_node *root)
+static void reading_memory(struct reading *reading, const struct xml_node *root)
 {
-    uint64_t all, current;
-    if (reading_size(xml_find(root, "memory"), &all, reading->err) ||
-        reading_size(xml_find(root, "currentMemory"), &current, reading->err))
-        return -EINVAL;
+    const uint64_t all = reading_size(reading->xml, xml_find(root, "memory"));
+    const uint64_t current = reading_size(reading->xml, xml_find(root, "currentMemory"));
     if (current && current + MIB <= all)
         domain_xml_add_message(reading->xml,
                                "the guest starts with all of its memory, not with the %llu MiB of "
                                "<currentMemory>: `ferry balloon` takes memory back",
                                (unsigned long long)current / MIB);
     reading->config->memory = ((all ?: current) + MIB - 1) / MIB * MIB;
-    return 0;
 }
 
 static int reading_cpus(struct reading *reading, const struct xml_node *root)
@@ -459,10 +472,8 @@ static int reading_cpus(struct reading *reading, const struct xml_node *root)
     const char *all = reading_optional(root, "vcpu") ?: "1";
     const char *current = reading_optional(root, "vcpu/@current") ?: all;
     uint64_t count;
-    if (!appliance_parse_number(current, 1, &count) || !count)
-        return error_set(reading->err, EINVAL, "'%.40s' is not a number of CPUs", current);
-    if (count > MACHINE_CPUS_LIMIT)
-        xml_note(reading->xml->refused, "<vcpu>: a machine has at most %d CPUs",
+    if (!appliance_parse_number(current, 1, &count) || !count || count > MACHINE_CPUS_LIMIT)
+        xml_note(reading->xml->refused, "<vcpu>%.40s: specify 1 to %d vCPUs", current,
                  MACHINE_CPUS_LIMIT);
     else
         reading->config->cpus = (unsigned)count;
@@ -474,29 +485,45 @@ static int reading_cpus(struct reading *reading, const struct xml_node *root)
                                    is_own ? xml_text(root, "cpu/model") : "host", reading->err);
 }
 
-static int reading_set_path(char **member, const struct xml_node *os, const char *name,
-                            struct error *err)
+static int reading_set_path(struct reading *reading, char **member, const struct xml_node *node)
 {
-    return reading_check_path(xml_text(os, name), err)
-               ?: machine_config_set_text(member, reading_optional(os, name), err);
+    const char *path = reading_path(reading->xml, reading_optional(node, ""));
+    return machine_config_set_text(member, path, reading->err);
 }
 
-static bool reading_wants_uefi(const struct xml_node *os)
+// Secure Boot only verifies anything once keys are enrolled, which variables_choose() checks.
+static void reading_secure_boot(struct domain_xml *xml, const struct xml_node *os)
 {
-    const struct xml_node *loader = xml_find(os, "loader");
-    if (!xml_is(loader, "", "*secboot*|*.ms.*"))
-        xml_take_if(loader, "", "|*ovmf*|*edk2*|*seabios*");
-    return xml_take_if(os, "@firmware", "efi") || xml_is(loader, "@type", "pflash") ||
-           xml_is(loader, "", "*ovmf*|*edk2*");
+    bool is_capable = xml_is(os, "loader/@secure", "yes") || xml_is(os, "loader", "*secboot*");
+    bool chooses_keys = xml_find(os, "nvram/@template");
+    for (const struct xml_node *node = xml_find(os, "firmware/feature"); node; node = node->next) {
+        chooses_keys |= xml_is(node, "@name", "enrolled-keys");
+        if (xml_take_if(node, "@name", "secure-boot")) {
+            is_capable |= xml_take_if(node, "@enabled", "yes");
+            xml->disables_secure_boot = xml_take_if(node, "@enabled", "no");
+        }
+    }
+    if (is_capable)
+        domain_xml_add_message(xml, SECURE_BOOT_IS_OFF);
+    snprintf(xml->vars_template, PATH_MAX, "%s", xml_text(os, "nvram/@template"));
+    xml->expects_keys = (is_capable && !chooses_keys) || xml_is(os, "loader", "*[.-]ms[.-]*") ||
+                        xml_is(os, "nvram/@template", "*[.-]ms[.-]*|*secboot*|*snakeoil*|*suse-*");
+    xml->leaves_secure_boot_open = xml_is(os, "@firmware", "efi") && !xml->expects_keys &&
+                                   !xml_find(os, "firmware/feature") && !xml_find(os, "nvram");
 }
 
 static int reading_os(struct reading *reading, const struct xml_node *os)
 {
     struct machine_config *config = reading->config;
-    const bool wants_uefi = reading_wants_uefi(os);
-    int r = reading_set_path(&config->kernel, os, "kernel", reading->err)
-                ?: reading_set_path(&config->initrd, os, "initrd", reading->err)
+    xml_take_if(os, "loader", "|*ovmf*|*edk2*|*seabios*");
+    const bool wants_uefi = xml_take_if(os, "@firmware", "efi") ||
+                            xml_is(os, "loader/@type", "pflash") ||
+                            xml_is(os, "loader", "*ovmf*|*edk2*");
+    int r = reading_set_path(reading, &config->kernel, xml_find(os, "kernel"))
+                ?: reading_set_path(reading, &config->initrd, xml_find(os, "initrd"))
                 ?: machine_config_set_text(&config->append, xml_take_text(os, "cmdline"), reading->err);
+    if (!config->kernel && (config->initrd || *xml_text(os, "cmdline")))
+        xml_note(reading->xml->refused, "<initrd> and <cmdline> need a <kernel>: remove them");
     if (config->kernel && wants_uefi) {
         domain_xml_add_message(reading->xml, "the <kernel> starts without UEFI firmware");
         xml_take_whole(xml_find(os, "nvram"));
@@ -506,15 +533,14 @@ static int reading_os(struct reading *reading, const struct xml_node *os)
     else
         config->firmware = wants_uefi ? FIRMWARE_UEFI : FIRMWARE_BIOS;
     if (!r && config->firmware == FIRMWARE_UEFI)
-        r = reading_set_path(&config->firmware_vars, os, "nvram", reading->err);
-    reading->xml->leaves_secure_boot_open =
-        xml_is(os, "@firmware", "efi") && !xml_find(os, "firmware/feature");
+        r = reading_set_path(reading, &config->firmware_vars, xml_find(os, "nvram"));
+    reading_secure_boot(reading->xml, os);
     // reading_boot_order() gives the disks their order.
     for (const struct xml_node *node = os ? os->children : NULL; node; node = node->next)
         if (xml_is_at(node, "boot") && !xml_take_if(node, "@dev", "hd|cdrom") &&
             node == xml_find(os, "boot"))
             xml_note(reading->xml->refused,
-                     "<boot dev='%.20s'>: ferry only boots from disks and ISO images",
+                     "<boot dev='%.20s'>: ferry only boots from disks: put 'hd' or 'cdrom' first",
                      xml_take_text(node, "@dev"));
     return r;
 }
@@ -533,14 +559,13 @@ static void reading_actions(struct machine_config *config, const struct xml_node
 }
 
 // libvirt's UUIDs needn't have hyphens.
-static int reading_add_uuid(struct domain_xml *xml, const char *given, struct error *err)
+static void reading_add_uuid(struct domain_xml *xml, const char *given)
 {
     struct uuid *uuid = &xml->described.config.uuid;
     xml->has_uuid = *given;
     if (*given && uuid_parse(given, uuid) != 0 &&
         !(strlen(given) == 2 * sizeof(*uuid) && hex_parse(given, uuid->bytes, sizeof(*uuid))))
-        return error_set(err, EINVAL, "'%.60s' is not a UUID", given);
-    return 0;
+        xml_note(xml->refused, "'%.60s' is not a UUID: remove <uuid> to generate one", given);
 }
 
 // Returns <metadata> as the client has written it, plus the namespaces that <domain> declares.
@@ -604,12 +629,12 @@ static int reading_convert(struct libvirt_call *call, const char *text, const st
                                     .changed = json_object_get(xml->labels, "messages"),
                                     .refused = xml->refused};
     reading_actions(reading.config, root);
-    return reading_add_uuid(xml, xml_take_text(root, "uuid"), err)
-               ?: reading_memory(&reading, root)
-               ?: reading_cpus(&reading, root)
-               ?: reading_os(&reading, xml_find(root, "os"))
-               ?: reading_devices(&reading, xml_find(root, "devices"))
-               ?: xml_check_rest(call, root, &notes);
+    reading_add_uuid(xml, xml_take_text(root, "uuid"));
+    reading_memory(&reading, root);
+    reading_devices(&reading, xml_find(root, "devices"));
+    for (const struct xml_node *arg = xml_find(root, "commandline/arg"); arg; arg = arg->next)
+        reading_note(&reading, arg, reading_qemu_nic(&reading, arg));
+    return reading_cpus(&reading, root) ?: reading_os(&reading, xml_find(root, "os")) ?: xml_check_rest(call, root, &notes);
 }
 
 int domain_xml_read(struct libvirt_call *call, const char *text, struct domain_xml *xml)

@@ -12,6 +12,7 @@
 #include "host/rename/machine_rename.h"
 #include "host/snapshots/snapshots.h"
 #include "migrate/snapshot/snapshot.h"
+#include "programs/libvirt/check.h"
 #include "programs/libvirt/domains/definition.h"
 #include "programs/libvirt/domains/transient.h"
 #include "programs/libvirt/domains/variables.h"
@@ -84,7 +85,7 @@ static int lifecycle_define(struct libvirt_call *call)
         domain_xml_read(call, call->arguments[0].text, &xml) ?: lifecycle_open(call, &xml, &domain);
     auto_domain_config struct domain_config described = {0};
     if (r || definition_merge(call, &domain, &xml, &described))
-        return -EINVAL;
+        return libvirt_reject_domain(call, call->arguments[0].text);
     if (domain.running && vnc_port_find(call, &domain))
         domain_keep_vnc(&domain, json_object_get(domain.labels, "vnc"));
     json_object_update(domain.labels, xml.labels);
@@ -172,7 +173,7 @@ static int lifecycle_create(struct libvirt_call *call)
         domain_xml_read(call, call->arguments[0].text, &xml) ?: lifecycle_open(call, &xml, &domain);
     auto_domain_config struct domain_config described = {0};
     if (r || definition_merge(call, &domain, &xml, &described))
-        return -EINVAL;
+        return libvirt_reject_domain(call, call->arguments[0].text);
     if (domain.saved || domain.running)
         return lifecycle_spawn(call, &domain, &described, xml.labels, NULL)
                    ?: domain_reply(call, &domain);

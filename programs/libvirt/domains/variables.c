@@ -10,6 +10,8 @@
 #include "host/snapshots/snapshots.h"
 #include "programs/libvirt/libvirtd_files.h"
 #include "programs/libvirt/objects.h"
+#include "programs/libvirt/xml_rest.h"
+#include "vmm/boot/uefi_variables.h"
 
 #define OWN_FILE "uefi-variables"
 
@@ -61,10 +63,19 @@ int variables_choose(struct libvirt_call *call, const struct domain *domain, str
         r = variables_find(call, domain, path);
     if (!config->firmware_vars && !r)
         r = machine_config_set_text(&config->firmware_vars, present ? present : path, call->err);
-    if (!r && !present && xml->leaves_secure_boot_open && access(config->firmware_vars, F_OK) == 0)
-        domain_xml_add_message(xml, "Secure Boot is off now, also if libvirt had chosen it for "
-                                    "<os firmware='efi'>");
-    return r;
+    if (r)
+        return r;
+    int has_key = uefi_variables_have_platform_key(config->firmware_vars);
+    if (has_key < 0)
+        has_key = uefi_variables_have_platform_key(xml->vars_template);
+    const bool is_enforced = has_key < 0 ? xml->expects_keys : has_key;
+    if (is_enforced && !xml->disables_secure_boot && !xml->leaves_secure_boot_open)
+        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
+                            "<nvram> has or would receive a platform key, but " NO_SECURE_BOOT);
+    if (is_enforced ||
+        (!present && xml->leaves_secure_boot_open && access(config->firmware_vars, F_OK) == 0))
+        domain_xml_add_message(xml, SECURE_BOOT_IS_OFF);
+    return 0;
 }
 
 int variables_keep(struct libvirt_call *call, struct machine_config *config)

@@ -8,7 +8,7 @@
 // Whether the variables are in the machine's data directory, and are deleted with the machine.
 bool variables_are_own(const struct machine_config *config);
 // Gives `config` the domain's variables: those that it has now, those that it had before it was
-// undefined, those that libvirtd keeps for it, or else new ones.
+// undefined, those that libvirtd keeps for it, or else new ones. Rejects Secure Boot keys.
 int variables_choose(struct libvirt_call *call, const struct domain *domain, struct domain_xml *xml,
                      struct machine_config *config);
 // Copies the machine's own variables to where variables_choose() finds them by the UUID, and makes

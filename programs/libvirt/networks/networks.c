@@ -174,15 +174,16 @@ int virtual_network_of_bridge(const char *bridge, char own_name[NETWORK_NAME_LIM
                               struct error *err)
 {
     struct network network = {0};
-    if (snprintf(network.bridge, sizeof(network.bridge), "%s", bridge) >= IFNAMSIZ)
-        return error_set(err, ENODEV, "this host has no bridge '%.40s'", bridge);
-    int r = network_list(virtual_network_match_bridge, &network, err);
-    if (r == 0 && strcmp(bridge, DEFAULT_BRIDGE) == 0) {
+    const bool is_default = strcmp(bridge, DEFAULT_BRIDGE) == 0;
+    const bool fits = snprintf(network.bridge, sizeof(network.bridge), "%s", bridge) < IFNAMSIZ;
+    int r = fits ? network_list(virtual_network_match_bridge, &network, err) : 0;
+    if (!own_name && (r || is_default || if_nametoindex(bridge)))
+        return 0;
+    if (r == 0 && is_default)
         r = virtual_network_provide_default(err)
                 ?: network_list(virtual_network_match_bridge, &network, err);
-    }
-    if (r == 0 && !if_nametoindex(bridge))
-        return error_set(err, ENODEV, "this host has no bridge '%s'", bridge);
+    if (!own_name || (r == 0 && !if_nametoindex(bridge)))
+        return error_set(err, ENODEV, "this host has no bridge '%.40s': create it first", bridge);
     if (r == 0) {
         network_xml_derive_name(bridge, network.name);
         r = network_create(&network, err) ?: virtual_network_mark(network.name, err);

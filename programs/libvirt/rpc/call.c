@@ -208,13 +208,13 @@ int libvirt_fail(struct libvirt_call *call, enum libvirt_code code, const char *
 void libvirt_put_error(struct byte_writer *out, enum libvirt_code code, const char *message)
 {
     enum { NO_SUBSYSTEM = 0, LEVEL_ERROR = 2, EMPTY_DETAILS = 7 };
-    char text[sizeof(struct error) + 80];
+    char text[LIBVIRT_ERROR_SIZE];
     uint32_t character;
     assert(code < sizeof(code_prefixes) / sizeof(code_prefixes[0]));
     snprintf(text, sizeof(text), "%s%s", code_prefixes[code] ?: "", message);
     // A message may have been cut in the middle of a character, which Python's clients can't read.
     for (char *at = text; *at;) {
-        const size_t length = utf8_decode(at, strlen(at), &character);
+        const size_t length = utf8_decode(at, strnlen(at, 4), &character);
         if (!length)
             *at = '?';
         at += length;

@@ -56,7 +56,7 @@ struct libvirt_argument {
     json_t *list;
 };
 
-enum { LIBVIRT_ARGUMENTS_LIMIT = 6 };
+enum { LIBVIRT_ARGUMENTS_LIMIT = 6, LIBVIRT_ERROR_SIZE = 128 << 10 };
 
 struct libvirt_call {
     struct libvirt_session *session;
@@ -70,6 +70,7 @@ struct libvirt_call {
     struct byte_writer *reply;
     int reply_fd; // goes to the client with the reply, and is then closed; -1: none
     struct error *err;
+    json_t *obstacles;      // all reasons for the error, or NULL; owned by `values`
     enum libvirt_code code; // 0: LIBVIRT_FAILED
 };
 

@@ -75,7 +75,7 @@ void libvirt_message_send(int socket, struct libvirt_header header, const void *
 void libvirt_message_send_error(int socket, struct libvirt_header header, enum libvirt_code code,
                                 const char *message)
 {
-    uint8_t bytes[2 * sizeof(struct error)];
+    uint8_t bytes[2 * LIBVIRT_ERROR_SIZE];
     struct byte_writer body;
     byte_writer_init_fixed(&body, bytes, sizeof(bytes));
     libvirt_put_error(&body, code, message);

@@ -260,7 +260,8 @@ static int storage_resolve_disk(const struct storage *storage, struct disk_confi
         volume_describe(storage, disk->path, &volume);
     else if (volume_find(storage, source->pool, source->volume, &volume) != 0 ||
              machine_config_set_text(&disk->path, volume.path, storage->call->err) != 0)
-        return -EINVAL;
+        return libvirt_fail(storage->call, storage->call->code,
+                            "%s: create it, or use <source file>", storage->call->err->message);
     if (S_ISFIFO(volume.st.st_mode)) // opening it would block, with the domain's lock held
         return error_set(storage->call->err, EINVAL, "'%s' is neither a file nor a block device",
                          volume.path);

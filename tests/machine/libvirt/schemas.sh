@@ -21,7 +21,6 @@ done
 refuses "a disk whose errors pause the guest" "error_policy='stop'" "$(disk_with "<driver error_policy='stop'/>")"
 refuses "a second source" "<source file='$work/disk'>" "$(disk_with "<source file='$work/seed.iso'/>")"
 refuses "nested virtualisation" "vmx" "" "<cpu><feature policy='require' name='vmx'/></cpu>"
-refuses "a NUMA layout" "<numa>" "" "<cpu><numa><cell cpus='0' memory='32768'/></numa></cpu>"
 refuses "a limit" "<quota>" "" "<cputune><quota>1000</quota></cputune>"
 refuses "a second serial port" "one serial port" "<serial type='pty'/><serial type='pty'/>"
 refuses "a second screen without the password" "one <graphics" "<graphics type='vnc' passwd='secret'/><graphics type='vnc'/>"
@@ -35,6 +34,26 @@ says "an option is refused by its name" 1 "*unsupported flags (--autodestroy, --
 network_with() { echo "<network><name>lan</name>$1</network>" | virsh net-define /dev/stdin; }
 says "so is a network's MTU" 1 "*<mtu size='9000'>*" network_with "<mtu size='9000'/>"
 says "and its DNS domain" 1 "*<domain name='example.org'>*" network_with "<domain name='example.org'/>"
+
+# ---- settings that are reported as changed ----
+changes() { says "$1 is reported as changed" 0 "*changed: *$2*" ferry libvirt check "$(domain_xml changed idle "$3" "${4:-}")"; }
+changes "a NUMA layout" "single NUMA node" "" "<cpu><numa><cell cpus='0' memory='32768'/></numa></cpu>"
+changes "hiding KVM" "<hidden*CPUID" "" "<features><kvm><hidden state='on'/><poll-control state='on'/></kvm></features>"
+changes "a sleep state" "<suspend-to-mem" "" "<pm><suspend-to-mem enabled='yes'/></pm>"
+changes "the choice of clocks" "sync=*kvmclock*HPET" "" \
+    "<clock sync='utc'><timer name='kvmclock' present='no'/><timer name='hpet' present='yes'/></clock>"
+changes "an SMBIOS vendor" "SMBIOS" "" "<sysinfo type='smbios'><bios><entry name='vendor'>Acme</entry></bios></sysinfo>"
+changes "a NIC's fallback boot" "PXE*<protocol" "<interface type='user'><boot order='2'/><protocol/></interface>"
+changes "OpenGL" "3D" "<graphics type='spice'><gl enable='yes'/></graphics>"
+share_with() { echo "<filesystem accessmode='$1'><source dir='$work'/><target dir='src'/></filesystem>"; }
+changes "a 9p share" "'src' as virtiofs" "$(share_with passthrough)"
+refuses "a share that hides the host's owners" "mapped*passthrough" "$(share_with mapped)"
+
+qemu_nic() { echo "<commandline>$(printf "<arg value='%s'/>" -netdev "user,id=a,$1" -device virtio-net,netdev=a)</commandline>"; }
+virsh -q define "$(domain_xml ports idle "" "$(qemu_nic hostfwd=::8080-:80,hostfwd=udp:127.0.0.1:5353-:53)")"
+virsh dumpxml ports | virsh -q define /dev/stdin
+check "QEMU's hostfwd publishes ports, which survive an edit" described ports '.nets[0].forward == ["tcp=8080:80", "udp=127.0.0.1/5353:53"]'
+refuses "any other -netdev option" "'restrict=on'" "" "$(qemu_nic restrict=on,hostfwd=::8080-:80)"
 
 # ---- the clients' defaults ----
 check "virt-manager's network" network_with "<forward mode='nat'/><domain name='lan'/>

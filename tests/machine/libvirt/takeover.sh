@@ -120,6 +120,31 @@ says "its own ones outlive undefine and domrename" 0 ours variables_of newer
 virsh "undefine newer --nvram; define new.xml" >/dev/null
 check "but not --nvram" not variables_of new
 
+# ---- Secure Boot ----
+# define_secure FEATURES [TEMPLATE] [DEVICES]
+define_secure() {
+    echo "<domain><name>secure</name><memory>65536</memory><os firmware='efi'><firmware>$1</firmware>
+        <loader secure='yes'>/OVMF_CODE.secboot.fd</loader><nvram ${2:+template='$2'}>$work/vars</nvram></os>
+        <devices>${3:-}</devices></domain>" >secure.xml
+    virsh define secure.xml && virsh "dominfo secure; undefine secure --keep-nvram"
+}
+feature() { echo "<feature name='$1' enabled='$2'/>"; }
+keyless=$(feature secure-boot yes)$(feature enrolled-keys no)
+cp /usr/share/OVMF/OVMF_VARS_4M.ms.fd ovmf-keys
+says "firmware without keys is accepted" 0 "*Secure Boot is off*" define_secure "$keyless"
+says "enrolled keys are rejected" 1 "*enrolled-keys*no Secure Boot*" define_secure "$(feature enrolled-keys yes)"
+says "so are keys that libvirt would enroll by default" 1 "*platform key*" define_secure ""
+says "or copy from a template" 1 "*platform key*" define_secure "$keyless" "$work/ovmf-keys"
+cp /usr/share/OVMF/OVMF_VARS_4M.fd vars
+says "an existing store without keys is accepted" 0 "*Secure Boot is off*" define_secure ""
+cp ovmf-keys vars
+says "a store with a platform key is rejected" 1 "*platform key*name='secure-boot'*" define_secure "$keyless"
+says "unless Secure Boot is disabled, as the error suggests" 0 "*Secure Boot is off*" define_secure "$(feature secure-boot no)"
+says "one error lists every obstacle with its remedy" 1 \
+    "*8 obstacles*absolute*5900*shorten*TPM: remove*<hostdev*: remove*platform key*'nowhere': create*'absent0': create it first" \
+    define_secure "$keyless" "" "<disk><source file='a'/><target dev='vda'/></disk><graphics port='80' passwd='far-too-long'/><tpm/><hostdev/>
+    <disk type='volume'><source pool='nowhere' volume='v'/><target dev='vdb'/></disk><interface type='bridge'><source bridge='absent0'/></interface>"
+
 # ---- the read-only socket ----
 says "it only lets clients read" 1 "*Shop*forbidden*" virsh -c "$LIBVIRT_DEFAULT_URI-ro" "list --all; start Shop"
 check "no password is logged" not grep s3cret "$work/libvirt.log"
