@@ -92,17 +92,12 @@ static int base_compute(int fd, const struct stat *st, struct block_digest *dige
 
 // ---- the cache ----
 
-// Returns -errno also for a file with other contents, which must not be overwritten, and for
-// another user's file, which could vouch for a changed base.
-static int base_open_cache(const char *base, const struct stat *of_base, int flags,
+int block_base_open_record(const char *path, const struct stat *of_base, int flags,
                            struct block_digest *cached)
 {
-    char path[PATH_MAX];
     uint8_t bytes[BLOCK_DIGEST_SIZE];
     struct stat st;
     *cached = (struct block_digest){0};
-    if (snprintf(path, sizeof(path), "%s.ferry-digest", base) >= PATH_MAX)
-        return -ENAMETOOLONG;
     int fd = path_open(path, flags | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0600);
     if (fd < 0)
         return fd;
@@ -122,7 +117,9 @@ static int base_find_digest(int fd, const char *base, const struct stat *st, boo
 {
     uint8_t bytes[BLOCK_DIGEST_SIZE];
     struct block_digest old;
-    auto_close int cache = base_open_cache(base, st, O_RDONLY, digest);
+    char path[PATH_MAX + sizeof(".ferry-digest")];
+    snprintf(path, sizeof(path), "%s.ferry-digest", base);
+    auto_close int cache = block_base_open_record(path, st, O_RDONLY, digest);
     if (cache >= 0 && base_is_untouched(digest, st))
         return 0;
     int r = base_compute(fd, st, digest, err);
@@ -131,7 +128,8 @@ static int base_find_digest(int fd, const char *base, const struct stat *st, boo
         return r;
     }
     wants_cache |= st->st_blocks >= CACHE_WORTH_BYTES / 512;
-    auto_close int out = base_open_cache(base, st, O_RDWR | (wants_cache ? O_CREAT : 0), &old);
+    auto_close int out =
+        block_base_open_record(path, st, O_RDWR | (wants_cache ? O_CREAT : 0), &old);
     block_digest_encode(digest, bytes);
     if (out >= 0)
         file_range_write(out, bytes, sizeof(bytes), 0);

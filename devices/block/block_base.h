@@ -16,6 +16,11 @@ int block_base_describe(int base_fd, const char *base, struct block_map_header *
 // header->base_digest up to date. Returns 0, -ESTALE or another -errno, with a message.
 int block_base_check(int base_fd, const char *base, const char *path,
                      struct block_map_header *header, struct error *err);
+// Opens a file that is empty or starts with a digest, which it stores in `cached`. Returns a
+// descriptor or -errno. Rejects other contents, which must not be overwritten, and any owner other
+// than the caller or the owner in `of_base`, because a stranger could vouch for a changed base.
+int block_base_open_record(const char *path, const struct stat *of_base, int flags,
+                           struct block_digest *cached);
 // Writes the cache of a file that will become a base, so that no machine's start has to read the
 // file. A failure only costs that time.
 void block_base_prepare(const char *base);

@@ -21,6 +21,7 @@
 #include "devices/block/overlay_mark.h"
 #include "host/disks/migration_record.h"
 #include "host/images/store_internal.h"
+#include "vmm/qcow2/backing_record.h"
 
 static int disk_files_unlink(const char *path)
 {
@@ -69,6 +70,8 @@ int disk_files_delete(const char *path, const struct disk_facts *facts, struct e
     r = disk_files_unlink(path);
     if (!r && has_map && block_overlay_map_path(path, map) == 0)
         r = disk_files_unlink(map);
+    if (!r)
+        r = backing_record_delete(path);
     if (!r && fd >= 0)
         r = sync_directory_of(path);
     return r ? error_set_errno(err, -r, "deleting '%s'", path) : 0;
@@ -135,7 +138,7 @@ int disk_files_delete_moved(const char *path, bool is_copied, struct error *err)
 {
     int r = is_copied ? disk_files_unlink(path) ?: sync_directory_of(path) : 0;
     if (!r && access(path, F_OK) != 0)
-        r = disk_files_delete_map(path);
+        r = disk_files_delete_map(path) ?: backing_record_delete(path);
     return r ? error_set_errno(err, -r, "the disk has moved, but deleting '%s' has failed", path)
              : 0;
 }

@@ -11,7 +11,7 @@
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
 #include "host/disks/inventory.h"
-#include "vmm/qcow2/qcow2_chain.h"
+#include "vmm/qcow2/backing_record.h"
 
 // ---- names ----
 
@@ -338,7 +338,8 @@ static int inventory_check_disk(const struct inventory_machine *machine,
     auto_chain struct qcow2_chain chain = {0};
     const struct disk_config described = inventory_files_of(disk);
     if (described.is_qcow2)
-        return qcow2_chain_open(&chain, &described, false, err);
+        return qcow2_chain_open(&chain, &described, false, err)
+                   ?: backing_record_check(&chain, BACKING_COMPARE, NULL, err);
     struct block_files files = {{block_image_open(disk->path, &config, err), -1, -1}};
     int r = files.fds[BLOCK_IN_IMAGE] < 0 ? files.fds[BLOCK_IN_IMAGE] : 0;
     const int kind = r ? r : block_overlay_find_kind(disk->path, err);

@@ -14,7 +14,7 @@
 #include "host/machines/saved_memory.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine_hotplug.h"
-#include "vmm/qcow2/qcow2_chain.h"
+#include "vmm/qcow2/backing_record.h"
 #include "vmm/qcow2/qcow2_helper.h"
 
 int disk_growth_measure(const struct disk_config *disk, uint64_t *size, struct error *err)
@@ -75,7 +75,8 @@ static int disk_growth_try_lock(const struct disk_config *disk, struct error *er
 {
     auto_chain struct qcow2_chain chain = {0};
     if (disk->is_qcow2)
-        return qcow2_chain_open(&chain, disk, true, err);
+        return qcow2_chain_open(&chain, disk, true, err)
+                   ?: backing_record_check(&chain, BACKING_COMPARE, NULL, err);
     auto_close int fd = block_image_open(disk->path, &(struct block_file_config){0}, err);
     return fd < 0 ? fd : block_image_claim(fd, disk->path, false, err);
 }

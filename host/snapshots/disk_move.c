@@ -18,7 +18,7 @@
 #include "host/snapshots/disk_export.h"
 #include "host/snapshots/snapshot_layers.h"
 #include "vmm/disks/disk_epoch.h"
-#include "vmm/qcow2/qcow2_chain.h"
+#include "vmm/qcow2/backing_record.h"
 #include "vmm/runtime_dir.h"
 
 struct move {
@@ -184,6 +184,20 @@ static int disk_move_copy(const char *from, const char *to, struct error *err)
     return disk_export_as("", disk_move_write_copy, (void *)from, to, err);
 }
 
+// A copied disk looks modified, which would excuse a changed backing file, so check that first.
+static int disk_move_copy_backing_record(const struct move *move, struct error *err)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    const struct disk_config disk = inventory_files_of(move->disk);
+    char from[PATH_MAX], to[PATH_MAX];
+    if (access(backing_record_path(disk.path, from), F_OK) != 0)
+        return 0;
+    if (qcow2_chain_open(&chain, &disk, false, &(struct error){0}) == 0 &&
+        backing_record_check(&chain, BACKING_COMPARE, NULL, err) != 0)
+        return -err->code;
+    return access(backing_record_path(move->to, to), F_OK) == 0 ? 0 : disk_move_copy(from, to, err);
+}
+
 // An overlay is never without its map: that is copied first, and its original is deleted last.
 static int disk_move_file(struct move *move, struct error *err)
 {
@@ -191,12 +205,13 @@ static int disk_move_file(struct move *move, struct error *err)
     char map[PATH_MAX], new_map[PATH_MAX];
     if (block_overlay_map_path(from, map) || block_overlay_map_path(move->to, new_map))
         return error_set_errno(err, ENAMETOOLONG, "'%s'", move->to);
-    // A map without its image is what a crash has left.
+    // A crash can leave a map or a backing record without its image.
     if (!move->is_there)
-        disk_files_delete_map(move->to);
+        disk_files_delete_moved(move->to, false, NULL);
     const bool needs_map =
         block_overlay_has_map(from) && !(move->is_there && block_overlay_has_map(move->to));
-    int r = needs_map ? disk_move_copy(map, new_map, err) : 0;
+    int r =
+        needs_map ? disk_move_copy(map, new_map, err) : disk_move_copy_backing_record(move, err);
     if (r)
         return r;
     if (!move->is_there)
@@ -206,6 +221,8 @@ static int disk_move_file(struct move *move, struct error *err)
         r = disk_move_copy(from, move->to, err);
     if (r && needs_map)
         disk_files_delete_map(move->to);
+    if (r)
+        backing_record_delete(move->to);
     return r;
 }
 

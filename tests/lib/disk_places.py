@@ -63,7 +63,8 @@ class PlaceOperations:
     @operation(4)
     def rename(self, dice):
         """The model matches a machine to its old copies by name, so it only renames machines that never migrated."""
-        machine = self.pick_machine(dice, lambda machine: not machine.has_migrated)
+        machine = self.pick_machine(dice, lambda machine: not machine.has_migrated and
+                                    all(other is machine or other.identity != machine.identity for other in self.machines))
         name = dice.pick({"m1", "m2", "r1", "r2"} - {other.name for other in self.machines})
         old, new = f"/machines/{machine.name}/", f"/machines/{name}/"
         wanted = [(path.replace(old, new), uuid) for path, uuid in self.places(machine)]

@@ -5,6 +5,7 @@ file, with its backing file and its internal snapshot.
 """
 
 import json
+import os
 import shutil
 import subprocess
 
@@ -78,6 +79,28 @@ class Qcow2Operations:
     def allow_leaks(self, host):
         for file in self.files[host].values():
             file.may_leak = True
+
+    @operation(2)
+    def change_backing(self, dice):
+        """A changed backing file blocks the start, until the user restores it or accepts the change."""
+        def overlays(machine):
+            return [key for key, (disk, _) in machine.saved.items() if getattr(disk, "backing", None)]
+        machine = self.pick_machine(dice, lambda machine: not machine.runs and overlays(machine))
+        host, disk_id = machine.host, dice.pick(overlays(machine))
+        if not self.ferry(host, "start", machine.name, **self.obstacles(machine, machine.saved.values())):
+            return
+        self.booted(machine)
+        self.kill(machine)
+        base = host.outside(machine.saved[disk_id].disk.backing.path)
+        before = base.stat()
+        self.note(host, "append to the backing file, and undo that after the next command")
+        os.truncate(base, before.st_size + SECTOR)
+        self.ferry(host, "start", machine.name, must_refuse="a backing file changed")
+        os.truncate(base, before.st_size)
+        os.utime(base, ns=(before.st_atime_ns, before.st_mtime_ns))
+        host.sync()
+        if dice.chance(0.5):
+            self.ferry(host, "disk", "accept-backing", f"{machine.name}/{disk_id}")
 
     @operation(1)
     def disk_convert(self, dice):

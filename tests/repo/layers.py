@@ -216,6 +216,7 @@ REMOVES_FILES = {
     "programs/libvirt/domains/variables.c": "the UEFI variables of undefined domains",
     "cluster/store/wal/": "the store's log",
     "vmm/helpers/helper_user_net.c": "a socket",
+    "vmm/qcow2/backing_record.c": "the digests of backing files",
     "vmm/runtime_dir.c": "sockets, locks and logs",
     "vmm/runtime_facts.c": "cached facts",
     "vmm/sched/cpu_cgroup.c": "control groups",

@@ -5,6 +5,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/crc32c.h"
 #include "base/files/confined_path.h"
 #include "base/retry.h"
 #include "devices/block/block_image.h"
@@ -157,7 +158,7 @@ int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, 
     while (next.path) {
         struct qcow2_header header;
         char backing[PATH_MAX];
-        const struct qcow2_layer *layer = &chain->layers[chain->count];
+        struct qcow2_layer *layer = &chain->layers[chain->count];
         int r = qcow2_chain_add(chain, disk, next, err);
         if (!r && lock)
             r = qcow2_chain_lock(layer, err);
@@ -174,12 +175,14 @@ int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, 
         r = qcow2_chain_check_header(layer->path, &header, err);
         if (r)
             return r;
+        layer->is_lazy = header.has_lazy_refcounts;
         if (chain->count == 1)
             chain->size = header.size;
         if (!*backing)
             return 0;
         next =
             (struct qcow2_layer){.path = qcow2_chain_find_allowed(disk, layer->path, backing, err),
+                                 .name_crc = crc32c(0, header.backing, strlen(header.backing)),
                                  .is_raw = strcmp(header.backing_format, "raw") == 0,
                                  .read_only = true};
     }

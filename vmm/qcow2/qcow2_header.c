@@ -13,6 +13,7 @@ enum {
     AT_SIZE = 24,
     AT_ENCRYPTION = 32,
     AT_FEATURES = 72,
+    AT_LAZY_REFCOUNTS = 87, // bit 0
     AT_HEADER_LENGTH = 100,
     FIELDS_END = 104,
 };
@@ -73,6 +74,7 @@ int qcow2_header_parse(const uint8_t *bytes, size_t length, struct qcow2_header 
     const uint64_t features = version == 3 ? qcow2_number(bytes + AT_FEATURES, 8) : 0;
     header->has_data_file = features & FEATURE_DATA_FILE;
     header->is_corrupt = features & FEATURE_CORRUPT;
+    header->has_lazy_refcounts = version == 3 && bytes[AT_LAZY_REFCOUNTS] & 1;
     return 0;
 }
 

@@ -10,7 +10,7 @@
 
 struct qcow2_header {
     uint64_t size; // bytes that the guest sees
-    bool is_encrypted, has_data_file, is_corrupt;
+    bool is_encrypted, has_data_file, is_corrupt, has_lazy_refcounts;
     char backing[1024];      // as the header spells it; "" for none
     char backing_format[16]; // "" if the header doesn't say
 };

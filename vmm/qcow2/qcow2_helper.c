@@ -23,12 +23,13 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/helpers/helper.h"
-#include "vmm/qcow2/qcow2_chain.h"
+#include "vmm/qcow2/backing_record.h"
 
 #define QEMU_NBD "/usr/bin/qemu-nbd"
 #define QEMU_IMG "/usr/bin/qemu-img"
 
-// The helper and its program have these descriptors under the same numbers.
+// The helper and its program have these descriptors under the same numbers. Except in a
+// conversion, FD_TARGET is the backing record, which only the helper has.
 enum { FD_LIBRARY = HELPER_FIRST_FD, FD_TARGET, FD_LAYERS };
 _Static_assert(FD_LAYERS + QCOW2_CHAIN_LIMIT <= HELPER_FIRST_FD + HELPER_FDS_LIMIT, "too many");
 
@@ -48,6 +49,7 @@ struct qcow2_task {
     bool has_guest;
     bool is_closed; // the disk's own file isn't locked yet
     bool is_shared; // a read-only server that doesn't lock the disk's own file
+    bool has_record;
     unsigned layers;
     uint64_t size;
     char image[2048]; // QEMU's name for the whole chain
@@ -90,7 +92,7 @@ static int qcow2_program_start(struct qcow2_program *program, const struct qcow2
         .blocks_stop_signals = true,
         .memory_limit = MEMORY_LIMIT_USUAL};
     for (unsigned fd = FD_LIBRARY; fd < spawn.fd_count; fd++)
-        spawn.fds[fd] = (int)fd;
+        spawn.fds[fd] = fd == FD_TARGET && task->has_record ? null : (int)fd;
     program->pid = program->errors < 0 ? -errno : process_fork(&spawn);
     if (program->pid == 0)
         qcow2_program_execute(program, listener >= 0 && task->has_guest);
@@ -100,11 +102,14 @@ static int qcow2_program_start(struct qcow2_program *program, const struct qcow2
     return error_set_errno(err, -program->pid, "starting %s", program->arguments[0]);
 }
 
-static int qcow2_program_wait(const struct qcow2_program *program, struct error *err)
+static int qcow2_program_wait(const struct qcow2_program *program, const struct qcow2_task *task,
+                              struct error *err)
 {
     char line[4096];
     int status = -1;
     program_wait(program->pid, &status);
+    if (task->has_record)
+        backing_record_stamp(FD_TARGET, FD_LAYERS);
     program_read_reason(program->errors, line, sizeof(line));
     close(program->errors);
     const char *name = basename(program->arguments[0]), *after_image = strstr(line, "}': ");
@@ -140,7 +145,7 @@ static int qcow2_helper_run_tool(const struct qcow2_task *task, struct error *er
         task->image, size,     NULL};
     struct qcow2_program program = {.arguments = task->action == QCOW2_CONVERT ? convert : resize};
     int r = qcow2_program_start(&program, task, -1, err);
-    return r ? r : qcow2_program_wait(&program, err);
+    return r ? r : qcow2_program_wait(&program, task, err);
 }
 
 struct qcow2_server {
@@ -159,7 +164,7 @@ static int qcow2_server_stop(struct qcow2_server *server, struct error *err)
     descriptor_close(&server->connection);
     kill(server->process.pid, SIGCONT);
     // Without a time limit: a second server must never write beside the first one.
-    return qcow2_program_wait(&server->process, err);
+    return qcow2_program_wait(&server->process, server->task, err);
 }
 
 // Starts a server, and gives its connection to the machine.
@@ -386,8 +391,16 @@ static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task 
     int r = qcow2_chain_open(&chain, disk, locks_all, err);
     for (unsigned i = 1; !locks_all && i < chain.count && !r; i++)
         r = qcow2_chain_lock_for_reading(chain.layers[i].fd, chain.layers[i].path, err);
+    auto_close int record = -1;
+    const enum backing_use use = task.is_shared   ? BACKING_COMPARE
+                                 : task.is_closed ? BACKING_INHERIT
+                                 : task.has_guest ? BACKING_CREATE
+                                                  : BACKING_UPDATE;
+    if (!r)
+        r = backing_record_check(&chain, use, &record, err);
     if (r)
         return r;
+    task.has_record = record >= 0 && !disk->read_only;
     if (files) {
         files->fds[BLOCK_IN_IMAGE] = qcow2_helper_reopen(disk, chain.layers[0].fd, err);
         if (files->fds[BLOCK_IN_IMAGE] < 0)
@@ -405,7 +418,7 @@ static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task 
     struct helper_request request = {.kind = &qcow2_helper,
                                      .arguments = &task,
                                      .size = sizeof(task),
-                                     .fds = {library, target},
+                                     .fds = {library, task.has_record ? record : target},
                                      .fd_count = 2};
     for (const struct qcow2_layer *layer = chain.layers; layer < chain.layers + chain.count;
          layer++) {

@@ -1,4 +1,4 @@
-// ferry disk: ls, inspect, convert, move, rm, outdate and check
+// ferry disk: ls, inspect, convert, move, accept-backing, rm, outdate and check
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -16,6 +16,7 @@
 #include "programs/ferry/commands.h"
 #include "programs/ferry/snapshots/disk_export.h"
 #include "programs/ferry/text/output.h"
+#include "vmm/qcow2/backing_record.h"
 
 struct disk_options {
     struct common_options common;
@@ -274,6 +275,45 @@ static const struct subcommand disk_move_command = {
     .act = disk_move_run,
 };
 
+static int disk_accept_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    const char *path = common->arguments[0];
+    auto_inventory struct inventory inventory = {0};
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    char backing[PATH_MAX];
+    if (access(path, F_OK) != 0) { // a file doesn't have to belong to a machine
+        if (disk_open_inventory(common, 0, &inventory, err) != 0 ||
+            inventory_find(&inventory, path, &machine, &disk, err) != 0)
+            return -err->code;
+        path = disk->path;
+    }
+    if (qcow2_chain_peek(path, &(struct qcow2_header){0}, backing, err) != 0)
+        return -err->code;
+    if (!*backing)
+        return error_set(
+            err, EINVAL,
+            "cannot accept '%s': it has no backing file. Specify the disk that is based on it",
+            path);
+    const int r = backing_record_delete(path);
+    if (r)
+        return error_set_errno(err, -r, "cannot reset the backing record of '%s'", path);
+    output_name(path, "accepted", common->format);
+    return 0;
+}
+
+static const struct subcommand disk_accept = {
+    .name = "disk accept-backing",
+    .arguments = "DISK",
+    .summary = "Accept changes to a qcow2 disk's backing files",
+    .details = "DISK is a name such as web/disk0, a UUID or a path. The next start records the "
+               "backing files as they are then.",
+    .options = convert_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_accept_run,
+};
+
 // ---- rm ----
 
 static int disk_delete(const struct common_options *common, const struct inventory *inventory,
@@ -405,15 +445,8 @@ static const struct subcommand disk_check = {
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &disk_ls,
-    &disk_inspect,
-    &disk_export_command,
-    &disk_convert_command,
-    &disk_move_command,
-    &disk_rm,
-    &disk_outdate,
-    &disk_check,
-    NULL,
+    &disk_ls,     &disk_inspect, &disk_export_command, &disk_convert_command, &disk_move_command,
+    &disk_accept, &disk_rm,      &disk_outdate,        &disk_check,           NULL,
 };
 
 const struct subcommand command_disk = {

@@ -54,7 +54,8 @@ void volume_path(const json_t *pool, const char *name, char out[PATH_MAX])
 
 bool volume_is_companion(const char *path)
 {
-    static const char *const companions[] = {".map", ".epoch", ".ferry-digest", NULL};
+    static const char *const companions[] = {".map", ".epoch", ".ferry-digest", ".ferry-backing",
+                                             NULL};
     const char *dot = strrchr(path, '.');
     for (const char *const *suffix = companions; dot && *suffix; suffix++) {
         auto_free char *disk = strcmp(dot, *suffix) ? NULL : strndup(path, (size_t)(dot - path));

@@ -26,7 +26,7 @@ move() { # FROM TO MODE [OPTION OF THE TARGET]...
 
 head -c 1M /dev/urandom >base.img && cp base.img base.before
 qemu-img create -q -f qcow2 -o lazy_refcounts=on -b base.img -F raw web.qcow2 2M && qemu-img snapshot -c inner web.qcow2
-require "a machine starts" at a run web disks --disk web.qcow2,backing=base.img
+require "a machine starts" at a run web disks --disk web.qcow2,backing=base.img,cache=writethrough
 boots a && write a 100 1 && first=$(seen a)
 
 # ---- snapshots and clones ----
@@ -84,6 +84,7 @@ says "and the source has the disk again" 0 "$shared" seen a
 says "with its lock" 1 "*lock*" qemu-io -c 'write 0 512' web.qcow2
 stop a
 invariant "the file is intact" is_intact
+says "cache=writethrough survived all of this" 0 '*"writethrough"*' at a ferry inspect web
 
 # ---- another program changes the backing file ----
 at a ferry start web >/dev/null && boots a && at a ferry snapshot web four --disks-only >/dev/null && stop a
@@ -91,6 +92,8 @@ at a ferry backup web --to "$repository" >/dev/null 2>&1
 at a ferry start web >/dev/null && boots a && before=$(seen a)
 check "a restart keeps the map of changes" json_is .incremental at a ferry backup web --to "$repository"
 stop a && dd if=/dev/urandom of=base.img bs=1K seek=700 count=1 conv=notrunc status=none
+says "the start is rejected" 1 "*ferry disk accept-backing*" at a ferry start web
+at a ferry disk accept-backing web/disk0 >/dev/null
 at a ferry start web >/dev/null && boots a
 check "the guest sees the change" test "$(seen a)" != "$before"
 at a ferry snapshot web five --disks-only >/dev/null && stop a
@@ -106,5 +109,6 @@ require "a running machine gets a disk with a backing file" plug_in second
 check "whose map of changes outlasts the machine's process" json_is .incremental at a ferry backup web --to "$repository"
 require "it gets another" plug_in third
 dd if=/dev/urandom of=third.img bs=1K seek=700 count=1 conv=notrunc status=none
+at a ferry disk accept-backing third.qcow2 >/dev/null
 check "whose map ends if the backing file changes" json_is '.incremental | not' at a ferry backup web --to "$repository"
 finish

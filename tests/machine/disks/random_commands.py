@@ -5,6 +5,7 @@
 # test[rename]: check kvm namespaces -- --replay run:1,write:1,snapshot:1,write:2,stop:1,rename:1,start:1,snapshot:2,restore:1,clone:1
 # test[deleted]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,delete_running_disk:1,start:1,snapshot:2,restore:1
 # test[other-file]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,stop:1,restore_over_another_file:1,restore:1
+# test[backing]: check kvm namespaces -- --qcow2 100 --replay run:3,write:1,snapshot:1,stop:1,change_backing:1,disk_move:1,rename:1,change_backing:2,restore:1,start:1
 # test[qcow2]: soak kvm namespaces cpu limit=1800 -- --seed 6000 --runs 20 --qcow2 100
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
 # test[clone-steps]: check kvm namespaces -- --replay run:1,write:1,each_step_of_running:1

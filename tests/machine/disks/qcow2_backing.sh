@@ -1,0 +1,49 @@
+#!/bin/sh
+# test: check kvm
+# A changed backing file blocks a qcow2 disk, but a commit, a rebase or a copy of the chain doesn't.
+. tests/lib/machine.sh
+GUEST=$(realpath "$GUEST")
+mkdir "$work/chain" && cd "$work/chain" || exit 1
+
+has_written() { ferry logs web | tail -n 3 | grep -q 'result=pass'; }
+starts() { ferry start web && ferry wait web; }
+rejects() { says "$1" 1 "*backing file '*/$2' changed*ferry disk accept-backing /*" ferry start web; }
+edit() { qemu-io -c "write -P $2 512K 512" "$1" >/dev/null; } # FILE BYTE
+writes="blk mode=write size=16K" backing=backing=middle.qcow2,backing=base.qcow2
+
+qemu-img create -q -f qcow2 -o lazy_refcounts=on base.qcow2 1M && cp base.qcow2 original
+qemu-img create -q -f qcow2 -F qcow2 -b base.qcow2 middle.qcow2
+qemu-img create -q -f qcow2 -F qcow2 -b middle.qcow2 top.qcow2
+cp base.qcow2 older && edit older 1
+require "a disk without a record starts" run web "$writes exit=none" --disk top.qcow2,$backing
+await has_written && mv older base.qcow2 && ferry kill web >/dev/null 2>&1
+rejects "a file that was replaced under the running guest is detected" base.qcow2
+says "by the disk check, too" 1 "*accept-backing*" ferry disk check
+says "resizing doesn't hide it" 1 "*accept-backing*" ferry set web --disk disk0,size=2M
+says "nor does moving" 1 "*accept-backing*" ferry disk move web/disk0 moved.qcow2
+ferry rm web >/dev/null
+says "nor a new machine" 1 "*accept-backing*" run web "$writes" --disk top.qcow2,$backing
+cp original base.qcow2
+require "a copy of the original works" run web "$writes" --disk top.qcow2,$backing
+ferry wait web >/dev/null
+
+require "a snapshot" ferry snapshot web one
+require "a resize" ferry set web --disk disk0,size=2M
+require "a restore" ferry restore web one --yes
+require "a move" ferry disk move web/disk0 moved.qcow2
+check "which leaves no record behind" test ! -e top.qcow2.ferry-backing
+edit middle.qcow2 2
+rejects "the disk is still protected" middle.qcow2
+check "the user accepts the change" ferry disk accept-backing web/disk0
+check "and the machine starts" starts
+
+for change in "commit moved.qcow2" "commit middle.qcow2" "rebase -u -F qcow2 -b ./base.qcow2 middle.qcow2"; do
+    # shellcheck disable=SC2086 # several arguments
+    require "qemu-img $change" qemu-img $change
+    check "doesn't block the start" starts
+done
+cd .. && mv chain old && cp -r old chain && cd chain || exit 1
+check "nor does a copy of the chain" starts
+edit base.qcow2 3
+rejects "which is protected in turn" base.qcow2
+finish
