@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "devices/virtio/virtio_console.h"
 #include "vmm/layout.h"
+#include "vmm/machine_guest.h"
 #include "vmm/machine_internal.h"
 
 // A terminal echoes the end of a line at once, or its program does. After this time without an
@@ -18,7 +19,10 @@ static size_t console_output(struct machine *m, enum console_port port, const vo
 {
     atomic_store_explicit(&m->console.last_writer, port, memory_order_relaxed);
     atomic_store_explicit(&m->console.unanswered_ns[port], 0, memory_order_relaxed);
-    return console_hub_write(m->hub, bytes, length);
+    const size_t accepted = console_hub_write(m->hub, bytes, length);
+    if (panic_watch_feed(&m->console.panics[port], bytes, accepted))
+        machine_guest_on_changed(m);
+    return accepted;
 }
 
 static size_t serial_output(void *opaque, const uint8_t *bytes, size_t length)

@@ -7,6 +7,7 @@
 
 #include "base/bytes.h"
 #include "base/error.h"
+#include "vmm/panic_watch.h"
 
 struct machine;
 
@@ -20,6 +21,7 @@ struct console_route {
     enum console_port typing_port;
     // When the user has ended a line to which the port hasn't written anything since; 0: never.
     _Atomic uint64_t unanswered_ns[CONSOLE_PORTS];
+    struct panic_watch panics[CONSOLE_PORTS];
 };
 
 // Creates machine->serial. Returns 0 or -errno with a message.

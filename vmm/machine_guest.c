@@ -60,7 +60,7 @@ static const struct guest_hub_machine hub_machine = {.has_started = machine_gues
                                                      .stats = machine_guest_stats,
                                                      .kill = machine_guest_kill};
 
-static void machine_guest_on_changed(void *opaque)
+void machine_guest_on_changed(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->guest_changed, true);
@@ -113,6 +113,14 @@ void machine_guest_resumed(struct machine *m, bool set_clock)
         machine_guest_on_changed(m);
 }
 
+static void machine_guest_report_panic(struct machine *m)
+{
+    char reason[PANIC_REASON_SIZE];
+    for (int port = 0; port < CONSOLE_PORTS; port++)
+        if (panic_watch_take(&m->console.panics[port], reason))
+            guest_hub_suspect_panic(m->guest->hub, reason);
+}
+
 void machine_guest_serve(struct machine *m)
 {
     if (!m->guest || !atomic_exchange(&m->guest_changed, false))
@@ -122,12 +130,14 @@ void machine_guest_serve(struct machine *m)
         guest_hub_set_guest_clock(m->guest->hub);
     }
     guest_hub_serve(m->guest->hub);
+    machine_guest_report_panic(m);
 }
 
 void machine_guest_event(struct machine *m, enum machine_event event)
 {
     if (!m->guest)
         return;
+    machine_guest_report_panic(m); // clients need the reason before a crash or reset
     if (event == MACHINE_EVENT_STOPPED && m->stop_reason != MACHINE_STOP_MIGRATED)
         guest_hub_send_last_stats(m->guest->hub);
     if (event == MACHINE_EVENT_CRASHED || event == MACHINE_EVENT_GUEST_CRASHED)

@@ -12,3 +12,5 @@ bool machine_guest_is_open(const struct machine *machine);
 // outlives the machine: the caller passes the result, which may be NULL, to guest_hub_finish().
 // `machine` may be NULL.
 struct guest_hub *machine_guest_release(struct machine *machine);
+// Schedules machine_guest_serve() for the machine `opaque`. Any thread may call this.
+void machine_guest_on_changed(void *opaque);

@@ -12,15 +12,18 @@
 #include "base/json_fields.h"
 #include "base/message_header.h"
 #include "base/retry.h"
+#include "base/text/printable.h"
 #include "base/wait_ready.h"
 #include "host/machines/machine_client.h"
 #include "vmm/control/guest_hub.h"
 #include "vmm/machine.h"
+#include "vmm/panic_watch.h"
 
 enum {
     REDIAL_MS = 100,
     STOP_CHECK_MS = 100,
-    CAUSE_MS = 5000, // from the end of a session to the machine's report of the cause
+    CAUSE_MS = 5000,  // from the end of a session to the machine's report of the cause
+    PANIC_MS = 10000, // a guest that is unresponsive for this long after a panic message is dead
     QUEUE_LIMIT = 1 << 20,
     HANDOVER_LIMIT = 12 << 20,
     HANDOVER_MS = 600000,
@@ -55,6 +58,8 @@ struct guest_client {
     bool may_move, has_successor, is_released, is_taken, is_resumed, has_ack, has_progress;
     uint64_t message_start;       // the offset of the first message that isn't completely delivered
     struct byte_writer *handover; // collects the state during guest_client_take_over(), or NULL
+    char panic[PANIC_REASON_SIZE]; // from the console, unless the guest has responded since
+    uint64_t panic_deadline_ns;    // 0: none
     uint64_t stats_number;
     json_t *stats, *last_stats;
 };
@@ -86,6 +91,27 @@ static void client_take_state(struct guest_client *c, bool program_runs)
         return;
     client_send(c, c->is_accepted ? GUEST_FRAME_RESUME : GUEST_FRAME_OPEN, c->patience_ms);
     guest_stream_rewind(c->stream);
+}
+
+// The reason outlives a closed port, because it explains the reset that closed the port.
+static void client_take_panic(struct guest_client *c, const struct guest_frame *frame)
+{
+    if (!frame->length && !frame->number)
+        return;
+    snprintf(c->panic, sizeof(c->panic), "%.*s", (int)frame->length, frame->bytes);
+    printable_make(c->panic, strlen(c->panic), false);
+}
+
+// Without the pvpanic driver, a panicked kernel simply hangs. A healthy guest would have
+// acknowledged the OPEN or RESUME that followed the panic message.
+static void client_confirm_panic(struct guest_client *c)
+{
+    if (!c->panic[0] || !c->stream || c->is_over)
+        c->panic_deadline_ns = 0;
+    else if (!c->panic_deadline_ns)
+        c->panic_deadline_ns = clock_monotonic_ns() + PANIC_MS * NSEC_PER_MSEC;
+    else if (clock_monotonic_ns() >= c->panic_deadline_ns)
+        c->state.has_crashed = c->is_over = true;
 }
 
 static void client_take_end(struct guest_client *c, const struct guest_frame *frame)
@@ -126,6 +152,7 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
 {
     switch (frame->type) {
     case GUEST_FRAME_STATE:
+        client_take_panic(c, frame);
         client_take_state(c, frame->number != 0);
         break;
     case GUEST_FRAME_STATS:
@@ -173,6 +200,10 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
         if (!c->stream || frame->session != c->stream->session || c->is_over)
             break;
         c->is_accepted = true;
+        if (frame->type == GUEST_FRAME_ACK) {
+            c->panic[0] = 0;
+            c->panic_deadline_ns = 0;
+        }
         c->is_over = frame->type == GUEST_FRAME_CLOSE;
         if (c->is_resumed && frame->number <= INT64_MAX)
             client_learn_offsets(c, frame);
@@ -214,6 +245,7 @@ static void client_serve(struct guest_client *c)
             client_take_frame(c, &frame);
     if (c->socket.is_broken)
         client_reconnect(c);
+    client_confirm_panic(c);
     if (!c->stream)
         return;
     guest_stream_transfer(c->stream);
@@ -249,8 +281,9 @@ static void *client_thread(void *opaque)
                                {.fd = -1}};
         if (c->stream)
             fds[2] = guest_stream_poll(c->stream);
+        const bool has_timer = delays_successor || c->panic_deadline_ns;
         pthread_mutex_unlock(&c->lock);
-        poll(fds, 3, delays_successor ? KEEPALIVE_MS : -1);
+        poll(fds, 3, has_timer ? KEEPALIVE_MS : -1);
         if (fds[0].revents)
             eventfd_read(c->wake_fd, &(eventfd_t){0});
         pthread_mutex_lock(&c->lock);
@@ -407,9 +440,23 @@ struct guest_state guest_client_state(struct guest_client *c)
 
 // ---- sessions ----
 
-// Fails if there can't be any more sessions.
-static int client_check_machine(const struct guest_state *state, struct error *err)
+// The caller holds the lock.
+static int client_explain_panic(const struct guest_client *c, struct error *err)
 {
+    if (strcasestr(c->panic, "out of memory") || strstr(c->panic, "deadlocked on memory"))
+        return error_set(err, ECONNRESET,
+                         "the guest ran out of memory and its kernel panicked (%s). Increase the "
+                         "machine's --memory",
+                         c->panic);
+    return error_set(err, ECONNRESET, "the guest crashed with a kernel panic: %s", c->panic);
+}
+
+// Fails if there can't be any more sessions. The caller holds the lock.
+static int client_check_machine(const struct guest_client *c, struct error *err)
+{
+    const struct guest_state *state = &c->state;
+    if (c->panic[0] && (state->has_crashed || state->has_ended))
+        return client_explain_panic(c, err);
     if (state->has_crashed)
         return error_set(err, ECONNRESET, "the guest has crashed");
     if (state->has_ended)
@@ -428,9 +475,12 @@ static bool client_has_program(const struct guest_client *c)
 int guest_client_await_program(struct guest_client *c, int timeout_ms, struct error *err)
 {
     int r = client_await(c, client_has_program, timeout_ms, c->stop_fd);
-    const struct guest_state state = guest_client_state(c);
-    return r ? error_set(err, -r, "ferry-guest doesn't run in the machine")
-             : client_check_machine(&state, err);
+    if (r)
+        return error_set(err, -r, "ferry-guest doesn't run in the machine");
+    pthread_mutex_lock(&c->lock);
+    r = client_check_machine(c, err);
+    pthread_mutex_unlock(&c->lock);
+    return r;
 }
 
 static int client_begin_session(struct guest_client *c, struct error *err)
@@ -457,7 +507,7 @@ struct guest_channel *guest_client_begin(struct guest_client *c, int silence_ms,
     pthread_mutex_lock(&c->lock);
     client_end_session(c, GUEST_FRAME_CLOSE);
     c->patience_ms = c->may_move || (c->dial && is_patient) ? GUEST_RECONNECT_MS : 0;
-    int r = client_check_machine(&c->state, err);
+    int r = client_check_machine(c, err);
     if (!r && !c->state.program_runs)
         r = error_set(err, ENOTCONN, "ferry-guest doesn't run in the machine");
     if (!r)
@@ -480,11 +530,15 @@ int guest_client_explain(struct guest_client *c, int result, struct error *err)
     if (result != -ECONNRESET)
         return result;
     client_await(c, client_knows_cause, CAUSE_MS, c->stop_fd);
-    const struct guest_state state = guest_client_state(c);
-    return client_check_machine(&state, err)
-               ?: error_set(err, ECONNRESET, "%s",
-                            state.was_reset ? "the guest was reset, or has rebooted"
-                                            : "ferry-guest was stopped, or the guest shuts down");
+    pthread_mutex_lock(&c->lock);
+    if (c->panic[0])
+        client_explain_panic(c, err);
+    else if (client_check_machine(c, err) == 0)
+        error_set(err, ECONNRESET, "%s",
+                  c->state.was_reset ? "the guest was reset, or has rebooted"
+                                     : "ferry-guest was stopped, or the guest shuts down");
+    pthread_mutex_unlock(&c->lock);
+    return result;
 }
 
 // ---- moving a session to the machine's new host ----

@@ -21,7 +21,9 @@
 enum {
     PIPE_LIMIT = 1 << 20,       // the most that a pipe or a terminal holds
     KERNEL_RECORD_LIMIT = 8192, // a read of /dev/kmsg needs this much space
-    KERNEL_LAST_CHUNKS = 64,    // a kernel that keeps printing must not delay a command's end
+    // Enough to report an out-of-memory kill that takes the session down, but too few for a
+    // verbose kernel to disturb a measurement.
+    KERNEL_MEASURED_CHUNKS = 200,
 };
 #define STREAMS_WAIT_NS NSEC_PER_SEC // from a command's exit to the end of its streams
 
@@ -266,23 +268,22 @@ static int command_pass_output(struct command *c, int stream, ssize_t enough, st
     return r;
 }
 
-// Sends the kernel's new records, in at most `chunks` messages. A broken session is noticed
-// elsewhere.
-static void command_pass_kernel_log(struct command *c, unsigned chunks)
+bool request_send_kernel_log(struct guest_channel *channel, int kernel_log, unsigned chunks)
 {
     uint8_t chunk[GUEST_CHUNK_SIZE];
-    for (bool has_more = c->kernel_log >= 0; has_more && chunks; chunks--) {
+    for (bool has_more = kernel_log >= 0; has_more && chunks; chunks--) {
         size_t used = 0;
         while (has_more && used + KERNEL_RECORD_LIMIT <= sizeof(chunk)) {
-            const ssize_t n = read(c->kernel_log, chunk + used, sizeof(chunk) - used);
+            const ssize_t n = read(kernel_log, chunk + used, sizeof(chunk) - used);
             used += n > 0 ? (size_t)n : 0;
             has_more = n > 0 || (n < 0 && errno == EPIPE); // EPIPE: records were overwritten
             if (!has_more && (n == 0 || errno != EAGAIN))
-                c->kernel_log = -1;
+                kernel_log = -1;
         }
         if (used)
-            guest_message_send(c->channel, GUEST_MESSAGE_KERNEL_LOG, chunk, used, NULL);
+            guest_message_send(channel, GUEST_MESSAGE_KERNEL_LOG, chunk, used, NULL);
     }
+    return kernel_log >= 0;
 }
 
 // Returns whether the command has ended. Also collects its orphans.
@@ -298,7 +299,7 @@ static bool command_collect_children(const struct command *c, int *status, struc
 static int command_await_exit(struct command *c, int *status, struct rusage *usage,
                               struct error *err)
 {
-    int r = 0;
+    int r = 0, log_budget = KERNEL_MEASURED_CHUNKS;
     while (!r) {
         struct signalfd_siginfo info;
         struct pollfd fds[] = {{.fd = c->input_end ? c->ours[0] : -1, .events = POLLOUT},
@@ -306,7 +307,7 @@ static int command_await_exit(struct command *c, int *status, struct rusage *usa
                                {.fd = c->ours[2], .events = POLLIN},
                                {.fd = c->channel->fd, .events = POLLIN},
                                {.fd = c->child_signal, .events = POLLIN},
-                               {.fd = c->is_measured ? -1 : c->kernel_log, .events = POLLIN}};
+                               {.fd = log_budget ? c->kernel_log : -1, .events = POLLIN}};
         poll(fds, sizeof(fds) / sizeof(fds[0]), -1);
         if (fds[4].revents && read(c->child_signal, &info, sizeof(info)) > 0 &&
             command_collect_children(c, status, usage))
@@ -314,8 +315,10 @@ static int command_await_exit(struct command *c, int *status, struct rusage *usa
         for (int i = 0; i < 3 && !r; i++)
             if (fds[i].revents)
                 r = i ? command_pass_output(c, i, 1, err) : command_pass_input(c, err);
-        if (fds[5].revents)
-            command_pass_kernel_log(c, 1);
+        if (fds[5].revents && !request_send_kernel_log(c->channel, c->kernel_log, 1))
+            c->kernel_log = -1;
+        if (fds[5].revents && c->is_measured)
+            log_budget--;
         if (!r && fds[3].revents)
             r = command_take_message(c, err);
     }
@@ -420,6 +423,8 @@ static int command_run(struct command *c, struct error *err)
     struct byte_writer body = {0};
     struct rusage usage = {0};
     int status = 0, r = command_set_environment(c, err);
+    if (c->is_measured) // keeps the boot's records out of the measurement
+        request_send_kernel_log(c->channel, c->kernel_log, KERNEL_LAST_CHUNKS);
     const uint64_t begin = clock_monotonic_ns();
     if (!r)
         r = command_start(c, err);
@@ -448,7 +453,7 @@ static int command_run(struct command *c, struct error *err)
         r = command_finish_output(c, err);
     for (int i = STDOUT_FILENO; i <= STDERR_FILENO && !r; i++)
         r = held_output_send(&c->held[i], c->channel, command_output_type(i), err);
-    command_pass_kernel_log(c, KERNEL_LAST_CHUNKS);
+    request_send_kernel_log(c->channel, c->kernel_log, KERNEL_LAST_CHUNKS);
     command_discard_output(c);
     // In a shutdown, this process ends here: `ferry run` would kill the machine after the status.
     command_mask_end_signals(SIG_UNBLOCK);

@@ -178,8 +178,11 @@ void login_session_take_over(struct guest_channel *channel, const struct user *u
     close(ends[1]);
     guest_channel_open(&link, ends[0]);
     if (login_session_pass_request(channel, &link, output)) {
-        if (!login_session_await_end(&link))
+        if (!login_session_await_end(&link)) {
+            // The log shows whether the OOM killer was responsible.
+            request_send_kernel_log(channel, kernel_log, KERNEL_LAST_CHUNKS);
             login_session_report_loss(channel);
+        }
         _exit(0);
     }
     guest_channel_close(&link);

@@ -12,6 +12,10 @@ int request_run(struct guest_channel *channel, struct error *err);
 // `kernel_log` is /dev/kmsg, or -1.
 int request_run_in_session(struct guest_channel *channel, struct guest_channel *link,
                            int kernel_log, struct error *err);
+enum { KERNEL_LAST_CHUNKS = 64 }; // a kernel that keeps printing must not delay a command's end
+// Sends the new records of `kernel_log` in at most `chunks` messages, ignoring a broken session.
+// Returns false if the log is unreadable.
+bool request_send_kernel_log(struct guest_channel *channel, int kernel_log, unsigned chunks);
 int request_freeze(struct guest_channel *channel, bool owns_kernel, struct error *err);
 // Ends a request with GUEST_MESSAGE_DONE, or with the error.
 void request_answer(struct guest_channel *channel, int result, const struct error *err);

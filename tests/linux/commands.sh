@@ -53,7 +53,7 @@ says "the OOM killer spares ferry-guest, but not its command" 0 "-1000?0" \
     ferry exec --timeout 2m copy sh -c 'cat /proc/$PPID/oom_score_adj /proc/self/oom_score_adj'
 says "an out-of-memory kill is named" 137 "*(out-of-memory):*| Out of memory: Killed process *" ferry exec --timeout 5m copy \
     sh -c 'echo 1000 >/proc/self/oom_score_adj; echo f >/proc/sysrq-trigger; exec sleep 999'
-says "a panic has its own status" 123 "*" ferry exec --timeout 2m web sh -c 'echo c >/proc/sysrq-trigger'
+says "a panic has its own status" 123 "*kernel panic: sysrq*" ferry exec --timeout 2m web sh -c 'echo c >/proc/sysrq-trigger'
 wait $client
 check "also for ferry run" [ $? = 123 ]
 finish

@@ -9,6 +9,7 @@
 #include "base/control/descriptor_message.h"
 #include "base/net/tcp.h"
 #include "base/wait_ready.h"
+#include "vmm/panic_watch.h"
 
 enum {
     CLIENTS_LIMIT = 64,
@@ -40,6 +41,7 @@ struct guest_hub {
     const struct guest_hub_machine *machine; // NULL after the machine has stopped
     void *opaque;
     const char *end_reason;
+    char panic[PANIC_REASON_SIZE]; // see guest_hub_suspect_panic()
     int epoll;
     int forwarder, next_link; // from guest_hub_prepare_forwarding(), or -1
     struct hub_socket next_socket;
@@ -154,7 +156,10 @@ static void hub_broadcast(struct guest_hub *hub, const struct guest_frame *frame
 // A client answers this frame by resuming its session.
 static struct guest_frame hub_state(const struct guest_hub *hub)
 {
-    return (struct guest_frame){.type = GUEST_FRAME_STATE, .number = hub->is_open};
+    return (struct guest_frame){.type = GUEST_FRAME_STATE,
+                                .number = hub->is_open,
+                                .bytes = (const uint8_t *)hub->panic,
+                                .length = strlen(hub->panic)};
 }
 
 static void hub_broadcast_state(struct guest_hub *hub)
@@ -188,6 +193,8 @@ static void hub_read_port(struct guest_hub *hub)
     byte_reader_init(&reader, bytes, hub->machine->read(hub->opaque, bytes, sizeof(bytes)));
     while (guest_port_next(&hub->input, &reader, &frame)) {
         is_ready |= frame.type == GUEST_FRAME_READY;
+        if (frame.type == GUEST_FRAME_ACK)
+            hub->panic[0] = 0;
         if (frame.type < GUEST_FRAME_READY)
             hub_send_to_client(hub, &frame);
     }
@@ -437,8 +444,19 @@ bool guest_hub_has_had_client(const struct guest_hub *hub)
     return hub->has_had_client;
 }
 
+void guest_hub_suspect_panic(struct guest_hub *hub, const char *reason)
+{
+    if (!hub->machine || !hub->has_started || strcmp(hub->panic, reason) == 0)
+        return;
+    snprintf(hub->panic, sizeof(hub->panic), "%s", reason);
+    hub_broadcast_state(hub);
+    hub_flush(hub);
+}
+
 void guest_hub_announce(struct guest_hub *hub, uint8_t type)
 {
+    if (type == GUEST_FRAME_RESET)
+        hub->panic[0] = 0;
     hub_broadcast(hub, &(struct guest_frame){.type = type});
     hub_flush(hub);
 }

@@ -38,6 +38,9 @@ bool guest_hub_has_owner(const struct guest_hub *hub);
 bool guest_hub_has_had_client(const struct guest_hub *hub);
 // Sends a frame without contents to all clients.
 void guest_hub_announce(struct guest_hub *hub, uint8_t type);
+// Reports a panic message from the console to current and future clients, until the guest responds
+// to one of them or is reset. The hub copies `reason`.
+void guest_hub_suspect_panic(struct guest_hub *hub, const char *reason);
 // Sends the counters with the request number 0, for clients that ask after the machine's end.
 void guest_hub_send_last_stats(struct guest_hub *hub);
 void guest_hub_set_guest_clock(struct guest_hub *hub);
