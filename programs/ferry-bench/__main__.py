@@ -1,6 +1,5 @@
 """`ferry bench` and `ferry bench compare`. The only argument is a descriptor, with the JSON that programs/ferry/bench.c makes of the options."""
 
-import importlib.util
 import json
 import os
 import re
@@ -19,7 +18,6 @@ import tables
 from errors import Failure, Interrupted, UsageError
 from experiment import Experiment
 from files import open_resolved, write_whole
-from measuring import stats
 
 END_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -31,10 +29,8 @@ def on_signal(number, _frame):
     raise Interrupted(number)
 
 
-def check_needs(request, compares, draws, directory=None):
+def check_needs(request, draws, directory=None):
     """Before hours of measuring."""
-    if compares and not importlib.util.find_spec("scipy"):
-        raise Failure(f"{sys.executable} needs SciPy (Debian: apt-get install python3-scipy)")
     if draws and not shutil.which("gnuplot"):
         raise Failure("the plots need gnuplot (Debian: apt-get install gnuplot-nox)")
     for option in (key for key in request if key.startswith("export-")):
@@ -65,8 +61,7 @@ def bench(request):
     baseline = plan.read_baseline(request, parameters)
     planned = plan.make(request, parameters, directory)
     inputs.refuse_compared_storage(planned)
-    compares = len(planned["combinations"]) > 1 and stats.least_p(request["runs"], request["runs"]) <= stats.ALPHA
-    check_needs(request, compares, True, directory)
+    check_needs(request, True, directory)
     experiment = Experiment(request, planned, Path(request.get("resolved-out") or Path.cwd() / directory))
     try:
         experiment.run()
@@ -96,7 +91,7 @@ def compare(request):
     tolerance, alpha = read_percent(request, "fail-if-worse", "0%"), read_percent(request, "alpha", "5%")
     if not 0 < alpha < 1:
         raise UsageError("--alpha must be between 0% and 100%")
-    check_needs(request, True, "export-html" in request)
+    check_needs(request, "export-html" in request)
     before, after = (results.read_results(Path(path)) for path in request["arguments"])
     comparison = results.compare(before, after, request.get("metric", []), alpha)
     if "fail-if-worse" in request:

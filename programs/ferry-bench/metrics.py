@@ -14,6 +14,9 @@ CPU_TIMES = [{"name": f"{kind}_time", "better": "lower", "unit": "s", "key": f"{
 NAME = r"(\w[\w.-]*)(?::(lower|higher))?"
 JQ_SECONDS = 120
 JQ_COMPILE_ERROR = 3
+MULTIPLIERS = {"k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
+# Tools switch between these units as a value grows. Any letters that touch the number count as a unit, too.
+UNIT = re.compile(r"[^\W\d_]+|[ \t]+(?:[kKMGTP]?i?(?:B|b|[Bb]ytes?|bits?|bps|Hz)|[kKMGTP]i?|[nuµμm]?s(?:ecs?)?|(?:nano|micro|milli)?seconds|min)\b")
 
 
 def is_number(value):
@@ -33,11 +36,17 @@ def jq(text, output):
         raise Failure(f"jq needs more than {JQ_SECONDS} s for the filter {text}") from None
 
 
+def require_jq(option):
+    if not shutil.which("jq"):
+        raise Failure(f"--{option} needs jq (Debian: apt-get install jq)")
+
+
 def parse(option, text):
     """Checks the value of the option "metric" or "series". Only the user says what is better: a name doesn't show that."""
     found = re.fullmatch(NAME + "=(.+)", text, re.S)
     if not found:
-        raise UsageError(f"--{option}: '{text}' is not NAME=FILTER, such as iops=.jobs[0].read.iops or 'tps=/tps = ([0-9.]+)/'")
+        raise UsageError(f"--{option}: '{text}' is not NAME=FILTER, such as score=.total or 'score=/total: ([0-9.]+)/'. "
+                         "For a tool's ready-made metrics, use --metrics TOOL")
     name, better, source = found.groups()
     try:
         pattern = pattern_of(source)
@@ -46,8 +55,8 @@ def parse(option, text):
     if pattern and pattern.groups != (1 if option == "metric" else 2):
         raise UsageError(f"--{option} {name}: put " + ("the number in one pair" if option == "metric" else
                                                       "the seconds and the value in two pairs") + " of parentheses")
-    if not pattern and not shutil.which("jq"):
-        raise Failure(f"--{option} needs jq (Debian: apt-get install jq)")
+    if not pattern:
+        require_jq(option)
     if not pattern and (trial := jq(source, "")).returncode == JQ_COMPILE_ERROR:
         raise UsageError(f"--{option} {name}: {trial.stderr.splitlines()[0]}")
     return {"name": name, "better": better, "unit": "", "filter": source}
@@ -58,6 +67,7 @@ class Output:
 
     def __init__(self, folder, guest):
         self.folder, self.guest = folder, guest
+        self.units = {}  # by metric name: the unit that was printed after a pattern's number
 
     def read(self, stream):
         path = self.folder / stream
@@ -66,13 +76,55 @@ class Output:
         return read_text(path)
 
 
+def is_cut_short(pattern, before, after):
+    """Whether the text around a captured number continues it. Separators that the pattern spells out, as in CSV, don't count."""
+    if re.search(r"\d(\.|[eE][-+])?\Z", before) or re.match(r"(\.|[eE][-+]?|[hm])?\d", after):
+        return True
+    if re.search(r"(?<![\w-])-\Z", before) and "-(" not in pattern:
+        return True
+    if re.search(r"\d[,:'_]\Z", before) and before[-1] not in pattern:
+        return True
+    return bool(re.match(r"[,:'_]\d", after)) and ")" + after[0] not in pattern
+
+
+def captured_number(match, group):
+    """Returns (value, unit). A multiplier, as in 12.2k, applies whether or not the pattern captures it. Raises ValueError."""
+    digits = (match[group] or "").rstrip().rstrip("".join(MULTIPLIERS))
+    value = float(digits)
+    end = match.start(group) + len(digits)
+    start = end - len(digits.lstrip())
+    before, after = match.string[max(0, start - 20):start], match.string[end:end + 20]
+    if is_cut_short(match.re.pattern, before, after):
+        context = re.split(r"\s", before)[-1] + digits.strip() + re.split(r"\s", after)[0]
+        raise ValueError(f"the pattern captures only '{digits.strip()}' of '{context}'. Make it capture the whole number")
+    found = UNIT.match(after)
+    unit = found[0] if found else ""
+    return (value * MULTIPLIERS[unit], "") if unit in MULTIPLIERS else (value, unit.strip())
+
+
+def describe_units(first, second):
+    return (f"its unit changes from '{first or 'none'}' to '{second or 'none'}', so the numbers aren't comparable. "
+            "Make the tool print a fixed unit, or use --metrics")
+
+
+def find_matches(name, pattern, streams):
+    matches = list(pattern.finditer(streams.read("stdout"))) or list(pattern.finditer(streams.read("stderr")))
+    numbers = [captured_number(match, pattern.groups) for match in matches]
+    units = list(dict.fromkeys(unit for _, unit in numbers))
+    if len(units) > 1:
+        raise ValueError(describe_units(*units[:2]))
+    if pattern.groups == 2:
+        return [[captured_number(match, 1)[0], value] for match, (value, _) in zip(matches, numbers)]
+    streams.units[name] = "".join(units)
+    return [value for value, _ in numbers]
+
+
 def find_all(metric, streams):
     """Everything that the filter finds in the Output `streams`."""
-    output = streams.read("stdout")
     try:
         if pattern := pattern_of(metric["filter"]):
-            matches = pattern.findall(output) or pattern.findall(streams.read("stderr"))
-            return [float(match) if pattern.groups == 1 else list(map(float, match)) for match in matches]
+            return find_matches(metric["name"], pattern, streams)
+        output = streams.read("stdout")
         result = jq(metric["filter"], output)
         # Programs such as fio print notes before their JSON.
         if result.returncode and (start := re.search(r"^\{", output, re.M)):

@@ -7,6 +7,7 @@ import time
 from pathlib import PurePath
 
 import metrics
+import tool_metrics
 from errors import Failure
 from files import make_directory, open_resolved, read_text
 from machines import end_process, last_words, measure_option
@@ -84,6 +85,8 @@ def find_failure(plan, status, report):
 def evaluate(plan, status, actions, folder):
     report = read_report(folder)
     if failure := find_failure(plan, status, report):
+        if any(event["kind"] == "out-of-memory" for event in report.get("kernel_events", [])):
+            failure += " (the guest ran out of memory, so try a larger --memory)"
         raise Failure(": ".join(filter(None, [failure, last_words(read_text(folder / "stderr"))])))
     started = datetime.datetime.fromisoformat(report["started"].replace("Z", "+00:00")).timestamp()
     for action in actions:
@@ -92,8 +95,9 @@ def evaluate(plan, status, actions, folder):
         if action.error:
             raise Failure(action.error)
     output = metrics.Output(folder, report["guest"])
-    return {"values": {metric["name"]: metrics.read_value(metric, output) if "filter" in metric else report["guest"][metric["key"]]
-                       for metric in plan["metrics"] + metrics.CPU_TIMES},
+    values = {metric["name"]: metrics.read_value(metric, output) if "filter" in metric else report["guest"][metric["key"]]
+              for metric in plan["metrics"] + metrics.CPU_TIMES if "tool" not in metric}
+    return {"values": {**tool_metrics.read_values(plan["metrics"], output), **values}, "units": output.units,
             "series": {series["name"]: thin_out(metrics.read_series(series, output)) for series in plan["series"]},
             "events": [{"label": action.label, "begin_s": max(0, action.begin - started), "end_s": action.end - started,
                         "output": action.output} for action in actions],

@@ -1,6 +1,7 @@
 """One HTML file with everything in it. It has no scripts, and loads nothing."""
 
 import base64
+import itertools
 import json
 import statistics
 from html import escape
@@ -10,10 +11,11 @@ import tables
 from measuring import plots
 from plan import numbers_of
 from results import good_runs, read_report
-from tables import label_of, number, percent
+from tables import label_of, number
 
 WIDTH = 960
 FAINT_LINES_LIMIT = 9
+METRICS_PER_TABLE = 5
 STEPS_LIMIT = 300
 VERDICT_COLOURS = {"better": "2f855a", "worse": "c53030"}
 # Counters of a run's report: key, title, factor.
@@ -39,9 +41,17 @@ def figure(panels, height, caption):
             f"{tag('figcaption', caption)}</figure>")
 
 
+def class_of(title, cell):
+    """Columns without a title contain labels, which can be arbitrarily long."""
+    if title == "":
+        return "label"
+    return cell if cell in ("better", "worse") else ""
+
+
 def table(heading, *rows, kind="numbers"):
     lines = ["".join(tag("th", cell) for cell in heading)] * any(heading)
-    lines += ["".join(tag("td", cell, cell if cell in ("better", "worse") else "") for cell in row) for row in rows]
+    titles = heading or itertools.repeat(None)
+    lines += ["".join(tag("td", cell, class_of(title, cell)) for title, cell in zip(titles, row)) for row in rows]
     return f"<div class=scroll><table class={kind}>{''.join(f'<tr>{line}</tr>' for line in lines)}</table></div>"
 
 
@@ -56,7 +66,7 @@ def card(document, metric):
     headline, kind, note = "no result", "", "All runs have failed."
     if proven:
         row = max(proven, key=lambda row: abs(row["difference"]["change"] or 0))
-        headline, kind = percent(row["difference"]["change"], "+"), row["verdict"]
+        headline, kind = tables.change(row, "change"), row["verdict"]
         note = (f"{row['label']} is {kind} than {'before' if document['kind'] == 'comparison' else row['baseline_label']}: "
                 f"{number(row['baseline']['median'])} → {number(row['summary']['median'])} {metric['unit']}")
     elif rows:
@@ -80,15 +90,19 @@ def distribution_figure(document, metric):
 
 
 def changes_figure(document, metric):
-    bars = [(row["label"], VERDICT_COLOURS.get(row["verdict"], plots.GREY),
-             *(row["difference"][key] * 100 for key in ("change", "change_low", "change_high")))
-            for rows in tables.groups_of(document, metric).values() for row in rows
+    rows = [row for group in tables.groups_of(document, metric).values() for row in group
             if row.get("difference", {}).get("change_low") is not None]
-    if not bars:
+    if not rows:
         return ""
+    as_factors = any(map(tables.is_large_change, rows)) and all(row["difference"]["change_low"] > -1 for row in rows)
+    bars = []
+    for row in rows:
+        changes = [row["difference"][key] for key in ("change", "change_low", "change_high")]
+        bars.append((row["label"], VERDICT_COLOURS.get(row["verdict"], plots.GREY), *(1 + each if as_factors else each * 100 for each in changes)))
     baseline = "before" if document["kind"] == "comparison" else "{name}={value}".format_map(document["baseline"])
-    caption = f"Each change, with its {1 - document['alpha']:.0%} confidence interval. Red is worse, and green is better."
-    return figure([plots.intervals(f"change of {metric['name']} from {baseline}, in %", bars)], 85 + 30 * len(bars), caption)
+    axis = f"change of {metric['name']} from {baseline}, {'as a factor' if as_factors else 'in %'}"
+    caption = f"Each change, with an interval of at least {100 - 100 * document['alpha']:g}% confidence. Red is worse, and green is better."
+    return figure([plots.intervals(axis, bars, as_factors)], 85 + 30 * len(bars), caption)
 
 
 def curves_figure(document, metric):
@@ -109,7 +123,7 @@ def curves_figure(document, metric):
 
 
 def metric_section(document, metric):
-    return (tag("h2", metric["name"]) + table(*tables.cells_of(document, metric)) + changes_figure(document, metric)
+    return (tag("h2", tables.title_of(metric)) + table(*tables.cells_of(document, metric)) + changes_figure(document, metric)
             + curves_figure(document, metric) + distribution_figure(document, metric))
 
 
@@ -125,7 +139,7 @@ def without_arrivals(samples):
 
 def timelines(results, combination, directory):
     """Shows a real run, because an average of runs would blur each spike."""
-    name = results["metrics"][0]["name"]
+    name = next(each["name"] for each in results["metrics"] if all(each["name"] in run["values"] for run in good_runs(combination)))
     others = sorted(good_runs(combination), key=lambda run: run["values"][name])
     typical = others.pop((len(others) - 1) // 2)
     samples = read_report(directory / typical["folder"]).get("samples", [])
@@ -157,11 +171,15 @@ def costs(combinations):
                    for combination, each in zip(combinations, medians)))
 
 
+def runs_table(results, names):
+    return table(["", "run", *names, "files"],
+                 *([label_of(each), run["round"], *(number(run["values"][name]) if name in run["values"] else "" for name in names), run["folder"]]
+                   for each in results["combinations"] for run in good_runs(each)))
+
+
 def all_runs(results):
     names = [metric["name"] for metric in results["metrics"]]
-    return table(["", "run", *names, "files"],
-                 *([label_of(each), run["round"], *(number(run["values"][name]) for name in names), run["folder"]]
-                   for each in results["combinations"] for run in good_runs(each)))
+    return "".join(runs_table(results, names[i:i + METRICS_PER_TABLE]) for i in range(0, len(names), METRICS_PER_TABLE))
 
 
 def conditions(results):

@@ -10,6 +10,7 @@ import shlex
 from pathlib import Path, PurePath
 
 import metrics
+import tool_metrics
 from errors import UsageError
 
 COMBINATIONS_LIMIT = 1000
@@ -185,12 +186,13 @@ def digest(path, results):
 def make(request, parameters, directory):
     """An interrupted benchmark continues only with an equal plan."""
     combinations = [combine(request, dict(zip(parameters, values))) for values in itertools.product(*parameters.values())]
-    measured = [*(metrics.parse("metric", text) for text in request.get("metric", [])), metrics.TIME]
+    measured = [*(metrics.parse("metric", text) for text in request.get("metric", [])),
+                *tool_metrics.parse(request.get("metrics", [])), metrics.TIME]
     series = [metrics.parse("series", text) for text in request.get("series", [])]
     check_unique("the metric", [metric["name"] for metric in measured + metrics.CPU_TIMES])
     check_unique("the series", [each["name"] for each in series])
     files = sorted({file for combination in combinations for file in combination["files"]})
     return {"combinations": combinations, "metrics": measured, "series": series, "warmup": request["warmup"],
-            "keeps_output": "metric" in request or "series" in request or request["show-output"],
+            "keeps_output": any(option in request for option in ("metric", "metrics", "series")) or request["show-output"],
             "ignore_failure": request["ignore-failure"], "fail_on_kernel_event": request["fail-on-kernel-event"],
             "digests": {file: digest(Path(file), directory.resolve()) for file in files}}

@@ -44,6 +44,15 @@ def describe_bad_runs(row, tail):
             f"{', '.join(runs[:NAMED_RUNS_LIMIT])}{more}")
 
 
+def describe_zeros(row):
+    """Returns a warning or None. A rate that is always zero usually comes from the wrong field, such as the reads of a write job."""
+    for label, values in ((row["label"], row["values"]), (row["baseline_label"], row["baseline_values"])):
+        if row["better"] == "higher" and values and not any(values):
+            where = " of the earlier benchmark" * (label == row["label"] and any(row["values"]))
+            return f"{row['metric']} of {label} is zero in every run{where}: check that the metric applies to this workload"
+    return None
+
+
 def runs_to_tell(row, limit, alpha, worse_alpha):
     """An interval shrinks with the square root of the runs. It must no longer include the limit."""
     runs = min(len(row["values"]), len(row["baseline_values"]))
@@ -86,6 +95,8 @@ def decide(comparison, limit):
             worse.append(f"{row['metric']} of {row['label']} is worse by more than {limit * 100:g}%")
         elif tail and tail.p <= worse_alpha / 2:
             worse.append(describe_bad_runs(row, tail))
+        elif zeros := describe_zeros(row):
+            undecided.append(zeros)
         else:
             if tail:
                 undecided.append(f"{describe_bad_runs(row, tail)}: more runs would tell whether that is chance")

@@ -7,10 +7,11 @@ import shlex
 import statistics
 
 import regression
+import tool_metrics
 from errors import Failure, UsageError
 from files import read_text
 from measuring import stats
-from metrics import CPU_TIMES, NAME, TIME, is_number
+from metrics import CPU_TIMES, NAME, TIME, describe_units, is_number
 from tables import label_of, percent
 
 FORMAT = 1
@@ -53,22 +54,27 @@ def statuses_of(combination):
 
 
 def values_of(combination, metric):
-    values = [run["values"][metric["name"]] for run in good_runs(combination)]
+    values = [run["values"][metric["name"]] for run in good_runs(combination) if metric["name"] in run["values"]]
     if not all(map(is_number, values)):
         raise Failure(f"a value of {metric['name']} is not a number")
     return values
+
+
+def applies(metric, combination):
+    """A combination whose runs all failed still gets a row, which shows the failure."""
+    return bool(values_of(combination, metric)) or not good_runs(combination)
 
 
 def make_row(metric, combination, baseline):
     """`baseline` is the combination to compare with, or None."""
     row = {"metric": metric["name"], "better": metric["better"], "label": label_of(combination),
            "parameters": combination["parameters"], "values": values_of(combination, metric),
-           "rounds": [number for number, run in enumerate(combination["runs"], 1) if "error" not in run],
+           "rounds": [number for number, run in enumerate(combination["runs"], 1) if metric["name"] in run.get("values", {})],
            "baseline_label": label_of(baseline) if baseline else None,
            "baseline_values": values_of(baseline, metric) if baseline else []}
     if metric["name"] == TIME["name"] and row["values"] and all(CPU_TIMES[0]["name"] in run["values"] for run in good_runs(combination)):
         row.update({each["name"]: statistics.median(values_of(combination, each)) for each in CPU_TIMES})
-    return {**row, "failed": len(combination["runs"]) - len(row["values"]),
+    return {**row, "failed": len(combination["runs"]) - len(good_runs(combination)),
             "summary": stats.summary(row["values"]) if row["values"] else None,
             "baseline": stats.summary(row["baseline_values"]) if row["baseline_values"] else None,
             "verdict": "all runs failed" if not row["values"] else "no baseline" if baseline else "baseline"}
@@ -76,8 +82,8 @@ def make_row(metric, combination, baseline):
 
 def judge(rows, alpha):
     """Adds the verdicts, and returns warnings."""
+    warnings = list(dict.fromkeys(filter(None, map(regression.describe_zeros, rows))))
     rows = [row for row in rows if row["summary"] and row["baseline"]]
-    warnings = []
     for row, difference in zip(rows, stats.compare([(row["baseline_values"], row["values"]) for row in rows], alpha)):
         row["difference"] = dataclasses.asdict(difference)
         if not row["better"]:
@@ -155,10 +161,40 @@ def baseline_of(results, combination):
     return next((each for each in results["combinations"] if each["parameters"] == wanted and each is not combination), None)
 
 
+def units_of(name, runs):
+    return list(dict.fromkeys(run["units"][name] for run in runs if name in run.get("units", {})))
+
+
+def fail_other_units(runs):
+    """Marks the runs that printed a metric in a different unit than the first run as failed, and returns the reasons."""
+    first, reasons = {}, []
+    for run in runs:
+        for name, unit in run.get("units", {}).items():
+            if first.setdefault(name, unit) != unit:
+                run.pop("values", None)
+                run["error"] = f"cannot read '{name}': {describe_units(first[name], unit)}"
+                reasons.append(run["error"])
+    return list(dict.fromkeys(reasons))
+
+
+def gaps_in(metric, combinations):
+    """Yields a warning if only some of the successful runs reported the metric."""
+    reported = [metric["name"] in run["values"] for each in combinations for run in good_runs(each)]
+    if any(reported) and not all(reported):
+        yield f"{label_of(combinations[-1])}: only {sum(reported)} of {len(reported)} runs reported {metric['name']}"
+
+
 def analyse(results):
-    rows = [make_row(metric, combination, baseline_of(results, combination))
-            for metric in results["metrics"] for combination in results["combinations"]]
-    return {**results, "alpha": stats.ALPHA, "rows": rows, "warnings": [*warnings_about(results), *judge(rows, stats.ALPHA)]}
+    combinations = results["combinations"]
+    runs = [run for combination in combinations for run in good_runs(combination)]
+    warnings = fail_other_units(runs)
+    metrics = list(tool_metrics.applicable(results["metrics"], runs))
+    warnings += [f"none of the metrics for {tool} apply to this job" for tool in tool_metrics.tools_of(results["metrics"])
+                 if runs and tool not in tool_metrics.tools_of(metrics)]
+    warnings += [gap for metric in metrics for each in combinations for gap in gaps_in(metric, [each])]
+    rows = [make_row(metric, each, baseline_of(results, each)) for metric in metrics for each in combinations if applies(metric, each)]
+    return {**results, "metrics": metrics, "alpha": stats.ALPHA, "rows": rows,
+            "warnings": [*warnings, *warnings_about(results), *judge(rows, stats.ALPHA)]}
 
 
 def pair_up(before, after, key):
@@ -230,12 +266,20 @@ def compare(before, after, choices, alpha):
         pairs, singles = [singles], []
     if not pairs or not metrics:
         raise Failure(f"the two benchmarks have no {'metric' if pairs else 'combination of parameters'} in common")
-    rows = [make_row(metric, new, old) for _, metric in metrics for old, new in pairs]
+    for _, metric in metrics:
+        units = units_of(metric["name"], [run for pair in pairs for side in pair for run in good_runs(side)])
+        if len(units) > 1:
+            raise Failure(f"cannot compare '{metric['name']}': {describe_units(*units[:2])}")
+    rows = [make_row(metric, new, old) for _, metric in metrics for old, new in pairs if applies(metric, old) and applies(metric, new)]
+    if not rows:
+        raise Failure("cannot compare the benchmarks: no combination has the same metric in both")
+    gaps = [gap for _, metric in metrics for pair in pairs for gap in gaps_in(metric, pair)]
     missing = [*(metric["name"] for metric in single_metrics), *map(label_of, singles)]
     warnings = [*(f"only one of the benchmarks has {name}" for name in missing), *differences_between(before, after, pairs, metrics),
-                *warnings_about(before, "before: "), *warnings_about(after, "after: "), *judge(rows, alpha)]
-    is_complete = not missing and not any("error" in run for pair in pairs for side in pair for run in side["runs"])
+                *gaps, *warnings_about(before, "before: "), *warnings_about(after, "after: "), *judge(rows, alpha)]
+    is_complete = not missing and not gaps and not any("error" in run for pair in pairs for side in pair for run in side["runs"])
     # A command is fast if it gives up early, or leaves its work to the background.
     is_complete &= all(statuses_of(old) == statuses_of(new) and (left_running_of(old) or not left_running_of(new)) for old, new in pairs)
-    return {"kind": "comparison", "format": FORMAT, "alpha": alpha, "metrics": [metric for _, metric in metrics], "rows": rows,
+    compared = [metric for _, metric in metrics if any(row["metric"] == metric["name"] for row in rows)]
+    return {"kind": "comparison", "format": FORMAT, "alpha": alpha, "metrics": compared, "rows": rows,
             "warnings": warnings, "is_complete": is_complete}

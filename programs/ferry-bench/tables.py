@@ -3,8 +3,12 @@
 import csv
 import io
 
-COLUMNS = ("group", "label", "before", "95% interval ", "after", "median", "95% interval", "noise", "runs",
+from measuring import stats
+
+COLUMNS = ("group", "label", "before", "interval before", "after", "median", "interval", "noise", "runs",
            "change", "its interval", "p", "verdict", "user", "system")
+INTERVAL_COLUMNS = {"interval before": "baseline", "interval": "summary"}  # the member of a row that each one shows
+LARGE_FACTOR = 2  # larger changes are shown as factors
 
 
 def number(value):
@@ -25,13 +29,41 @@ def percent(fraction, sign=""):
     return "n/a" if fraction is None else f"{fraction:{sign}.1%}"
 
 
+def is_large_change(row):
+    """Only positive values change by a factor."""
+    if min(row["values"] + row["baseline_values"]) <= 0:
+        return False
+    ratio = 1 + row["difference"]["change"]
+    return 0 < ratio < 1 / LARGE_FACTOR or ratio > LARGE_FACTOR
+
+
+def change(row, *keys):
+    """Formats one member of the row's difference, or the interval between two: "+3.1%", or "11.5× to 12.4× lower"."""
+    fractions = [row["difference"][key] for key in keys]
+    if not is_large_change(row) or min(fractions) <= -1:
+        return " to ".join(percent(fraction, "+") for fraction in fractions)
+    is_higher = row["difference"]["change"] > 0
+    factors = sorted(1 + fraction if is_higher else 1 / (1 + fraction) for fraction in fractions)
+    return " to ".join(f"{stats.number(factor)}×" for factor in factors) + (" higher" if is_higher else " lower")
+
+
 def title_of(metric):
     return f"{metric['name']}{' in ' * bool(metric['unit'])}{metric['unit']}" + f", {metric['better']} is better" * bool(metric["better"])
 
 
-def interval(summary):
-    weaker = f" ({summary['confidence']:.0%})" if summary["confidence"] < 0.95 else ""
-    return f"{number(summary['ci_low'])} to {number(summary['ci_high'])}{weaker}" if summary["count"] > 1 else ""
+def level_of(summary):
+    return f"{summary['confidence']:.0%}"
+
+
+def interval_heading(summaries):
+    """The confidence level depends on the number of runs, so the heading names it only if all rows agree."""
+    levels = {level_of(summary) for summary in summaries if summary and summary["count"] > 1}
+    return f"{levels.pop()} interval" if len(levels) == 1 else "interval"
+
+
+def interval(summary, heading):
+    level = "" if heading.startswith(level_of(summary)) else f" ({level_of(summary)})"
+    return f"{number(summary['ci_low'])} to {number(summary['ci_high'])}{level}" if summary["count"] > 1 else ""
 
 
 def rows_of(document, metric):
@@ -51,24 +83,24 @@ def groups_of(document, metric):
     return {label: sorted(rows, key=lambda row: row["baseline_label"] is not None) for label, rows in groups.items()}
 
 
-def cells_of_row(document, row):
-    """{heading: text}. A heading that is used twice has a space at its end."""
+def cells_of_row(document, row, headings):
+    """Returns {column: text}."""
     summary, difference = row["summary"], row.get("difference")
 
-    def estimate(heading, interval_heading, summary):
-        return {heading: number(summary["median"]) if summary else "", interval_heading: interval(summary) if summary else ""}
+    def estimate(heading, interval_column, summary):
+        return {heading: number(summary["median"]), interval_column: interval(summary, headings[interval_column])} if summary else {}
 
     if document["kind"] == "comparison":
-        cells = {**estimate("before", "95% interval ", row["baseline"]), **estimate("after", "95% interval", summary)}
+        cells = {**estimate("before", "interval before", row["baseline"]), **estimate("after", "interval", summary)}
     else:
-        cells = estimate("median", "95% interval", summary)
+        cells = estimate("median", "interval", summary)
     cells.update({kind: number(row[f"{kind}_time"]) for kind in ("user", "system") if f"{kind}_time" in row})
     cells.update(noise=percent(summary["noise"]) if len(row["values"]) > 1 else "",
                  runs=str(len(row["values"])) + f", {row['failed']} failed" * bool(row["failed"]))
     if difference:
-        cells["change"] = percent(difference["change"], "+")
+        cells["change"] = change(row, "change")
     if difference and difference["change_low"] is not None:
-        cells["its interval"] = f"{percent(difference['change_low'], '+')} to {percent(difference['change_high'], '+')}"
+        cells["its interval"] = change(row, "change_low", "change_high")
     if difference and difference["has_enough_runs"]:
         cells["p"] = f"{difference['p']:.2g}"
     if document["kind"] == "comparison" or document["baseline"]:
@@ -78,14 +110,18 @@ def cells_of_row(document, row):
 
 def cells_of(document, metric):
     """The table of one metric, beginning with its heading. Columns without contents are left out."""
+    headings = {"group": "", "label": ""}
+    for column, member in INTERVAL_COLUMNS.items():
+        headings[column] = interval_heading(row[member] for row in rows_of(document, metric))
     lines = []
     for group, rows in groups_of(document, metric).items():
         for row in rows:
             name = document["baseline"]["name"] if group else None
             label = f"{name}={row['parameters'][name]}" if group else row["label"]
-            lines.append({"group": printable(group) if row is rows[0] else "", "label": printable(label), **cells_of_row(document, row)})
+            lines.append({"group": printable(group) if row is rows[0] else "", "label": printable(label),
+                          **cells_of_row(document, row, headings)})
     shown = [column for column in COLUMNS if any(line.get(column) for line in lines)]
-    return [["" if column in ("group", "label") else column.strip() for column in shown],
+    return [[headings.get(column, column) for column in shown],
             *([line.get(column, "") for column in shown] for line in lines)]
 
 

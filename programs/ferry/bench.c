@@ -16,7 +16,7 @@
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 
-// The distribution's interpreter, which has its SciPy. FERRY_PYTHON names another one.
+// The distribution's interpreter. FERRY_PYTHON names another one.
 #define BENCH_PYTHON "/usr/bin/python3"
 // Options of `ferry run` that contradict how a benchmark starts and ends its machines.
 #define BENCH_REFUSED_OPTIONS                                                                      \
@@ -92,6 +92,9 @@ static const struct option_spec bench_options[] = {
     BENCH_OPTION(
         "keep", "PATH",
         "copy this file or directory of the guest into each run's folder; can be repeated"),
+    BENCH_OPTION("metrics", "TOOL",
+                 "Read the ready-made metrics for fio, sysbench, iperf3, wrk, pgbench or hyperfine "
+                 "from the command's output (repeatable)"),
     BENCH_OPTION("metric", "NAME=FILTER",
                  "read a number from the command's output, with a filter of jq or a /regular "
                  "(expression)/. NAME:lower or NAME:higher says what is better; without that, it "
@@ -106,9 +109,10 @@ static const struct option_spec bench_options[] = {
                 "also count runs whose command exits with another status than 0", .letter = 'i'),
     FLAG_OPTION("fail-on-kernel-event", struct bench_options, fail_on_kernel_event,
                 "a run fails if the guest's kernel reports a warning, an oops or a lack of memory"),
-    FLAG_OPTION("show-output", struct bench_options, show_output,
-                "keep the command's output, and print it after each run (kept only for --metric "
-                "and --series)"),
+    FLAG_OPTION(
+        "show-output", struct bench_options, show_output,
+        "keep the command's output, and print it after each run (kept only for --metrics, --metric "
+        "and --series)"),
     BENCH_OPTION(
         "out", "DIR",
         "the directory for the results; an interrupted benchmark continues there (bench-DATE-TIME)",
@@ -295,8 +299,8 @@ static int bench_execute(const struct subcommand *command, const struct bench_op
     char number[16];
     snprintf(number, sizeof(number), "%d", request);
     execlp(python, python, "-IB", "-Xutf8", program, number, NULL);
-    return error_set_errno(
-        err, errno, "starting %s (Debian: apt-get install python3-scipy gnuplot-nox jq)", python);
+    return error_set_errno(err, errno,
+                           "starting %s (Debian: apt-get install python3 gnuplot-nox jq)", python);
 }
 
 static const struct subcommand bench_compare;

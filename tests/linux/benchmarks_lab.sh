@@ -38,13 +38,6 @@ set --
 for program in ssh-keygen gnuplot /usr/bin/python3; do
     set -- "$@" --file "$(readlink -f "$(command -v $program)"):$(command -v $program)"
 done
-if [ "$name" = matrix ]; then
-    modules=/usr/lib/python3/dist-packages
-    for file in $modules/scipy $modules/numpy $(find $modules/scipy $modules/numpy /usr/lib/python3*/lib-dynload -name '*.so' -exec ldd {} + |
-        awk '$2 == "=>" { print $3 }' | sort -u); do
-        set -- "$@" --file "$(readlink -f "$file"):$file"
-    done
-fi
 subtests scripts/lab --timeout 7000 --memory 5G --qemu=-drive --qemu="file=$disk,format=raw,if=virtio,snapshot=on" \
     --file /usr/share/OVMF --file /etc/passwd --file "$(/usr/bin/python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')" \
     --file "$work/example:/example" --collect "build/examples/$name" "$@" -- tests/linux/debian_benchmarks.sh "$name"

@@ -9,7 +9,7 @@ check "the units start the programs that were installed" grep -q "^ExecStart=/op
 echo "name = mine" >"$work/root/etc/ferry/ferryd.conf"
 make -s install PREFIX=/opt/ferry DESTDIR="$work/root"
 check "a configuration stays" grep -q "name = mine" "$work/root/etc/ferry/ferryd.conf"
-for file in bin/ferry bin/ferryd libexec/ferry/ferry-machine libexec/ferry/ferry-heartbeat libexec/ferry/ferry-bench/measuring/stats.py share/man/man1/ferryd.1 \
+for file in bin/ferry bin/ferryd libexec/ferry/ferry-machine libexec/ferry/ferry-heartbeat libexec/ferry/ferry-bench/measuring/stats.py libexec/ferry/ferry-bench/tools/fio.ini share/man/man1/ferryd.1 \
     share/bash-completion/completions/ferryd \
     share/zsh/site-functions/_ferry share/fish/vendor_completions.d/ferryd.fish lib/systemd/system/ferry-machines.service; do
     check "$file" test -s "$work/root/opt/ferry/$file"

@@ -48,12 +48,15 @@ def strips(axis, labels, least, most):
             f"set yrange [{len(labels) - 0.4}:-0.6]; set xrange [{least}:{most}]"]
 
 
-def intervals(axis, rows):
-    """For each (label, colour, estimate, low, high): a dot on a bar. A line marks zero."""
-    least, most = min(0, *(row[3] for row in rows)), max(0, *(row[4] for row in rows))
+def intervals(axis, rows, as_factors):
+    """Draws a dot on a bar for each (label, colour, estimate, low, high). A line marks "no change", and factors use a log scale."""
+    unchanged = 1 if as_factors else 0
+    least, most = min(unchanged, *(row[3] for row in rows)), max(unchanged, *(row[4] for row in rows))
     margin = (most - least or 1) * 0.06
-    return [*strips(axis, [row[0] for row in rows], least - margin, most + margin),
-            "set arrow from 0,graph 0 to 0,graph 1 nohead linecolor '#4a5568'",
+    limits = (least / 1.3, most * 1.3) if as_factors else (least - margin, most + margin)
+    return [*strips(axis, [row[0] for row in rows], *limits),
+            f"set logscale x {10 if most / least > 50 else 2}; set format x '%g×'" if as_factors else "",
+            f"set arrow from {unchanged},graph 0 to {unchanged},graph 1 nohead linecolor '#4a5568'",
             *data("bars", [(estimate, y, low, high, int(colour, 16)) for y, (_, colour, estimate, low, high) in enumerate(rows)]),
             "plot $bars using 1:2:3:4:5 with xerrorbars pointtype 7 pointsize 0.7 linewidth 2 linecolor rgb variable"]
 

@@ -1,5 +1,6 @@
 """Statistics that assume no distribution, because run times are skewed and have outliers (docs/internals/measuring.md)."""
 
+import collections
 import functools
 import itertools
 import math
@@ -8,6 +9,7 @@ from dataclasses import dataclass
 
 ALPHA = 0.05
 MUCH_WORSE = 0.25  # a loss against the median, as a fraction
+EXACT_RUNS_LIMIT = 8  # of the smaller sample, for an exact p-value, as in SciPy
 EXACT_PAIRS_LIMIT = 2500  # beyond that, the normal distribution is close enough
 
 
@@ -60,14 +62,36 @@ def holm(p_values):
     return corrected
 
 
+@functools.cache
+def u_distribution(count_before, count_after):
+    """Counts the orderings of the values that produce each U. These are the coefficients of a Gaussian binomial."""
+    pairs = count_before * count_after
+    ways = [1] + [0] * pairs
+    fewer, more = sorted((count_before, count_after))
+    for i in range(1, fewer + 1):
+        for u in range(pairs, more + i - 1, -1):
+            ways[u] -= ways[u - more - i]
+        for u in range(i, pairs + 1):
+            ways[u] += ways[u - i]
+    return ways
+
+
 def mann_whitney(before, after):
     """The two-sided p-value, and whether `after` tends to be higher."""
-    from scipy.stats import mannwhitneyu  # takes a second, and only comparisons need it
-    if len({*before, *after}) == 1:
+    repeats = collections.Counter([*before, *after]).values()
+    if len(repeats) == 1:
         return 1.0, False
-    result = mannwhitneyu(after, before, alternative="two-sided")
-    # With ties SciPy approximates, and can fall below what so few values can prove.
-    return max(float(result.pvalue), least_p(len(before), len(after))), bool(result.statistic > len(before) * len(after) / 2)
+    pairs, count = len(before) * len(after), len(before) + len(after)
+    wins = sum((new > old) + (new == old) / 2 for old in before for new in after)
+    u = min(wins, pairs - wins)
+    if len(repeats) == count and min(len(before), len(after)) <= EXACT_RUNS_LIMIT:
+        ways = u_distribution(len(before), len(after))
+        p = 2 * sum(ways[:int(u) + 1]) / sum(ways)
+    else:  # the normal approximation, corrected for ties and continuity
+        variance = pairs / 12 * (count + 1 - sum(n**3 - n for n in repeats) / (count * (count - 1)))
+        p = math.erfc((pairs / 2 - u - 0.5) / math.sqrt(2 * variance))
+    # The approximation can fall below what so few values can prove.
+    return min(1.0, max(p, least_p(len(before), len(after)))), wins > pairs / 2
 
 
 def least_p(count_before, count_after):
@@ -91,14 +115,7 @@ def critical_u(count_before, count_after, alpha):
     if pairs > EXACT_PAIRS_LIMIT:
         deviation = math.sqrt(pairs * (count_before + count_after + 1) / 12)
         return max(-1, math.floor(pairs / 2 + statistics.NormalDist().inv_cdf(alpha / 2) * deviation - 0.5))
-    # ways[u] counts the orders of the values that give this U. These are the coefficients of a Gaussian binomial.
-    ways = [1] + [0] * pairs
-    fewer, more = sorted((count_before, count_after))
-    for i in range(1, fewer + 1):
-        for u in range(pairs, more + i - 1, -1):
-            ways[u] -= ways[u - more - i]
-        for u in range(i, pairs + 1):
-            ways[u] += ways[u - i]
+    ways = u_distribution(count_before, count_after)
     allowed = sum(ways) * alpha / 2
     return sum(tail <= allowed for tail in itertools.accumulate(ways)) - 1
 

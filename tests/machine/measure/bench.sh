@@ -51,6 +51,10 @@ says "which must exist" 2 "*cpus has no value '3'*1, 2" matrix --baseline cpus=3
 says "compare names what differs" 0 "*differ in the command: *differ in the SHA-256 of job: *" \
     sh -c 'jq ".combinations[0].command = [\"other\"] | .digests.job = \"0\"" matrix/results.json >changed.json; ferry bench compare matrix changed.json'
 
+cp "$root"/tests/machine/measure/recorded/fio-*.txt "$guest_home"
+says "--metrics reads the metrics that apply to each job" 0 "*iops in IO/s, higher*job=null *148,945*211× higher*write_latency in µs, lower*" \
+    bench --out fio -r 1 --metrics fio -L job mixed,null 'cat fio-{job}.txt'
+
 says "--timeout limits --prepare" 1 "*--prepare has failed with status 124*" bench --out other -r 1 --timeout 200ms \
     -L cpus 1,2 --env 'N={cpus}' --setup 'echo $N >>setups' --prepare 'sleep 1000' -- true
 says "each environment has its own set-up" 0 "1 2" xargs -a "$guest_home/setups"

@@ -6,6 +6,7 @@
 import collections
 import itertools
 import json
+import math
 import random
 import subprocess
 import sys
@@ -20,7 +21,7 @@ import plan
 import regression
 import results
 from measuring import stats
-from scipy.stats import binom
+from scipy.stats import binom, mannwhitneyu
 
 chance = random.Random(1)
 NOISES = {"normal": lambda: chance.gauss(100, 3), "skewed": lambda: 98 + chance.expovariate(0.4),
@@ -80,6 +81,10 @@ check_level("false differences at a level of 1 %", count_findings(("better", "wo
 for runs in (6, 10, 30):
     summaries = (stats.summary([NOISES["normal"]() for _ in range(runs)]) for _ in range(TRIALS))
     check_level(f"intervals of {runs} runs miss the median", sum(not s["ci_low"] <= 100 <= s["ci_high"] for s in summaries))
+samples = [[[noise() + shift for _ in range(count)] for count, shift in zip(counts, (0, 2))]
+           for noise in NOISES.values() for counts in itertools.product((4, 8, 9, 60), repeat=2)]
+check("the U test agrees with SciPy's", all(
+    math.isclose(stats.mann_whitney(*pair)[0], max(mannwhitneyu(*pair).pvalue, stats.least_p(*map(len, pair)))) for pair in samples))
 check("the interval of 30 values has the ranks of the textbooks", stats.median_interval(range(1, 31))[:2] == (10, 21))
 check("the critical values of U are those of the textbooks",
       [stats.critical_u(*counts, 0.05) for counts in ((3, 3), (4, 4), (10, 10), (5, 20), (20, 20))] == [-1, 0, 23, 20, 127])
@@ -135,6 +140,10 @@ analysed = results.analyse({**matrix, "baseline": baseline})
 check("only rows that differ in one parameter are compared",
       [row["verdict"] for row in analysed["rows"]] == ["baseline", "baseline", "no difference found", "worse"])
 check("the report plots changes, curves and runs", page.metric_section(analysed, analysed["metrics"][0]).count("<figure>") == 3)
+for run in matrix["combinations"][3]["runs"]:
+    run["values"]["m"] *= 1000
+analysed = results.analyse({**matrix, "baseline": baseline})
+check("and large changes as factors", "× higher" in page.metric_section(analysed, analysed["metrics"][0]))
 
 same, broken = benchmark(), benchmark()
 broken["combinations"][0]["runs"][0] = {"error": "crashed"}
