@@ -47,6 +47,10 @@ int seed_check_user_data(const void *text, size_t length, struct error *err)
     };
     if (length > SEED_USER_DATA_LIMIT)
         return error_set(err, EINVAL, "it has more than %d KiB", SEED_USER_DATA_LIMIT / 1024);
+    // cloud-init skips white space before a configuration, but a script wouldn't run with it.
+    const char *mark = memmem(text, length, beginnings[0].text, beginnings[0].length);
+    if (mark && mark == (const char *)text + strspn(text, " \t\r\n"))
+        return 0;
     for (size_t i = 0; i < sizeof(beginnings) / sizeof(beginnings[0]); i++)
         if (length >= beginnings[i].length &&
             strncasecmp(text, beginnings[i].text, beginnings[i].length) == 0)

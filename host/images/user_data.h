@@ -4,7 +4,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-// Reads `user: NAME`, or the `name` below `user:`, from a "#cloud-config". This is no parser for
-// YAML: it knows the usual spellings, and returns false for other ones and for other formats, such
-// as gzip. `text` ends with a NUL. A name that is too long for `name` is truncated.
+// Reads `user: NAME`, `user.name` or `system_info.default_user.name` from a "#cloud-config". This
+// isn't a YAML parser: it returns false for unusual spellings and for other formats, such as gzip.
+// `text` ends with a NUL. A name that is too long for `name` is truncated.
 bool user_data_find_user(const char *text, char *name, size_t size);

@@ -225,48 +225,12 @@ static int login_make_own_key(const struct login_files *files, struct login_keys
     return r ? r : login_keys_add(keys, path, err);
 }
 
-// Escapes a directory for ssh_config, in which % starts a placeholder. Fails for quotes and other
-// special characters that can't be escaped.
-static int quote_directory(const char *directory, char *out, size_t size, struct error *err)
+// The file's name and syntax are those of 0.4.0, which stored a complete configuration in it.
+static int login_write_user(const struct login_files *files, const char *user, struct error *err)
 {
-    size_t used = 0;
-    for (const char *c = directory; *c && used + 3 < size; c++) {
-        if (*c == '%')
-            out[used++] = '%';
-        out[used++] = *c;
-    }
-    out[used] = 0;
-    if (strpbrk(directory, "\"\\$\n"))
-        return error_set(err, EINVAL,
-                         "ssh can't use files in '%s': choose a data directory without quotes, "
-                         "backslashes and dollar signs",
-                         directory);
-    return 0;
-}
-
-static int write_ssh_config(const struct machine_config *config, const struct login_files *files,
-                            const char *user, struct error *err)
-{
-    static const char format[] = "Host %s.ferry\n"
-                                 "%s"
-                                 "    User %s\n"
-                                 "    IdentityFile \"%s/ssh_key\"\n"
-                                 "    IdentitiesOnly yes\n"
-                                 "    HostKeyAlias %s.ferry\n"
-                                 "    UserKnownHostsFile \"%s/known_hosts\"\n"
-                                 "    StrictHostKeyChecking yes\n";
-    char quoted[2 * PATH_MAX], host_lines[60] = "", *text;
-    uint16_t port = login_find_port(config);
-    int r = quote_directory(files->directory, quoted, sizeof(quoted), err);
-    if (r)
-        return r;
-    if (port) // otherwise the address isn't known yet (host/machines/ssh_server.h)
-        snprintf(host_lines, sizeof(host_lines), "    HostName 127.0.0.1\n    Port %u\n", port);
-    if (asprintf(&text, format, config->name, host_lines, user, quoted, config->name, quoted) < 0)
-        return error_set(err, ENOMEM, "out of memory");
-    r = login_write_file(files, "ssh_config", text, err);
-    free(text);
-    return r;
+    char text[LOGIN_USER_SIZE + 16];
+    snprintf(text, sizeof(text), "    User %s\n", user);
+    return login_write_file(files, "ssh_config", text, err);
 }
 
 static int write_known_hosts(const struct machine_config *config, const struct login_files *files,
@@ -406,7 +370,7 @@ int login_create(struct machine_config *config, const char *directory,
     if (!r)
         r = write_known_hosts(config, &files, err);
     if (!r)
-        r = write_ssh_config(config, &files, login_find_user(options), err);
+        r = login_write_user(&files, login_find_user(options), err);
     return r;
 }
 
@@ -450,34 +414,34 @@ static int login_free_port(struct machine_config *config, struct error *err)
     return r;
 }
 
-// Returns the port in the machine's ssh_config, or 0.
-static unsigned login_read_port(const char *directory)
-{
-    auto_free char *text = NULL;
-    const char *line =
-        login_read_file(directory, "ssh_config", &text, NULL) ? NULL : strstr(text, "\n    Port ");
-    return line ? (unsigned)strtoul(line + strlen("\n    Port "), NULL, 10) : 0;
-}
-
 int login_follow_name(const struct machine_config *config, const char *directory, struct error *err)
 {
     auto_free char *text = NULL, *key = NULL;
-    char user[LOGIN_USER_SIZE], alias[NAME_LIMIT + 32];
-    snprintf(alias, sizeof(alias), "HostKeyAlias %s.ferry\n", config->name);
-    int r = login_read_file(directory, "ssh_config", &text, NULL);
+    char alias[NAME_LIMIT + 8];
+    snprintf(alias, sizeof(alias), "%s.ferry ", config->name);
+    int r = login_read_file(directory, "known_hosts", &text, NULL);
     if (r)
-        return r == -ENOENT ? 0 : error_set_errno(err, -r, "reading '%s/ssh_config'", directory);
-    if (!strstr(text, "HostKeyAlias") || strstr(text, alias))
+        return r == -ENOENT ? 0 : error_set_errno(err, -r, "reading '%s/known_hosts'", directory);
+    if (!strstr(text, ".ferry ") || strncmp(text, alias, strlen(alias)) == 0)
         return 0;
-    r = login_read_user(directory, user, err);
-    if (!r)
-        r = login_read_file(directory, "ssh_host_key.pub", &key, err);
+    r = login_read_file(directory, "ssh_host_key.pub", &key, err);
     if (r)
         return r;
     key[strcspn(key, "\n")] = 0;
     const struct login_files files = {.directory = directory, .public_host_key = key};
+    return write_known_hosts(config, &files, err);
+}
+
+int login_set_host_key(const struct machine_config *config, const char *directory, const char *key,
+                       struct error *err)
+{
+    const struct login_files files = {.directory = directory, .public_host_key = key};
+    auto_free char *old = NULL;
+    int r = login_read_file(directory, "ssh_host_key.pub", &old, err);
+    if (r || strncmp(old, key, strlen(key)) == 0)
+        return r;
     r = write_known_hosts(config, &files, err);
-    return r ? r : write_ssh_config(config, &files, user, err);
+    return r ? r : login_write_file(&files, "ssh_host_key.pub", key, err);
 }
 
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err)
@@ -492,11 +456,7 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
         r = login_follow_name(config, directory, err);
     if (!r)
         r = login_free_port(config, err);
-    if (!r) // `ferry set` may have changed the cards
-        r = login_add_port(config, 0, err);
-    if (r || login_find_port(config) == login_read_port(directory))
-        return r;
-    return write_ssh_config(config, &(struct login_files){.directory = directory}, user, err);
+    return r ? r : login_add_port(config, 0, err); // `ferry set` may have changed the NICs
 }
 
 int login_follow_port(struct machine_config *config, const struct machine_config *renewed,
@@ -555,7 +515,7 @@ int login_import(struct machine_config *config, const char *directory, const jso
     if (!r)
         r = write_known_hosts(config, &files, err);
     if (!r)
-        r = write_ssh_config(config, &files, user, err);
+        r = login_write_user(&files, user, err);
     free(line);
     return r;
 }

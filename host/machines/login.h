@@ -7,7 +7,8 @@
 //   seed.iso                    what cloud-init reads at the first boot
 //   ssh_key, ssh_key.pub        the key with which ferry logs in
 //   ssh_host_key.pub            the guest's host key; the private key is in the seed
-//   known_hosts, ssh_config     for ssh, which calls the machine NAME.ferry
+//   known_hosts                 the same key for ssh, which calls the machine NAME.ferry
+//   ssh_config                  the login user's name; all other options are computed for each call
 #pragma once
 
 #include <jansson.h>
@@ -84,12 +85,16 @@ int login_create(struct machine_config *config, const char *directory,
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads the login user's name from the ssh_config in the machine's data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
-// Updates ssh_config and known_hosts if they still have a former name of the machine. Returns 0 or
-// -errno with a message.
+// Replaces the guest's expected host key with `key` ("TYPE BASE64"). Returns 0 or -errno with a
+// message.
+int login_set_host_key(const struct machine_config *config, const char *directory, const char *key,
+                       struct error *err);
+// Updates known_hosts if it still has the machine's former name. Returns 0 or -errno with a
+// message.
 int login_follow_name(const struct machine_config *config, const char *directory,
                       struct error *err);
 // Call this before the machine starts again. Chooses a port if the machine has none, or if another
-// program uses it now, and updates ssh_config. Does nothing for machines without login files.
+// program uses it now. Does nothing for machines without login files.
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err);
 // Gives the port that login_renew_port() has chosen to the machine's other description.
 int login_follow_port(struct machine_config *config, const struct machine_config *renewed,

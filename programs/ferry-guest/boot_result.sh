@@ -4,6 +4,7 @@
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
+result=/run/cloud-init/result.json
 
 # The seed lacks the folders that were added later. Outer folders are mounted first.
 # shellcheck disable=SC2034
@@ -34,22 +35,29 @@ check_mounts() {
 mount_without_cloud_init() {
     script=$(grep -ls '^state=/run/ferry-shares$' /var/lib/cloud/instance/boothooks/* | head -n 1)
     [ -z "$script" ] || [ ! -e /var/lib/cloud/instance/sem/config_ssh ] || sh "$script"
-    check_mounts
 }
 
-result=/run/cloud-init/result.json
-if [ ! -e $result ]; then
-    [ -e /run/cloud-init/status.json ] || { mount_without_cloud_init && exit 0; }
-    exit $ASK_AGAIN
-fi
-exec 2>/dev/null
+# An ordinary user's shared folders belong to UID 1000, which the user data or the image may have assigned to another account.
+warn_about_owners() {
+    list_shares | while read -r _ mount_point; do
+        uid=$(id -u "$FERRY_LOGIN_USER") && [ "$uid" != 0 ] && [ "$uid" != 1000 ] && [ "$(stat -c %u "$mount_point")" = 1000 ] || continue
+        echo "warning: $FERRY_LOGIN_USER has UID $uid and may be unable to write to the shared folder $mount_point, which belongs to" \
+            "UID 1000. To log in with that UID, recreate the machine with --user $(id -un 1000 || echo NAME)"
+    done
+}
 
 log_of_this_boot() {
+    [ -e $result ] || return 0
     awk "/ running 'init-local' / { n = 0 } /\[(WARNING|ERROR)\]|will execute|[Cc]ondition/ { lines[n++] = \$0 }
         END { for (i = 0; i < n; i++) print lines[i] }" /var/log/cloud-init.log
 }
 
-is_stopping() { [ "$(systemctl is-system-running)" = stopping ]; }
+# While a program such as unattended-upgrades delays a shutdown, only logind knows about it.
+is_stopping() {
+    busctl --auto-start=no --timeout=5 call org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.DBus.Properties \
+        Get ss org.freedesktop.login1.Manager PreparingForShutdown | grep -q true ||
+        [ "$(systemctl is-system-running)" = stopping ]
+}
 
 # For `power_state`, a process of cloud-init stays after the result is written. That process checks the condition, and calls shutdown.
 # A power-off with a delay only limits the machine's life.
@@ -65,6 +73,8 @@ will_stop() {
 
 # The log has no details about a schema error, which may also be in the image's own configuration.
 print_warnings() {
+    # Without user data, warnings are the image's own, and would only clutter each run.
+    grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || return 0
     schema='Invalid cloud-config provided|failed schema validation'
     config=/var/lib/cloud/instance/cloud-config.txt
     log_of_this_boot | grep -Ev "$schema" | sed -En 's/.*\[(WARNING|ERROR)\]: //p'
@@ -72,6 +82,12 @@ print_warnings() {
         cloud-init schema --config-file $config 2>&1 | sed -n 's/.*schema errors: /invalid user data: /p'
     fi
 }
+
+exec 2>/dev/null
+if [ ! -e $result ]; then
+    [ ! -e /run/cloud-init/status.json ] || exit $ASK_AGAIN
+    mount_without_cloud_init
+fi
 
 errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
 # A script that calls reboot ends cloud-init with SIGTERM, which newer versions record as an error.
@@ -82,9 +98,7 @@ if [ -n "$errors" ]; then
     exit $FAILED
 fi
 
-check_mounts
-
-# Without user data, warnings are the image's own, and would only clutter each run.
-grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || exit 0
 if will_stop || is_stopping; then exit $ASK_AGAIN; fi
+check_mounts
+warn_about_owners
 print_warnings | cut -c 1-300 | awk '!seen[$0]++ && ++n <= 20 { print "warning: cloud-init: " $0 }'

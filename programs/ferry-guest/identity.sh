@@ -130,8 +130,8 @@ renew_cards() {
 set_name
 rename_journal
 set_machine_id
+set_host_key # ssh_status.sh trusts the key as soon as the instance has the clone's UUID
 rename_cloud_instance
-set_host_key
 [ -z "$LOGIN_KEY" ] || set_login_key
 renew_cards
 # The new identity must also survive a reset.

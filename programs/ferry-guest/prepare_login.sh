@@ -38,7 +38,67 @@ add_primary_group() { # USER
         groupadd "$1" || addgroup "$1"
 }
 
+# ---- accounts in the user data ----
+
+# cloud-init has already unpacked, rendered and merged the user data into this file.
+user_config=/var/lib/cloud/instance/cloud-config.txt
+
+# Shared folders belong to UID and GID 1000, but cloud-init creates the login user last. Creating that user here would bypass the
+# user data's mounts and /etc/skel, so temporary wrappers keep both IDs free instead. They don't interfere with explicit IDs.
+reserve_ids() { # USER
+    ! grep -q "^$1:" /etc/passwd && grep -Eqs '^(users|groups|bootcmd):' $user_config || return 0
+    [ ! -e /usr/local/sbin/useradd ] && [ ! -e /usr/local/sbin/groupadd ] && mkdir -p /usr/local/sbin || return 0
+    for tool in useradd groupadd; do
+        real=$(command -v $tool) || continue
+        printf '#!/bin/sh\nlogin=%s real=%s\n' "$1" "$real" >/usr/local/sbin/$tool
+        cat >>/usr/local/sbin/$tool <<'END'
+# ferry reserves ID 1000 for the login user during the first boot. This file deletes itself afterwards.
+if [ "${0##*/} $1" = "useradd $login" ] || grep -q "^$login:" /etc/passwd; then
+    rm -f /usr/local/sbin/useradd /usr/local/sbin/groupadd
+fi
+case $0 in
+*useradd) kind=u database=passwd ;;
+*) kind=g database=group ;;
+esac
+if printf '%s\n' "$@" | grep -Eq "^(--${kind}id|--system|--key|--defaults|-[a-zA-Z]*[${kind}rKD])"; then
+    exec "$real" "$@"
+elif [ "$1" = "$login" ] && ! getent $database 1000 >/dev/null; then
+    exec "$real" "$@" -$kind 1000
+elif grep -Eqs '^UID_MIN[[:space:]]+1000$' /etc/login.defs /usr/etc/login.defs; then
+    exec "$real" -K UID_MIN=1001 -K GID_MIN=1001 "$@"
+fi
+exec "$real" "$@"
+END
+        chmod 755 /usr/local/sbin/$tool
+    done
+}
+
+# If `users:` also defines the login user, cloud-init lets the image's defaults override that entry's shell, sudo rules and password
+# lock. Repeating those settings under `user:` gives them precedence.
+keep_account_settings() { # USER
+    [ ! -e /var/lib/cloud/instance/sem/config_users_groups ] && grep -qs "name: $1\$" $user_config || return 0
+    python=$(sed -n '1s/^#!\(.*python.*\)/\1/p' "$(command -v cloud-init)")
+    ${python:-python3} - "$1" $user_config <<'END'
+import sys, yaml
+login, path = sys.argv[1:]
+with open(path, "rb") as file:
+    config = yaml.safe_load(file)
+for entry in config.get("users") or []:
+    if "user" in config or not isinstance(entry, dict) or entry.get("name") != login:
+        continue
+    entry = {key.replace("-", "_"): value for key, value in entry.items()}
+    keys = "name", "gecos", "shell", "homedir", "lock_passwd", "sudo", "doas", "primary_group"
+    config["user"] = {key: entry[key] for key in keys if key in entry}
+    if "groups" in entry or "sudo" in entry:  # the image's groups may grant sudo
+        config["user"]["groups"] = entry.get("groups") or [login]
+    with open(path, "w") as file:
+        file.write("#cloud-config\n" + yaml.safe_dump(config))
+END
+}
+
 prepare_login() { # USER
+    reserve_ids "$1"
+    keep_account_settings "$1"
     keep_account_unlocked "$1"
     add_primary_group "$1"
     [ -d /run/systemd/system ] || return 0

@@ -17,7 +17,6 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/machine_trial.h"
 #include "host/machines/saved_machine.h"
-#include "host/machines/ssh_server.h"
 #include "host/networks/network.h"
 #include "host/provision/boot_reader.h"
 #include "host/provision/boot_source.h"
@@ -540,12 +539,8 @@ static int run_log_in(const struct run_options *o)
     int r = runtime_dir_open(&dir, o->common.runtime_dir, &err);
     if (!r) {
         signal(SIGINT, run_on_interrupt);
-        r = start_phases_show(&dir, name, run_first_phase(o),
-                              ssh_server_is_reachable(&o->config) ? ssh_server_find : NULL,
-                              &o->config, &err);
-        if (!r)
-            r = login_check_in_guest(&dir, &o->config, o->new_machine.directory,
-                                     o->new_machine.options.login.user_data != NULL, &err);
+        r = login_check_in_guest(&dir, &o->config, o->new_machine.directory, run_first_phase(o),
+                                 o->new_machine.options.login.user_data != NULL, &err);
         signal(SIGINT, SIG_DFL);
         if (!r && o->config.firmware && !*o->new_machine.image.machine)
             boot_reader_start(&o->new_machine.image, clock_monotonic_ns() - begin);

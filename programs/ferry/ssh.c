@@ -1,14 +1,13 @@
 // ferry ssh, cp and ssh-config: the system's ssh and scp with the files that host/machines/login.h
 // describes. vm_ssh.c has what differs for machines of a cluster. cp prefers ferry-guest.
-#include <arpa/inet.h>
-#include <fcntl.h>
-#include <stdarg.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/files/regular_file.h"
 #include "host/machines/host_path.h"
 #include "host/machines/login.h"
 #include "host/machines/run_record.h"
@@ -19,24 +18,27 @@
 #include "programs/ferry/commands.h"
 #include "programs/ferry/guest/copy_helper.h"
 #include "programs/ferry/guest/guest_access.h"
+#include "programs/ferry/guest/login_check.h"
 #include "programs/ferry/guest/stop_signals.h"
-#include "programs/ferry/text/start_phases.h"
 #include "vmm/runtime_dir.h"
 
 struct ssh_options {
     struct common_options common;
     const char *user; // for a cluster's machine; NULL: the user that the machine was made for
-    bool terminal, stdio;
+    bool stdio;
+    struct ssh_way passed; // options that ssh receives unchanged
 };
 
-// Finds the configuration for ssh. `path` has PATH_MAX bytes.
-static int find_config(const struct common_options *common, const char *name, char *path,
-                       struct error *err)
+// Finds the machine's data directory and its login user.
+static int ssh_find_login(const struct common_options *common, const char *name,
+                          char directory[PATH_MAX], char user[LOGIN_USER_SIZE], struct error *err)
 {
     int r = name_is_valid(name)
-                ? saved_machine_path(common->runtime_dir, name, "ssh_config", path, err)
+                ? saved_machine_path(common->runtime_dir, name, NULL, directory, err)
                 : error_set(err, EINVAL, "'%s' is not a machine name", name);
-    if (r || access(path, R_OK) == 0)
+    if (!r)
+        r = login_read_user(directory, user, err);
+    if (r != -ENOENT)
         return r;
     if (!saved_machine_exists(common->runtime_dir, name))
         return error_set(err, ENOENT,
@@ -64,24 +66,9 @@ static int ssh_read_machine(const struct common_options *common, const char *nam
     return r;
 }
 
-int ssh_way_add(struct ssh_way *way, struct error *err, const char *format, ...)
-{
-    va_list arguments;
-    va_start(arguments, format);
-    int n = vasprintf(&way->options[way->count], format, arguments);
-    va_end(arguments);
-    if (n < 0)
-        return error_set(err, ENOMEM, "out of memory");
-    way->count++;
-    return 0;
-}
-
-// Waits until the machine's SSH server answers, and finds its address.
 static int await_server(const struct runtime_dir *dir, const struct machine_config *config,
-                        struct ssh_way *way, struct error *err)
+                        const char *directory, struct error *err)
 {
-    struct sockaddr_in server;
-    char address[INET_ADDRSTRLEN];
     const char *name = config->name;
     if (!runtime_dir_may_run(dir, name))
         return error_set(err, ESRCH, "'%s' isn't running (ferry start %s)", name, name);
@@ -90,16 +77,10 @@ static int await_server(const struct runtime_dir *dir, const struct machine_conf
                          "'%s' has neither a network of the kind 'user' nor a network with DHCP "
                          "(ferry net ls). If you just added one, restart the machine",
                          name);
-    int r = start_phases_show(dir, name, START_FIRMWARE, ssh_server_find, config, err);
-    if (r)
-        return r;
-    if (!ssh_server_find(config, &server))
-        return error_set(err, EADDRNOTAVAIL, "'%s' hasn't requested an address by DHCP", name);
-    if (config->guest_program) // keeps the machine out of the cache of booted images
+    int r = login_check_await_server(dir, config, directory, START_FIRMWARE, err);
+    if (!r && config->guest_program) // keeps the machine out of the cache of booted images
         machine_client_call(dir, name, "touch", NULL, &(struct error){0});
-    inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address));
-    r = ssh_way_add(way, err, "-oHostName=%s", address);
-    return r ? r : ssh_way_add(way, err, "-oPort=%u", ntohs(server.sin_port));
+    return r;
 }
 
 static int find_local_way(const struct common_options *common, const char *name, const char *user,
@@ -107,28 +88,22 @@ static int find_local_way(const struct common_options *common, const char *name,
 {
     struct runtime_dir dir;
     auto_config struct machine_config config = {0};
-    char path[PATH_MAX];
-    int r = find_config(common, name, path, err);
+    char directory[PATH_MAX], login_user[LOGIN_USER_SIZE];
+    int r = ssh_find_login(common, name, directory, login_user, err);
     if (!r)
-        r = ssh_way_add(way, err, "-F%s", path);
-    if (!r && user)
-        r = ssh_way_add(way, err, "-oUser=%s", user);
-    if (r)
-        return r;
-    r = ssh_read_machine(common, name, &config, err);
+        r = ssh_read_machine(common, name, &config, err);
     if (!r)
         r = runtime_dir_open(&dir, common->runtime_dir, err);
     if (!r) {
-        r = await_server(&dir, &config, way, err);
+        r = await_server(&dir, &config, directory, err);
         runtime_dir_close(&dir);
     }
-    return r;
+    return r ? r : ssh_way_find(way, &config, directory, user ?: login_user, err);
 }
 
 static int find_way(const struct subcommand *command, struct ssh_options *o, const char *name,
                     struct ssh_way *way, struct error *err)
 {
-    *way = (struct ssh_way){0};
     int r = machine_access_find(command, &o->common, name, NEED_GUEST, err);
     if (r)
         return r;
@@ -158,26 +133,18 @@ static int ssh_execute(const char **arguments, struct error *err)
                : error_set_errno(err, errno, "starting %s", arguments[0]);
 }
 
-// Adds the machine's options to a command that has `count` words. Returns the new number.
-static unsigned add_way(const struct ssh_way *way, const char **words, unsigned count)
-{
-    for (unsigned i = 0; i < way->count; i++)
-        words[count++] = way->options[i];
-    return count;
-}
-
 // ---- ssh ----
 
 static int ssh(const struct subcommand *command, void *values, struct error *err)
 {
     struct ssh_options *o = values;
-    struct ssh_way way;
+    auto_way struct ssh_way way = {0}, passed = o->passed;
     char **words = o->common.arguments, host[NAME_LIMIT + 8];
     const char *name = take_user(o, *words++);
     o->common.in_cluster = o->stdio;
-    if (o->stdio && (o->user || o->terminal || *words))
+    if (o->stdio && (o->user || passed.count || *words))
         return options_usage_error(command, "--stdio only forwards a connection: give the user, "
-                                            "--tty and the command to ssh itself");
+                                            "other options and the command to ssh itself");
     if (o->stdio)
         return vm_ssh_join(&o->common, name, err);
     int r = find_way(command, o, name, &way, err);
@@ -186,14 +153,13 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
     size_t length = 0;
     while (words[length])
         length++;
-    const char **call = calloc(length + SSH_WAY_OPTIONS + 5, sizeof(*call));
+    const char **call = calloc(length + way.count + passed.count + 5, sizeof(*call));
     if (!call)
         return error_set(err, ENOMEM, "out of memory");
     snprintf(host, sizeof(host), "%s.ferry", name);
     call[0] = "ssh";
-    unsigned count = add_way(&way, call, 1);
-    if (o->terminal)
-        call[count++] = "-t";
+    unsigned count = ssh_way_append(&way, call, 1);
+    count = ssh_way_append(&passed, call, count);
     call[count++] = "--";
     call[count++] = host;
     if (*words && strcmp(*words, "--") == 0)
@@ -205,6 +171,15 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
     return r;
 }
 
+static int ssh_pass_option(void *way, const char *option, const char *text, struct error *err)
+{
+    int r = ssh_way_add(way, err, "%s", option);
+    return r || !strpbrk(option, "LRD") ? r : ssh_way_add(way, err, "%s", text);
+}
+
+#define OPTION_PASSED(name, character, value, ...)                                                 \
+    KEYED_OPTION(name, value, ssh_pass_option, ((const char[]){'-', character, 0}),                \
+                 struct ssh_options, passed, __VA_ARGS__, .letter = (character))
 #define OPTION_USER                                                                                \
     TEXT_OPTION("user", "NAME", struct ssh_options, user,                                          \
                 "the user to log in as (the user that the machine was created for)",               \
@@ -212,8 +187,15 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
 
 static const struct option_spec ssh_options[] = {
     OPTION_USER,
-    FLAG_OPTION("tty", struct ssh_options, terminal,
-                "give the command a terminal, as full-screen programs need", .letter = 't'),
+    OPTION_PASSED("tty", 't', NULL, "Allocate a terminal for the command"),
+    OPTION_PASSED("local-forward", 'L', "SPEC",
+                  "Forward a local port through the guest: PORT:HOST:PORT (repeatable)"),
+    OPTION_PASSED("remote-forward", 'R', "SPEC",
+                  "Forward a guest port through this host: PORT:HOST:PORT (repeatable)"),
+    OPTION_PASSED("dynamic-forward", 'D', "PORT",
+                  "Run a local SOCKS proxy that connects from the guest (repeatable)"),
+    OPTION_PASSED("forward-agent", 'A', NULL, "Let the guest use your SSH agent"),
+    OPTION_PASSED("no-command", 'N', NULL, "Only forward ports, without starting a shell"),
     FLAG_OPTION(
         "stdio", struct ssh_options, stdio,
         "connect standard input and output to the machine's SSH server, as a ProxyCommand of ssh",
@@ -236,19 +218,28 @@ const struct subcommand command_ssh = {
                "the first login.",
     .examples = "ferry ssh web\n"
                 "ferry ssh web -- sudo apt-get install -y nginx\n"
-                "ferry ssh --tty web top\n",
+                "ferry ssh --tty web top\n"
+                "# Reach the guest's port 80 at localhost:8080\n"
+                "ferry ssh -N -L 8080:localhost:80 web\n",
     .options = ssh_options,
-    .options_first = true,
+    .takes_command = true,
     OPTION_VALUES(struct ssh_options),
     .act = ssh,
 };
 
 // ---- cp ----
 
-// Splits NAME:PATH. Returns false for a file of this host. A host's file whose name contains a
-// colon is written ./NAME:PATH, as for scp.
+static const char *cp_skip_user(const char *text)
+{
+    const size_t length = strcspn(text, "@:/");
+    return text[length] == '@' ? text + length + 1 : text;
+}
+
+// Splits [USER@]NAME:PATH. Returns false for a file of this host. A host's file whose name contains
+// a colon is written ./NAME:PATH, as for scp.
 static bool ssh_split(const char *text, char name[NAME_LIMIT + 1], const char **path)
 {
+    text = cp_skip_user(text);
     size_t length = strcspn(text, ":/");
     if (text[length] != ':' || length > NAME_LIMIT)
         return false;
@@ -304,25 +295,16 @@ static int cp_check_for_scp(const struct ssh_options *o, const char *name, const
                      why.message);
 }
 
-static int cp(const struct subcommand *command, void *values, struct error *err)
+// Copies the first argument to the second, and may replace or confine this process.
+static int cp_one(const struct subcommand *command, struct ssh_options *o, bool from_machine,
+                  struct error *err)
 {
-    struct ssh_options *o = values;
-    struct ssh_way way;
+    auto_way struct ssh_way way = {0};
     char **arguments = o->common.arguments, name[NAME_LIMIT + 1], *remote;
-    const char *guest_path;
-    for (int i = 0; i < 2; i++)
-        if (arguments[i][strcspn(arguments[i], ":/")] == ':' &&
-            strcspn(arguments[i], "@") < strcspn(arguments[i], ":/"))
-            arguments[i] = take_user(o, arguments[i]);
-    bool from_machine = ssh_split(arguments[0], name, &guest_path);
-    if (ssh_split(arguments[1], name, &guest_path) == from_machine)
-        return options_usage_error(
-            command, "exactly one of SOURCE and TARGET must be a machine's file, as in web:/srv");
-    if (strcmp(arguments[from_machine], "-") == 0)
-        return options_usage_error(command,
-                                   "- is no stream of an archive here: use `ferry exec %s`",
-                                   from_machine ? "NAME tar -c PATH" : "-i NAME tar -x -C PATH");
+    const char *guest_path = "";
     int side = from_machine ? 0 : 1;
+    if (cp_skip_user(arguments[side]) != arguments[side])
+        arguments[side] = take_user(o, arguments[side]);
     ssh_split(arguments[side], name, &guest_path);
     int r = machine_access_find(command, &o->common, name, NEED_GUEST, err);
     const bool has_pattern = from_machine && strpbrk(guest_path, "*?"); // only scp expands it
@@ -332,11 +314,8 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
         return cp_by_program(o, name, guest_path, from_machine, err);
     r = find_way(command, o, name, &way, err);
     // A guest that was still booting has started ferry-guest before its SSH server.
-    if (!r && !has_pattern && guest_access_is_possible(&o->common, name)) {
-        while (way.count)
-            free(way.options[--way.count]);
+    if (!r && !has_pattern && guest_access_is_possible(&o->common, name))
         return cp_by_program(o, name, guest_path, from_machine, err);
-    }
     struct error refusal = {0};
     if (cp_check_for_scp(o, name, guest_path, from_machine, &refusal) != 0) {
         *err = refusal; // also after a failed login, because a repaired one wouldn't help
@@ -348,7 +327,7 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
         return STATUS_FAILED;
     arguments[side] = remote;
     const char *call[SSH_WAY_OPTIONS + 6] = {"scp", "-r"};
-    unsigned count = add_way(&way, call, 2);
+    unsigned count = ssh_way_append(&way, call, 2);
     call[count++] = "--";
     call[count++] = arguments[0];
     call[count++] = arguments[1];
@@ -357,16 +336,93 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     return r;
 }
 
+// Checks one of several sources before anything is copied.
+static int cp_check_source(char *const *sources, size_t index, struct error *err)
+{
+    char name[NAME_LIMIT + 1];
+    const char *path = sources[index];
+    if (!ssh_split(path, name, &path) && access(path, R_OK) != 0)
+        return error_set_errno(err, errno, "cannot copy '%s'", path);
+    const char *entry = basename(path);
+    for (size_t i = 0; i < index && entry[strspn(entry, ".")] && !strpbrk(entry, "*?"); i++) {
+        const char *other = sources[i];
+        ssh_split(other, name, &other);
+        if (strcmp(basename(other), entry) == 0)
+            return error_set(err, EEXIST,
+                             "cannot copy '%s': it would overwrite the copy of '%s'. Copy them to "
+                             "different targets",
+                             sources[index], sources[i]);
+    }
+    return 0;
+}
+
+// Runs cp_one() in a child process for each source. The children return from this function too.
+static int cp_several(const struct subcommand *command, struct ssh_options *o, size_t count,
+                      bool from_machine, struct error *err)
+{
+    char **sources = o->common.arguments, target[2 * PATH_MAX];
+    const bool is_home = !from_machine && !strchr(sources[count], ':')[1];
+    // With a final dot, the copy fails unless the target is an existing directory.
+    snprintf(target, sizeof(target), "%s%s", sources[count],
+             is_home || !*sources[count] ? "" : "/.");
+    if (from_machine && access(target, F_OK) != 0)
+        return error_set_errno(err, errno, "cannot copy several sources into '%s'", sources[count]);
+    for (size_t i = 0; i < count; i++) {
+        int status;
+        const pid_t child = fork();
+        if (child == 0) {
+            struct ssh_options one = *o;
+            one.common.arguments = (char *[]){sources[i], target, NULL};
+            prctl(PR_SET_PDEATHSIG, SIGTERM);
+            return cp_one(command, &one, from_machine, err);
+        }
+        if (child < 0 || waitpid(child, &status, 0) < 0)
+            return error_set_errno(err, errno, "cannot copy '%s'", sources[i]);
+        if (status != 0)
+            return error_set(
+                err, EIO,
+                "cannot copy '%s' into the directory '%s': stopped after %zu of %zu sources",
+                sources[i], sources[count], i, count);
+    }
+    return 0;
+}
+
+static int cp(const struct subcommand *command, void *values, struct error *err)
+{
+    struct ssh_options *o = values;
+    char **arguments = o->common.arguments, name[NAME_LIMIT + 1];
+    const char *path;
+    size_t count = 1;
+    while (arguments[count + 1])
+        count++;
+    const bool from_machine = !ssh_split(arguments[count], name, &path);
+    for (size_t i = 0; i < count; i++) {
+        if (ssh_split(arguments[i], name, &path) != from_machine)
+            return options_usage_error(
+                command,
+                "either every SOURCE or the TARGET must be a machine's file, as in web:/srv");
+        if (strcmp(arguments[from_machine ? count : i], "-") == 0)
+            return options_usage_error(
+                command, "- is no stream of an archive here: use `ferry exec %s`",
+                from_machine ? "NAME tar -c PATH" : "-i NAME tar -x -C PATH");
+        if (count > 1 && cp_check_source(arguments, i, err) != 0)
+            return -err->code;
+    }
+    return count > 1 ? cp_several(command, o, count, from_machine, err)
+                     : cp_one(command, o, from_machine, err);
+}
+
 static const struct option_spec cp_options[] = {
     OPTION_USER, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER, {0}};
 const struct subcommand command_cp = {
     .name = "cp",
-    .arguments = "SOURCE TARGET",
+    .arguments = "SOURCE... TARGET",
     .summary = "Copy files to or from a machine",
     .details =
         "Files of a machine are written [USER@]NAME:PATH. A relative PATH starts in the home\n"
         "directory. The copy goes through ferry-guest, and needs no network. It uses scp if that\n"
-        "program doesn't run, or for a pattern such as 'web:*.log'.",
+        "program doesn't run, or for a pattern such as 'web:*.log'. With several sources, TARGET\n"
+        "must be an existing directory.",
     .examples = "ferry cp site/ web:\n"
                 "ferry cp web:/etc/hosts .\n",
     .options = cp_options,
@@ -380,30 +436,29 @@ const struct subcommand command_cp = {
 static int print_config(const struct common_options *common, const char *name, struct error *err)
 {
     auto_config struct machine_config config = {0};
-    char path[PATH_MAX], line[4096], address[INET_ADDRSTRLEN];
-    struct sockaddr_in server;
-    int r = find_config(common, name, path, err);
+    auto_way struct ssh_way way = {0};
+    char directory[PATH_MAX], user[LOGIN_USER_SIZE];
+    int r = ssh_find_login(common, name, directory, user, err);
+    if (!r)
+        r = ssh_read_machine(common, name, &config, err);
+    if (!r)
+        r = ssh_way_add_machine(&way, &config, directory, user, err);
     if (r)
         return r;
-    int fd = regular_file_open(AT_FDCWD, path);
-    FILE *file = fd < 0 ? NULL : fdopen(fd, "r");
-    if (!file)
-        return error_set_errno(err, fd < 0 ? -fd : ENOMEM, "reading '%s'", path);
-    // The file keeps a removed NIC's forwarded port until the next start.
-    const bool has_no_port =
-        ssh_read_machine(common, name, &config, NULL) == 0 && !login_find_port(&config);
-    while (fgets(line, sizeof(line), file))
-        if (!has_no_port || !(strstr(line, "    HostName ") || strstr(line, "    Port ")))
-            fputs(line, stdout);
-    fclose(file);
-    if (has_no_port && ssh_server_find(&config, &server))
-        printf("    HostName %s\n", inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address)));
+    ssh_way_add_own_keys(&way);
+    printf("Host %s.ferry\n", name);
+    for (unsigned i = 0; i < way.count; i++) {
+        *strchr(way.options[i], '=') = ' ';
+        printf("    %s\n", way.options[i] + strlen("-o"));
+    }
+    // Otherwise an agent with many keys would use up the attempts before ssh offers ferry's key.
+    printf("Match originalhost %s.ferry user %s\n    IdentitiesOnly yes\n", name, user);
     return 0;
 }
 
 static int print_if_known(const char *name, void *opaque)
 {
-    print_config(opaque, name, NULL);
+    print_config(opaque, name, &(struct error){0});
     return 0;
 }
 

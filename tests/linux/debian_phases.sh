@@ -19,9 +19,10 @@ restores() { # HOST FILE
     # shellcheck disable=SC2086
     at "$1" ferry restore --detach $files "$2" web
 }
-in_guest() { ssh -F "$directory/ssh_config" -o ConnectTimeout=600 web.ferry "$@"; }
+in_guest() { ssh -F "$work/ssh_config" -o ConnectTimeout=600 web.ferry "$@"; }
 
 check "Debian starts" at a ferry run "$1" --name web --detach --no-wait --firmware uefi --user anna --memory 768M
+at a ferry ssh-config web >"$work/ssh_config"
 files="$files --net net0=user,$(at a ferry inspect web | jq -r '.nets[0].forward[0]')"
 check "firmware runs" await exits_reach a web 3000
 check "it moves to another host" moves a b

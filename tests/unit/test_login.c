@@ -58,18 +58,8 @@ START_TEST(files_for_ssh)
 {
     ck_assert_int_eq(machine_config_add_net(&config, "user,tcp=8080:80", &err), 0);
     create();
-    uint16_t port = login_find_port(&config);
-    char expected[100];
-    ck_assert_uint_ge(port, 20000);
-    // What ssh itself reads there, from a path with a comma.
-    const char *text = sh("ssh -G -F ssh_config web.ferry");
-    snprintf(expected, sizeof(expected), "\nport %u\n", port);
-    ck_assert_ptr_nonnull(strstr(text, expected));
-    ck_assert_ptr_nonnull(strstr(text, "user anna\n"));
-    ck_assert_ptr_nonnull(strstr(text, "hostname 127.0.0.1\n"));
-    ck_assert_ptr_nonnull(strstr(text, "hostkeyalias web.ferry\n"));
-    snprintf(expected, sizeof(expected), "identityfile %s/ssh_key\n", directory);
-    ck_assert_ptr_nonnull(strstr(text, expected));
+    ck_assert_uint_ge(login_find_port(&config), 20000);
+    ck_assert_str_eq(sh("cat ssh_config"), "    User anna\n");
     sh("ssh-keygen -F web.ferry -f known_hosts");
     // The guest's private key is only in the seed, and others can't read the files.
     ck_assert_str_eq(sh("ls; stat -c %a seed.iso ssh_key"),
@@ -134,7 +124,6 @@ START_TEST(port_is_renewed)
     uint16_t other = login_find_port(&config);
     ck_assert_uint_ne(other, port);
     ck_assert_uint_ge(other, 20000);
-    ck_assert_uint_eq((unsigned)atoi(sh("sed -n 's/ *Port //p' ssh_config")), other);
     ck_assert_str_eq(sh("sed -n 's/ *User //p' ssh_config"), "anna\n");
     close(fd);
 }

@@ -220,7 +220,9 @@ START_TEST(kinds_of_user_data)
         {"## template: jinja\n#cloud-config\n", true},
         {"", false},
         {"packages: [nginx]\n", false},
-        {" #cloud-config\n", false},
+        {"\n #cloud-config\n", true},
+        {"\n#!/bin/sh\n", false},
+        {"a: b\n#cloud-config\n", false},
         {"#cloud", false},
     };
     struct error err;
@@ -250,6 +252,11 @@ START_TEST(users_in_user_data)
         {"## template: jinja\n#cloud-config\nuser: {{ v1.name }}\n", ""},
         {"#cloud-config\nuser:\n  shell: /bin/sh\nname: no\n", ""},
         {"#cloud-config\nusers:\n- name: no\nfiles:\n  user: no\n", ""},
+        {"\n#cloud-config\nuser: deploy\n", "deploy"},
+        {"#cloud-config\r\nsystem_info:\r\n  default_user:\r\n    name: deploy\r\n", "deploy"},
+        {"#cloud-config\nsystem_info: {default_user: {name: no}}\nuser: deploy", "deploy"},
+        {"#cloud-config\n{\"system_info\": {\"default_user\": {\"name\": \"deploy\"}}}", "deploy"},
+        {"#cloud-config\nsystem_info:\n default_user:\n  shell: sh\n other:\n  name: no", ""},
         {"#cloud-config\nuser: null\n", ""},
         {"#cloud-config\nuser: {", ""},
         {"#cloud-config\nuser:", ""},

@@ -131,7 +131,8 @@ START_TEST(connections)
     pthread_t thread;
     void *kept;
     ck_assert_int_eq(pthread_create(&thread, NULL, greet_second, &listener), 0);
-    ck_assert_int_eq(start_phases_show(&dir, "web", START_KERNEL, find_server, NULL, &err), 0);
+    ck_assert_int_eq(start_phases_show(&dir, "web", START_KERNEL, find_server, NULL, NULL, &err),
+                     0);
     AWAIT_CALL(pthread_join(thread, &kept));
     close(listener);
     // Nobody answers now, but the last answer is still valid. The time of its file is in the
@@ -141,7 +142,8 @@ START_TEST(connections)
     ck_assert_int_eq(utimensat(AT_FDCWD, runtime_machine_path(&machine, "ssh-answer", path),
                                (struct timespec[2]){later, later}, 0),
                      0);
-    ck_assert_int_eq(start_phases_show(&dir, "web", START_KERNEL, find_server, NULL, &err), 0);
+    ck_assert_int_eq(start_phases_show(&dir, "web", START_KERNEL, find_server, NULL, NULL, &err),
+                     0);
     ck_assert_msg(!kept, "the first client didn't greet, or didn't reset its connection");
     runtime_machine_release(&dir, &machine, true);
 }

@@ -84,6 +84,8 @@ int vm_ssh_find_way(const struct common_options *common, const char *name, const
                         "-oProxyCommand=\"$FERRY_PROGRAM\" vm ssh --stdio \"$FERRY_MACHINE\"");
     if (!r)
         r = add_host_key(way, uuid, err);
+    if (!r)
+        r = ssh_way_add(way, err, "-oForwardAgent=no");
     if (!r && user)
         r = ssh_way_add(way, err, "-oUser=%s", user);
     return r;
@@ -118,7 +120,8 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
             return r;
         fd = vm_ssh_connect_server(&link, err);
         if (fd == -EAGAIN && !waits)
-            fprintf(stderr, "note: waiting for the machine's SSH server (Ctrl-C cancels)\n");
+            fprintf(stderr,
+                    "note: waiting for the machine's SSH server on port 22 (Ctrl-C cancels)\n");
         if (fd >= 0) {
             byte_pump_stdio(fd);
             close(fd);

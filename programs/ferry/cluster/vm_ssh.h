@@ -3,18 +3,8 @@
 #pragma once
 
 #include "base/error.h"
+#include "programs/ferry/guest/ssh_way.h"
 #include "programs/ferry/options.h"
-
-enum { SSH_WAY_OPTIONS = 8 };
-
-// Options of ssh and scp. They are needed until the process executes ssh or scp, so nothing is
-// freed.
-struct ssh_way {
-    char *options[SSH_WAY_OPTIONS];
-    unsigned count;
-};
-int ssh_way_add(struct ssh_way *way, struct error *err, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
 
 // `user` logs in; NULL: the user that the machine was made for.
 int vm_ssh_find_way(const struct common_options *common, const char *name, const char *user,

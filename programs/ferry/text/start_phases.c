@@ -117,7 +117,8 @@ struct view {
     int console;               // console.log; -1 for none
     off_t at;                  // read so far
     start_phases_finder *find; // NULL: no SSH server is expected
-    const void *opaque;
+    start_phases_step *step;   // may be NULL
+    void *opaque;
     int ssh;            // a connection whose greeting hasn't come; -1 for none
     bool greeted;       // our greeting was sent
     uint64_t ssh_begin; // when the connection was made
@@ -312,20 +313,24 @@ static int start_phases_follow(struct view *v, struct error *err)
         if (!runtime_dir_may_run(v->dir, v->name))
             return start_phases_fail(v, ECANCELED, "has ended before login was possible", err);
         int r = start_phases_check_stuck(v, err);
+        if (!r && v->step)
+            r = v->step(v->opaque, &v->phases, err);
         if (r)
-            return r;
+            return r < 0 ? r : 0;
         text_start_phases_show(v);
     }
 }
 
 int start_phases_show(const struct runtime_dir *dir, const char *name, enum start_phase first,
-                      start_phases_finder *find, const void *opaque, struct error *err)
+                      start_phases_finder *find, start_phases_step *step, void *opaque,
+                      struct error *err)
 {
     struct view v = {.dir = dir,
                      .name = name,
                      .phases.phase = first,
                      .console = -1,
                      .find = find,
+                     .step = step,
                      .opaque = opaque,
                      .ssh = -1,
                      .begin = clock_monotonic_ns(),

@@ -40,22 +40,24 @@ void start_phases_read(struct start_phases *phases, const void *bytes, size_t le
 
 // Finds the address of a machine's SSH server. Returns false if it has none yet.
 typedef bool start_phases_finder(const void *opaque, struct sockaddr_in *server);
+// Waits a moment for something else than a login. Returns 1 when that has happened, 0 to be called
+// again, or -errno with a message.
+typedef int start_phases_step(void *opaque, const struct start_phases *phases, struct error *err);
 
 // Shows the phases of a running machine on standard error until it can be logged in to: until its
 // SSH server answers where `find` says. If `find` is NULL, or if no server answers and the console
 // has asked for a name and been silent for two minutes, the console is enough. On a terminal it
 // shows one line with the elapsed time, and elsewhere a line for each phase. Prints nothing if the
-// SSH server answers at once. `first` is the phase in which the machine begins.
+// SSH server answers at once. `first` is the phase in which the machine begins. `step` can end the
+// wait earlier, and may be NULL.
 //
 // Returns 0, -ECANCELED if the machine has ended, -EIO if its system waits for repairs, or
 // -ETIMEDOUT if its console prints nothing for ten minutes; with a message that names the phase,
 // after it has printed the last lines of the console. A machine that runs keeps running.
 int start_phases_show(const struct runtime_dir *dir, const char *name, enum start_phase first,
-                      start_phases_finder *find, const void *opaque, struct error *err);
+                      start_phases_finder *find, start_phases_step *step, void *opaque,
+                      struct error *err);
 
-// Waits a moment for something else than a login. Returns 1 when that has happened, 0 to be called
-// again, or -errno with a message.
-typedef int start_phases_step(void *opaque, const struct start_phases *phases, struct error *err);
 // Like start_phases_show(), but `step` ends the wait, and only a terminal shows the phases. Without
 // `dir`, the console counts as silent.
 int start_phases_await(const struct runtime_dir *dir, const char *name, enum start_phase first,

@@ -60,9 +60,9 @@ printf '#cloud-config\npackages: nginx\n' >"$work/user-data"
 check "a machine runs" create web idle --detach --no-wait --user "$user" --user-data "$work/user-data"
 web=$FERRY_RUNTIME_DIR/.machines/web
 # Its own port is in use, but by itself.
-old=$(grep Port "$web/ssh_config")
+old=$(ferry ssh-config web | grep Port)
 says "starting a running machine changes nothing" 0 "web" ferry start web
-check "and keeps its port" [ "$(grep Port "$web/ssh_config")" = "$old" ]
+check "and keeps its port" [ "$(ferry ssh-config web | grep Port)" = "$old" ]
 # What an interrupted `ferry run` has left of a machine with the first name.
 mkdir "$FERRY_RUNTIME_DIR/.machines/vm"
 says "a name is chosen that is free" 0 "*vm-2*" \
@@ -90,8 +90,8 @@ seed meta-data | jq -r '."public-keys"[]' >"$work/allowed"
 (umask 077 && seed vendor-data | tail -n +2 | jq -r '.[0].content | fromjson | .ssh_keys.ed25519_private' >"$work/host")
 # The relay has the machine's own port. The server gets another one, and the machine's files name it.
 port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
-old=$(sed -n 's/ *Port //p' "$web/ssh_config")
-sed -i "s/\b$old\b/$port/" "$web/ssh_config" "$web/description.json" "$FERRY_RUNTIME_DIR/.run-web"
+old=$(ferry ssh-config web | sed -n 's/ *Port //p')
+sed -i "s/\b$old\b/$port/" "$web/description.json" "$FERRY_RUNTIME_DIR/.run-web"
 
 serve "$work/host"
 # While a server on a busy host hasn't answered, ferry says so on standard error.
@@ -107,6 +107,33 @@ says "two machines" 2 "*TARGET must be a machine's file*" ferry cp web:/a web:/b
 says "two files of this host" 2 "*TARGET must be a machine's file*" ferry cp ./web:a /b
 ferry ssh-config >"$work/ssh"
 says "plain ssh" 0 "hello" printed ssh -F "$work/ssh" web.ferry echo hello
+mkdir "$work/both"
+check "scp copies several sources" ferry cp "$work/back" "$work/site" "web:$work/both"
+says "into the target directory" 0 "back?site" ls "$work/both"
+printf '%s\n' 'Host web.ferry' '    Port 1' "    User $user" '    IdentityFile "/moved/ssh_key"' '    IdentitiesOnly yes' \
+    '    UserKnownHostsFile "/moved/known_hosts"' >"$web/ssh_config"
+check "the paths that 0.4.0 stored are ignored" ferry ssh web true
+
+# ---- forwarding ----
+says "-L and -R lead to the server and back" 0 "SSH-*" printed ferry ssh -L "$work/local:127.0.0.1:$port" web -R "$work/remote:$work/local" \
+    "socat -u UNIX:$work/remote,readbytes=7 -"
+says "ssh receives -D" 255 "*Bad dynamic forwarding*" ferry ssh -ND none web
+
+# ---- the user's keys ----
+export HOME="$work/home" SSH_AUTH_SOCK="$work/agent"
+mkdir -p "$HOME/.ssh"
+ssh-agent -D -a "$SSH_AUTH_SOCK" >/dev/null &
+at_exit "kill $!"
+await sh -c 'ssh-add -l | grep -q "no identities"'
+for i in 1 2 3 4 5 6 7; do ssh-keygen -q -t ed25519 -N '' -f "$work/key$i" && ssh-add -q "$work/key$i"; done
+says "ferry's key precedes a full agent, which isn't forwarded" 1 "" printed ferry ssh web printenv SSH_AUTH_SOCK
+check "it does for plain ssh too" ssh -F "$work/ssh" -oBatchMode=yes web.ferry true
+says "-A forwards the agent" 0 "*ED25519*" ferry ssh -A web ssh-add -l
+cp "$work/key2.pub" "$work/allowed"
+says "the agent's keys come next" 0 "input" printed sh -c 'echo input | ferry ssh web cat'
+unset SSH_AUTH_SOCK
+cp -p "$work"/key2* "$HOME/.ssh"
+check "and so do the keys in ~/.ssh" ferry ssh web true
 
 kill $server
 ssh-keygen -q -t ed25519 -N '' -f "$work/other"

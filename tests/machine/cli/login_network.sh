@@ -26,8 +26,8 @@ socat TCP-LISTEN:2222,fork,reuseaddr SYSTEM:'echo SSH-2.0-test' 2>/dev/null &
 server=$!
 at_exit 'kill $server'
 PATH=$work/bin:$PATH
-says "ferry ssh reaches it there" 0 "*ssh *HostName=$(address) *Port=22 -- web.ferry uptime" ferry ssh web uptime
-says "ferry cp, too" 0 "*scp *HostName=$(address) *Port=22 -- a web.ferry:b" ferry cp a web:b
+says "ferry ssh reaches it there" 0 "*ssh *HostName=$(address) *Port=22 *-- web.ferry uptime" ferry ssh web uptime
+says "ferry cp, too" 0 "*scp *HostName=$(address) *Port=22 *-- a web.ferry:b" ferry cp a web:b
 ferry ssh-config web >"$work/ssh"
 says "and plain ssh" 0 "*hostname $(address)*" /usr/bin/ssh -G -F "$work/ssh" web.ferry
 

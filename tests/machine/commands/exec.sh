@@ -60,6 +60,16 @@ chmod 4755 "$guest_home/tree/sub/tool"
 check "and out" ferry cp web:tree back
 check "with all its contents" diff -r --no-dereference tree back
 says "but without set-user-ID bits" 0 "7??" stat -c %a back/sub/tool
+mkdir several && echo 1 >first && echo 2 >second
+check "several sources are copied in" ferry cp first second web:
+check "and out again" ferry cp web:first root@web:second several
+says "with their contents" 0 "1?2" cat several/first several/second
+says "their target can't be a file" 1 "*stopped after 0 of 2*" ferry cp second first web:first
+says "or be missing" 1 "*stopped after 0 of 2*" ferry cp several first web:absent
+says "on this host either" 1 "*Not a directory" ferry cp web:first web:second first
+says "two sources can't have the same name" 1 "*would overwrite*" ferry cp first several/first web:
+says "a missing source fails the copy" 1 "*cannot copy 'absent': No such*" ferry cp several absent web:
+check "before anything is copied" ferry exec web test ! -e several -a ! -e absent
 says "a file goes to standard output" 0 "root:*" ferry cp web:/etc/passwd /dev/stdout
 echo earlier >log
 says "also if that is a log file" 0 "earlier?root:*" sh -c 'ferry cp web:/etc/passwd /dev/stdout >>log && cat log'

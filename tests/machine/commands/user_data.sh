@@ -27,10 +27,35 @@ says "YAML that can't be read is named" 0 "warning: cloud-init: *yaml*ran" start
 config 'runcmd: [cloud-init clean]'
 says "a guest that cleans cloud-init's state is ready" 0 "*ran" start --rm --timeout 3m -- echo ran
 
-config 'write_files: [{path: /etc/ssh/sshd_config.d/own.conf, content: "AllowUsers deploy\n"}]'
-says "a login that sshd refuses" 1 "*'closed' runs, but anna can't log in: *Permission denied*" start --name closed -d
+# ---- accounts and sshd ----
+install -d -o $(($(stat -c %u "$DEBIAN_TREE") + 1000)) src
+config 'write_files: [{path: /etc/ssh/sshd_config.d/own.conf, content: "AllowUsers deploy\n"}]' 'users: [other, {name: deploy, uid: 1000}]'
+says "a claimed UID and a rejected login both point to --user" 1 \
+    "*warning: anna has UID 1002*/srv/src*--user deploy*cannot log in to 'closed' as anna: *Permission denied*--user NAME*" \
+    start --name closed -d --share "$work/src:/srv/src"
 ferry rm -f closed >/dev/null 2>&1
-says "an account without a shell" 1 "*games can't log in: *" ferry run $debian_image --user games --name games -d
+
+ssh-keygen -q -t ed25519 -N '' -f host_key
+config 'groups: [team]' 'users: [deploy, {name: anna, shell: /bin/sh, sudo: null, lock_passwd: false}]' 'password: secret' \
+    "ssh_keys: {ed25519_private: $(jq -Rs . host_key), ed25519_public: $(cat host_key.pub)}"
+says "a host key and an expired password don't fail the start" 0 "*note: anna's password has expired*" start --name own -d
+ferry exec own chage -d -1 anna
+says "the login user has ID 1000 and the settings from the user data" 0 "*uid=1000(anna) gid=1000(anna) groups=1000(anna)?/bin/sh?1001" \
+    ferry ssh own 'id; echo $SHELL; id -u deploy; ! sudo -n true 2>/dev/null'
+check "the wrappers that reserved the ID are deleted" ferry exec own test ! -e /usr/local/sbin/useradd -a ! -e /usr/local/sbin/groupadd
+ferry exec own sh -c 'rm /etc/ssh/ssh_host_* && ssh-keygen -qt ed25519 -N "" -f /etc/ssh/ssh_host_ed25519_key && systemctl restart ssh'
+says "a host key that changes later is rejected" 255 "*HOST IDENTIFICATION HAS CHANGED*" ferry ssh own true
+ferry rm -f own >/dev/null 2>&1
+
+config 'write_files: [{path: /etc/ssh/sshd_config.d/own.conf, content: "Port 2222\n"}]'
+says "another SSH port is reported" 1 "*cannot log in to 'moved': *port 2222*'Port 22'*" start --name moved -d
+ferry rm -f moved >/dev/null 2>&1
+
+says "an account without a shell" 1 "*cannot log in to 'games' as games: *" ferry run $debian_image --user games --name games -d
+ferry exec games systemd-run -q -p RemainAfterExit=yes -p TimeoutStopSec=1h -p ExecStop='sh -c "touch /etc/stopping; sleep 1h"' true
+ferry exec games reboot >/dev/null 2>&1
+await test -e guests/games/etc/stopping
+check "a guest without user data isn't ready while it shuts down" not ferry wait --ready games --timeout 2s
 ferry rm -f games >/dev/null 2>&1
 
 # ---- a shutdown ----

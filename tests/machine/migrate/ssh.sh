@@ -196,8 +196,8 @@ bsdtar -xOf "$files/disk15-ro" meta-data | jq -r '."public-keys"[]' >"$work/allo
 (umask 077 && bsdtar -xOf "$files/disk15-ro" vendor-data | tail -n +2 |
     jq -r '.[0].content | fromjson | .ssh_keys.ed25519_private' >"$work/guest_key")
 serve guest "$work/guest_key" "$work/allowed" GUEST=shop
-old=$(sed -n 's/ *Port //p' "$files/ssh_config")
-sed -i "s/\b$old\b/$port/" "$files/ssh_config" "$files/description.json" "$work/b/.run-shop"
+old=$(at b ferry ssh-config shop | sed -n 's/ *Port //p')
+sed -i "s/\b$old\b/$port/" "$files/description.json" "$work/b/.run-shop"
 # shellcheck disable=SC2016 # for the guest
 says "ferry ssh knows it there" 0 "*shop" at b ferry ssh shop 'echo $GUEST'
 kill "${servers##* }" # the port is the machine's again
@@ -209,7 +209,7 @@ says "it comes back to its old files" 0 "*shop migrated to host-a: *" at b ferry
 check "and works on there" works_on a shop
 check "what hasn't changed wasn't sent" [ "$(sent b shop)" -lt 16 ]
 port=$(at a ferry inspect shop | jq -r '.. | strings' | sed -n 's/.*127.0.0.1.\([0-9]*\):22.*/\1/p')
-check "ferry ssh has its port" grep -q "Port $port\$" "$work/a/.machines/shop/ssh_config"
+says "ferry ssh has its port" 0 "*Port $port*" at a ferry ssh-config shop
 at a ferry kill shop >/dev/null
 check "it also migrates when it is stopped" at a ferry migrate shop host-b --offline --disks copy
 check "with its keys" cmp "$work/a/.machines/shop/ssh_key" "$files/ssh_key"

@@ -468,7 +468,7 @@ class Rename(Command):
     def check_end(self):
         """The machine must work even if nobody finishes an interrupted rename."""
         self.world.check_data("shop")
-        if "/shop/ssh_key" not in (self.world.path / "a-data/machines/shop/ssh_config").read_text():
+        if "shop.ferry " not in (self.world.path / "a-data/machines/shop/known_hosts").read_text():
             raise Wrong("the SSH configuration still has the old name")
         self.world.must("restore shop first --yes")
         fill(self.world.data, 8, 2, 7)

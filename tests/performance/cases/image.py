@@ -127,8 +127,8 @@ def debian_on_ferry(*options):
     start = time.monotonic_ns()
     run_debian("machine", "--no-wait", *options)
     try:
-        with open(os.path.join(state["data"], "machines/machine/ssh_config"), encoding="utf-8") as config:
-            port = next(int(line.split()[1]) for line in config if line.split()[0] == "Port")
+        config = ferry("ssh-config", "machine").splitlines()
+        port = next(int(line.split()[1]) for line in config if line.split()[0] == "Port")
         seconds = (wait_for_ssh(port) - start) / 1e9
         return {"ssh_s": seconds, **memory_and_disk_of_ferry("machine", DEBIAN_RAM)}
     finally:
