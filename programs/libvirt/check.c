@@ -29,7 +29,8 @@ static int check_disk(struct libvirt_call *call, const struct disk_config *disk)
     struct disk_config for_reading = *disk;
     for_reading.read_only = true;
     if (*disk->path == '/' && access(disk->path, disk->read_only ? R_OK : R_OK | W_OK) != 0)
-        return error_set(call->err, errno, "the disk '%s': %m: correct its <source>", disk->path);
+        return error_set(call->err, errno, "cannot open disk '%s' (%m): correct its <source>",
+                         disk->path);
     return disk->is_qcow2 ? qcow2_chain_open(&chain, &for_reading, false, call->err) : 0;
 }
 

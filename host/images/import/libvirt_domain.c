@@ -225,6 +225,8 @@ static const struct appliance_rule libvirt_rules[] = {
     {RULE_REFUSED, "disk|source/backingStore|dataStore|slices",
      .text = "the disk is not one whole file: merge it first (qemu-img convert)"},
     {RULE_REPORTED, "disk/serial|wwn", .text = "a serial number, which /dev/disk/by-id shows"},
+    {RULE_REPORTED, "disk/driver/@cache", .when = {"", "writethrough|directsync"},
+     .text = "write-through caching, which the disk option cache=writethrough turns back on"},
     {RULE_DROPPED, .path = "disk/source/@index|@startupPolicy"},
     {RULE_DROPPED, .path = "disk/driver/@name|@cache|@io|@discard|@detect_zeroes|@iothread|@queues|"
                            "@queue_size|@ioeventfd|@event_idx|@copy_on_read|metadata_cache"},

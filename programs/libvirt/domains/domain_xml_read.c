@@ -1,6 +1,7 @@
 // Reads a domain's XML. xml_take.h explains why nodes are taken.
 #include <ctype.h>
 #include <errno.h>
+#include <fnmatch.h>
 
 #include "base/text/hex.h"
 #include "base/text/text_list.h"
@@ -129,6 +130,8 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
         xml_take(node, "@snapshot");
         xml_take(node, "shareable");
     }
+    if (xml_is(node, "driver/@cache", "directsync"))
+        domain_xml_add_message(xml, "cache='directsync' becomes 'writethrough'");
     if (xml_take_if(node, "driver/@cache", "writethrough|directsync") && !disk.read_only)
         disk.cache = BLOCK_CACHE_WRITETHROUGH;
     else if (xml_take_if(node, "driver/@cache", "none"))
@@ -304,11 +307,21 @@ static void reading_order_cards(const struct xml_node **cards, size_t count)
 // QEMU arguments were the only way to forward a port. Other arguments are left for xml_rest.c.
 static int reading_qemu_nic(struct reading *reading, const struct xml_node *arg)
 {
-    const struct xml_node *device = arg->next ? arg->next->next : NULL;
-    if (!xml_is(arg, "@value", "user,*") || xml_is(device, "@value", "*,mac=*") ||
-        !xml_take_if(device, "@value", "virtio-net*,netdev=*|e1000*,netdev=*"))
+    const char *id = strstr(xml_text(arg, "@value"), ",id=");
+    char net[NET_FORWARDS_SIZE] = "user", address[16], host[6], guest[6], pattern[128];
+    if (!xml_is(arg, "@value", "user,*") || !id)
         return 0;
-    char net[NET_FORWARDS_SIZE] = "user", address[16], host[6], guest[6];
+    id += strlen(",id=");
+    snprintf(pattern, sizeof(pattern), "@(virtio-net|e1000|rtl8139)*,netdev=%.*s?(,*)",
+             (int)strcspn(id, ",()*"), id);
+    const struct xml_node *device = arg->parent->children;
+    while (device && fnmatch(pattern, xml_text(device, "@value"), FNM_EXTMATCH) != 0)
+        device = device->next;
+    if (!device)
+        return 0;
+    const char *options = xml_take_text(device, "@value"), *mac = strstr(options, ",mac=");
+    if (mac)
+        text_list_add(net, sizeof(net), ",", "%.*s", (int)strcspn(mac + 1, ","), mac + 1);
     for (const char *at = xml_take_text(arg, "@value"); (at = strchr(at + 1, ','));) {
         const char *protocol = strncmp(at, ",hostfwd=udp", 12) == 0 ? "udp" : "tcp";
         if (sscanf(at, ",hostfwd%*[=tcpud]:%15[0-9.]:%5[0-9]-:%5[0-9]", address, host, guest) == 3)
@@ -319,7 +332,8 @@ static int reading_qemu_nic(struct reading *reading, const struct xml_node *arg)
             xml_note(reading->xml->refused, "-netdev option '%.*s' isn't supported: remove it",
                      (int)strcspn(at + 1, ","), at + 1);
     }
-    domain_xml_add_message(reading->xml, "QEMU's -netdev becomes a virtio NIC (--net %s)", net);
+    domain_xml_add_message(reading->xml, "QEMU's -device %.80s becomes a virtio NIC (--net %s)",
+                           options, net);
     return machine_config_add_net(reading->config, net, reading->err);
 }
 

@@ -77,15 +77,32 @@ static int lifecycle_open(struct libvirt_call *call, const struct domain_xml *xm
     return domain_each(call, lifecycle_check_unique, domain);
 }
 
+// Reads the call's XML, opens its domain and merges the two. The error lists every obstacle.
+static int lifecycle_read(struct libvirt_call *call, struct domain_xml *xml, struct domain *domain,
+                          struct domain_config *described)
+{
+    const char *text = call->arguments[0].text;
+    if (domain_xml_read(call, text, xml) == 0) {
+        const int r = lifecycle_open(call, xml, domain);
+        if (r || definition_merge(call, domain, xml, described) == 0)
+            return r;
+    } else if (call->obstacles && *json_field_text(xml->labels, "name")) {
+        struct libvirt_call trial = *call;
+        trial.err = &(struct error){0};
+        if (lifecycle_open(&trial, xml, domain) != 0)
+            *call->err = *trial.err;
+    }
+    return libvirt_reject_domain(call, text);
+}
+
 static int lifecycle_define(struct libvirt_call *call)
 {
     auto_domain_xml struct domain_xml xml = {0};
     auto_domain struct domain domain = {0};
-    int r =
-        domain_xml_read(call, call->arguments[0].text, &xml) ?: lifecycle_open(call, &xml, &domain);
     auto_domain_config struct domain_config described = {0};
-    if (r || definition_merge(call, &domain, &xml, &described))
-        return libvirt_reject_domain(call, call->arguments[0].text);
+    int r = lifecycle_read(call, &xml, &domain, &described);
+    if (r)
+        return r;
     if (domain.running && vnc_port_find(call, &domain))
         domain_keep_vnc(&domain, json_object_get(domain.labels, "vnc"));
     json_object_update(domain.labels, xml.labels);
@@ -169,11 +186,10 @@ static int lifecycle_create(struct libvirt_call *call)
 {
     auto_domain_xml struct domain_xml xml = {0};
     auto_domain struct domain domain = {0};
-    int r =
-        domain_xml_read(call, call->arguments[0].text, &xml) ?: lifecycle_open(call, &xml, &domain);
     auto_domain_config struct domain_config described = {0};
-    if (r || definition_merge(call, &domain, &xml, &described))
-        return libvirt_reject_domain(call, call->arguments[0].text);
+    int r = lifecycle_read(call, &xml, &domain, &described);
+    if (r)
+        return r;
     if (domain.saved || domain.running)
         return lifecycle_spawn(call, &domain, &described, xml.labels, NULL)
                    ?: domain_reply(call, &domain);

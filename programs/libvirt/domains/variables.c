@@ -71,7 +71,7 @@ int variables_choose(struct libvirt_call *call, const struct domain *domain, str
     const bool is_enforced = has_key < 0 ? xml->expects_keys : has_key;
     if (is_enforced && !xml->disables_secure_boot && !xml->leaves_secure_boot_open)
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "<nvram> has or would receive a platform key, but " NO_SECURE_BOOT);
+                            "<nvram> or its template contains a platform key, but " NO_SECURE_BOOT);
     if (is_enforced ||
         (!present && xml->leaves_secure_boot_open && access(config->firmware_vars, F_OK) == 0))
         domain_xml_add_message(xml, SECURE_BOOT_IS_OFF);

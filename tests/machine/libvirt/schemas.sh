@@ -53,6 +53,9 @@ qemu_nic() { echo "<commandline>$(printf "<arg value='%s'/>" -netdev "user,id=a,
 virsh -q define "$(domain_xml ports idle "" "$(qemu_nic hostfwd=::8080-:80,hostfwd=udp:127.0.0.1:5353-:53)")"
 virsh dumpxml ports | virsh -q define /dev/stdin
 check "QEMU's hostfwd publishes ports, which survive an edit" described ports '.nets[0].forward == ["tcp=8080:80", "udp=127.0.0.1/5353:53"]'
+changes "a QEMU NIC that precedes its -netdev" "user,mac=52:54:00:00:00:07,tcp=2222:22" "" \
+    "<commandline>$(printf "<arg value='%s'/>" -device e1000,netdev=n.0,mac=52:54:00:00:00:07 -netdev user,id=n.0,hostfwd=tcp::2222-:22)</commandline>"
+says "a name conflict is listed with the other obstacles" 1 "*2 obstacles*TPM*already exists*" virsh define "$(domain_xml ports idle "<tpm/>")"
 refuses "any other -netdev option" "'restrict=on'" "" "$(qemu_nic restrict=on,hostfwd=::8080-:80)"
 
 # ---- the clients' defaults ----
