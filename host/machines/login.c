@@ -23,6 +23,8 @@
 
 // The credential with the guest's private host key, which descriptions must not show.
 #define SECRET_FILE "ssh_host_credential"
+// The comment of a host key that isn't pinned yet. It follows the key through migrations.
+#define PROVISIONAL " (provisional)"
 
 enum { PORT_TRIES = 200, KEY_LIMIT = 16 * 1024 };
 
@@ -202,10 +204,10 @@ static int login_write_file(const struct login_files *files, const char *name, c
 }
 
 static int login_write_public_key(const struct login_files *files, const char *name,
-                                  const struct ssh_key *key, struct error *err)
+                                  const char *line, struct error *err)
 {
-    char text[sizeof(key->public_line) + 1];
-    snprintf(text, sizeof(text), "%s\n", key->public_line);
+    char text[KEY_LIMIT];
+    snprintf(text, sizeof(text), "%s\n", line);
     return login_write_file(files, name, text, err);
 }
 
@@ -219,7 +221,7 @@ static int login_make_own_key(const struct login_files *files, struct login_keys
     if (!r)
         r = login_write_file(files, "ssh_key", key.private_text, err);
     if (!r)
-        r = login_write_public_key(files, "ssh_key.pub", &key, err);
+        r = login_write_public_key(files, "ssh_key.pub", key.public_line, err);
     if (!r)
         r = host_path_join(files->directory, "ssh_key.pub", path, err);
     return r ? r : login_keys_add(keys, path, err);
@@ -353,8 +355,6 @@ int login_create(struct machine_config *config, const char *directory,
         r = login_make_own_key(&files, &options->keys, err);
     if (!r)
         r = ssh_key_create(&host_key, err);
-    if (!r)
-        r = login_write_public_key(&files, "ssh_host_key.pub", &host_key, err);
     if (!r && options->made) {
         *options->made = json_pack("{s:s, s:s, s:s, s:s}", "user", login_find_user(options), "key",
                                    options->keys.lines[options->keys.count - 1], "host_key",
@@ -368,7 +368,7 @@ int login_create(struct machine_config *config, const char *directory,
     if (!r)
         r = machine_option_add_seed(config, seed, err);
     if (!r)
-        r = write_known_hosts(config, &files, err);
+        r = login_set_host_key(config, directory, host_key.public_line, !options->user_data, err);
     if (!r)
         r = login_write_user(&files, login_find_user(options), err);
     return r;
@@ -432,16 +432,27 @@ int login_follow_name(const struct machine_config *config, const char *directory
     return write_known_hosts(config, &files, err);
 }
 
-int login_set_host_key(const struct machine_config *config, const char *directory, const char *key,
-                       struct error *err)
+bool login_host_key_is_pinned(const char *directory)
 {
-    const struct login_files files = {.directory = directory, .public_host_key = key};
-    auto_free char *old = NULL;
-    int r = login_read_file(directory, "ssh_host_key.pub", &old, err);
-    if (r || strncmp(old, key, strlen(key)) == 0)
-        return r;
-    r = write_known_hosts(config, &files, err);
-    return r ? r : login_write_file(&files, "ssh_host_key.pub", key, err);
+    auto_free char *text = NULL;
+    return login_read_file(directory, "known_hosts", &text, NULL) == 0 && *text &&
+           !strstr(text, PROVISIONAL);
+}
+
+int login_set_host_key(const struct machine_config *config, const char *directory, const char *key,
+                       bool pin, struct error *err)
+{
+    static const char allowed[] =
+        "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=-@. ";
+    char line[KEY_LIMIT / 4];
+    const struct login_files files = {.directory = directory, .public_host_key = line};
+    const int length = snprintf(line, sizeof(line), "%s%s", key, pin ? "" : PROVISIONAL);
+    if (length >= (int)sizeof(line) || key[strspn(key, allowed)])
+        return error_set(err, EPROTO,
+                         "cannot log in to '%s': the guest reported an invalid SSH host key",
+                         config->name);
+    int r = login_write_public_key(&files, "ssh_host_key.pub", line, err);
+    return r ? r : write_known_hosts(config, &files, err);
 }
 
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err)

@@ -85,10 +85,13 @@ int login_create(struct machine_config *config, const char *directory,
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads the login user's name from the ssh_config in the machine's data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
-// Replaces the guest's expected host key with `key` ("TYPE BASE64"). Returns 0 or -errno with a
-// message.
+// Returns false while the user data may still replace the guest's host key, and after the user
+// removed the key from known_hosts.
+bool login_host_key_is_pinned(const char *directory);
+// Replaces the guest's expected host key with the untrusted `key` ("TYPE BASE64"). Returns 0 or
+// -errno with a message.
 int login_set_host_key(const struct machine_config *config, const char *directory, const char *key,
-                       struct error *err);
+                       bool pin, struct error *err);
 // Updates known_hosts if it still has the machine's former name. Returns 0 or -errno with a
 // message.
 int login_follow_name(const struct machine_config *config, const char *directory,

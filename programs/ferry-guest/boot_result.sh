@@ -78,6 +78,9 @@ print_warnings() {
     schema='Invalid cloud-config provided|failed schema validation'
     config=/var/lib/cloud/instance/cloud-config.txt
     log_of_this_boot | grep -Ev "$schema" | sed -En 's/.*\[(WARNING|ERROR)\]: //p'
+    # The host can't see this name in multipart or compressed user data.
+    name=$(sed -n '/^    default_user:$/,/^ \{0,4\}[^ ]/s/^        name: //p' $config)
+    [ -z "$name" ] || id "$name" >/dev/null || echo "the default user '$name' wasn't created. Recreate the machine with --user $name"
     if [ -s $config ] && log_of_this_boot | grep -Eq "$schema"; then
         cloud-init schema --config-file $config 2>&1 | sed -n 's/.*schema errors: /invalid user data: /p'
     fi
@@ -98,7 +101,9 @@ if [ -n "$errors" ]; then
     exit $FAILED
 fi
 
-if will_stop || is_stopping; then exit $ASK_AGAIN; fi
+! will_stop || exit $ASK_AGAIN
+# The remaining steps can take seconds, so check for a shutdown after them.
+trap '! is_stopping || exit $ASK_AGAIN' EXIT
 check_mounts
 warn_about_owners
 print_warnings | cut -c 1-300 | awk '!seen[$0]++ && ++n <= 20 { print "warning: cloud-init: " $0 }'

@@ -42,18 +42,30 @@ add_primary_group() { # USER
 
 # cloud-init has already unpacked, rendered and merged the user data into this file.
 user_config=/var/lib/cloud/instance/cloud-config.txt
+accounts_done=/var/lib/cloud/instance/sem/config_users_groups
 
 # Shared folders belong to UID and GID 1000, but cloud-init creates the login user last. Creating that user here would bypass the
 # user data's mounts and /etc/skel, so temporary wrappers keep both IDs free instead. They don't interfere with explicit IDs.
 reserve_ids() { # USER
+    [ ! -e $accounts_done ] || return 0
     ! grep -q "^$1:" /etc/passwd && grep -Eqs '^(users|groups|bootcmd):' $user_config || return 0
     [ ! -e /usr/local/sbin/useradd ] && [ ! -e /usr/local/sbin/groupadd ] && mkdir -p /usr/local/sbin || return 0
+    # The displaced accounts must not collide with IDs that the user data assigns later.
+    highest=$(grep -Eo '([ug]id|-[ug])[^0-9a-z]*10[0-9]{2}([^0-9]|$)' $user_config | tr -cd '0-9\n' | sort | tail -n 1)
     for tool in useradd groupadd; do
         real=$(command -v $tool) || continue
-        printf '#!/bin/sh\nlogin=%s real=%s\n' "$1" "$real" >/usr/local/sbin/$tool
+        printf '#!/bin/sh\nlogin=%s real=%s first=%s\n' "$1" "$real" $((${highest:-1000} + 1)) >/usr/local/sbin/$tool
         cat >>/usr/local/sbin/$tool <<'END'
 # ferry reserves ID 1000 for the login user during the first boot. This file deletes itself afterwards.
-if [ "${0##*/} $1" = "useradd $login" ] || grep -q "^$login:" /etc/passwd; then
+name='' previous=''
+for argument; do
+    case $previous in
+    -*[gGc] | --gid | --groups | --comment) ;;
+    *) [ "$argument" != "$login" ] || name=$login ;;
+    esac
+    previous=$argument
+done
+if [ "${0##*/} $name" = "useradd $login" ] || grep -q "^$login:" /etc/passwd || [ -e /var/lib/cloud/instance/boot-finished ]; then
     rm -f /usr/local/sbin/useradd /usr/local/sbin/groupadd
 fi
 case $0 in
@@ -62,10 +74,10 @@ case $0 in
 esac
 if printf '%s\n' "$@" | grep -Eq "^(--${kind}id|--system|--key|--defaults|-[a-zA-Z]*[${kind}rKD])"; then
     exec "$real" "$@"
-elif [ "$1" = "$login" ] && ! getent $database 1000 >/dev/null; then
+elif [ "$name" = "$login" ] && ! getent $database 1000 >/dev/null; then
     exec "$real" "$@" -$kind 1000
 elif grep -Eqs '^UID_MIN[[:space:]]+1000$' /etc/login.defs /usr/etc/login.defs; then
-    exec "$real" -K UID_MIN=1001 -K GID_MIN=1001 "$@"
+    exec "$real" -K UID_MIN=$first -K GID_MIN=$first "$@"
 fi
 exec "$real" "$@"
 END
@@ -76,7 +88,7 @@ END
 # If `users:` also defines the login user, cloud-init lets the image's defaults override that entry's shell, sudo rules and password
 # lock. Repeating those settings under `user:` gives them precedence.
 keep_account_settings() { # USER
-    [ ! -e /var/lib/cloud/instance/sem/config_users_groups ] && grep -qs "name: $1\$" $user_config || return 0
+    [ ! -e $accounts_done ] && grep -qs "name: $1\$" $user_config || return 0
     python=$(sed -n '1s/^#!\(.*python.*\)/\1/p' "$(command -v cloud-init)")
     ${python:-python3} - "$1" $user_config <<'END'
 import sys, yaml
@@ -89,6 +101,9 @@ for entry in config.get("users") or []:
     entry = {key.replace("-", "_"): value for key, value in entry.items()}
     keys = "name", "gecos", "shell", "homedir", "lock_passwd", "sudo", "doas", "primary_group"
     config["user"] = {key: entry[key] for key in keys if key in entry}
+    # Locking is the default, and keep_account_unlocked() must be able to override it for an account without a password.
+    if entry.get("lock_passwd") and not entry.keys() & {"passwd", "hashed_passwd", "plain_text_passwd"}:
+        del config["user"]["lock_passwd"]
     if "groups" in entry or "sudo" in entry:  # the image's groups may grant sudo
         config["user"]["groups"] = entry.get("groups") or [login]
     with open(path, "w") as file:

@@ -1,49 +1,67 @@
 #!/bin/sh
-# Reports what the user data did to the guest's SSH server (programs/ferry/guest/login_check.c). UUID is the machine's UUID.
-BOOTING=3   # the output is the host key, if it's known
-LISTENING=4 # likewise, and the guest has finished booting
-NO_SERVER=5 # the output is the reason
-instance=/var/lib/cloud/instances/$UUID
+# Reports what the user data did to the guest's SSH server (programs/ferry/guest/login_check.c). The host sets QUESTION to one of the
+# functions at the end, and ARGUMENT to its argument.
+BOOTING=3
+BOOTED=4
+FAULT=5 # the output explains why logins fail
 exec 2>/dev/null
 
 is_listening() { grep -Eq ':0016 0+:0000 0A ' /proc/net/tcp /proc/net/tcp6; }
 sshd_setting() { sshd -T | sed -n "s/^$1 //p"; }
+# `cloud-init clean` leaves a dangling link.
+cloud_init_is_done() { [ -e /run/cloud-init/result.json ] || [ -L /run/cloud-init/result.json ]; }
 
 has_booted() {
-    [ -e /run/cloud-init/result.json ] || [ -e /etc/cloud/cloud-init.disabled ] || return
-    [ ! -d /run/systemd/system ] || systemctl is-system-running | grep -qx -e running -e degraded
+    if [ -d /run/systemd/system ]; then
+        systemctl is-system-running | grep -qx -e running -e degraded
+    else
+        cloud_init_is_done
+    fi
 }
 
-# A key that changed after cloud-init's last first-boot module didn't come from the user data, so ssh must reject it.
-print_host_key() {
-    grep -qvx -e '#cloud-config' -e '{}' "$instance/user-data.txt" || return
+fault() {
+    printf %s "$*"
+    exit $FAULT
+}
+
+check_server() {
+    ! is_listening || return 0
+    # An unrelated service can keep systemd in the state "starting" indefinitely.
+    [ "$stage" = $BOOTED ] || cloud_init_is_done || return 0
+    ports=$(sshd_setting port)
+    if [ -n "$ports" ] && ! echo "$ports" | grep -qx 22; then
+        fault "its SSH server is configured for port $(echo "$ports" | head -n 1), but ferry connects to port 22." \
+            "Add the line 'Port 22' to the guest's sshd_config"
+    fi
+    [ "$stage" = $BOOTING ] ||
+        fault "the guest has booted, but nothing listens on port 22. Check whether the user data moves, disables or misconfigures sshd"
+}
+
+print_host_key() { # UUID
+    # A new clone still has the original's key until identity.sh renames the instance.
+    [ -d "/var/lib/cloud/instances/$1" ] || [ ! -e /var/lib/cloud/instance ] || return 0
     files=$(sshd_setting hostkey | grep .) || files=$(ls /etc/ssh/ssh_host_*_key)
     for file in $(echo "$files" | grep ed25519) $files; do
         key=$(ssh-keygen -y -P '' -f "$file") || continue
-        [ -n "$(find -L "$file" -newer "$instance/sem")" ] || echo "$key" | awk '{ printf "%s %s", $1, $2 }'
+        echo "$key" | awk '{ printf "%s %s", $1, $2 }'
         return
     done
 }
 
-# Allows for a server that is being restarted.
-is_missing() {
-    for pause in 1 1 0; do
-        ! is_listening && has_booted || return
-        sleep $pause
-    done
+explain_failure() { # SSH_MESSAGE
+    case $1 in
+    *"Permission denied"* | *"authentication failures"* | *"Disconnected from"*)
+        ! grep -iqx 'allow_public_ssh_keys: false' /var/lib/cloud/instance/cloud-config.txt ||
+            fault "cloud-init didn't install ferry's key. Remove 'allow_public_ssh_keys: false' from the user data"
+        [ "$(sshd_setting pubkeyauthentication)" != no ] ||
+            fault "ferry logs in with a key, so remove 'PubkeyAuthentication no' from the guest's sshd_config"
+        fault "if the guest only allows certain accounts, recreate the machine with --user NAME"
+        ;;
+    *) check_server ;;
+    esac
 }
 
-[ -d "$instance" ] || exit 0
-if is_missing; then
-    port=$(sshd_setting port | grep -vx 22 | head -n 1)
-    if [ -n "$port" ]; then
-        printf %s "its SSH server is configured for port $port, but ferry connects to port 22. Add the line 'Port 22' to the guest's sshd_config"
-    else
-        printf %s "the guest has booted, but nothing listens on port 22. Check whether the user data moves, disables or misconfigures sshd"
-    fi
-    exit $NO_SERVER
-fi
-is_listening || exit $BOOTING
-print_host_key
-has_booted || exit $BOOTING
-exit $LISTENING
+stage=$BOOTING
+! has_booted || stage=$BOOTED
+"$QUESTION" "$ARGUMENT"
+exit $stage

@@ -539,7 +539,12 @@ static int run_log_in(const struct run_options *o)
     int r = runtime_dir_open(&dir, o->common.runtime_dir, &err);
     if (!r) {
         signal(SIGINT, run_on_interrupt);
-        r = login_check_in_guest(&dir, &o->config, o->new_machine.directory, run_first_phase(o),
+        const struct login_check check = {.common = &o->common,
+                                          .name = name,
+                                          .dir = &dir,
+                                          .config = &o->config,
+                                          .directory = o->new_machine.directory};
+        r = login_check_in_guest(&check, run_first_phase(o),
                                  o->new_machine.options.login.user_data != NULL, &err);
         signal(SIGINT, SIG_DFL);
         if (!r && o->config.firmware && !*o->new_machine.image.machine)

@@ -25,8 +25,9 @@
 struct ssh_options {
     struct common_options common;
     const char *user; // for a cluster's machine; NULL: the user that the machine was made for
+    const char *identity;
     bool stdio;
-    struct ssh_way passed; // options that ssh receives unchanged
+    struct ssh_args passed; // options that ssh receives unchanged
 };
 
 // Finds the machine's data directory and its login user.
@@ -66,25 +67,24 @@ static int ssh_read_machine(const struct common_options *common, const char *nam
     return r;
 }
 
-static int await_server(const struct runtime_dir *dir, const struct machine_config *config,
-                        const char *directory, struct error *err)
+static int await_server(const struct login_check *check, struct error *err)
 {
-    const char *name = config->name;
-    if (!runtime_dir_may_run(dir, name))
+    const char *name = check->name;
+    if (!runtime_dir_may_run(check->dir, name))
         return error_set(err, ESRCH, "'%s' isn't running (ferry start %s)", name, name);
-    if (!ssh_server_is_reachable(config))
+    if (!ssh_server_is_reachable(check->config))
         return error_set(err, ENETUNREACH,
                          "'%s' has neither a network of the kind 'user' nor a network with DHCP "
                          "(ferry net ls). If you just added one, restart the machine",
                          name);
-    int r = login_check_await_server(dir, config, directory, START_FIRMWARE, err);
-    if (!r && config->guest_program) // keeps the machine out of the cache of booted images
-        machine_client_call(dir, name, "touch", NULL, &(struct error){0});
+    int r = login_check_await_server(check, err);
+    if (!r && check->config->guest_program) // keeps the machine out of the cache of booted images
+        machine_client_call(check->dir, name, "touch", NULL, &(struct error){0});
     return r;
 }
 
-static int find_local_way(const struct common_options *common, const char *name, const char *user,
-                          struct ssh_way *way, struct error *err)
+static int ssh_find_local_args(const struct common_options *common, const char *name,
+                               const char *user, struct ssh_args *args, struct error *err)
 {
     struct runtime_dir dir;
     auto_config struct machine_config config = {0};
@@ -95,20 +95,26 @@ static int find_local_way(const struct common_options *common, const char *name,
     if (!r)
         r = runtime_dir_open(&dir, common->runtime_dir, err);
     if (!r) {
-        r = await_server(&dir, &config, directory, err);
+        const struct login_check check = {
+            .common = common, .name = name, .dir = &dir, .config = &config, .directory = directory};
+        r = await_server(&check, err);
         runtime_dir_close(&dir);
     }
-    return r ? r : ssh_way_find(way, &config, directory, user ?: login_user, err);
+    user = user ?: login_user;
+    return r ? r
+             : ssh_args_find(args, &config, directory, user, strcmp(user, login_user) == 0, err);
 }
 
-static int find_way(const struct subcommand *command, struct ssh_options *o, const char *name,
-                    struct ssh_way *way, struct error *err)
+static int ssh_find_args(const struct subcommand *command, struct ssh_options *o, const char *name,
+                         struct ssh_args *args, struct error *err)
 {
     int r = machine_access_find(command, &o->common, name, NEED_GUEST, err);
+    if (!r && o->identity)
+        r = ssh_args_choose_key(args, o->identity, err);
     if (r)
         return r;
-    return o->common.in_cluster ? vm_ssh_find_way(&o->common, name, o->user, way, err)
-                                : find_local_way(&o->common, name, o->user, way, err);
+    return o->common.in_cluster ? vm_ssh_find_args(&o->common, name, o->user, args, err)
+                                : ssh_find_local_args(&o->common, name, o->user, args, err);
 }
 
 // Splits USER@NAME, as users of ssh write it. Returns the name.
@@ -138,28 +144,28 @@ static int ssh_execute(const char **arguments, struct error *err)
 static int ssh(const struct subcommand *command, void *values, struct error *err)
 {
     struct ssh_options *o = values;
-    auto_way struct ssh_way way = {0}, passed = o->passed;
+    auto_ssh_args struct ssh_args args = {0}, passed = o->passed;
     char **words = o->common.arguments, host[NAME_LIMIT + 8];
     const char *name = take_user(o, *words++);
     o->common.in_cluster = o->stdio;
-    if (o->stdio && (o->user || passed.count || *words))
-        return options_usage_error(command, "--stdio only forwards a connection: give the user, "
+    if (o->stdio && (o->user || o->identity || passed.count || *words))
+        return options_usage_error(command, "--stdio only forwards a connection: pass the user, "
                                             "other options and the command to ssh itself");
     if (o->stdio)
         return vm_ssh_join(&o->common, name, err);
-    int r = find_way(command, o, name, &way, err);
+    int r = ssh_find_args(command, o, name, &args, err);
     if (r)
         return r;
     size_t length = 0;
     while (words[length])
         length++;
-    const char **call = calloc(length + way.count + passed.count + 5, sizeof(*call));
+    const char **call = calloc(length + args.count + passed.count + 5, sizeof(*call));
     if (!call)
         return error_set(err, ENOMEM, "out of memory");
     snprintf(host, sizeof(host), "%s.ferry", name);
     call[0] = "ssh";
-    unsigned count = ssh_way_append(&way, call, 1);
-    count = ssh_way_append(&passed, call, count);
+    unsigned count = ssh_args_append(&args, call, 1);
+    count = ssh_args_append(&passed, call, count);
     call[count++] = "--";
     call[count++] = host;
     if (*words && strcmp(*words, "--") == 0)
@@ -171,10 +177,10 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
     return r;
 }
 
-static int ssh_pass_option(void *way, const char *option, const char *text, struct error *err)
+static int ssh_pass_option(void *args, const char *option, const char *text, struct error *err)
 {
-    int r = ssh_way_add(way, err, "%s", option);
-    return r || !strpbrk(option, "LRD") ? r : ssh_way_add(way, err, "%s", text);
+    int r = ssh_args_add(args, err, "%s", option);
+    return r || !strpbrk(option, "LRD") ? r : ssh_args_add(args, err, "%s", text);
 }
 
 #define OPTION_PASSED(name, character, value, ...)                                                 \
@@ -187,6 +193,8 @@ static int ssh_pass_option(void *way, const char *option, const char *text, stru
 
 static const struct option_spec ssh_options[] = {
     OPTION_USER,
+    TEXT_OPTION("identity", "FILE", struct ssh_options, identity,
+                "Log in with this private key instead of trying all of yours", .letter = 'i'),
     OPTION_PASSED("tty", 't', NULL, "Allocate a terminal for the command"),
     OPTION_PASSED("local-forward", 'L', "SPEC",
                   "Forward a local port through the guest: PORT:HOST:PORT (repeatable)"),
@@ -196,6 +204,8 @@ static const struct option_spec ssh_options[] = {
                   "Run a local SOCKS proxy that connects from the guest (repeatable)"),
     OPTION_PASSED("forward-agent", 'A', NULL, "Let the guest use your SSH agent"),
     OPTION_PASSED("no-command", 'N', NULL, "Only forward ports, without starting a shell"),
+    OPTION_PASSED("background", 'f', NULL, "Continue in the background after logging in"),
+    OPTION_PASSED("verbose", 'v', NULL, "Print ssh's debugging messages"),
     FLAG_OPTION(
         "stdio", struct ssh_options, stdio,
         "connect standard input and output to the machine's SSH server, as a ProxyCommand of ssh",
@@ -222,6 +232,9 @@ const struct subcommand command_ssh = {
                 "# Reach the guest's port 80 at localhost:8080\n"
                 "ferry ssh -N -L 8080:localhost:80 web\n",
     .options = ssh_options,
+    .hints = (const struct option_hint[]){{"-l", "use USER@NAME"},
+                                          {"-o", "use plain ssh with `ferry ssh-config`"},
+                                          {0}},
     .takes_command = true,
     OPTION_VALUES(struct ssh_options),
     .act = ssh,
@@ -299,7 +312,7 @@ static int cp_check_for_scp(const struct ssh_options *o, const char *name, const
 static int cp_one(const struct subcommand *command, struct ssh_options *o, bool from_machine,
                   struct error *err)
 {
-    auto_way struct ssh_way way = {0};
+    auto_ssh_args struct ssh_args args = {0};
     char **arguments = o->common.arguments, name[NAME_LIMIT + 1], *remote;
     const char *guest_path = "";
     int side = from_machine ? 0 : 1;
@@ -312,7 +325,7 @@ static int cp_one(const struct subcommand *command, struct ssh_options *o, bool 
         return r;
     if (!has_pattern && guest_access_is_possible(&o->common, name))
         return cp_by_program(o, name, guest_path, from_machine, err);
-    r = find_way(command, o, name, &way, err);
+    r = ssh_find_args(command, o, name, &args, err);
     // A guest that was still booting has started ferry-guest before its SSH server.
     if (!r && !has_pattern && guest_access_is_possible(&o->common, name))
         return cp_by_program(o, name, guest_path, from_machine, err);
@@ -326,8 +339,8 @@ static int cp_one(const struct subcommand *command, struct ssh_options *o, bool 
     if (asprintf(&remote, "%s.ferry:%s", name, guest_path) < 0)
         return STATUS_FAILED;
     arguments[side] = remote;
-    const char *call[SSH_WAY_OPTIONS + 6] = {"scp", "-r"};
-    unsigned count = ssh_way_append(&way, call, 2);
+    const char *call[SSH_ARGS_LIMIT + 6] = {"scp", "-r"};
+    unsigned count = ssh_args_append(&args, call, 2);
     call[count++] = "--";
     call[count++] = arguments[0];
     call[count++] = arguments[1];
@@ -336,18 +349,27 @@ static int cp_one(const struct subcommand *command, struct ssh_options *o, bool 
     return r;
 }
 
+// Returns the name that the copy of `source` will have, which is stored in `buffer`.
+static const char *cp_entry_name(const char *source, char buffer[PATH_MAX])
+{
+    char name[NAME_LIMIT + 1];
+    const char *path;
+    snprintf(buffer, PATH_MAX, "%s", ssh_split(source, name, &path) ? path : source);
+    for (size_t length = strlen(buffer); length && buffer[length - 1] == '/';)
+        buffer[--length] = 0;
+    return basename(buffer);
+}
+
 // Checks one of several sources before anything is copied.
 static int cp_check_source(char *const *sources, size_t index, struct error *err)
 {
-    char name[NAME_LIMIT + 1];
+    char name[NAME_LIMIT + 1], buffer[PATH_MAX], other[PATH_MAX];
     const char *path = sources[index];
     if (!ssh_split(path, name, &path) && access(path, R_OK) != 0)
         return error_set_errno(err, errno, "cannot copy '%s'", path);
-    const char *entry = basename(path);
+    const char *entry = cp_entry_name(sources[index], buffer);
     for (size_t i = 0; i < index && entry[strspn(entry, ".")] && !strpbrk(entry, "*?"); i++) {
-        const char *other = sources[i];
-        ssh_split(other, name, &other);
-        if (strcmp(basename(other), entry) == 0)
+        if (strcmp(cp_entry_name(sources[i], other), entry) == 0)
             return error_set(err, EEXIST,
                              "cannot copy '%s': it would overwrite the copy of '%s'. Copy them to "
                              "different targets",
@@ -403,7 +425,7 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
                 "either every SOURCE or the TARGET must be a machine's file, as in web:/srv");
         if (strcmp(arguments[from_machine ? count : i], "-") == 0)
             return options_usage_error(
-                command, "- is no stream of an archive here: use `ferry exec %s`",
+                command, "cannot stream an archive through '-': use `ferry exec %s`",
                 from_machine ? "NAME tar -c PATH" : "-i NAME tar -x -C PATH");
         if (count > 1 && cp_check_source(arguments, i, err) != 0)
             return -err->code;
@@ -436,20 +458,20 @@ const struct subcommand command_cp = {
 static int print_config(const struct common_options *common, const char *name, struct error *err)
 {
     auto_config struct machine_config config = {0};
-    auto_way struct ssh_way way = {0};
+    auto_ssh_args struct ssh_args args = {0};
     char directory[PATH_MAX], user[LOGIN_USER_SIZE];
     int r = ssh_find_login(common, name, directory, user, err);
     if (!r)
         r = ssh_read_machine(common, name, &config, err);
     if (!r)
-        r = ssh_way_add_machine(&way, &config, directory, user, err);
+        r = ssh_args_add_machine(&args, &config, directory, user, err);
     if (r)
         return r;
-    ssh_way_add_own_keys(&way);
+    ssh_args_add_own_keys(&args);
     printf("Host %s.ferry\n", name);
-    for (unsigned i = 0; i < way.count; i++) {
-        *strchr(way.options[i], '=') = ' ';
-        printf("    %s\n", way.options[i] + strlen("-o"));
+    for (unsigned i = 0; i < args.count; i++) {
+        *strchr(args.options[i], '=') = ' ';
+        printf("    %s\n", args.options[i] + strlen("-o"));
     }
     // Otherwise an agent with many keys would use up the attempts before ssh offers ferry's key.
     printf("Match originalhost %s.ferry user %s\n    IdentitiesOnly yes\n", name, user);

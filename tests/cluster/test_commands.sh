@@ -15,7 +15,7 @@ far() { # CLIENT COMMAND...
 }
 attach_guest_programs "$work/run1" "$work/run2"
 echo "{\"kernel\": \"$guest\", \"append\": \"test=program\", \"memory\": \"32M\", \"guest_program\": true}" >"$work/web.json"
-require "a machine starts" on 1 vm create web --file "$work/web.json" --wait
+require "a machine starts" on 1 vm create web --file "$work/web.json" --net user --wait
 says "it gets ready" 0 "web: ready" far alice wait --ready web
 says "wait has a timeout" 124 "*hasn't ended*" far alice wait --timeout 300ms web
 says "a viewer runs no commands" 125 "*read-only certificate*" far bob exec web true
@@ -36,4 +36,7 @@ check "the status arrives" [ $? = 7 ]
 check "no byte is lost or repeated" cmp "$work/input" "$work/output"
 says "a file is copied" 0 "root:*" on 2 cp web:/etc/passwd /dev/stdout
 check "a snapshot freezes" on 2 vm snapshot web "$work/web.snap" --freeze on
+far alice exec web sh -c 'mkdir -p /run/cloud-init && touch /run/cloud-init/result.json'
+export FERRY_DATA_DIR="$work/ferry"
+says "ssh fails once the guest has booted without a server" 255 "*cannot log in to *nothing listens on port 22*" far alice vm ssh web true
 finish

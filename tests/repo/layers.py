@@ -65,7 +65,7 @@ STARTS_PROGRAMS = {
     "cluster/api/streams/stream_process.c": "STREAM_PROGRAM",
     "programs/ferry/access/ssh_target.c": "ssh",
     "programs/ferry/bench.c": "python3",
-    "programs/ferry/guest/ssh_way.c": "ssh",
+    "programs/ferry/guest/ssh_args.c": "ssh ssh-add",
     "programs/ferry/host/cpu_model.c": "ssh",
     "programs/ferry/screen.c": "xtigervncviewer",
     "programs/ferry/ssh.c": "ssh scp",
@@ -103,7 +103,7 @@ NETWORK = "changes the host's network as root, and reads only what ferry, the ke
 UNCONFINED = {
     "programs/ferry/access/ssh_target.c": SSH,
     "programs/ferry/bench.c": "runs the user's own commands",
-    "programs/ferry/guest/ssh_way.c": SSH,
+    "programs/ferry/guest/ssh_args.c": SSH,
     "programs/ferry/host/cpu_model.c": SSH,
     "programs/ferry/screen.c": "the viewer needs the user's desktop; it speaks with ferry's own VNC server",
     "programs/ferry/ssh.c": SSH,

@@ -61,6 +61,8 @@ START_TEST(files_for_ssh)
     ck_assert_uint_ge(login_find_port(&config), 20000);
     ck_assert_str_eq(sh("cat ssh_config"), "    User anna\n");
     sh("ssh-keygen -F web.ferry -f known_hosts");
+    ck_assert(login_host_key_is_pinned(directory));
+    ck_assert_int_eq(login_set_host_key(&config, directory, "ssh-rsa \xff", false, &err), -EPROTO);
     // The guest's private key is only in the seed, and others can't read the files.
     ck_assert_str_eq(sh("ls; stat -c %a seed.iso ssh_key"),
                      "known_hosts\nseed.iso\nssh_config\nssh_host_key.pub\nssh_key\nssh_key.pub\n"

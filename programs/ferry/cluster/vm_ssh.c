@@ -11,6 +11,7 @@
 #include "host/images/seed.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/access/machine_link.h"
+#include "programs/ferry/guest/login_check.h"
 #include "programs/ferry/text/output.h"
 #include "vmm/config/cluster_description.h"
 
@@ -41,7 +42,7 @@ static int set_environment(const struct common_options *common, const char *uuid
 
 // The first login stores the machine's key under its UUID, so that a new machine may reuse an old
 // machine's name.
-static int add_host_key(struct ssh_way *way, const char *uuid, struct error *err)
+static int add_host_key(struct ssh_args *args, const char *uuid, struct error *err)
 {
     char directory[PATH_MAX];
     int r = data_dir_path("ssh", directory, err);
@@ -50,14 +51,14 @@ static int add_host_key(struct ssh_way *way, const char *uuid, struct error *err
     r = data_dir_create(directory);
     if (r)
         return error_set_errno(err, -r, "making '%s'", directory);
-    r = ssh_way_add(way, err, "-oUserKnownHostsFile=\"%s/cluster_known_hosts\"", directory);
+    r = ssh_args_add(args, err, "-oUserKnownHostsFile=\"%s/cluster_known_hosts\"", directory);
     if (!r)
-        r = ssh_way_add(way, err, "-oStrictHostKeyChecking=accept-new");
-    return r ? r : ssh_way_add(way, err, "-oHostKeyAlias=%s", uuid);
+        r = ssh_args_add(args, err, "-oStrictHostKeyChecking=accept-new");
+    return r ? r : ssh_args_add(args, err, "-oHostKeyAlias=%s", uuid);
 }
 
-int vm_ssh_find_way(const struct common_options *common, const char *name, const char *user,
-                    struct ssh_way *way, struct error *err)
+int vm_ssh_find_args(const struct common_options *common, const char *name, const char *user,
+                     struct ssh_args *args, struct error *err)
 {
     json_auto_t *machine = NULL;
     int r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
@@ -80,14 +81,14 @@ int vm_ssh_find_way(const struct common_options *common, const char *name, const
     if (!r)
         r = set_environment(common, uuid, err);
     if (!r)
-        r = ssh_way_add(way, err,
-                        "-oProxyCommand=\"$FERRY_PROGRAM\" vm ssh --stdio \"$FERRY_MACHINE\"");
+        r = ssh_args_add(args, err,
+                         "-oProxyCommand=\"$FERRY_PROGRAM\" vm ssh --stdio \"$FERRY_MACHINE\"");
     if (!r)
-        r = add_host_key(way, uuid, err);
+        r = add_host_key(args, uuid, err);
     if (!r)
-        r = ssh_way_add(way, err, "-oForwardAgent=no");
+        r = ssh_args_add(args, err, "-oForwardAgent=no");
     if (!r && user)
-        r = ssh_way_add(way, err, "-oUser=%s", user);
+        r = ssh_args_add(args, err, "-oUser=%s", user);
     return r;
 }
 
@@ -112,6 +113,7 @@ static int vm_ssh_connect_server(struct machine_link *link, struct error *err)
 int vm_ssh_join(const struct common_options *common, const char *name, struct error *err)
 {
     struct machine_link link;
+    struct login_check check = {.common = common, .name = name};
     int fd = -EAGAIN;
     struct retry retry = retry_begin(RETRY_FOREVER, PAUSE_MS);
     for (bool waits = false; fd == -EAGAIN; waits = true) {
@@ -127,6 +129,8 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
             close(fd);
         }
         machine_link_close(&link);
+        if (fd == -EAGAIN && login_check_poll_server(&check, err) < 0)
+            return -err->code;
         if (fd == -EAGAIN)
             retry_pause(&retry);
     }

@@ -3,12 +3,12 @@
 #pragma once
 
 #include "base/error.h"
-#include "programs/ferry/guest/ssh_way.h"
+#include "programs/ferry/guest/ssh_args.h"
 #include "programs/ferry/options.h"
 
 // `user` logs in; NULL: the user that the machine was made for.
-int vm_ssh_find_way(const struct common_options *common, const char *name, const char *user,
-                    struct ssh_way *way, struct error *err);
+int vm_ssh_find_args(const struct common_options *common, const char *name, const char *user,
+                     struct ssh_args *args, struct error *err);
 // Connects standard input and output to the machine's SSH server, until one side ends. Waits for a
-// server that hasn't started yet.
+// server that hasn't started yet, unless the guest reports that it booted without one.
 int vm_ssh_join(const struct common_options *common, const char *name, struct error *err);

@@ -342,7 +342,7 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
     v.machine_begin = age < v.begin ? v.begin - age : v.begin;
     v.console = start_phases_open_console(dir, name);
     int r = start_phases_follow(&v, err);
-    if (!r)
+    if (!r || r == -ECONNREFUSED)
         status_line_erase(&v.line);
     if (v.ssh >= 0)
         close(v.ssh);

@@ -40,7 +40,7 @@ void start_phases_read(struct start_phases *phases, const void *bytes, size_t le
 
 // Finds the address of a machine's SSH server. Returns false if it has none yet.
 typedef bool start_phases_finder(const void *opaque, struct sockaddr_in *server);
-// Waits a moment for something else than a login. Returns 1 when that has happened, 0 to be called
+// Waits a moment for something other than a login. Returns 1 when that has happened, 0 to be called
 // again, or -errno with a message.
 typedef int start_phases_step(void *opaque, const struct start_phases *phases, struct error *err);
 

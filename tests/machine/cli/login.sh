@@ -117,7 +117,7 @@ check "the paths that 0.4.0 stored are ignored" ferry ssh web true
 # ---- forwarding ----
 says "-L and -R lead to the server and back" 0 "SSH-*" printed ferry ssh -L "$work/local:127.0.0.1:$port" web -R "$work/remote:$work/local" \
     "socat -u UNIX:$work/remote,readbytes=7 -"
-says "ssh receives -D" 255 "*Bad dynamic forwarding*" ferry ssh -ND none web
+says "ssh receives -D" 255 "*Bad dynamic forwarding*" ferry ssh -fvND none web
 
 # ---- the user's keys ----
 export HOME="$work/home" SSH_AUTH_SOCK="$work/agent"
@@ -131,6 +131,13 @@ check "it does for plain ssh too" ssh -F "$work/ssh" -oBatchMode=yes web.ferry t
 says "-A forwards the agent" 0 "*ED25519*" ferry ssh -A web ssh-add -l
 cp "$work/key2.pub" "$work/allowed"
 says "the agent's keys come next" 0 "input" printed sh -c 'echo input | ferry ssh web cat'
+cp "$work/key7.pub" "$work/allowed"
+check "-i chooses a key that ssh would offer too late" ferry ssh -i "$work/key7" web true
+says "and needs an existing file" 1 "*cannot read the SSH key 't'*" ferry ssh -it web
+ssh-keygen -q -t ed25519 -N '' -f "$HOME/.ssh/id_ed25519"
+cp "$HOME/.ssh/id_ed25519.pub" "$work/allowed"
+check "a full agent doesn't hide a key file" ferry ssh web true
+cp "$work/key2.pub" "$work/allowed"
 unset SSH_AUTH_SOCK
 cp -p "$work"/key2* "$HOME/.ssh"
 check "and so do the keys in ~/.ssh" ferry ssh web true

@@ -68,6 +68,7 @@ says "their target can't be a file" 1 "*stopped after 0 of 2*" ferry cp second f
 says "or be missing" 1 "*stopped after 0 of 2*" ferry cp several first web:absent
 says "on this host either" 1 "*Not a directory" ferry cp web:first web:second first
 says "two sources can't have the same name" 1 "*would overwrite*" ferry cp first several/first web:
+says "even with trailing slashes" 1 "*would overwrite*" ferry cp tree/sub/ back/sub/ web:
 says "a missing source fails the copy" 1 "*cannot copy 'absent': No such*" ferry cp several absent web:
 check "before anything is copied" ferry exec web test ! -e several -a ! -e absent
 says "a file goes to standard output" 0 "root:*" ferry cp web:/etc/passwd /dev/stdout

@@ -19,8 +19,8 @@ ferry rm -f broken >/dev/null 2>&1
 config 'bootcmd: ["echo >>/etc/boots"]' 'power_state: {mode: reboot}' 'package_update: []'
 says "a reboot comes before the command, and warnings are printed" 0 "warning: cloud-init: invalid user data: package_update: *?boot 2" \
     start --rm --timeout 5m -- sh -c 'echo "boot $(wc -l </etc/boots)"'
-config 'power_state: {mode: reboot, condition: false}'
-says "a reboot whose condition is false isn't awaited" 0 "ran" start --rm --timeout 5m -- echo ran
+config 'power_state: {mode: reboot, condition: false}' 'bootcmd: [useradd -c anna other, useradd -mN anna]'
+says "a reboot whose condition is false isn't awaited, and bootcmd can create the login user" 0 "1000" start --rm --timeout 5m -- id -u anna
 config 'runcmd: [unfinished'
 says "YAML that can't be read is named" 0 "warning: cloud-init: *yaml*ran" start --rm -- echo ran
 
@@ -36,19 +36,23 @@ says "a claimed UID and a rejected login both point to --user" 1 \
 ferry rm -f closed >/dev/null 2>&1
 
 ssh-keygen -q -t ed25519 -N '' -f host_key
-config 'groups: [team]' 'users: [deploy, {name: anna, shell: /bin/sh, sudo: null, lock_passwd: false}]' 'password: secret' \
+config 'groups: [team]' 'users: [deploy, {name: db, uid: 1001}, {name: anna, shell: /bin/sh, sudo: null, lock_passwd: false}]' 'password: secret' \
     "ssh_keys: {ed25519_private: $(jq -Rs . host_key), ed25519_public: $(cat host_key.pub)}"
 says "a host key and an expired password don't fail the start" 0 "*note: anna's password has expired*" start --name own -d
 ferry exec own chage -d -1 anna
-says "the login user has ID 1000 and the settings from the user data" 0 "*uid=1000(anna) gid=1000(anna) groups=1000(anna)?/bin/sh?1001" \
+says "the login user has ID 1000 and the settings from the user data" 0 "*uid=1000(anna) gid=1000(anna) groups=1000(anna)?/bin/sh?1002" \
     ferry ssh own 'id; echo $SHELL; id -u deploy; ! sudo -n true 2>/dev/null'
 check "the wrappers that reserved the ID are deleted" ferry exec own test ! -e /usr/local/sbin/useradd -a ! -e /usr/local/sbin/groupadd
-ferry exec own sh -c 'rm /etc/ssh/ssh_host_* && ssh-keygen -qt ed25519 -N "" -f /etc/ssh/ssh_host_ed25519_key && systemctl restart ssh'
+ferry exec own sh -c 'rm /etc/ssh/ssh_host_* && ssh-keygen -qt ed25519 -N "" -f /etc/ssh/ssh_host_ed25519_key && systemctl restart ssh &&
+    touch /var/lib/cloud/instance/sem/later'
 says "a host key that changes later is rejected" 255 "*HOST IDENTIFICATION HAS CHANGED*" ferry ssh own true
+ssh-keygen -f "$FERRY_RUNTIME_DIR/.machines/own/known_hosts" -R own.ferry >/dev/null 2>&1
+check "until the user removes the old one" ferry ssh own true
 ferry rm -f own >/dev/null 2>&1
 
-config 'write_files: [{path: /etc/ssh/sshd_config.d/own.conf, content: "Port 2222\n"}]'
-says "another SSH port is reported" 1 "*cannot log in to 'moved': *port 2222*'Port 22'*" start --name moved -d
+config 'write_files: [{path: /etc/ssh/sshd_config.d/own.conf, content: "Port 2222\n"}]' \
+    'runcmd: [systemd-run --no-block -p Type=oneshot sleep 1h]'
+says "another SSH port is reported, even if a service never finishes starting" 1 "*cannot log in to 'moved': *port 2222*'Port 22'*" start --name moved -d
 ferry rm -f moved >/dev/null 2>&1
 
 says "an account without a shell" 1 "*cannot log in to 'games' as games: *" ferry run $debian_image --user games --name games -d
