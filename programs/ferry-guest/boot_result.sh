@@ -41,8 +41,10 @@ mount_without_cloud_init() {
 warn_about_owners() {
     list_shares | while read -r _ mount_point; do
         uid=$(id -u "$FERRY_LOGIN_USER") && [ "$uid" != 0 ] && [ "$uid" != 1000 ] && [ "$(stat -c %u "$mount_point")" = 1000 ] || continue
+        remedy="remove the account's 'uid:' from the user data"
+        ! owner=$(id -un 1000) || remedy="recreate the machine with --user $owner"
         echo "warning: $FERRY_LOGIN_USER has UID $uid and may be unable to write to the shared folder $mount_point, which belongs to" \
-            "UID 1000. To log in with that UID, recreate the machine with --user $(id -un 1000 || echo NAME)"
+            "UID 1000. To log in with that UID, $remedy"
     done
 }
 
@@ -57,6 +59,12 @@ is_stopping() {
     busctl --auto-start=no --timeout=5 call org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.DBus.Properties \
         Get ss org.freedesktop.login1.Manager PreparingForShutdown | grep -q true ||
         [ "$(systemctl is-system-running)" = stopping ]
+}
+
+# logind blocks logins during the last five minutes before a reboot such as `shutdown -r +1`.
+will_reboot_soon() {
+    grep -qx MODE=reboot /run/systemd/shutdown/scheduled &&
+        [ $(($(sed -n 's/^USEC=//p' /run/systemd/shutdown/scheduled) / 1000000 - $(date +%s))) -le 300 ]
 }
 
 # For `power_state`, a process of cloud-init stays after the result is written. That process checks the condition, and calls shutdown.
@@ -101,7 +109,7 @@ if [ -n "$errors" ]; then
     exit $FAILED
 fi
 
-! will_stop || exit $ASK_AGAIN
+if will_stop || will_reboot_soon; then exit $ASK_AGAIN; fi
 # The remaining steps can take seconds, so check for a shutdown after them.
 trap '! is_stopping || exit $ASK_AGAIN' EXIT
 check_mounts

@@ -473,6 +473,8 @@ static int print_config(const struct common_options *common, const char *name, s
         *strchr(args.options[i], '=') = ' ';
         printf("    %s\n", args.options[i] + strlen("-o"));
     }
+    // Machines share an address, so a `Host *` section could otherwise lead to the wrong server.
+    printf("    ControlPath none\n    ProxyJump none\n");
     // Otherwise an agent with many keys would use up the attempts before ssh offers ferry's key.
     printf("Match originalhost %s.ferry user %s\n    IdentitiesOnly yes\n", name, user);
     return 0;

@@ -106,6 +106,8 @@ says "copy a file from it" 0 "hello" printed sh -c 'ferry cp "web:$1/there/a fil
 says "two machines" 2 "*TARGET must be a machine's file*" ferry cp web:/a web:/b
 says "two files of this host" 2 "*TARGET must be a machine's file*" ferry cp ./web:a /b
 ferry ssh-config >"$work/ssh"
+printf '%s\n' 'Host *' 'ProxyJump 127.0.0.1:1' 'ControlPath /shared' >>"$work/ssh"
+says "machines don't share a control connection" 1 "" sh -c 'ssh -TGF "$0" web.ferry | grep /shared' "$work/ssh"
 says "plain ssh" 0 "hello" printed ssh -F "$work/ssh" web.ferry echo hello
 mkdir "$work/both"
 check "scp copies several sources" ferry cp "$work/back" "$work/site" "web:$work/both"

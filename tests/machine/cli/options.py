@@ -99,7 +99,8 @@ def check_examples(commands):
     """The parser reads the options before --help, and stops there. A command for the guest is left out."""
     lines = [shlex.split(re.split(r" -- | >|(?<= debian) (?=\w)", line)[0])[1:] for c in commands for line in c.examples]
     by_name = {" ".join(c.words): c for c in commands}
-    results = [(words, ferry(*(w for w in words if words[0] not in ("ssh", "exec") or w == words[0] or w[0] == "-"), "--help"))
+    results = [(words, ferry(*(w for w in words if words[0] not in ("ssh", "exec") or w == words[0] or w[0] == "-" or ":" in w),
+                             "--help"))
                for words in lines]
     report("the examples have valid options", [f"{words}: {r.stdout}" for words, r in results if r.returncode], len(lines))
     most_used = "run ps ssh console logs cp stop start rm image restart kill exec set inspect stats snapshot restore migrate net"
