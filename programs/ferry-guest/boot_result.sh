@@ -88,7 +88,7 @@ print_warnings() {
     log_of_this_boot | grep -Ev "$schema" | sed -En 's/.*\[(WARNING|ERROR)\]: //p'
     # The host can't see this name in multipart or compressed user data.
     name=$(sed -n '/^    default_user:$/,/^ \{0,4\}[^ ]/s/^        name: //p' $config)
-    [ -z "$name" ] || id "$name" >/dev/null || echo "the default user '$name' wasn't created. Recreate the machine with --user $name"
+    [ -z "$name" ] || id "$name" >/dev/null || echo "the default user '$name' wasn't created. To use that name, pass --user $name"
     if [ -s $config ] && log_of_this_boot | grep -Eq "$schema"; then
         cloud-init schema --config-file $config 2>&1 | sed -n 's/.*schema errors: /invalid user data: /p'
     fi

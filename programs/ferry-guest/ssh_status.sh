@@ -55,6 +55,8 @@ explain_failure() { # SSH_MESSAGE
             fault "cloud-init didn't install ferry's key. Remove 'allow_public_ssh_keys: false' from the user data"
         [ "$(sshd_setting pubkeyauthentication)" != no ] ||
             fault "ferry logs in with a key, so remove 'PubkeyAuthentication no' from the guest's sshd_config"
+        [ "$(sshd_setting usepam)" != no ] || ! grep -q "^$FERRY_LOGIN_USER:!" /etc/shadow ||
+            fault "without PAM, sshd rejects locked accounts. Set 'UsePAM yes', or run this in the guest: usermod -p '*' $FERRY_LOGIN_USER"
         shell=$(getent passwd "$FERRY_LOGIN_USER" | cut -d : -f 7)
         [ -x "${shell:-/bin/sh}" ] || fault "the account's shell $shell isn't installed. Add it to 'packages:' in the user data"
         fault "if the guest only allows certain accounts, recreate the machine with --user NAME"

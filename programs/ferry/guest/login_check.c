@@ -162,8 +162,10 @@ int login_check_in_guest(const struct login_check *check, enum start_phase first
         (!has_ssh || login_check_try(check, user, &why) == 0))
         return 0;
     r = login_check_await_boot(check->dir, name, &why);
+    // Only a rejection counts here, because the guest may just be rebooting.
     if (r == -ENOTCONN && has_user_data && has_ssh &&
-        login_check_try(check, user, &attempt) == -EACCES && runtime_dir_may_run(check->dir, name))
+        login_check_try(check, user, &attempt) == -EACCES &&
+        (strstr(attempt.message, "Host key") || strstr(attempt.message, "Permission denied")))
         return error_set(err, EACCES,
                          "cannot log in to '%s' as %s: \"%s\": the guest didn't apply ferry's "
                          "settings. The image "

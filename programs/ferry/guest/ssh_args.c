@@ -119,6 +119,9 @@ static unsigned ssh_args_count_agent_keys(void)
 // MaxAuthTries. If a trial login works with the files alone, this excludes all other keys.
 static bool ssh_args_restrict_to_files(struct ssh_args *args)
 {
+    for (unsigned i = 0; i < args->count; i++)
+        if (strstr(args->options[i], "_sk\"")) // a security key would silently wait for a touch
+            return false;
     if (ssh_args_add(args, NULL, "-oIdentitiesOnly=yes") != 0)
         return false;
     if (ssh_args_try(args, &(struct error){0}) != -EACCES)
