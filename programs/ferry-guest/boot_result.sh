@@ -5,6 +5,7 @@ FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
 result=/run/cloud-init/result.json
+reported=/var/lib/cloud/instance/ferry-errors-reported
 
 # The seed lacks the folders that were added later. Outer folders are mounted first.
 # shellcheck disable=SC2034
@@ -52,6 +53,16 @@ log_of_this_boot() {
     [ -e $result ] || return 0
     awk "/ running 'init-local' / { n = 0 } /\[(WARNING|ERROR)\]|will execute|[Cc]ondition/ { lines[n++] = \$0 }
         END { for (i = 0; i < n; i++) print lines[i] }" /var/log/cloud-init.log
+}
+
+# User data can reboot the guest before its errors are reported, and the reboot erases $result. So if this is the instance's
+# second boot, print the modules that failed in its first one, which is the only boot that creates sem/consume_data.
+errors_before_reboot() {
+    [ -e $result ] && [ ! -e $reported ] || return 0
+    awk '/ running .init-local. / { reboots++ }
+        /Writing to .*\/sem\/consume_data / { reboots = 0; failed = "" }
+        !reboots && sub(/.*\[WARNING\]: Running module /, "") { failed = failed "module " $1 " failed before the guest rebooted\n" }
+        END { if (reboots == 1) printf "%s", failed }' /var/log/cloud-init.log
 }
 
 # While a program such as unattended-upgrades delays a shutdown, only logind knows about it.
@@ -103,6 +114,7 @@ fi
 errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
 # A script that calls reboot ends cloud-init with SIGTERM, which newer versions record as an error.
 case $errors in sys.exit*) ! is_stopping || exit $ASK_AGAIN ;; esac
+if [ -n "$errors" ]; then touch $reported; else errors=$(errors_before_reboot); fi
 if [ -n "$errors" ]; then
     printf '%s\n' "$errors" | head -n 10 | cut -c 1-300 | sed 's/^/cloud-init: error: /'
     grep -Ev '^(ci-info: |<14>|-----|ssh-|ecdsa-)' /var/log/cloud-init-output.log | tail -n 20 | cut -c 1-200 | sed 's/^/  | /'

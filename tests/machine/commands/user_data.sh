@@ -14,6 +14,11 @@ says "an error of cloud-init fails a run before its command" 125 "cloud-init: er
 says "and one without a command" 1 "*cloud-init has failed in 'broken'*ferry exec -it broken sh*" start --name broken -d
 says "and wait --ready" 1 "*cloud-init has failed*" ferry wait --ready broken
 says "exec works for a look" 0 "the reason" ferry exec broken grep -x 'the reason' /var/log/cloud-init-output.log
+# As if the user data had rebooted the guest before anyone saw the error.
+ferry exec broken sh -c 'rm /var/lib/cloud/instance/ferry-errors-reported; reboot' >/dev/null 2>&1
+has_rebooted() { [ "$(grep -c "running 'init'" guests/broken/var/log/cloud-init.log)" = 2 ]; }
+await has_rebooted
+says "a reboot doesn't hide an unreported error" 1 "*scripts?user failed before the guest rebooted*" ferry wait --ready broken
 ferry rm -f broken >/dev/null 2>&1
 
 config 'bootcmd: ["echo >>/etc/boots"]' 'power_state: {mode: reboot}' 'package_update: []'
