@@ -66,7 +66,7 @@ static void nbd_set_timer(struct block_nbd *n, uint64_t ns)
 // The connection is lost, or the new one can't be used.
 static void nbd_lose(struct block_nbd *n, const char *why)
 {
-    bool was_ready = n->phase == NBD_READY;
+    bool was_ready = n->phase == NBD_READY || n->was_full;
     nbd_disconnect(n);
     if (was_ready)
         nbd_set_timer(n, n->delay.ns);
@@ -293,6 +293,7 @@ static void nbd_kick(struct block_backend *backend)
     struct block_nbd *n = nbd_from_backend(backend);
     if (n->is_full && !n->in_flight && !n->flushing && !n->unflushed.being_repeated) {
         n->is_full = false;
+        n->was_full = true;
         n->phase = NBD_REPEATING;
         unflushed_repeat(&n->unflushed);
     }

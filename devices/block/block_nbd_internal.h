@@ -26,7 +26,7 @@ enum nbd_phase {
 struct nbd_request {
     struct block_nbd *nbd;
     struct block_request *request; // NULL: free
-    struct nbd_request *next;      // in `waiting`
+    struct nbd_request *next;      // in `waiting` or `next_flush`
     unsigned commands;             // without an answer
     int error;                     // of any command: 0 or -errno
     bool unanswered;               // the connection ended before a command's answer
@@ -53,6 +53,7 @@ struct block_nbd {
     struct nbd_handle *handle; // NULL without a connection
     int socket;                // a duplicate of the handle's, which libnbd closes whenever it likes
     bool ending;               // the connection is unusable: to be closed outside of libnbd
+    bool was_full;             // this connection went back from NBD_READY to NBD_REPEATING
     bool can_flush;
     uint64_t size_there; // from the last handshake; used after refresh
 
@@ -66,7 +67,10 @@ struct block_nbd {
     bool completing; // completions are being reported: this does not nest
 
     struct unflushed unflushed;
-    bool flushing; // ferry's own flush is under way
+    // Only one flush is sent at a time, because the server's kernel reports a write-back error to
+    // only one of them. The others wait in `next_flush`, and count as in flight.
+    bool flushing;
+    struct nbd_request *next_flush;
     uint64_t own_covered;
     int flush_error; // of ferry's own flush, or of a repeated write: the guest's next flush fails
     // A flush or a repeated write ran out of space, so the server may have dropped any unflushed

@@ -248,7 +248,7 @@ static int own_command_exchange(struct block_nbd *n, const struct block_nbd_requ
 
 static int own_command_await_server(struct block_nbd *n, uint64_t end, struct error *err)
 {
-    while (n->handle && n->phase != NBD_READY && !n->is_full)
+    while (n->handle && n->phase != NBD_READY)
         nbd_wait_for_answers(n, end);
     n->is_closed = false;
     return n->handle ? 0 : error_set(err, ENOTCONN, "its new server can't be used");

@@ -174,11 +174,20 @@ static void nbd_requests_begin_transfer(struct nbd_request *r)
 static void nbd_requests_begin_flush(struct nbd_request *r)
 {
     struct block_nbd *n = r->nbd;
+    if (n->flushing) {
+        struct nbd_request **end = &n->next_flush;
+        while (*end)
+            end = &(*end)->next;
+        *end = r;
+        r->next = NULL;
+        r->commands++;
+        return;
+    }
     r->error = n->flush_error;
     n->flush_error = 0;
     if (r->error < 0)
         return;
-    r->is_flushing = true;
+    r->is_flushing = n->flushing = true;
     r->covered = n->unflushed.answered;
     note(r, nbd_library.nbd_aio_flush(n->handle, ended(r), 0));
 }
@@ -269,6 +278,14 @@ static struct nbd_request *dequeue(struct block_nbd *n)
     return r;
 }
 
+static void flush_or_enqueue(struct nbd_request *r)
+{
+    if (nbd_may_send(r->nbd))
+        nbd_requests_begin(r, nbd_requests_begin_flush);
+    else
+        enqueue(r);
+}
+
 void nbd_requests_flush(struct block_nbd *n)
 {
     const nbd_completion_callback callback = {.callback = own_flush_ended, .user_data = n};
@@ -297,6 +314,12 @@ bool nbd_may_send_next(const struct block_nbd *n)
 
 static void send_waiting(struct block_nbd *n)
 {
+    while (n->next_flush && !n->flushing) {
+        struct nbd_request *r = n->next_flush;
+        n->next_flush = r->next;
+        n->in_flight--;
+        flush_or_enqueue(r);
+    }
     while (nbd_may_send_next(n) && has_capacity(n, n->waiting->request)) {
         struct nbd_request *r = dequeue(n);
         if (n->backend.trace && writes(r->request))
@@ -333,6 +356,8 @@ static void handle_ended(struct nbd_request *r)
 {
     struct block_nbd *n = r->nbd;
     n->in_flight--;
+    if (r->is_flushing)
+        n->flushing = false;
     if (r->unanswered) { // it waits for the next connection, or for space
         unflushed_free(&n->unflushed, r->copy);
         r->copy = NULL;
@@ -343,10 +368,7 @@ static void handle_ended(struct nbd_request *r)
         unflushed_drop(&n->unflushed, r->covered);
     if (r->flush_after && r->error == 0) {
         r->flush_after = false;
-        if (nbd_may_send(n))
-            nbd_requests_begin(r, nbd_requests_begin_flush);
-        else
-            enqueue(r);
+        flush_or_enqueue(r);
         return;
     }
     nbd_requests_complete(r, r->error);
@@ -393,7 +415,8 @@ void nbd_requests_add(struct block_nbd *n, struct block_request *request)
 
 void nbd_requests_disconnected(struct block_nbd *n)
 {
-    n->flushing = n->is_full = false;
+    n->flushing = n->is_full = n->was_full = false;
+    n->next_flush = NULL;
     unflushed_repeat(&n->unflushed);
     for (unsigned i = 0; i < NBD_IN_FLIGHT_LIMIT; i++) {
         struct nbd_request *r = &n->requests[i];
@@ -420,7 +443,7 @@ bool nbd_requests_repeat(struct block_nbd *n)
         n->flush_error = -EIO;
         unflushed_repeated(&n->unflushed, write);
     }
-    return !n->ending && !n->is_full && unflushed_is_repeated(&n->unflushed);
+    return !n->ending && unflushed_is_repeated(&n->unflushed);
 }
 
 void nbd_requests_free(struct block_nbd *n)

@@ -106,10 +106,12 @@ json_t *inventory_list_needs(const struct inventory *inventory,
                                                                 "user", machine->name, "attached",
                                                                 k == 0));
             bool is_gone = disk->is_forgotten || (disk->is_missing && disk->number < 0);
-            for (size_t k = 0; k < json_array_size(disk->backing) && !is_gone; k++)
-                r |= json_array_append_new(needs, json_pack("{s:O, s:s}", "path",
-                                                            json_array_get(disk->backing, k),
-                                                            "user", machine->name));
+            for (size_t k = 0; k < json_array_size(disk->backing) && !is_gone; k++) {
+                const char *path = json_string_value(json_array_get(disk->backing, k));
+                if (inventory_is_overlay_of(disk, path))
+                    r |= json_array_append_new(
+                        needs, json_pack("{s:s, s:s}", "path", path, "user", machine->name));
+            }
         }
         r |= json_array_extend(needs, machine->needs);
     }

@@ -16,7 +16,7 @@
 #include "devices/block/block_nbd.h"
 #include "host/disks/disk_files.h"
 #include "host/images/sparse.h"
-#include "vmm/qcow2/qcow2_chain.h"
+#include "vmm/qcow2/backing_record.h"
 #include "vmm/qcow2/qcow2_helper.h"
 
 enum { BLOCK = BLOCK_READER_BLOCK, SECTOR = 512, READ_LIMIT = 1 << 20, CALL_MS = 180000 };
@@ -94,7 +94,8 @@ static int qcow2_source_connect(struct qcow2_source *s, const struct disk_config
     s->buffer = memfd_create("contents", MFD_CLOEXEC);
     if (s->buffer < 0)
         return error_set_errno(err, errno, "creating a file in memory");
-    int r = qcow2_chain_read_header(image, disk->path, &header, backing, err);
+    int r = qcow2_chain_read_header(image, disk->path, &header, backing, err)
+                ?: backing_record_check_disk(disk, BACKING_LIVE, err);
     if (r)
         return r;
     s->source.size = header.size - header.size % sector;
@@ -146,6 +147,11 @@ int qcow2_contents_check(const struct disk_config *disk, struct error *err)
     auto_chain struct qcow2_chain chain = {0};
     struct free_space space;
     int r = qcow2_chain_open(&chain, disk, false, err);
+    auto_free char *target = disk_files_link_target(disk->path) ?: strdup(disk->path);
+    auto_free char *directory =
+        target ? strndup(target, (size_t)(basename(target) - target)) : NULL;
+    if (!r && directory && access(directory, W_OK) != 0)
+        return error_set_errno(err, errno, "cannot create a temporary copy in '%s'", directory);
     if (r || free_space_measure(chain.layers[0].fd, NULL, &space) != 0 ||
         disk_files_measure_copy(disk->path) <= space.available)
         return r;
@@ -172,9 +178,19 @@ int qcow2_contents_prepare(const struct disk_config *disk, const char *path, uin
     auto_chain struct qcow2_chain chain = {0};
     struct disk_config file = *disk; // shares its strings
     file.path = (char *)path;
-    int r = strcmp(path, disk->path) == 0 ? 0 : qcow2_contents_copy_file(disk->path, path);
+    file.read_only = false;
+    // The new contents will depend on the current backing files, so the record has to match them.
+    int r = backing_record_check_disk(disk, BACKING_UPDATE, err);
+    if (r)
+        return r;
+    r = strcmp(path, disk->path) == 0 ? 0 : qcow2_contents_copy_file(disk->path, path);
     if (r)
         return error_set_errno(err, -r, "copying '%s' to '%s'", disk->path, path);
+    // Damaged metadata may be the very reason for a restore, so the copy must not inherit it.
+    if (strcmp(path, disk->path) != 0 && qcow2_helper_repair(&file, err) != 0)
+        return error_prefix(err,
+                            "cannot reuse '%s' (if it's damaged, replace it using qemu-img create)",
+                            disk->path);
     r = qcow2_chain_open(&chain, &file, false, err);
     return r || chain.size == size ? r : qcow2_helper_resize(&file, size, true, err);
 }

@@ -16,7 +16,7 @@ int qcow2_contents_open(struct block_reader *reader, const struct disk_config *d
 int qcow2_contents_open_file(struct block_reader *reader, const struct disk_config *disk, int image,
                              struct control_client *machine, struct error *err);
 
-// Checks that the disk's files can be used, and that there is space for a copy beside the disk.
+// Checks that the disk's files can be used, and that a copy can be created next to the disk.
 int qcow2_contents_check(const struct disk_config *disk, struct error *err);
 // Prepares a file for new contents of `size` bytes. That is the disk's own file if `path` is its
 // path. Otherwise it is a new copy in the same directory, which the caller deletes after a failure.

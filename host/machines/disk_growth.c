@@ -59,13 +59,8 @@ static int disk_growth_check_users(const char *runtime_dir, const struct disk_co
         r = machine_location_require(runtime_dir, machine->name, NEED_CHANGE, err);
         if (r)
             return r;
-        if (saved_memory_find(runtime_dir, machine->name) != SAVED_MEMORY_NONE)
-            return error_set(err, EBUSY,
-                             "the saved memory of '%s' is only valid while its disks are "
-                             "unchanged. Start the machine first (ferry start %s, or virsh restore "
-                             "FILE after virsh save)",
-                             machine->name, machine->name);
-        r = inventory_check_storage(known, err);
+        r = saved_memory_admit_disk_change(runtime_dir, machine->name, err)
+                ?: inventory_check_storage(known, err);
     }
     return r ? r : inventory_check_bases(root, &writer, err);
 }

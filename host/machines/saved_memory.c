@@ -68,6 +68,16 @@ int saved_memory_admit_boot(const char *runtime_dir, const char *machine, struct
     return place == SAVED_MEMORY_NONE ? 0 : saved_memory_discard(runtime_dir, machine, err);
 }
 
+int saved_memory_admit_disk_change(const char *runtime_dir, const char *machine, struct error *err)
+{
+    if (saved_memory_find(runtime_dir, machine) == SAVED_MEMORY_NONE)
+        return 0;
+    return error_set(err, EBUSY,
+                     "the saved memory of '%s' is only valid while its disks are unchanged. Start "
+                     "the machine first (ferry start %s, or virsh restore FILE after virsh save)",
+                     machine, machine);
+}
+
 // Returns the file of the memory, which may be in `own`, or NULL with a message.
 static const char *saved_memory_path(const struct saved_memory *request, char own[PATH_MAX],
                                      struct error *err)
@@ -231,9 +241,10 @@ static int saved_memory_check(const struct machine_config *config, const json_t 
         json_auto_t *stamp = saved_memory_stamp(&config->disks[i]);
         if (!json_equal(stamp, json_array_get(json_object_get(details, "stamps"), i)))
             return error_set(err, ESTALE,
-                             "the disk '%s' has changed since the memory was saved, so the guest "
+                             "the disk '%s'%s has changed since the memory was saved, so the guest "
                              "would damage it: boot the guest instead (virsh start --force-boot)",
-                             config->disks[i].path);
+                             config->disks[i].path,
+                             config->disks[i].backing[0] ? " or one of its backing files" : "");
     }
     return 0;
 }

@@ -30,5 +30,7 @@ int saved_memory_write(const struct saved_memory *request, struct error *err);
 int saved_memory_continue(const struct saved_memory *request, struct error *err);
 // Deletes the machine's own file. A user's file stays, but becomes invalid.
 int saved_memory_discard(const char *runtime_dir, const char *machine, struct error *err);
+// Fails with -EBUSY if the machine has saved memory, which would resume with its former disks.
+int saved_memory_admit_disk_change(const char *runtime_dir, const char *machine, struct error *err);
 // Call this before the guest boots. Fails if the machine has its own file, and otherwise discards.
 int saved_memory_admit_boot(const char *runtime_dir, const char *machine, struct error *err);

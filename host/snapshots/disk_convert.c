@@ -7,6 +7,7 @@
 #include "base/json_fields.h"
 #include "host/disks/disk_files.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "host/snapshots/disk_export.h"
 
 // Chooses a free name: the machine may have got the qcow2 file back after an earlier conversion.
@@ -79,6 +80,8 @@ int disk_convert(const char *runtime_dir, const char *name, json_t *converted, s
     if (record == -EBUSY)
         return error_set(err, EBUSY, "'%s' is in use: stop it first (ferry stop %s)", name, name);
     r = record < 0 ? record : saved_machine_check_current(runtime_dir, name, err);
+    if (!r)
+        r = saved_memory_admit_disk_change(runtime_dir, name, err);
     if (!r)
         r = saved_machine_edit(runtime_dir, name, &config, disk_convert_all, converted, err);
     if (r)

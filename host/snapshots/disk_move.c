@@ -14,6 +14,7 @@
 #include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/disk_export.h"
 #include "host/snapshots/snapshot_layers.h"
@@ -184,16 +185,14 @@ static int disk_move_copy(const char *from, const char *to, struct error *err)
     return disk_export_as("", disk_move_write_copy, (void *)from, to, err);
 }
 
-// A copied disk looks modified, which would excuse a changed backing file, so check that first.
+// Copying the disk would erase the evidence of a rebase, so update the record first.
 static int disk_move_copy_backing_record(const struct move *move, struct error *err)
 {
-    auto_chain struct qcow2_chain chain = {0};
     const struct disk_config disk = inventory_files_of(move->disk);
     char from[PATH_MAX], to[PATH_MAX];
     if (access(backing_record_path(disk.path, from), F_OK) != 0)
         return 0;
-    if (qcow2_chain_open(&chain, &disk, false, &(struct error){0}) == 0 &&
-        backing_record_check(&chain, BACKING_COMPARE, NULL, err) != 0)
+    if (backing_record_check_disk(&disk, BACKING_UPDATE, err) != 0)
         return -err->code;
     return access(backing_record_path(move->to, to), F_OK) == 0 ? 0 : disk_move_copy(from, to, err);
 }
@@ -364,6 +363,8 @@ int disk_move(const char *runtime_dir, const char *reference, const char *to, ch
     if (record == -EBUSY)
         return error_set(err, EBUSY, "'%s' is in use: stop it first (ferry stop %s)", name, name);
     r = record < 0 ? record : snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err);
+    if (!r)
+        r = saved_memory_admit_disk_change(runtime_dir, name, err);
     if (!r)
         r = disk_move_find(runtime_dir, reference, &inventory, &move, err);
     if (!r && strcmp(name, move.machine->name) != 0)

@@ -19,6 +19,7 @@
 #include "host/rename/machine_rename.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry-machine/machine_process.h"
+#include "vmm/qcow2/backing_record.h"
 
 // A trial gets more time than its slowest helper may take to start. Its helpers end at once.
 enum { TRIAL_LIMIT_SECONDS = 150, TRIAL_HELPERS_SECONDS = 5 };
@@ -143,6 +144,15 @@ static void machine_launch_await_trial(void)
             return;
 }
 
+// A detached process can't print notes or warnings, so checksums are computed before the fork. The
+// machine repeats the check under its locks, and reports any error.
+static void machine_launch_record_backing(const struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (config->disks[i].backing[0])
+            backing_record_check_disk(&config->disks[i], BACKING_CREATE, &(struct error){0});
+}
+
 int machine_launch(struct machine_config *config, struct start_request *request, struct error *err)
 {
     int ends[2], failure = start_failure_status(config);
@@ -154,6 +164,8 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     }
     if (request->command)
         return machine_process_run(config, request, err);
+    if (!request->trial && !request->incoming && !request->snapshot)
+        machine_launch_record_backing(config);
     if (pipe2(ends, O_CLOEXEC) != 0) {
         error_set_errno(err, errno, "creating a pipe");
         return failure;

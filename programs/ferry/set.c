@@ -16,6 +16,7 @@
 #include "host/machines/run_record.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/vm.h"
@@ -194,6 +195,9 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
 {
     struct change *change = opaque;
     int r = set_options_edit(change->set, set_running(change), config, err);
+    for (unsigned i = 0; i < change->set->edit_count && !r; i++)
+        if (strstr(change->set->edits[i].deferred, "backing="))
+            r = host_path_resolve_machine(config, NULL, err);
     if (!r)
         set_choose_ids(change, config);
     if (change->restart != UNCHANGED) {
@@ -603,6 +607,9 @@ static int set_check(struct change *change, struct set_options *o, struct error 
     int r = set_load(change, err);
     if (!r && change->is_unnamed)
         r = set_refuse_deferred(change, err);
+    for (unsigned i = 0; i < o->removal_count && !change->client && !r; i++)
+        if (disk_id_parse(o->removals[i]) >= 0)
+            r = saved_memory_admit_disk_change(o->common.runtime_dir, change->name, err);
     if (!r)
         r = machine_config_copy(&trial, &change->before, err);
     if (!r)
@@ -821,7 +828,7 @@ const struct subcommand command_set = {
         "\n"
         "To change a device, specify its ID from `ferry info`, followed by options. Disks accept\n"
         "size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD export), limits,\n"
-        "cache, serial, backup and reconnect-delay. NICs accept link=up|down,\n"
+        "cache, serial, backup, backing and reconnect-delay. NICs accept link=up|down,\n"
         "open=RULE|all|none, limits, allow, ip, router, queues and mac. Use 0 to remove a limit.\n"
         "--net net0=NETWORK connects a NIC to a different network and keeps its MAC address.\n"
         "\n"

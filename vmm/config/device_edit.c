@@ -10,7 +10,7 @@
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
 
-#define DISK_KEYS "size bps iops burst cache serial backup reconnect-delay"
+#define DISK_KEYS "size bps iops burst cache serial backup backing reconnect-delay"
 #define NET_KEYS  "link open bps iops burst allow ip router queues mac"
 
 // ---- parsing ----
@@ -96,13 +96,18 @@ int device_edit_apply_json(const json_t *params, struct machine_config *config, 
 // Splits `options` in place, as does the next function.
 static int device_edit_apply_to_disk(struct disk_config *disk, char *options, struct error *err)
 {
-    while (options && *options) {
+    int r = 0;
+    if (strstr(options, "backing=")) // the new list replaces the old one
+        disk_config_clear_backing(disk);
+    while (options && *options && !r) {
         const char *option = strsep(&options, ",");
-        if (!config_set_disk_option(disk, option))
-            return error_set(err, EINVAL, "invalid disk option '%s' (see `ferry set --help-all`)",
-                             option);
+        if (strncmp(option, "backing=", 8) == 0)
+            r = disk_config_allow_backing(disk, option + 8, err);
+        else if (!config_set_disk_option(disk, option))
+            r = error_set(err, EINVAL, "invalid disk option '%s' (see `ferry set --help-all`)",
+                          option);
     }
-    return 0;
+    return r;
 }
 
 static int device_edit_apply_to_net(const struct device_edit *edit, struct net_config *net,

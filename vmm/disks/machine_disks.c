@@ -172,6 +172,8 @@ int machine_disks_settle(struct machine *m, struct error *err)
         machine_disk_retry(m, i);
         if (m->disks[i]->lacking)
             return machine_space_check(m, err);
+        if (block_is_out_of_space(m->disks[i]->unsaved))
+            return error_set_errno(err, ENOSPC, "cannot flush disk '%s'", m->config.disks[i].path);
         if (m->disks[i]->holding)
             return error_set(err, ENOTCONN,
                              "disk '%s' has no connection to its server, and requests of the guest "

@@ -49,11 +49,15 @@ int machine_space_check(const struct machine *m, struct error *err)
         if (m->disks[i]->lacking)
             return error_set(
                 err, ENOSPC,
-                "%s for disk '%s' on %s: free some, and the machine continues "
-                "by itself",
+                "%s for disk '%s' on %s: the machine will resume automatically once you free up "
+                "space%s",
                 m->disks[i]->lacking == -EDQUOT ? "the quota leaves no space" : "there is no space",
                 m->config.disks[i].path,
-                block_nbd_is_address(m->config.disks[i].path) ? "its server" : "this host");
+                block_nbd_is_address(m->config.disks[i].path) ? "its server" : "this host",
+                m->disks[i]->holding && m->disks[i]->unsaved
+                    ? ". If it doesn't, restart the disk's NBD server, or kill and restart the "
+                      "machine"
+                    : "");
     return 0;
 }
 

@@ -5,11 +5,12 @@
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
 #include "devices/block/block_base.h"
+
+enum { SLOW_DIGEST_BYTES = 256 << 20 };
 
 // One entry for each layer. The digest of the disk's own file has only a stamp.
 struct backing_entry {
@@ -41,68 +42,79 @@ static struct block_digest backing_stamp_of(int fd)
     return (struct block_digest){.is_known = is_known, .stamp = file_stamp_of(&st)};
 }
 
-void backing_record_stamp(int record, int image)
+void backing_record_stamp(int record, int image, bool is_in_use)
 {
-    const struct block_digest digest = backing_stamp_of(image);
+    struct block_digest digest = backing_stamp_of(image);
     uint8_t bytes[BLOCK_DIGEST_SIZE];
+    if (is_in_use)
+        digest.stamp.inode = 0;
     block_digest_encode(&digest, bytes);
-    file_range_write(record, bytes, sizeof(bytes), 0);
+    if (lseek(record, 0, SEEK_END) > 0) // a full file system can leave the record empty
+        file_range_write(record, bytes, sizeof(bytes), 0);
 }
 
-// Whether another program also modified a file above layer `changed`, as a commit does. After a
-// crash, a restore or a move, that may have been ferry, so the file must also be the newer one.
-static bool backing_is_explained(const struct qcow2_chain *chain,
+// A commit empties the file above. After several commits, a middle file may look as it did before.
+static bool backing_is_committed(const struct qcow2_chain *chain,
                                  const struct backing_layer *layers, unsigned changed)
 {
-    const struct file_stamp *base = &layers[changed].now.stamp;
-    const bool is_copy = base->inode != layers[changed].then.stamp.inode;
-    // With lazy refcounts, a commit ends by clearing a flag in the backing file.
-    const uint64_t margin = chain->layers[changed].is_lazy ? 10 * NSEC_PER_SEC : 0;
-    for (unsigned i = 0; i < changed; i++) {
-        const struct file_stamp *now = &layers[i].now.stamp, *then = &layers[i].then.stamp;
-        const bool is_foreign = now->inode == then->inode ? then->ctime_ns != 0 : is_copy;
-        if (layers[i].is_modified && (is_foreign || now->mtime_ns + margin >= base->mtime_ns))
+    for (unsigned i = changed; i-- > 0 && qcow2_header_is_empty(chain->layers[i].fd);)
+        if (layers[i].is_modified)
             return true;
-    }
     return false;
+}
+
+// A rebase that keeps the name only shows as a later write to the disk's file. The inode rules out
+// ferry's own writes: it differs after a restore or a copy, and is recorded as 0 during use.
+static bool backing_is_rebased(const struct backing_layer *layers, unsigned changed)
+{
+    const struct file_stamp *top = &layers[0].now.stamp;
+    if (layers[changed].is_renamed)
+        return true;
+    return changed == 1 && layers[0].is_modified && top->inode == layers[0].then.stamp.inode &&
+           top->mtime_ns > layers[1].now.stamp.ctime_ns;
 }
 
 // Only the deepest change counts, because a commit or rebase also modifies the files above it.
 static int backing_compare(const struct qcow2_chain *chain, const struct backing_layer *layers,
-                           struct error *err)
+                           enum backing_use use, struct error *err)
 {
     unsigned i = QCOW2_CHAIN_LIMIT - 1;
     while (i > 0 && !layers[i].is_renamed && !layers[i].is_modified)
         i--;
-    if (i == 0 || layers[i].is_renamed || backing_is_explained(chain, layers, i))
+    if (i == 0 || !layers[i].is_modified || backing_is_committed(chain, layers, i))
         return 0;
-    return error_set(
-        err, ESTALE,
-        "cannot use disk '%s': its backing file '%s' changed, so the guest could see a mix of two "
-        "images. Restore the original file, or accept the change: ferry disk accept-backing %s",
-        chain->layers[0].path, chain->layers[i].path, chain->layers[0].path);
+    if (!backing_is_rebased(layers, i))
+        return error_set(err, ESTALE,
+                         "cannot use disk '%s': its backing file '%s' changed, so the guest could "
+                         "see a mix of two images. Put the "
+                         "original back. If you ran qemu-img commit or rebase, or are restoring or "
+                         "migrating onto this "
+                         "disk, accept the change instead: ferry disk accept-backing %s",
+                         basename(chain->layers[0].path), chain->layers[i].path,
+                         chain->layers[0].path);
+    if (use >= BACKING_UPDATE)
+        fprintf(stderr,
+                "warning: '%s' differs from the previous backing file of '%s'. Unless you ran "
+                "qemu-img rebase without -u, the guest may see a mix of two images\n",
+                chain->layers[i].path, chain->layers[i - 1].path);
+    return 0;
 }
 
-int backing_record_check(const struct qcow2_chain *chain, enum backing_use use, int *record,
-                         struct error *err)
+// Copies the disk's owner and mode, so that one start with sudo doesn't lock the owner out.
+static void backing_create(const char *path, const struct stat *disk)
 {
-    struct backing_entry entries[QCOW2_CHAIN_LIMIT] = {0};
-    struct backing_layer layers[QCOW2_CHAIN_LIMIT] = {0};
-    char path[PATH_MAX];
-    struct stat st;
-    if (chain->count == 1 || fstat(chain->layers[0].fd, &st) != 0 || !S_ISREG(st.st_mode))
-        return 0;
-    backing_record_path(chain->layers[0].path, path);
-    auto_close int fd = block_base_open_record(
-        path, &st, O_RDWR | (use == BACKING_CREATE ? O_CREAT : 0), &layers->then);
-    if (fd == -EACCES || fd == -EROFS)
-        fd = block_base_open_record(path, &st, O_RDONLY, &layers->then);
-    if (fd < 0 && use == BACKING_CREATE)
+    auto_close int fd = path_open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd >= 0 && fchown(fd, disk->st_uid, disk->st_gid) == 0)
+        fchmod(fd, 0600 | (disk->st_mode & 0066));
+    if (fd < 0 && fd != -EEXIST)
         log_warning("cannot create '%s', so changes to backing files won't be detected", path);
-    if (fd < 0)
-        return 0;
-    file_range_read_all(fd, entries, sizeof(entries), 0); // a new record is empty
+}
 
+// Compares the chain with the recorded `entries`, and brings them up to date.
+static int backing_examine(const struct qcow2_chain *chain, enum backing_use use,
+                           struct backing_entry *entries, struct error *err)
+{
+    struct backing_layer layers[QCOW2_CHAIN_LIMIT] = {0};
     for (unsigned i = 0; i < QCOW2_CHAIN_LIMIT; i++) {
         const struct qcow2_layer *file = &chain->layers[i];
         struct backing_layer *layer = &layers[i];
@@ -112,32 +124,69 @@ int backing_record_check(const struct qcow2_chain *chain, enum backing_use use, 
             continue;
         block_digest_decode(entries[i].digest, &layer->then);
         layer->now = backing_stamp_of(file->fd);
+        if (file_stamp_equal(&layer->now.stamp, &layer->then.stamp) ||
+            (use == BACKING_LIVE && layer->now.stamp.inode != layer->then.stamp.inode))
+            continue;
         if (i == 0) {
             layer->is_modified = layer->now.stamp.mtime_ns != layer->then.stamp.mtime_ns;
-            if (!file->read_only)
-                layer->now.stamp.ctime_ns = 0; // in use, until backing_record_stamp()
-        } else if (!file_stamp_equal(&layer->now.stamp, &layer->then.stamp)) {
+            if (!layer->then.stamp.inode)
+                layer->now.stamp.inode = 0; // only the helper knows when the disk is closed
+        } else {
             struct block_map_header found = {0};
-            int r =
-                use == BACKING_INHERIT ? 0 : block_base_describe(file->fd, file->path, &found, err);
-            if (r || use == BACKING_INHERIT)
+            if (use == BACKING_CREATE && layer->now.stamp.size >= SLOW_DIGEST_BYTES)
+                fprintf(stderr, "note: checking the backing file '%s', which may take a while\n",
+                        file->path);
+            const int r = block_base_describe(file->fd, file->path, &found, err);
+            if (r)
                 return r;
             layer->now = found.base_digest;
             layer->is_modified =
                 layer->then.is_known &&
                 memcmp(layer->now.sha256, layer->then.sha256, sizeof(layer->now.sha256)) != 0;
-        } else {
-            continue;
         }
         block_digest_encode(&layer->now, entries[i].digest);
     }
-    int r = backing_compare(chain, layers, err);
-    if (r || use == BACKING_COMPARE)
-        return r;
-    r = use == BACKING_INHERIT ? 0 : file_range_write(fd, entries, sizeof(entries), 0);
-    if (r)
-        log_warning("cannot update '%s', so changes to backing files may go undetected", path);
-    else
+    return backing_compare(chain, layers, use, err);
+}
+
+int backing_record_check(const struct qcow2_chain *chain, enum backing_use use, int *record,
+                         struct error *err)
+{
+    struct backing_entry entries[QCOW2_CHAIN_LIMIT] = {0};
+    struct block_digest first;
+    char path[PATH_MAX];
+    struct stat st;
+    if (chain->count == 1 || fstat(chain->layers[0].fd, &st) != 0 || !S_ISREG(st.st_mode))
+        return 0;
+    backing_record_path(chain->layers[0].path, path);
+    if (use == BACKING_CREATE)
+        backing_create(path, &st);
+    if (access(path, F_OK) != 0)
+        return 0;
+    auto_close int fd = block_base_open_record(path, &st, O_RDWR, &first);
+    if (fd < 0)
+        fd = block_base_open_record(path, &st, O_RDONLY, &first);
+    if (record && fd >= 0)
         *record = fcntl(fd, F_DUPFD_CLOEXEC, 0);
-    return 0;
+    if (use == BACKING_INHERIT)
+        return 0;
+    if (fd < 0 || (first.is_known && file_range_read_all(fd, entries, sizeof(entries), 0) != 0))
+        return error_set(err, EBADMSG,
+                         "cannot check the backing files: '%s' is unreadable, damaged or owned by "
+                         "another user. If they haven't changed, run: ferry disk accept-backing %s",
+                         path, chain->layers[0].path);
+    const int r = backing_examine(chain, use, entries, err);
+    if (!r && use >= BACKING_UPDATE &&
+        (file_range_write(fd, entries, sizeof(entries), 0) != 0 || fdatasync(fd) != 0))
+        log_warning("cannot update '%s', so changes to backing files may go undetected", path);
+    return r;
+}
+
+int backing_record_check_disk(const struct disk_config *disk, enum backing_use use,
+                              struct error *err)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    if (qcow2_chain_open(&chain, disk, false, &(struct error){0}) != 0)
+        return 0;
+    return backing_record_check(&chain, use, NULL, err);
 }

@@ -129,7 +129,8 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
             return disk->backing[i];
     error_set(err, EPERM,
               "disk image '%s' names a backing file that isn't allowed. If the guest may read that "
-              "file, add ,backing=%s",
+              "file, add ,backing=%s to the disk's other backing files (for an existing disk: "
+              "ferry set NAME --disk ID,backing=...; with libvirt: <backingStore>)",
               path, backing);
     return NULL;
 }
@@ -158,7 +159,7 @@ int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, 
     while (next.path) {
         struct qcow2_header header;
         char backing[PATH_MAX];
-        struct qcow2_layer *layer = &chain->layers[chain->count];
+        const struct qcow2_layer *layer = &chain->layers[chain->count];
         int r = qcow2_chain_add(chain, disk, next, err);
         if (!r && lock)
             r = qcow2_chain_lock(layer, err);
@@ -175,7 +176,6 @@ int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, 
         r = qcow2_chain_check_header(layer->path, &header, err);
         if (r)
             return r;
-        layer->is_lazy = header.has_lazy_refcounts;
         if (chain->count == 1)
             chain->size = header.size;
         if (!*backing)

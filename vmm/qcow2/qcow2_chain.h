@@ -18,7 +18,7 @@ struct qcow2_chain {
         int fd;
         const char *path;  // belongs to the disk's description
         uint32_t name_crc; // of its name in the header of the layer above; 0 for the first
-        bool is_raw, is_device, is_lazy, read_only;
+        bool is_raw, is_device, read_only;
     } layers[QCOW2_CHAIN_LIMIT]; // the disk's own file comes first
     uint64_t size;               // bytes that the guest sees
 };

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
 
@@ -10,14 +11,17 @@ enum {
     AT_VERSION = 4,
     AT_BACKING = 8,
     AT_BACKING_LENGTH = 16,
+    AT_CLUSTER_BITS = 20,
     AT_SIZE = 24,
     AT_ENCRYPTION = 32,
+    AT_L1_COUNT = 36,
+    AT_L1 = 40,
     AT_FEATURES = 72,
-    AT_LAZY_REFCOUNTS = 87, // bit 0
     AT_HEADER_LENGTH = 100,
     FIELDS_END = 104,
 };
 enum { FEATURE_CORRUPT = 1 << 1, FEATURE_DATA_FILE = 1 << 2, READ_SIZE = 64 << 10 };
+enum { CLUSTER_BITS_LIMIT = 21, L1_COUNT_LIMIT = 1 << 16 };
 #define EXTENSION_BACKING_FORMAT 0xe2792acau
 
 static uint64_t qcow2_number(const uint8_t *bytes, unsigned count)
@@ -74,7 +78,6 @@ int qcow2_header_parse(const uint8_t *bytes, size_t length, struct qcow2_header 
     const uint64_t features = version == 3 ? qcow2_number(bytes + AT_FEATURES, 8) : 0;
     header->has_data_file = features & FEATURE_DATA_FILE;
     header->is_corrupt = features & FEATURE_CORRUPT;
-    header->has_lazy_refcounts = version == 3 && bytes[AT_LAZY_REFCOUNTS] & 1;
     return 0;
 }
 
@@ -84,4 +87,26 @@ int qcow2_header_read(int fd, struct qcow2_header *header, struct error *err)
     ssize_t n = bytes ? file_range_read(fd, bytes, READ_SIZE, 0) : -ENOMEM;
     return n < 0 ? error_set_errno(err, (int)-n, "reading the qcow2 header")
                  : qcow2_header_parse(bytes, (size_t)n, header, err);
+}
+
+bool qcow2_header_is_empty(int fd)
+{
+    uint8_t header[FIELDS_END], entry[8];
+    auto_free uint8_t *table = malloc(1u << CLUSTER_BITS_LIMIT);
+    if (!table || file_range_read_all(fd, header, sizeof(header), 0) != 0)
+        return false;
+    const uint64_t bits = qcow2_number(header + AT_CLUSTER_BITS, 4);
+    const uint64_t count = qcow2_number(header + AT_L1_COUNT, 4);
+    const uint64_t l1 = qcow2_number(header + AT_L1, 8);
+    if (bits > CLUSTER_BITS_LIMIT || count > L1_COUNT_LIMIT)
+        return false;
+    for (uint64_t i = 0; i < count; i++) {
+        if (file_range_read_all(fd, entry, sizeof(entry), l1 + i * sizeof(entry)) != 0)
+            return false;
+        const uint64_t l2 = qcow2_number(entry + 1, 7); // the first byte holds flags
+        if (l2 && (file_range_read_all(fd, table, 1u << bits, l2) != 0 ||
+                   !bytes_are_zero(table, 1u << bits)))
+            return false;
+    }
+    return true;
 }

@@ -1,5 +1,5 @@
-// The header of a qcow2 file, which is the only part of the format that ferry reads itself. The
-// bytes may be hostile.
+// The header and cluster tables of a qcow2 file, which are the only parts of the format that ferry
+// reads itself. The bytes may be hostile.
 #pragma once
 
 #include <stdbool.h>
@@ -10,7 +10,7 @@
 
 struct qcow2_header {
     uint64_t size; // bytes that the guest sees
-    bool is_encrypted, has_data_file, is_corrupt, has_lazy_refcounts;
+    bool is_encrypted, has_data_file, is_corrupt;
     char backing[1024];      // as the header spells it; "" for none
     char backing_format[16]; // "" if the header doesn't say
 };
@@ -21,3 +21,6 @@ int qcow2_header_parse(const uint8_t *bytes, size_t length, struct qcow2_header 
                        struct error *err);
 // The same for an open file, with the errors of reading, too.
 int qcow2_header_read(int fd, struct qcow2_header *header, struct error *err);
+// Whether the open qcow2 file maps no clusters, so that all data comes from its backing file.
+// Returns false if its tables are unreadable or implausibly large.
+bool qcow2_header_is_empty(int fd);

@@ -43,12 +43,13 @@ static const uint8_t descriptors_library[] = {
 };
 
 struct qcow2_task {
-    enum { QCOW2_SERVE, QCOW2_CONVERT, QCOW2_RESIZE, QCOW2_GROW } action;
+    enum { QCOW2_SERVE, QCOW2_CONVERT, QCOW2_RESIZE, QCOW2_GROW, QCOW2_REPAIR } action;
     bool read_only, is_direct;
     // A guest survives a killed helper, because its server only ends with its connection.
     bool has_guest;
-    bool is_closed; // the disk's own file isn't locked yet
-    bool is_shared; // a read-only server that doesn't lock the disk's own file
+    bool is_closed;   // the disk's own file isn't locked yet
+    bool is_shared;   // a read-only server that doesn't lock the disk's own file
+    bool is_incoming; // the guest continues from another process
     bool has_record;
     unsigned layers;
     uint64_t size;
@@ -84,6 +85,8 @@ static int qcow2_program_start(struct qcow2_program *program, const struct qcow2
                                int listener, struct error *err)
 {
     const int null = STDIN_FILENO; // the sandbox has no /dev/null
+    if (task->has_record)
+        backing_record_stamp(FD_TARGET, FD_LAYERS, true);
     program->errors = memfd_create("errors", MFD_CLOEXEC);
     struct process_spawn spawn = {
         .fds = {null, null, program->errors, listener < 0 ? null : listener},
@@ -109,7 +112,7 @@ static int qcow2_program_wait(const struct qcow2_program *program, const struct 
     int status = -1;
     program_wait(program->pid, &status);
     if (task->has_record)
-        backing_record_stamp(FD_TARGET, FD_LAYERS);
+        backing_record_stamp(FD_TARGET, FD_LAYERS, false);
     program_read_reason(program->errors, line, sizeof(line));
     close(program->errors);
     const char *name = basename(program->arguments[0]), *after_image = strstr(line, "}': ");
@@ -143,7 +146,10 @@ static int qcow2_helper_run_tool(const struct qcow2_task *task, struct error *er
     const char *const resize[] = {
         QEMU_IMG,    "resize", task->action == QCOW2_RESIZE ? "--shrink" : "-q",
         task->image, size,     NULL};
+    const char *const repair[] = {QEMU_IMG, "check", "-r", "all", task->image, NULL};
     struct qcow2_program program = {.arguments = task->action == QCOW2_CONVERT ? convert : resize};
+    if (task->action == QCOW2_REPAIR)
+        program.arguments = repair;
     int r = qcow2_program_start(&program, task, -1, err);
     return r ? r : qcow2_program_wait(&program, task, err);
 }
@@ -392,10 +398,10 @@ static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task 
     for (unsigned i = 1; !locks_all && i < chain.count && !r; i++)
         r = qcow2_chain_lock_for_reading(chain.layers[i].fd, chain.layers[i].path, err);
     auto_close int record = -1;
-    const enum backing_use use = task.is_shared   ? BACKING_COMPARE
-                                 : task.is_closed ? BACKING_INHERIT
-                                 : task.has_guest ? BACKING_CREATE
-                                                  : BACKING_UPDATE;
+    const enum backing_use use = task.is_shared     ? BACKING_COMPARE
+                                 : task.is_incoming ? BACKING_INHERIT
+                                 : task.has_guest   ? BACKING_CREATE
+                                                    : BACKING_UPDATE;
     if (!r)
         r = backing_record_check(&chain, use, &record, err);
     if (r)
@@ -449,7 +455,8 @@ static int qcow2_helper_start_server(const struct disk_config *disk, struct qcow
 int qcow2_helper_serve(const struct disk_config *disk, bool lock, struct block_files *files,
                        struct error *err)
 {
-    const struct qcow2_task task = {.has_guest = true, .is_closed = !lock && !disk->read_only};
+    const struct qcow2_task task = {
+        .has_guest = true, .is_incoming = !lock, .is_closed = !lock && !disk->read_only};
     return qcow2_helper_start_server(disk, task, files, err);
 }
 
@@ -538,4 +545,9 @@ int qcow2_helper_resize(const struct disk_config *disk, uint64_t size, bool may_
 {
     const struct qcow2_task task = {.action = may_shrink ? QCOW2_RESIZE : QCOW2_GROW, .size = size};
     return qcow2_helper_start(disk, task, -1, NULL, err);
+}
+
+int qcow2_helper_repair(const struct disk_config *disk, struct error *err)
+{
+    return qcow2_helper_start(disk, (struct qcow2_task){.action = QCOW2_REPAIR}, -1, NULL, err);
 }

@@ -28,3 +28,5 @@ int qcow2_helper_convert(const struct disk_config *disk, int target, struct erro
 // Changes the size that the guest sees, in bytes. Shrinking the disk discards the rest.
 int qcow2_helper_resize(const struct disk_config *disk, uint64_t size, bool may_shrink,
                         struct error *err);
+// Repairs the metadata of the disk's own file, and fails if any damage remains.
+int qcow2_helper_repair(const struct disk_config *disk, struct error *err);

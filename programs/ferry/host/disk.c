@@ -283,22 +283,26 @@ static int disk_accept_run(const struct subcommand *command, void *values, struc
     struct inventory_machine *machine;
     struct inventory_disk *disk;
     char backing[PATH_MAX];
-    if (access(path, F_OK) != 0) { // a file doesn't have to belong to a machine
-        if (disk_open_inventory(common, 0, &inventory, err) != 0 ||
-            inventory_find(&inventory, path, &machine, &disk, err) != 0)
-            return -err->code;
-        path = disk->path;
-    }
+    if (disk_open_inventory(common, 0, &inventory, err) != 0)
+        return -err->code;
+    const bool is_known = inventory_find(&inventory, path, &machine, &disk, err) == 0;
+    if (!is_known && access(path, F_OK) != 0) // a file doesn't have to belong to a machine
+        return -err->code;
+    *err = (struct error){0};
+    const struct disk_config files = is_known ? inventory_files_of(disk) : (struct disk_config){0};
+    path = files.path ?: path;
     if (qcow2_chain_peek(path, &(struct qcow2_header){0}, backing, err) != 0)
         return -err->code;
     if (!*backing)
-        return error_set(
-            err, EINVAL,
-            "cannot accept '%s': it has no backing file. Specify the disk that is based on it",
-            path);
+        return error_set(err, EINVAL,
+                         "cannot accept backing file changes for '%s': it has no backing file. "
+                         "Specify the disk that is based on it",
+                         path);
     const int r = backing_record_delete(path);
     if (r)
         return error_set_errno(err, -r, "cannot reset the backing record of '%s'", path);
+    if (is_known && backing_record_check_disk(&files, BACKING_CREATE, err) != 0)
+        return -err->code;
     output_name(path, "accepted", common->format);
     return 0;
 }
@@ -307,8 +311,7 @@ static const struct subcommand disk_accept = {
     .name = "disk accept-backing",
     .arguments = "DISK",
     .summary = "Accept changes to a qcow2 disk's backing files",
-    .details = "DISK is a name such as web/disk0, a UUID or a path. The next start records the "
-               "backing files as they are then.",
+    .details = "DISK is a name such as web/disk0, a UUID or a path.",
     .options = convert_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_accept_run,

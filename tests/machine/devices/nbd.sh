@@ -108,6 +108,18 @@ check "and then receives the dropped writes again" await passed full 1
 ferry kill full >/dev/null
 end_server
 
+# The guest writes enough for ferry to flush, too. A slow flush gives the two time to overlap.
+truncate -s 17M "$work/cached"
+check "a server that detects overlapping flushes" serve eval get_size='echo 17M' thread_model='echo parallel' \
+    pread="dd if=$work/cached bs=1M skip=\$4 count=\$3 iflag=skip_bytes,count_bytes status=none" \
+    pwrite="dd of=$work/cached bs=1M seek=\$4 oflag=seek_bytes conv=notrunc status=none" \
+    flush="cd $work; mkdir flushing || touch overlapped; sleep 1; rm -rf flushing"
+run flusher "blk mode=write size=17M exit=none" --disk "$disk" >/dev/null </dev/null
+check "completes the guest's flush" await passed flusher 1
+check "and receives one flush at a time" test ! -e "$work/overlapped"
+ferry kill flusher >/dev/null
+end_server
+
 # The cache keeps what is written until a flush, and loses it with the server.
 truncate -s 32M "$work/disk.img"
 serve_forgetful() { serve --filter=cache file "$work/disk.img" cache=writeback; }

@@ -42,6 +42,10 @@ says "managedsave" 0 "*shut off (saved)*Managed save: *yes*" virsh 'managedsave 
 says "undefine spares the memory" 1 "*managed save*" virsh undefine web
 says "and the deletion of a disk that only the memory needs" 1 "*'web' needs*" virsh "pool-create-as here dir --target $work; vol-delete b here"
 says "and so does a start that would boot" 1 "*saved memory*" ferry start --attach web
+for change in "disk convert web" "disk move web/disk0 $work/moved" "set web --remove disk0"; do
+    # shellcheck disable=SC2086 # several arguments
+    says "saved memory blocks ferry ${change%% web*}" 1 "*saved memory*" ferry $change
+done
 says "the guest continues with the hardware that it had" 0 "*vdb*Managed save: *no*" virsh 'start web; domblklist web; dominfo web'
 check "instead of booting" has_continued
 virsh managedsave web >/dev/null
@@ -63,7 +67,7 @@ virsh detach-disk web vda --config >/dev/null
 virsh attach-disk web "$work/top.qcow2" vda --subdriver qcow2 --config >/dev/null
 require "a domain with a backing file is saved" virsh 'start web; managedsave web'
 touch b
-says "a backing file that has changed" 1 "*/top.qcow2' has changed*" virsh start web
+says "a backing file that has changed" 1 "*/top.qcow2' or one of its backing files has changed*" virsh start web
 virsh start web --force-boot >/dev/null
 virsh snapshot-create-as web kept >/dev/null
 check "a running domain with a snapshot is undefined" virsh undefine web
