@@ -531,7 +531,7 @@ int guest_client_explain(struct guest_client *c, int result, struct error *err)
         return result;
     client_await(c, client_knows_cause, CAUSE_MS, c->stop_fd);
     pthread_mutex_lock(&c->lock);
-    if (c->panic[0])
+    if (c->panic[0] && c->state.was_reset)
         client_explain_panic(c, err);
     else if (client_check_machine(c, err) == 0)
         error_set(err, ECONNRESET, "%s",
