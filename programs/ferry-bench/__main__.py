@@ -76,7 +76,7 @@ def bench(request):
     publish(request, document, {"json": json.dumps, "csv": tables.summary_csv})
     experiment.save_state(finished_runs=request["runs"])
     print(f"\nThe report is {directory / 'report.html'}", file=sys.stderr)
-    return int(any(row["failed"] for row in document["rows"]))
+    return int(any(row["failed"] or not row["values"] for row in document["rows"]))
 
 
 def read_percent(request, option, default):

@@ -1,5 +1,6 @@
 """Reads the numbers of --metric and --series from a command's output."""
 
+import contextlib
 import json
 import re
 import shutil
@@ -15,8 +16,12 @@ NAME = r"(\w[\w.-]*)(?::(lower|higher))?"
 JQ_SECONDS = 120
 JQ_COMPILE_ERROR = 3
 MULTIPLIERS = {"k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
-# Tools switch between these units as a value grows. Any letters that touch the number count as a unit, too.
-UNIT = re.compile(r"[^\W\d_]+|[ \t]+(?:[kKMGTP]?i?(?:B|b|[Bb]ytes?|bits?|bps|Hz)|[kKMGTP]i?|[nuµμm]?s(?:ecs?)?|(?:nano|micro|milli)?seconds|min)\b")
+# Tools switch between these units as a value grows.
+SCALED_UNIT = (r"(?:[kKMGT][A-Za-z]*|Pi?B?|[Bb]|[Bb]ytes?|bits?|bps|Hz|[mg](?:b|bps|ops|flops)|[mb]illion|"
+               r"[nuµμm]?s(?:ecs?)?|(?:nano|micro|milli)?seconds|min|minutes|hours)\b")
+UNIT_AFTER = re.compile(rf"(?:\.\d+)?([^\W\d_]+|[ \t]+{SCALED_UNIT})")  # any letters that touch the number count as a unit
+UNIT_LABEL = re.compile(rf"[(\[]({SCALED_UNIT})(?:/\w+)?[)\]]")  # as in "lat (usec): avg=950"
+CONTEXT = 500  # how many characters around a match are examined
 
 
 def is_number(value):
@@ -67,7 +72,7 @@ class Output:
 
     def __init__(self, folder, guest):
         self.folder, self.guest = folder, guest
-        self.units = {}  # by metric name: the unit that was printed after a pattern's number
+        self.units = {}  # by metric name: the unit that was printed with a pattern's number
 
     def read(self, stream):
         path = self.folder / stream
@@ -76,30 +81,58 @@ class Output:
         return read_text(path)
 
 
-def is_cut_short(pattern, before, after):
+def is_spelled_out(match, position):
+    """Whether the pattern asks for the character at `position`, rather than ignoring it or matching it with a wildcard."""
+    first = max(0, match.start() - CONTEXT)
+    before, after = match.string[first:position], match.string[position + 1:match.end() + CONTEXT]
+    changed = match.re.match(f"{before}\0{after}", match.start() - first)
+    return not changed or changed.groups() != match.groups() or len(changed[0]) != len(match[0])
+
+
+def is_cut_short(match, start, end):
     """Whether the text around a captured number continues it. Separators that the pattern spells out, as in CSV, don't count."""
-    if re.search(r"\d(\.|[eE][-+])?\Z", before) or re.match(r"(\.|[eE][-+]?|[hm])?\d", after):
+    before, after = match.string[max(0, start - 20):start], match.string[end:end + CONTEXT]
+    if re.search(r"(\d(\.|[eE][-+])?|(^|[\s=])\.)\Z", before) or re.match(r"([eE][-+]?|[hm])?\d|\.\d+([kKMGT]\b|[eE][-+\d])", after):
         return True
-    if re.search(r"(?<![\w-])-\Z", before) and "-(" not in pattern:
+    follows_minutes = re.search(r"(?<![\w.])[0h:]*[1-9][\dh:]*([hm] ?|:)\Z", before)  # as in 1m01.5s or 1:01.5
+    if follows_minutes and re.fullmatch(r"[0-5]?\d(\.\d+)?", match.string[start:end]):
         return True
-    if re.search(r"\d[,:'_]\Z", before) and before[-1] not in pattern:
+    if re.search(r"((?<![\w-])-|\d[,:'_])\Z", before) and not is_spelled_out(match, start - 1):
         return True
-    return bool(re.match(r"[,:'_]\d", after)) and ")" + after[0] not in pattern
+    return bool(re.match(r"[.,:'_]\d", after)) and not is_spelled_out(match, end)
+
+
+def parse_number(text):
+    """Also accepts 1,234,567, and converts durations such as 1m01.5 and 1:01.5 to seconds. Raises ValueError."""
+    if duration := re.fullmatch(r"(?:(\d+)[h:])?(\d+)[m:](\d+(?:\.\d+)?)", text):
+        hours, minutes, seconds = map(float, duration.groups("0"))
+        return 3600 * hours + 60 * minutes + seconds
+    has_thousands = re.fullmatch(r"-?[1-9]\d{0,2}(,\d{3})+(\.\d+)?", text)
+    try:
+        return float(text.replace(",", "") if has_thousands else text)
+    except ValueError:
+        raise ValueError(f"the pattern captures '{text[:40]}', which isn't a number such as 1234.5 or 1,234.5") from None
 
 
 def captured_number(match, group):
     """Returns (value, unit). A multiplier, as in 12.2k, applies whether or not the pattern captures it. Raises ValueError."""
-    digits = (match[group] or "").rstrip().rstrip("".join(MULTIPLIERS))
-    value = float(digits)
+    digits = re.sub(r"(?<=\d) ?(?:[^\W\d]|[/%,])+\Z", "", (match[group] or "").rstrip())  # without a captured unit
+    value = parse_number(digits.strip())
     end = match.start(group) + len(digits)
     start = end - len(digits.lstrip())
-    before, after = match.string[max(0, start - 20):start], match.string[end:end + 20]
-    if is_cut_short(match.re.pattern, before, after):
-        context = re.split(r"\s", before)[-1] + digits.strip() + re.split(r"\s", after)[0]
-        raise ValueError(f"the pattern captures only '{digits.strip()}' of '{context}'. Make it capture the whole number")
-    found = UNIT.match(after)
-    unit = found[0] if found else ""
-    return (value * MULTIPLIERS[unit], "") if unit in MULTIPLIERS else (value, unit.strip())
+    # In fio's percentile tables, lines that start with | continue the line with the unit.
+    preceding = match.string[max(0, match.start() - CONTEXT):start]
+    lines = re.split(r"\n(?! +\|)", preceding)[-1 - match.string.count("\n", match.start(), start):]
+    before, after = "\n".join(lines), match.string[end:end + CONTEXT]
+    if is_cut_short(match, start, end):
+        context = re.split(r"\s", before)[-1][-20:] + digits.strip() + re.split(r"\s", after)[0][:20]
+        raise ValueError(f"the pattern captures only '{digits.strip()}' of '{context}'. Make it capture the whole number, "
+                         "or include the separator in the pattern if these are separate fields")
+    found = UNIT_AFTER.match(after)
+    unit = found[1] if found else ""
+    if unit in MULTIPLIERS:
+        value, unit = value * MULTIPLIERS[unit], ""
+    return value, " ".join(UNIT_LABEL.findall(before)[-1:] + unit.split())
 
 
 def describe_units(first, second):
@@ -119,6 +152,21 @@ def find_matches(name, pattern, streams):
     return [value for value, _ in numbers]
 
 
+def split_output(text):
+    """Separates JSON objects from the lines around them, and removes colors."""
+    text = re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", text)
+    documents, lines, position = [], [], 0
+    for start in (found.start() for found in re.finditer(r"^\{", text, re.M)):
+        if start < position:
+            continue
+        with contextlib.suppress(ValueError, RecursionError):
+            document, end = json.JSONDecoder().raw_decode(text, start)
+            documents.append(document)
+            lines += text[position:start].splitlines()
+            position = end
+    return {"json": documents, "lines": lines + text[position:].splitlines()}
+
+
 def find_all(metric, streams):
     """Everything that the filter finds in the Output `streams`."""
     try:
@@ -126,9 +174,11 @@ def find_all(metric, streams):
             return find_matches(metric["name"], pattern, streams)
         output = streams.read("stdout")
         result = jq(metric["filter"], output)
-        # Programs such as fio print notes before their JSON.
-        if result.returncode and (start := re.search(r"^\{", output, re.M)):
-            result = jq(metric["filter"], output[start.start():])
+        if result.returncode:  # programs such as fio print notes around their JSON
+            parts = split_output(output)
+            has_damaged_json = any(line.startswith("{") for line in parts["lines"])
+            if parts["json"] and not has_damaged_json:
+                result = jq(metric["filter"], "\n".join(map(json.dumps, parts["json"])))
         if result.returncode:
             raise ValueError(result.stderr.strip()[:200])
         return [json.loads(line) for line in result.stdout.split("\n") if line not in ("", "null")]

@@ -63,7 +63,7 @@ def card(document, metric):
     """The largest proven regression of a metric, or else its largest improvement, or else its median."""
     rows = [row for row in tables.rows_of(document, metric) if row["summary"]]
     proven = [row for row in rows if row["verdict"] == "worse"] or [row for row in rows if row["verdict"] == "better"]
-    headline, kind, note = "no result", "", "All runs have failed."
+    headline, kind, note = "no result", "", "No run produced a usable value."
     if proven:
         row = max(proven, key=lambda row: abs(row["difference"]["change"] or 0))
         headline, kind = tables.change(row, "change"), row["verdict"]

@@ -1,6 +1,7 @@
 """--fail-if-worse: the runs rule out a regression beyond the limit, prove one, or can't tell (docs/internals/measuring.md)."""
 
 import math
+import statistics
 
 from errors import Failure, UsageError
 from measuring import stats
@@ -23,7 +24,8 @@ def loss_interval(row, alpha):
     low, high = stats.change_interval(before, after, alpha)
     if low is None:  # the median was 0, so each real change exceeds all percentages
         if not row["difference"]["is_significant"]:
-            return None
+            is_no_higher = max(after) <= max(before) and statistics.fmean(after) <= statistics.fmean(before)
+            return (0, 0) if row["better"] == "lower" and is_no_higher else None
         low = high = math.inf if row["difference"]["is_higher"] else -math.inf
     low, high = round(low, DIGITS), round(high, DIGITS)
     return (low, high) if row["better"] == "lower" else (-high, -low)
@@ -68,7 +70,17 @@ def runs_to_tell(row, limit, alpha, worse_alpha):
     return max(stats.least_runs(worse_alpha), runs + 1, math.ceil(RUNS_MARGIN * runs * (half_width / (loss - limit)) ** 2))
 
 
+def looks_worse(row, limit, alpha):
+    """Whether the row would exceed the limit if it were the only one. Without an interval, the medians decide."""
+    if interval := loss_interval(row, alpha):
+        return interval[0] > limit
+    return "difference" not in row or row["summary"]["median"] != row["baseline"]["median"]
+
+
 def explain_undecided(row, limit, alpha, worse_alpha):
+    if "difference" in row and row["baseline"]["median"] == 0 and any(row["values"] + row["baseline_values"]):
+        return (f"{row['metric']} of {row['label']} varies, but a percentage doesn't apply to the baseline's median of 0: "
+                "select other metrics with --metric")
     runs = runs_to_tell(row, limit, alpha, worse_alpha)
     interval = loss_interval(row, alpha)
     found = f"may be worse by up to {percent(interval[1])}" if interval else "has too few runs for an interval"
@@ -79,7 +91,7 @@ def explain_undecided(row, limit, alpha, worse_alpha):
 
 def decide(comparison, limit):
     """Returns {"answer": …, "reasons": […]}. To pass, each row must pass, which needs no correction for their number. One row is
-    enough to fail, so that level is divided among them."""
+    enough to fail, so that level is divided among them. A noisy ready-made metric only matters if it looks worse."""
     for metric in comparison["metrics"]:
         if not metric["better"]:
             raise UsageError(f"--fail-if-worse: it is unknown whether more or less of {metric['name']} is better: add --metric "
@@ -87,7 +99,8 @@ def decide(comparison, limit):
     limit = round(limit, DIGITS)
     rows, alpha = comparison["rows"], comparison["alpha"]
     worse_alpha = alpha / len(rows)
-    worse, undecided = [], []
+    noisy = {metric["name"] for metric in comparison["metrics"] if "noisy" in metric}
+    worse, undecided, excused = [], [], set()
     for row in rows:
         proven, possible = loss_interval(row, worse_alpha), loss_interval(row, alpha)
         tail = find_bad_runs(row, limit)  # the intervals assume that all runs shift alike
@@ -97,6 +110,9 @@ def decide(comparison, limit):
             worse.append(describe_bad_runs(row, tail))
         elif zeros := describe_zeros(row):
             undecided.append(zeros)
+        elif row["metric"] in noisy and not looks_worse(row, limit, alpha):
+            if tail or not possible or possible[1] > limit:
+                excused.add(row["metric"])
         else:
             if tail:
                 undecided.append(f"{describe_bad_runs(row, tail)}: more runs would tell whether that is chance")
@@ -105,7 +121,11 @@ def decide(comparison, limit):
     if worse:
         return {"answer": WORSE, "reasons": worse}
     if not comparison["is_complete"]:
-        undecided.append("runs have failed, their exit statuses differ, they now leave processes behind, or only one of the benchmarks has them")
+        undecided.append("runs have failed, their exit statuses differ, they now leave processes behind or trigger kernel errors, "
+                         "or only one of the benchmarks has them")
     if undecided:
         return {"answer": UNDECIDED, "reasons": [f"can't tell whether the limit of {limit * 100:g}% holds: {each}" for each in undecided]}
-    return {"answer": PASSED, "reasons": [f"nothing is worse by more than {limit * 100:g}%"]}
+    reason = f"nothing is worse by more than {limit * 100:g}%"
+    if excused:
+        reason += f", except possibly {', '.join(sorted(excused))} (too noisy to tell). To require a metric to pass, select it with --metric"
+    return {"answer": PASSED, "reasons": [reason]}

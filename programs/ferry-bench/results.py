@@ -11,13 +11,14 @@ import tool_metrics
 from errors import Failure, UsageError
 from files import read_text
 from measuring import stats
-from metrics import CPU_TIMES, NAME, TIME, describe_units, is_number
+from metrics import CPU_TIMES, NAME, TIME, describe_units, is_number, pattern_of
 from tables import label_of, percent
 
 FORMAT = 1
 STEAL_LIMIT = 0.05  # of the vCPUs' CPU time
 # A run that reads less than this from its disks mostly loads its programs.
 MANY_READS, MANY_READ_BYTES = 1000, 16 << 20
+SUSPICIOUS_FACTOR = 30  # closer to an overlooked factor of 1000 than to no change
 
 
 def read_document(path, kind):
@@ -61,8 +62,9 @@ def values_of(combination, metric):
 
 
 def applies(metric, combination):
-    """A combination whose runs all failed still gets a row, which shows the failure."""
-    return bool(values_of(combination, metric)) or not good_runs(combination)
+    """A combination whose runs all failed, or whose values were discarded, still gets a row that shows the failure."""
+    runs = good_runs(combination)
+    return not runs or bool(values_of(combination, metric) or units_of(metric["name"], runs))
 
 
 def make_row(metric, combination, baseline):
@@ -74,10 +76,11 @@ def make_row(metric, combination, baseline):
            "baseline_values": values_of(baseline, metric) if baseline else []}
     if metric["name"] == TIME["name"] and row["values"] and all(CPU_TIMES[0]["name"] in run["values"] for run in good_runs(combination)):
         row.update({each["name"]: statistics.median(values_of(combination, each)) for each in CPU_TIMES})
+    failure = "units differ" if good_runs(combination) else "all runs failed"
     return {**row, "failed": len(combination["runs"]) - len(good_runs(combination)),
             "summary": stats.summary(row["values"]) if row["values"] else None,
             "baseline": stats.summary(row["baseline_values"]) if row["baseline_values"] else None,
-            "verdict": "all runs failed" if not row["values"] else "no baseline" if baseline else "baseline"}
+            "verdict": failure if not row["values"] else "no baseline" if baseline else "baseline"}
 
 
 def judge(rows, alpha):
@@ -94,7 +97,7 @@ def judge(rows, alpha):
             row["verdict"] = "no difference found" if difference.has_enough_runs else "too few runs"
         if row["verdict"] in ("better", "no difference found") and (tail := regression.find_bad_runs(row, regression.WARNING_LIMIT)):
             warnings.append(regression.describe_bad_runs(row, tail))
-        if difference.is_within_noise:
+        if difference.is_within_noise and (difference.noise or 0) > abs(difference.change or 0):
             warnings.append(f"{row['metric']} of {row['label']}: the noise ({percent(difference.noise)}) is larger than "
                             f"the difference ({percent(difference.change, '+')})")
     for name in dict.fromkeys(row["metric"] for row in rows if not row["better"]):
@@ -106,6 +109,10 @@ def judge(rows, alpha):
 
 def describe_kernel_event(event):
     return f"the guest's kernel has reported: {next(iter(event['lines']), event['kind'])}"
+
+
+def kernel_event_kinds(combination):
+    return {event["kind"] for run in good_runs(combination) for event in run.get("kernel_events", [])}
 
 
 def left_running_of(combination):
@@ -140,6 +147,9 @@ def warnings_about(results, prefix=""):
         if ignored := [run["exit_status"] for run in runs if run.get("exit_status")]:
             yield (f"{prefix}{label_of(combination)}: {len(ignored)} of {len(combination['runs'])} runs have exited with "
                    f"{' or '.join(map(str, sorted(set(ignored))))}, and count because of --ignore-failure")
+        for metric in results["metrics"]:
+            if "warning" in metric and (most := max(values_of(combination, metric), default=0)):
+                yield f"{prefix}{label_of(combination)}: up to {most:,} {metric['unit']} per run {metric['warning']}"
         if left_running := left_running_of(combination):
             yield (f"{prefix}{label_of(combination)}: {len(left_running)} of {len(combination['runs'])} runs have left processes in the "
                    f"background ({left_running[0]}), whose work isn't measured: `wait` for them. In sh, `&>FILE` also starts one")
@@ -165,16 +175,31 @@ def units_of(name, runs):
     return list(dict.fromkeys(run["units"][name] for run in runs if name in run.get("units", {})))
 
 
-def fail_other_units(runs):
-    """Marks the runs that printed a metric in a different unit than the first run as failed, and returns the reasons."""
-    first, reasons = {}, []
-    for run in runs:
-        for name, unit in run.get("units", {}).items():
-            if first.setdefault(name, unit) != unit:
-                run.pop("values", None)
-                run["error"] = f"cannot read '{name}': {describe_units(first[name], unit)}"
-                reasons.append(run["error"])
-    return list(dict.fromkeys(reasons))
+def discard_mixed_units(metrics, runs):
+    """Removes every value of a metric whose unit varies, because keeping one unit would bias the sample. Returns warnings."""
+    warnings = []
+    for name in (metric["name"] for metric in metrics):
+        units = units_of(name, runs)
+        if len(units) > 1:
+            warnings.append(f"cannot read '{name}': {describe_units(*units[:2])}")
+            for run in runs:
+                run["values"].pop(name, None)
+    return warnings
+
+
+def check_units(metric, pairs):
+    """Raises Failure if the metric's values in these pairs of combinations aren't comparable."""
+    runs = [run for pair in pairs for side in pair for run in good_runs(side)]
+    units = units_of(metric["name"], runs)
+    if len(units) > 1:
+        raise Failure(f"cannot compare '{metric['name']}': {describe_units(*units[:2])}")
+    if not pattern_of(metric.get("filter", "")) or all("units" in run for run in runs):
+        return
+    for pair in pairs:
+        sizes = [abs(value) for side in pair for value in values_of(side, metric) if value]
+        if sizes and max(sizes) > SUSPICIOUS_FACTOR * min(sizes):
+            raise Failure(f"cannot compare '{metric['name']}': its values range from {min(sizes):g} to {max(sizes):g}, and some were "
+                          "recorded by an older ferry that ignored suffixes such as the k in 12.2k. Repeat that benchmark")
 
 
 def gaps_in(metric, combinations):
@@ -187,10 +212,8 @@ def gaps_in(metric, combinations):
 def analyse(results):
     combinations = results["combinations"]
     runs = [run for combination in combinations for run in good_runs(combination)]
-    warnings = fail_other_units(runs)
+    warnings = discard_mixed_units(results["metrics"], runs)
     metrics = list(tool_metrics.applicable(results["metrics"], runs))
-    warnings += [f"none of the metrics for {tool} apply to this job" for tool in tool_metrics.tools_of(results["metrics"])
-                 if runs and tool not in tool_metrics.tools_of(metrics)]
     warnings += [gap for metric in metrics for each in combinations for gap in gaps_in(metric, [each])]
     rows = [make_row(metric, each, baseline_of(results, each)) for metric in metrics for each in combinations if applies(metric, each)]
     return {**results, "metrics": metrics, "alpha": stats.ALPHA, "rows": rows,
@@ -220,7 +243,10 @@ def choose_metrics(before, after, choices):
         directions = {old["better"], new["better"]} - {None}
         if len(directions) > 1 and not stated.get(new["name"]):
             raise UsageError(f"the benchmarks disagree on what is better for {new['name']}: add --metric {new['name']}:higher or :lower")
-        chosen.append((old, {**new, "better": stated.get(new["name"]) or next(iter(directions), None)}))
+        metric = {**new, "better": stated.get(new["name"]) or next(iter(directions), None)}
+        if stated:
+            metric.pop("noisy", None)  # a metric that the user selected has to pass
+        chosen.append((old, metric))
     return chosen, singles
 
 
@@ -267,9 +293,7 @@ def compare(before, after, choices, alpha):
     if not pairs or not metrics:
         raise Failure(f"the two benchmarks have no {'metric' if pairs else 'combination of parameters'} in common")
     for _, metric in metrics:
-        units = units_of(metric["name"], [run for pair in pairs for side in pair for run in good_runs(side)])
-        if len(units) > 1:
-            raise Failure(f"cannot compare '{metric['name']}': {describe_units(*units[:2])}")
+        check_units(metric, pairs)
     rows = [make_row(metric, new, old) for _, metric in metrics for old, new in pairs if applies(metric, old) and applies(metric, new)]
     if not rows:
         raise Failure("cannot compare the benchmarks: no combination has the same metric in both")
@@ -280,6 +304,8 @@ def compare(before, after, choices, alpha):
     is_complete = not missing and not gaps and not any("error" in run for pair in pairs for side in pair for run in side["runs"])
     # A command is fast if it gives up early, or leaves its work to the background.
     is_complete &= all(statuses_of(old) == statuses_of(new) and (left_running_of(old) or not left_running_of(new)) for old, new in pairs)
+    # The same goes for a command that loses a worker to the OOM killer.
+    is_complete &= all(kernel_event_kinds(new) <= kernel_event_kinds(old) for old, new in pairs)
     compared = [metric for _, metric in metrics if any(row["metric"] == metric["name"] for row in rows)]
     return {"kind": "comparison", "format": FORMAT, "alpha": alpha, "metrics": compared, "rows": rows,
             "warnings": warnings, "is_complete": is_complete}

@@ -6,7 +6,7 @@ import io
 from measuring import stats
 
 COLUMNS = ("group", "label", "before", "interval before", "after", "median", "interval", "noise", "runs",
-           "change", "its interval", "p", "verdict", "user", "system")
+           "change", "change interval", "p", "verdict", "user", "system")
 INTERVAL_COLUMNS = {"interval before": "baseline", "interval": "summary"}  # the member of a row that each one shows
 LARGE_FACTOR = 2  # larger changes are shown as factors
 
@@ -43,8 +43,10 @@ def change(row, *keys):
     if not is_large_change(row) or min(fractions) <= -1:
         return " to ".join(percent(fraction, "+") for fraction in fractions)
     is_higher = row["difference"]["change"] > 0
+    if min(fractions) < 0 < max(fractions):
+        return f"{stats.number(1 / (1 + min(fractions)))}× lower to {stats.number(1 + max(fractions))}× higher"
     factors = sorted(1 + fraction if is_higher else 1 / (1 + fraction) for fraction in fractions)
-    return " to ".join(f"{stats.number(factor)}×" for factor in factors) + (" higher" if is_higher else " lower")
+    return " to ".join(dict.fromkeys(f"{stats.number(factor)}×" for factor in factors)) + (" higher" if is_higher else " lower")
 
 
 def title_of(metric):
@@ -100,7 +102,7 @@ def cells_of_row(document, row, headings):
     if difference:
         cells["change"] = change(row, "change")
     if difference and difference["change_low"] is not None:
-        cells["its interval"] = change(row, "change_low", "change_high")
+        cells["change interval"] = change(row, "change_low", "change_high")
     if difference and difference["has_enough_runs"]:
         cells["p"] = f"{difference['p']:.2g}"
     if document["kind"] == "comparison" or document["baseline"]:

@@ -1,7 +1,6 @@
 """The ready-made metrics of --metrics, which are defined by the files in tools/ (see docs/internals/measuring.md)."""
 
 import configparser
-import contextlib
 import json
 import re
 from pathlib import Path
@@ -32,21 +31,6 @@ def parse(texts):
             for tool in tools for name, section in load(tool)[1].items()]
 
 
-def split_output(text):
-    """Separates JSON objects from the lines around them, and removes colors."""
-    text = re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", text)
-    documents, lines, position = [], [], 0
-    for start in (found.start() for found in re.finditer(r"^\{", text, re.M)):
-        if start < position:
-            continue
-        with contextlib.suppress(ValueError, RecursionError):
-            document, end = json.JSONDecoder().raw_decode(text, start)
-            documents.append(document)
-            lines += text[position:start].splitlines()
-            position = end
-    return {"json": documents, "lines": lines + text[position:].splitlines()}
-
-
 def suffixes_of(results):
     """Several results are distinguished by name, or by position if their names are missing or ambiguous."""
     if len(results) == 1:
@@ -61,7 +45,7 @@ def read_tool(tool, wanted, text):
     header, _ = load(tool)
     filters = ", ".join(f"[{metric['filter']}][0]" for metric in wanted)
     helpers = (DIRECTORY / "common.jq").read_text(encoding="utf-8") + header.get("definitions", "")
-    process = metrics.jq(f"{helpers} [({header['results']}) | {{name, values: [{filters}]}}]", json.dumps(split_output(text)))
+    process = metrics.jq(f"{helpers} [({header['results']}) | {{name, values: [{filters}]}}]", json.dumps(metrics.split_output(text)))
     problem = f"cannot read --metrics {tool} from the command's output"
     if process.returncode:
         raise Failure(f"{problem}: {re.sub(r'^jq: error .*?: ', '', process.stderr.strip())[:200]}")

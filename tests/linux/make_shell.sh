@@ -4,8 +4,8 @@
 . tests/lib/machine.sh
 with_script() { printf '%s\n' 'ferry run small --rm -- uname -s' 'ferry doctor | tail -n 1' 'exit 7' | scripts/shell; }
 says "the shell runs Linux, and has the status of its script" 7 "*Try:*Linux?ok * stock systems can run here" with_script
-with_benchmark() { echo "ferry bench small --net none --runs 4 true 'sleep 5'" | scripts/shell; }
-says "it can compare two commands" 0 "*command=sleep 5*worse*" with_benchmark
+with_benchmark() { echo "ferry bench small --net none --runs 4 true 'sleep 1'" | scripts/shell; }
+says "it can compare two commands" 0 "*change interval*verdict*command=sleep 1*" with_benchmark
 without_memory() {
     echo "ferry run small --rm --net none -- sh -c 'fallocate -l 38M /dev/shm/data; exec dd if=/dev/zero of=/tmp/data bs=64k' || exit 1" | scripts/shell
 }

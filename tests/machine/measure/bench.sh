@@ -54,6 +54,8 @@ says "compare names what differs" 0 "*differ in the command: *differ in the SHA-
 cp "$root"/tests/machine/measure/recorded/fio-*.txt "$guest_home"
 says "--metrics reads the metrics that apply to each job" 0 "*iops in IO/s, higher*job=null *148,945*211× higher*write_latency in µs, lower*" \
     bench --out fio -r 1 --metrics fio -L job mixed,null 'cat fio-{job}.txt'
+says "a metric whose unit changes is discarded, and the others are kept" 1 "*units differ*time in s*baseline*from 'us' to 'ms'*" \
+    bench --out units -r 1 --metric 'delay:lower=/([0-9.]+)/' -L delay 990us,1.1ms 'echo {delay}'
 
 says "--timeout limits --prepare" 1 "*--prepare has failed with status 124*" bench --out other -r 1 --timeout 200ms \
     -L cpus 1,2 --env 'N={cpus}' --setup 'echo $N >>setups' --prepare 'sleep 1000' -- true

@@ -30,6 +30,12 @@ RECORDINGS = {
                    "write_iops.first": 4923, "read_iops.second": 6095, "read_iops.third": 831,
                    "write_latency.first": 126.8, "read_latency.second": 134.46, "read_latency.third": 1127.18,
                    "write_latency_p99.first": 930, "read_latency_p99.second": 2671, "read_latency_p99.third": 4686},
+    "fio-verify": dict(read_iops=6244, write_iops=4197),
+    "fio-sync": dict(iops=21333, bandwidth=83.3, write_iops=21333, write_latency=12.89, write_latency_p99=48.95,
+                     sync_latency=252.16, sync_latency_p99=627),
+    "fio-ramp": dict(iops=99.9, bandwidth=412 / 1024, read_iops=99.9),
+    "fio-idle": dict(iops=0, bandwidth=0),
+    "fio-error": "job 'a' failed with error 28",
     "fio-status": "several results",
     "hyperfine-json": dict(mean=53.5),
     "hyperfine-once": dict(mean=1.6),
@@ -53,12 +59,18 @@ RECORDINGS = {
     "wrk-errors": dict(requests=401.49, bandwidth=203.88 / 1024, latency=5, errors=404),
     "wrk-latency": dict(requests=470.44, bandwidth=207.19 / 1024, latency=4.24, latency_p99=12.19, errors=0),
 }
+METRIC = {"name": "m", "better": "higher", "unit": "", "filter": "/([0-9.]+)/"}
 CUT = "captures only"
 PATTERNS = [(r"IOPS=([0-9.]+)", "IOPS=12.2k, BW", 12200), (r"IOPS=([0-9.]+k?)", "IOPS=12.2k", 12200), (r"=([0-9.]+).*", "=1.5M,", 1.5e6),
             (r"=([0-9.]+)", "=7.5ms", 7.5), (r"=(\S+)", "=-1e3", -1000), (r",(\d+),", "1,234,5", 234), (r"cpu0:(\d+)", "cpu0:7", 7),
             (r"=(\d+)", "=12.2", CUT), (r"=([0-9.]+)", "=1,234", CUT), (r"=([0-9.]+)", "=1.2e+06", CUT), (r"=([0-9.]+)", "=1m3.5s", CUT),
             (r"(\d+) ops", "1,234 ops", CUT), (r"(\d+) ops", "1.5 ops", CUT), (r".*(\d+) ops", "15 ops", CUT), (r"(\d+) dB", "-3 dB", CUT),
-            (r"=([0-9.]+)", "=1:02.5", CUT)]
+            (r"=([0-9.]+)", "=1:02.5", CUT), (r"(\d+) ops, ", "1,234 ops, ", CUT), (r"(\d+) (?:s|ms)", "1:02 s", CUT),
+            (r"=(\d+).*,", "=1,234 ops,", CUT), (r"(\d+)\.\d+", "1.9M", CUT),
+            (r"(\d+)\s*,", "12,34", 12), (r"^([^,]+)", "12,34", 12), (r"(\d+)\.\d+", "12.5", 12),
+            (r"m([0-9.]+)s", "1m01.5s", CUT), (r"m([0-9.]+)s", "0m59.5s", 59.5), (r".*:([0-9.]+)", "Elapsed: 1:02.50", CUT),
+            (r"(\S+)", "1m01.5s", 61.5), (r"(\S+)", "1:00:02", 3602), (r"(\S+)", "1,234,567", 1234567), (r"(\S+)", "12ms", 12),
+            (r"(\S+)", "12,5", "isn't a number"), (r"(\d+)s", "1m 2s", CUT), (r"(\d+) s", ".5 s", CUT)]
 failed = False
 
 
@@ -98,7 +110,7 @@ def read(tool, text):
     return tool_metrics.read_values(tool_metrics.parse([tool]), Printed(text))
 
 
-def benchmark(*variants, planned=({"name": "m", "better": "higher", "unit": ""},)):
+def benchmark(*variants, planned=(METRIC,)):
     """Each variant is a list of runs."""
     combinations = [{"parameters": {"v": str(i)}, "digests": {}, "runs": [{"totals": {}, **run} for run in runs]} for i, runs in enumerate(variants)]
     return results.analyse({"kind": "results", "host": {}, "digests": {}, "metrics": list(planned), "combinations": combinations,
@@ -107,11 +119,16 @@ def benchmark(*variants, planned=({"name": "m", "better": "higher", "unit": ""},
 
 def runs_of(text, count=6):
     output = Printed(text)
-    return [{"values": {"m": metrics.read_value({"name": "m", "filter": "/([0-9.]+)/"}, output)}, "units": output.units}] * count
+    return [{"values": {"m": metrics.read_value(METRIC, output)}, "units": output.units}] * count
 
 
-def gate(before, after):
-    return regression.decide(results.compare(before, after, [], 0.05), 0.03)["answer"]
+def gate(before, after, *choices):
+    decision = regression.decide(results.compare(before, after, choices, 0.05), 0.03)
+    return f"{decision['answer']}: {decision['reasons']}"
+
+
+def with_retransmits(*counts):
+    return benchmark([{"values": {"throughput": 5, "retransmits": count}} for count in counts], planned=tool_metrics.parse(["iperf3"]))
 
 
 for name, expected in RECORDINGS.items():
@@ -126,19 +143,38 @@ for name in ("fio-null", "hyperfine-plain", "iperf3-tcp", "pgbench-plain", "sysb
 expect("an unknown tool", "choose from fio, hyperfine", read, "../fio", "")
 expect("two tools get prefixes", dict(hyperfine_mean=1.6, fio_iops=2048, fio_bandwidth=8),
        read, "fio,hyperfine", recording("fio-unified") + recording("hyperfine-once"))
+expect("sysbench 1.1's fileio", dict(iops=192, bandwidth=3, latency=0.5), read, "sysbench",
+       "  read:  IOPS=128.00 2.00 MiB/s (2.10 MB/s)\n  write: IOPS=64.00 1.00 MiB/s (1.05 MB/s)\n  avg:  0.50\n  sum:  96.00\n")
+expect("iperf3's server on the same output", "server's report", read, "iperf3", recording("iperf3-tcp") + "Accepted connection from ::1\n")
+expect("wrk's errors get a warning", "up to 404 requests per run failed", tables.text,
+       benchmark([{"values": read("wrk", recording("wrk-errors"))}], planned=tool_metrics.parse(["wrk"])))
+expect("an old iperf3's UDP summary", "without --json", read, "iperf3", '{"start": {}, "end": {"sum": {"bits_per_second": 1}}}')
+for text, expected in (('note\n{"n": 1}\nnote', 1), ('note\n{"n": 1}\n{"n": ', "parse error")):
+    expect(f"a jq filter on {text!r}", expected, metrics.read_value, {"name": "m", "filter": ".n"}, Printed(text))
 
 for pattern, text, expected in PATTERNS:
     expect(f"/{pattern}/ on '{text}'", expected, metrics.read_value, {"name": "m", "filter": f"/{pattern}/"}, Printed(text))
-for old, new in (("900KiB/s", "1.2MiB/s"), ("940 Mbits/sec", "1.1 Gbits/sec"), ("990us", "1.1ms")):
-    expect(f"{old} isn't compared with {new}", "all runs failed", tables.text, benchmark(runs_of(old), runs_of(new)))
+for old, new in (("900KiB/s", "1.2MiB/s"), ("940 Mbits/sec", "1.1 Gbits/sec"), ("990us", "1.1ms"), ("900 kops/s", "1.2 Mops/s"),
+                 ("lat (usec): avg=950", "lat (msec): avg=12")):
+    expect(f"{old} isn't compared with {new}", "units differ", tables.text, benchmark(runs_of(old), runs_of(new)))
     expect("not even between benchmarks", "its unit changes", gate, benchmark(runs_of(old)), benchmark(runs_of(new)))
-expect("or within a series", "its unit changes", metrics.read_series, {"name": "s", "filter": r"/(\d) (\d)/"}, Printed("1 9us\n2 1ms"))
+percentiles = Printed(recording("fio-sync"))
+expect("fio's percentiles take their unit from the heading", "from 'nsec' to 'usec'", metrics.read_value, {**METRIC, "filter": r"/99.00th=\[ *(\d+)/"}, percentiles)
+expect("a unit can't change within a series", "its unit changes", metrics.read_series, {"name": "s", "filter": r"/(\d) (\d)/"}, Printed("1 9us\n2 1ms"))
+timed = [{**run, "values": {**run["values"], "time": 1}} for run in runs_of("990us") + runs_of("1.1ms")]
+rows = benchmark(timed, planned=[METRIC, metrics.TIME])["rows"]
+expect("a changing unit discards all of that metric and nothing else", dict(m=0, time=12), lambda: {row["metric"]: len(row["values"]) for row in rows})
+without_units = benchmark([{"values": {"m": 12.2}}] * 6)
+for new, expected in (("11.0k", "older ferry"), ("9800", "older ferry"), ("12.3", regression.PASSED)):
+    expect(f"{new} against 12.2 from 0.4.0", expected, gate, without_units, benchmark(runs_of(new)))
 
 zeros, fives = benchmark(runs_of("0")), benchmark(runs_of("5"))
 expect("a rate of zero gets a warning", "zero in every run", tables.text, zeros)
 expect("and leaves the gate undecided", regression.UNDECIDED, gate, zeros, zeros)
 expect("even if only the baseline is zero", regression.UNDECIDED, gate, zeros, fives)
-expect("but a drop to zero is a regression", True, lambda: gate(fives, zeros) == regression.WORSE)
+expect("but a drop to zero is a regression", "v=0 is worse", gate, fives, zeros)
+killed = benchmark([{**run, "round": 1, "kernel_events": [{"kind": "out-of-memory", "lines": []}]} for run in runs_of("9")])
+expect("a new OOM kill leaves the gate undecided", "kernel errors", gate, fives, killed)
 
 fio = tool_metrics.parse(["fio"])
 reads, writes = ([{"values": {"iops": 5, name: 5}}] * 6 for name in ("read_iops", "write_iops"))
@@ -147,9 +183,18 @@ expect("metrics that don't apply have no rows", 4, len, mixed["rows"])
 expect("and don't block the gate", regression.PASSED, gate, mixed, mixed)
 expect("unless they applied before", regression.UNDECIDED, gate, mixed, benchmark(writes, reads, planned=fio))
 
+none, one, some, many = (with_retransmits(*counts) for counts in ([0] * 6, [0] * 5 + [1], range(10, 16), range(50, 56)))
+expect("a noisy metric doesn't block the gate", "except possibly retransmits", gate, some, some)
+expect("even with a baseline of zero", "except possibly retransmits", gate, none, one)
+expect("unless the user selects it", "baseline's median of 0", gate, none, one, "retransmits")
+expect("an occasional count passes if it hasn't grown", regression.PASSED, gate, one, one, "retransmits")
+expect("a noisy metric fails if it's clearly worse", "retransmits of v=0 is worse", gate, some, many)
+expect("and is undecided if it only looks worse", regression.UNDECIDED, gate, with_retransmits(5, 6, 7, 80), with_retransmits(90, 91, 92, 93))
+
 for count, heading in ((3, "75% interval"), (10, "98% interval")):
     expect(f"{count} runs have a {heading}", heading, tables.text, benchmark(runs_of("5", count)))
 expect("different levels appear in the cells", "5 to 5 (97%)", tables.text, benchmark(runs_of("5", 3), runs_of("5")))
-for new, shown in (("150", "+50.0%"), ("12.2k", "122× higher"), ("8", "12.5× to 12.5× lower"), ("0", "-100.0%")):
+for new, shown in (("150", "+50.0%"), ("12.2k", "122× higher"), ("8", "12.5× lower"), ("0", "-100.0%")):
     expect(f"the change from 100 to {new}", shown, tables.text, benchmark(runs_of("100"), runs_of(new)))
+expect("an interval that includes no change", "2× lower to 5× higher", tables.text, benchmark(runs_of("10"), runs_of("5", 2) + runs_of("50", 4)))
 sys.exit(failed)
