@@ -184,7 +184,8 @@ static void nbd_requests_begin_flush(struct nbd_request *r)
         return;
     }
     r->error = n->flush_error;
-    n->flush_error = 0;
+    if (!n->next_flush) // the queued flushes cover the same lost writes
+        n->flush_error = 0;
     if (r->error < 0)
         return;
     r->is_flushing = n->flushing = true;
@@ -364,6 +365,8 @@ static void handle_ended(struct nbd_request *r)
         enqueue(r);
         return;
     }
+    if (r->is_flushing && r->error && n->next_flush)
+        n->flush_error = r->error;
     if (r->covered) // even after an error, which is reported to the guest
         unflushed_drop(&n->unflushed, r->covered);
     if (r->flush_after && r->error == 0) {

@@ -83,19 +83,20 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
         i--;
     if (i == 0 || !layers[i].is_modified || backing_is_committed(chain, layers, i))
         return 0;
-    if (!backing_is_rebased(layers, i))
-        return error_set(err, ESTALE,
-                         "cannot use disk '%s': its backing file '%s' changed, so the guest could "
-                         "see a mix of two images. Put the "
-                         "original back. If you ran qemu-img commit or rebase, or are restoring or "
-                         "migrating onto this "
-                         "disk, accept the change instead: ferry disk accept-backing %s",
-                         basename(chain->layers[0].path), chain->layers[i].path,
-                         chain->layers[0].path);
+    // A later commit may have refilled a middle file that an earlier one had emptied.
+    bool is_refilled = false;
+    for (unsigned middle = i - 1; middle > 0 && layers[middle].is_modified; middle--)
+        is_refilled |= backing_is_committed(chain, layers, middle);
+    if (!is_refilled && !backing_is_rebased(layers, i))
+        return error_set(
+            err, ESTALE,
+            "cannot use disk '%s': its backing file '%s' changed. Put the original back or, for a "
+            "commit, rebase, restore or migration, accept the change: ferry disk accept-backing %s",
+            basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(stderr,
                 "warning: '%s' differs from the previous backing file of '%s'. Unless you ran "
-                "qemu-img rebase without -u, the guest may see a mix of two images\n",
+                "qemu-img commit or a rebase without -u, the guest may see a mix of two images\n",
                 chain->layers[i].path, chain->layers[i - 1].path);
     return 0;
 }

@@ -52,6 +52,9 @@ for change in "qemu-img snapshot -c inner moved.qcow2" "ferry restore web one --
     cp accepted middle.qcow2
 done
 
+edit middle.qcow2 71 && edit moved.qcow2 72
+require "two commits run from the bottom up" eval 'qemu-img commit middle.qcow2 && qemu-img commit moved.qcow2'
+check "which doesn't block the disk" starts
 for change in "commit moved.qcow2" "commit middle.qcow2" "rebase -u -F qcow2 -b ./base.qcow2 middle.qcow2"; do
     # shellcheck disable=SC2086 # several arguments
     require "qemu-img $change" qemu-img $change
