@@ -17,7 +17,8 @@ JQ_SECONDS = 120
 JQ_COMPILE_ERROR = 3
 MULTIPLIERS = {"k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
 # Tools switch between these units as a value grows.
-SCALED_UNIT = (r"(?:[kKMGT][A-Za-z]*|Pi?B?|[Bb]|[Bb]ytes?|bits?|bps|Hz|[mg](?:b|bps|ops|flops)|[mb]illion|"
+SCALED_UNIT = (r"(?:[kKMGTP]i?(?i:b|bytes?|bits?|[bp]ps|hz?|(?:fl|i)?ops?|ips|reqs?|elem|msgs?)?|"
+               r"[Bb]|[Bb]ytes?|bits?|bps|Hz|[mg](?:b|bps|ops|flops)|[mb]illion|"
                r"[nuµμm]?s(?:ecs?)?|(?:nano|micro|milli)?seconds|min|minutes|hours)\b")
 UNIT_AFTER = re.compile(rf"(?:\.\d+)?([^\W\d_]+|[ \t]+{SCALED_UNIT})")  # any letters that touch the number count as a unit
 UNIT_LABEL = re.compile(rf"[(\[]({SCALED_UNIT})(?:/\w+)?[)\]]")  # as in "lat (usec): avg=950"
@@ -95,7 +96,8 @@ def is_cut_short(match, start, end):
     if re.search(r"(\d(\.|[eE][-+])?|(^|[\s=])\.)\Z", before) or re.match(r"([eE][-+]?|[hm])?\d|\.\d+([kKMGT]\b|[eE][-+\d])", after):
         return True
     follows_minutes = re.search(r"(?<![\w.])[0h:]*[1-9][\dh:]*([hm] ?|:)\Z", before)  # as in 1m01.5s or 1:01.5
-    if follows_minutes and re.fullmatch(r"[0-5]?\d(\.\d+)?", match.string[start:end]):
+    is_label = follows_minutes and follows_minutes[0].strip() in match.re.pattern  # as in /job 1:(\d+)/
+    if follows_minutes and not is_label and re.fullmatch(r"[0-5]?\d(\.\d+)?", match.string[start:end]):
         return True
     if re.search(r"((?<![\w-])-|\d[,:'_])\Z", before) and not is_spelled_out(match, start - 1):
         return True
@@ -130,6 +132,8 @@ def captured_number(match, group):
                          "or include the separator in the pattern if these are separate fields")
     found = UNIT_AFTER.match(after)
     unit = found[1] if found else ""
+    if match.string[end:match.end(group)].strip() == unit.strip():  # a captured multiplier may follow a space
+        unit = unit.strip()
     if unit in MULTIPLIERS:
         value, unit = value * MULTIPLIERS[unit], ""
     return value, " ".join(UNIT_LABEL.findall(before)[-1:] + unit.split())

@@ -110,7 +110,7 @@ def decide(comparison, limit):
             worse.append(describe_bad_runs(row, tail))
         elif zeros := describe_zeros(row):
             undecided.append(zeros)
-        elif row["metric"] in noisy and not looks_worse(row, limit, alpha):
+        elif row["metric"] in noisy and not looks_worse(row, limit, alpha) and not (tail and row["baseline"]["median"]):
             if tail or not possible or possible[1] > limit:
                 excused.add(row["metric"])
         else:

@@ -196,9 +196,9 @@ def check_units(metric, pairs):
     if not pattern_of(metric.get("filter", "")) or all("units" in run for run in runs):
         return
     for pair in pairs:
-        sizes = [abs(value) for side in pair for value in values_of(side, metric) if value]
-        if sizes and max(sizes) > SUSPICIOUS_FACTOR * min(sizes):
-            raise Failure(f"cannot compare '{metric['name']}': its values range from {min(sizes):g} to {max(sizes):g}, and some were "
+        sizes = [abs(statistics.median(values_of(side, metric) or [0])) for side in pair]
+        if all(sizes) and max(sizes) > SUSPICIOUS_FACTOR * min(sizes):
+            raise Failure(f"cannot compare '{metric['name']}': its medians are {sizes[0]:g} and {sizes[1]:g}, and one benchmark was "
                           "recorded by an older ferry that ignored suffixes such as the k in 12.2k. Repeat that benchmark")
 
 

@@ -70,7 +70,8 @@ PATTERNS = [(r"IOPS=([0-9.]+)", "IOPS=12.2k, BW", 12200), (r"IOPS=([0-9.]+k?)", 
             (r"(\d+)\s*,", "12,34", 12), (r"^([^,]+)", "12,34", 12), (r"(\d+)\.\d+", "12.5", 12),
             (r"m([0-9.]+)s", "1m01.5s", CUT), (r"m([0-9.]+)s", "0m59.5s", 59.5), (r".*:([0-9.]+)", "Elapsed: 1:02.50", CUT),
             (r"(\S+)", "1m01.5s", 61.5), (r"(\S+)", "1:00:02", 3602), (r"(\S+)", "1,234,567", 1234567), (r"(\S+)", "12ms", 12),
-            (r"(\S+)", "12,5", "isn't a number"), (r"(\d+)s", "1m 2s", CUT), (r"(\d+) s", ".5 s", CUT)]
+            (r"(\S+)", "12,5", "isn't a number"), (r"(\d+)s", "1m 2s", CUT), (r"(\d+) s", ".5 s", CUT),
+            (r"([0-9.]+ ?k?)", "12.2 k", 12200), (r"5m ([0-9.]+)", "load 5m 0.42", 0.42), (r"job 1:(\d+)", "job 1:45", 45)]
 failed = False
 
 
@@ -190,6 +191,8 @@ expect("unless the user selects it", "baseline's median of 0", gate, none, one, 
 expect("an occasional count passes if it hasn't grown", regression.PASSED, gate, one, one, "retransmits")
 expect("a noisy metric fails if it's clearly worse", "retransmits of v=0 is worse", gate, some, many)
 expect("and is undecided if it only looks worse", regression.UNDECIDED, gate, with_retransmits(5, 6, 7, 80), with_retransmits(90, 91, 92, 93))
+expect("or has a few much worse runs", regression.UNDECIDED, gate, some, with_retransmits(10, 11, 12, 13, 900, 901))
+expect("ordinary words aren't units", regression.PASSED, gate, benchmark(runs_of("[GET] 5 MySQL")), benchmark(runs_of("[SET] 5 MariaDB")))
 
 for count, heading in ((3, "75% interval"), (10, "98% interval")):
     expect(f"{count} runs have a {heading}", heading, tables.text, benchmark(runs_of("5", count)))
