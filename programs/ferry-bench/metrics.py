@@ -54,6 +54,8 @@ def parse(option, text):
         raise UsageError(f"--{option}: '{text}' is not NAME=FILTER, such as score=.total or 'score=/total: ([0-9.]+)/'. "
                          "For a tool's ready-made metrics, use --metrics TOOL")
     name, better, source = found.groups()
+    if re.match(r"/.*(\[:[a-z]+:\]|/[imsx]+\Z)", source):
+        raise UsageError(f"--{option} {name}: patterns use Python's syntax, so write \\d for [[:digit:]], and /(?i).../ for /.../i")
     try:
         pattern = pattern_of(source)
     except re.error as why:
@@ -144,6 +146,11 @@ def describe_units(first, second):
             "Make the tool print a fixed unit, or use --metrics")
 
 
+def series_key(name):
+    """A series' key in Output.units, which differs from that of a metric with the same name."""
+    return f"--series {name}"
+
+
 def find_matches(name, pattern, streams):
     matches = list(pattern.finditer(streams.read("stdout"))) or list(pattern.finditer(streams.read("stderr")))
     numbers = [captured_number(match, pattern.groups) for match in matches]
@@ -151,6 +158,7 @@ def find_matches(name, pattern, streams):
     if len(units) > 1:
         raise ValueError(describe_units(*units[:2]))
     if pattern.groups == 2:
+        streams.units[series_key(name)] = "".join(units)
         return [[captured_number(match, 1)[0], value] for match, (value, _) in zip(matches, numbers)]
     streams.units[name] = "".join(units)
     return [value for value, _ in numbers]

@@ -11,7 +11,7 @@ import tool_metrics
 from errors import Failure, UsageError
 from files import read_text
 from measuring import stats
-from metrics import CPU_TIMES, NAME, TIME, describe_units, is_number, pattern_of
+from metrics import CPU_TIMES, NAME, TIME, describe_units, is_number, pattern_of, series_key
 from tables import label_of, percent
 
 FORMAT = 1
@@ -176,14 +176,16 @@ def units_of(name, runs):
 
 
 def discard_mixed_units(metrics, runs):
-    """Removes every value of a metric whose unit varies, because keeping one unit would bias the sample. Returns warnings."""
+    """Removes every value of a metric or series whose unit varies, because keeping one unit would bias the sample. Returns warnings."""
     warnings = []
-    for name in (metric["name"] for metric in metrics):
-        units = units_of(name, runs)
+    keys = {metric["name"]: ("values", metric["name"]) for metric in metrics}
+    keys |= {series_key(name): ("series", name) for run in runs for name in run.get("series", {})}
+    for key, (member, name) in keys.items():
+        units = units_of(key, runs)
         if len(units) > 1:
             warnings.append(f"cannot read '{name}': {describe_units(*units[:2])}")
             for run in runs:
-                run["values"].pop(name, None)
+                run[member].pop(name, None)
     return warnings
 
 

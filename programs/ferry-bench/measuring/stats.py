@@ -155,6 +155,8 @@ def tail(before, after, is_lower_better):
     bad = len(indexes) + sum(map(bool, old))
     ways = sum(math.comb(len(new), count) * math.comb(len(old), bad - count) for count in range(len(indexes), bad + 1))
     least_loss = max(statistics.fmean(new) - statistics.fmean(old) - chance, unseen)
+    if are_positive and not is_lower_better:  # convert back to a rate: twice the time is a loss of 50%
+        least_loss /= 1 + least_loss
     return Tail(indexes, least_loss, ways / math.comb(len(old) + len(new), bad))
 
 

@@ -169,6 +169,17 @@ without_units = benchmark([{"values": {"m": 12.2}}] * 6)
 for new, expected in (("11.0k", "older ferry"), ("9800", "older ferry"), ("12.3", regression.PASSED)):
     expect(f"{new} against 12.2 from 0.4.0", expected, gate, without_units, benchmark(runs_of(new)))
 
+
+def series_runs(text):
+    output = Printed(text)
+    points = metrics.read_series({"name": "s", "filter": r"/(\d) (\d)/"}, output)
+    return [{"values": {"m": 1}, "series": {"s": points}, "units": output.units}]
+
+
+expect("a series' unit can't change between runs", "cannot read 's'", tables.text, benchmark(series_runs("1 9us"), series_runs("1 1ms")))
+halved = results.compare(benchmark(runs_of("4000")), benchmark(runs_of("2000")), [], 0.05)
+expect("half the rate is within a limit of 60%", regression.PASSED, lambda: regression.decide(halved, 0.6)["answer"])
+
 zeros, fives = benchmark(runs_of("0")), benchmark(runs_of("5"))
 expect("a rate of zero gets a warning", "zero in every run", tables.text, zeros)
 expect("and leaves the gate undecided", regression.UNDECIDED, gate, zeros, zeros)
