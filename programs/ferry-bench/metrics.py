@@ -18,6 +18,7 @@ JQ_COMPILE_ERROR = 3
 MULTIPLIERS = {"k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
 # Tools switch between these units as a value grows.
 SCALED_UNIT = (r"(?:[kKMGTP]i?(?i:b|bytes?|bits?|[bp]ps|hz?|(?:fl|i)?ops?|ips|reqs?|elem|msgs?)?|"
+               r"[kKMGT](?:[A-Za-z]+(?=/s)|[a-z]+ps)|"
                r"[Bb]|[Bb]ytes?|bits?|bps|Hz|[mg](?:b|bps|ops|flops)|[mb]illion|"
                r"[nuµμm]?s(?:ecs?)?|(?:nano|micro|milli)?seconds|min|minutes|hours)\b")
 UNIT_AFTER = re.compile(rf"(?:\.\d+)?([^\W\d_]+|[ \t]+{SCALED_UNIT})")  # any letters that touch the number count as a unit
@@ -98,7 +99,7 @@ def is_cut_short(match, start, end):
     if re.search(r"(\d(\.|[eE][-+])?|(^|[\s=])\.)\Z", before) or re.match(r"([eE][-+]?|[hm])?\d|\.\d+([kKMGT]\b|[eE][-+\d])", after):
         return True
     follows_minutes = re.search(r"(?<![\w.])[0h:]*[1-9][\dh:]*([hm] ?|:)\Z", before)  # as in 1m01.5s or 1:01.5
-    is_label = follows_minutes and follows_minutes[0].strip() in match.re.pattern  # as in /job 1:(\d+)/
+    is_label = follows_minutes and f"{follows_minutes[0]}(" in match.re.pattern  # as in /job 1:(\d+)/
     if follows_minutes and not is_label and re.fullmatch(r"[0-5]?\d(\.\d+)?", match.string[start:end]):
         return True
     if re.search(r"((?<![\w-])-|\d[,:'_])\Z", before) and not is_spelled_out(match, start - 1):

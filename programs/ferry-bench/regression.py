@@ -104,13 +104,14 @@ def decide(comparison, limit):
     for row in rows:
         proven, possible = loss_interval(row, worse_alpha), loss_interval(row, alpha)
         tail = find_bad_runs(row, limit)  # the intervals assume that all runs shift alike
+        has_repeated_spikes = tail and len(tail.indexes) > 1 and row["baseline"]["median"]
         if proven and proven[0] > limit:
             worse.append(f"{row['metric']} of {row['label']} is worse by more than {limit * 100:g}%")
         elif tail and tail.p <= worse_alpha / 2:
             worse.append(describe_bad_runs(row, tail))
         elif zeros := describe_zeros(row):
             undecided.append(zeros)
-        elif row["metric"] in noisy and not looks_worse(row, limit, alpha) and not (tail and row["baseline"]["median"]):
+        elif row["metric"] in noisy and not looks_worse(row, limit, alpha) and not has_repeated_spikes:
             if tail or not possible or possible[1] > limit:
                 excused.add(row["metric"])
         else:

@@ -114,8 +114,9 @@ fi
 errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
 # A script that calls reboot ends cloud-init with SIGTERM, which newer versions record as an error.
 case $errors in sys.exit*) ! is_stopping || exit $ASK_AGAIN ;; esac
-if [ -n "$errors" ]; then touch $reported; else errors=$(errors_before_reboot); fi
+[ -n "$errors" ] || errors=$(errors_before_reboot)
 if [ -n "$errors" ]; then
+    touch $reported
     printf '%s\n' "$errors" | head -n 10 | cut -c 1-300 | sed 's/^/cloud-init: error: /'
     grep -Ev '^(ci-info: |<14>|-----|ssh-|ecdsa-)' /var/log/cloud-init-output.log | tail -n 20 | cut -c 1-200 | sed 's/^/  | /'
     exit $FAILED

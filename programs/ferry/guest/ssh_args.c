@@ -119,9 +119,6 @@ static unsigned ssh_args_count_agent_keys(void)
 // MaxAuthTries. If a trial login works with the files alone, this excludes all other keys.
 static bool ssh_args_restrict_to_files(struct ssh_args *args)
 {
-    for (unsigned i = 0; i < args->count; i++)
-        if (strstr(args->options[i], "_sk\"")) // a security key would silently wait for a touch
-            return false;
     if (ssh_args_add(args, NULL, "-oIdentitiesOnly=yes") != 0)
         return false;
     if (ssh_args_try(args, &(struct error){0}) != -EACCES)
@@ -152,14 +149,15 @@ int ssh_args_find(struct ssh_args *args, const struct machine_config *config, co
 
 int ssh_args_try(const struct ssh_args *args, struct error *err)
 {
-    const char *arguments[SSH_ARGS_LIMIT + 7] = {"ssh", "-n", "-oBatchMode=yes",
-                                                 "-oConnectTimeout=30"};
+    // Security keys are excluded, because they would silently wait for a touch.
+    const char *arguments[SSH_ARGS_LIMIT + 8] = {
+        "ssh", "-n", "-oBatchMode=yes", "-oConnectTimeout=30", "-oPubkeyAcceptedKeyTypes=-sk-*"};
     char reason[300];
     pid_t ssh;
     int status = 0, r = program_check_installed("ssh", "openssh-client", err);
     if (r)
         return r;
-    const unsigned count = ssh_args_append(args, arguments, 4);
+    const unsigned count = ssh_args_append(args, arguments, 5);
     arguments[count] = "guest";
     arguments[count + 1] = "exit";
     // A shell such as nologin explains itself on standard output.

@@ -156,7 +156,7 @@ for text, expected in (('note\n{"n": 1}\nnote', 1), ('note\n{"n": 1}\n{"n": ', "
 for pattern, text, expected in PATTERNS:
     expect(f"/{pattern}/ on '{text}'", expected, metrics.read_value, {"name": "m", "filter": f"/{pattern}/"}, Printed(text))
 for old, new in (("900KiB/s", "1.2MiB/s"), ("940 Mbits/sec", "1.1 Gbits/sec"), ("990us", "1.1ms"), ("900 kops/s", "1.2 Mops/s"),
-                 ("lat (usec): avg=950", "lat (msec): avg=12")):
+                 ("1.1 Mitem/s", "950 Kitem/s"), ("lat (usec): avg=950", "lat (msec): avg=12")):
     expect(f"{old} isn't compared with {new}", "units differ", tables.text, benchmark(runs_of(old), runs_of(new)))
     expect("not even between benchmarks", "its unit changes", gate, benchmark(runs_of(old)), benchmark(runs_of(new)))
 percentiles = Printed(recording("fio-sync"))
