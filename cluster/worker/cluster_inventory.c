@@ -573,9 +573,10 @@ static int finding_delete(const struct finding *f, struct error *err)
     const json_t *pool = json_object_get(f->entry, "pool");
     if (pool)
         return volumes_remove_one(pool, f->file, &f->machine_uuid, err);
-    return f->has_snapshots
-               ? cluster_snapshots_remove_directory(f->file, f->facts.state == DISK_STATE_OLD, err)
-               : pool_check_not_base(f->file, false, err) ?: pool_delete_volume(f->file, &f->machine_uuid, &f->facts, err);
+    if (f->has_snapshots)
+        return cluster_snapshots_remove_directory(f->file, f->facts.state == DISK_STATE_OLD, err);
+    const int r = pool_check_not_base(f->file, false, err);
+    return r ? r : pool_delete_volume(f->file, &f->machine_uuid, &f->facts, err);
 }
 
 // Whether the file is a copy that isn't known to be old. Its machine may then be running from a

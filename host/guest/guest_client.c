@@ -451,7 +451,7 @@ static int client_explain_panic(const struct guest_client *c, struct error *err)
     return error_set(err, ECONNRESET, "the guest crashed with a kernel panic: %s", c->panic);
 }
 
-// Fails if there can't be any more sessions. The caller holds the lock.
+// Fails if the machine no longer accepts sessions. The caller holds the lock.
 static int client_check_machine(const struct guest_client *c, struct error *err)
 {
     const struct guest_state *state = &c->state;

@@ -47,21 +47,21 @@ static void check_disks(struct libvirt_call *call, struct domain_xml *xml)
     }
 }
 
-static void check_cards(struct libvirt_call *call, struct domain_xml *xml, json_t *missing_bridges)
+static void check_nics(struct libvirt_call *call, struct domain_xml *xml, json_t *missing_bridges)
 {
     const struct machine_config *config = &xml->described.config;
-    for (const struct net_config *card = config->nets; card < config->nets + config->net_count;
-         card++) {
+    for (const struct net_config *nic = config->nets; nic < config->nets + config->net_count;
+         nic++) {
         char name[NETWORK_NAME_LIMIT + 1];
         struct network network;
-        if (card->kind != NET_NAMED || virtual_network_is_default(card->interface))
+        if (nic->kind != NET_NAMED || virtual_network_is_default(nic->interface))
             continue;
-        if (xml->is_bridge[card->number])
+        if (xml->is_bridge[nic->number])
             check_note(call, missing_bridges,
-                       virtual_network_of_bridge(card->interface, NULL, call->err));
-        else if (network_read(&network, network_xml_derive_name(card->interface, name), NULL))
+                       virtual_network_of_bridge(nic->interface, NULL, call->err));
+        else if (network_read(&network, network_xml_derive_name(nic->interface, name), NULL))
             domain_xml_add_message(xml, "the network '%s' must be defined in ferry first",
-                                   card->interface);
+                                   nic->interface);
     }
 }
 
@@ -93,7 +93,7 @@ static void check_host(struct libvirt_call *call, struct domain_xml *xml, json_t
     check_note(call, xml->refused, cpu_model_parse(config->cpu_model, &model, call->err));
     check_note(call, xml->refused, variables_choose(call, &domain, xml, config));
     check_disks(call, xml);
-    check_cards(call, xml, missing_bridges);
+    check_nics(call, xml, missing_bridges);
 }
 
 int libvirt_reject_domain(struct libvirt_call *call, const char *text)

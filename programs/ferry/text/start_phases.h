@@ -48,8 +48,8 @@ typedef int start_phases_step(void *opaque, const struct start_phases *phases, s
 // SSH server answers where `find` says. If `find` is NULL, or if no server answers and the console
 // has asked for a name and been silent for two minutes, the console is enough. On a terminal it
 // shows one line with the elapsed time, and elsewhere a line for each phase. Prints nothing if the
-// SSH server answers at once. `first` is the phase in which the machine begins. `step` can end the
-// wait earlier, and may be NULL.
+// SSH server responds immediately. `first` is the phase in which the machine begins. `step` can end
+// the wait earlier, and may be NULL.
 //
 // Returns 0, -ECANCELED if the machine has ended, -EIO if its system waits for repairs, or
 // -ETIMEDOUT if its console prints nothing for ten minutes; with a message that names the phase,

@@ -223,15 +223,15 @@ static void reading_order_disks(const struct reading *reading)
             }
 }
 
-// ---- network cards ----
+// ---- network NICs ----
 
 static int reading_filter(struct reading *reading, const struct xml_node *filter,
-                          struct net_config *card)
+                          struct net_config *nic)
 {
     if (!xml_take_if(filter, "@filter",
                      "clean-traffic|no-mac-spoofing|no-ip-spoofing|no-arp-spoofing"))
         return 0;
-    reading->xml->has_filter[card->number] = true;
+    reading->xml->has_filter[nic->number] = true;
     if (!xml_is(filter, "@filter", "clean-traffic"))
         domain_xml_add_message(reading->xml,
                                "<filterref filter='%s'>: the card gets clean-traffic, which checks "
@@ -241,15 +241,15 @@ static int reading_filter(struct reading *reading, const struct xml_node *filter
     for (const struct xml_node *node = filter->children; node && !r; node = node->next) {
         if (!xml_is_at(node, "parameter") || !xml_take_if(node, "@name", "IP"))
             continue;
-        if (card->rules.address)
+        if (nic->rules.address)
             return error_set(reading->err, ENOTSUP,
                              "<filterref>: a filtered NIC has one IP address: remove the others");
-        r = card_rules_set_option(&card->rules, "ip", xml_take_text(node, "@value"), reading->err);
+        r = card_rules_set_option(&nic->rules, "ip", xml_take_text(node, "@value"), reading->err);
     }
     return r;
 }
 
-static int reading_card(struct reading *reading, const struct xml_node *node)
+static int reading_nic(struct reading *reading, const struct xml_node *node)
 {
     static const struct card_kind {
         const char *type;
@@ -271,34 +271,34 @@ static int reading_card(struct reading *reading, const struct xml_node *node)
     if (!kind->type)
         return 0;
     const unsigned number = config->net_count;
-    struct net_config card = {.kind = kind->kind};
+    struct net_config nic = {.kind = kind->kind};
     if (kind->source)
-        card.interface = (char *)xml_take_text(node, kind->source);
+        nic.interface = (char *)xml_take_text(node, kind->source);
     reading->xml->is_bridge[number] = xml_is(node, "@type", "bridge");
     xml_take_if(node, "source/@mode", "bridge");
-    if (card.kind == NET_MACVTAP && xml_take_if(node, "source/@mode", "|vepa"))
+    if (nic.kind == NET_MACVTAP && xml_take_if(node, "source/@mode", "|vepa"))
         domain_xml_add_message(
             reading->xml,
             "the macvtap has the mode bridge, so guests on one card reach each other directly");
     const char *mac = xml_take_text(node, "mac/@address");
-    if (*mac && net_config_parse_mac(mac, card.mac, reading->err) != 0)
+    if (*mac && net_config_parse_mac(mac, nic.mac, reading->err) != 0)
         return -EINVAL;
-    const int r = machine_config_append_net(config, &card, number, reading->err);
-    if (r || card.kind != NET_NAMED)
+    const int r = machine_config_append_net(config, &nic, number, reading->err);
+    if (r || nic.kind != NET_NAMED)
         return r;
     return reading_filter(reading, xml_find(node, "filterref"), &config->nets[number]);
 }
 
-// As with QEMU, PCI addresses decide the guest's order of cards, and so which one is eth0.
-static void reading_order_cards(const struct xml_node **cards, size_t count)
+// As with QEMU, PCI addresses decide the guest's order of NICs, and so which one is eth0.
+static void reading_order_nics(const struct xml_node **nics, size_t count)
 {
     for (size_t first = 0; first < count; first++)
         for (size_t second = first + 1; second < count; second++) {
-            const struct xml_node *card = cards[second];
-            const uint64_t address = reading_pci_address(card);
-            if (address && address < reading_pci_address(cards[first])) {
-                cards[second] = cards[first];
-                cards[first] = card;
+            const struct xml_node *nic = nics[second];
+            const uint64_t address = reading_pci_address(nic);
+            if (address && address < reading_pci_address(nics[first])) {
+                nics[second] = nics[first];
+                nics[first] = nic;
             }
         }
 }
@@ -430,8 +430,8 @@ static void reading_note(struct reading *reading, const struct xml_node *node, i
 
 static void reading_devices(struct reading *reading, const struct xml_node *devices)
 {
-    const struct xml_node *cards[MACHINE_NETS_LIMIT], *node = devices ? devices->children : NULL;
-    size_t card_count = 0;
+    const struct xml_node *nics[MACHINE_NETS_LIMIT], *node = devices ? devices->children : NULL;
+    size_t nic_count = 0;
     for (; node; node = node->next) {
         int r = 0;
         if (xml_is_at(node, "channel"))
@@ -442,16 +442,16 @@ static void reading_devices(struct reading *reading, const struct xml_node *devi
             r = reading_graphics(reading, node);
         else if (xml_is_at(node, "filesystem"))
             r = reading_share(reading, node);
-        else if (xml_is_at(node, "interface") && card_count < MACHINE_NETS_LIMIT)
-            cards[card_count++] = node;
+        else if (xml_is_at(node, "interface") && nic_count < MACHINE_NETS_LIMIT)
+            nics[nic_count++] = node;
         else if (xml_is_at(node, "interface"))
             r = error_set(reading->err, ENOTSUP, "a machine has at most %d NICs: remove the others",
                           MACHINE_NETS_LIMIT);
         reading_note(reading, node, r);
     }
-    reading_order_cards(cards, card_count);
-    for (size_t i = 0; i < card_count; i++)
-        reading_note(reading, cards[i], reading_card(reading, cards[i]));
+    reading_order_nics(nics, nic_count);
+    for (size_t i = 0; i < nic_count; i++)
+        reading_note(reading, nics[i], reading_nic(reading, nics[i]));
     reading_single_devices(reading->config, devices);
     reading_order_disks(reading);
 }
