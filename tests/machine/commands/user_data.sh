@@ -62,7 +62,8 @@ ferry rm -f moved >/dev/null 2>&1
 
 says "an account without a shell" 1 "*cannot log in to 'games' as games: *" ferry run $debian_image --user games --name games -d
 ferry exec games systemd-run -q -p RemainAfterExit=yes -p TimeoutStopSec=1h -p ExecStop='sh -c "touch /etc/stopping; sleep 1h"' true
-ferry exec games reboot >/dev/null 2>&1
+# If the shutdown kills the command's session first, `ferry exec` waits for the shutdown, which never finishes here.
+ferry exec games reboot >/dev/null 2>&1 &
 await test -e guests/games/etc/stopping
 check "a guest without user data isn't ready while it shuts down" not ferry wait --ready games --timeout 2s
 ferry rm -f games >/dev/null 2>&1
