@@ -6,7 +6,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/named_file.h"
 #include "base/text/text_list.h"
 #include "base/text/wrapped_text.h"
 #include "base/units.h"
@@ -514,25 +516,65 @@ int options_parse(const struct subcommand *command, int argc, char **argv, void 
     return options_parse_given(command, argc, argv, values, arguments, given);
 }
 
-// Returns the whole value of a list so far, which lasts as long as the process, or NULL if there is
-// no memory. `earlier` is the last result for this option, or NULL.
-static const char *options_join(const struct option_spec *option, const char *earlier,
-                                const char *text)
+// Values that can't point into the process's own arguments. They last as long as the process.
+static struct kept_text {
+    struct kept_text *next;
+    char text[];
+} *kept_texts;
+
+// Adds the concatenation of three strings to `kept_texts`. Returns it, or NULL if out of memory.
+static char *options_keep(const char *a, const char *b, const char *c)
 {
-    static struct joined_list {
-        struct joined_list *next;
-        char text[];
-    } *lists;
-    if (!earlier || !option->separator)
-        return text;
-    const size_t size = strlen(earlier) + strlen(option->separator) + strlen(text) + 1;
-    struct joined_list *list = malloc(sizeof(*list) + size);
-    if (!list)
+    const size_t size = strlen(a) + strlen(b) + strlen(c) + 1;
+    struct kept_text *kept = malloc(sizeof(*kept) + size);
+    if (!kept)
         return NULL;
-    snprintf(list->text, size, "%s%s%s", earlier, option->separator, text);
-    list->next = lists;
-    lists = list;
-    return list->text;
+    snprintf(kept->text, size, "%s%s%s", a, b, c);
+    kept->next = kept_texts;
+    kept_texts = kept;
+    return kept->text;
+}
+
+// Every local user can read a process's arguments, so this replaces *word with a private copy and
+// overwrites the original from `secret` on. Returns false if out of memory.
+static bool options_hide(char **word, char *secret)
+{
+    for (const struct kept_text *kept = kept_texts; kept; kept = kept->next)
+        if (kept->text == *word) // the same arguments are being parsed again
+            return true;
+    *word = options_keep(*word, "", "");
+    memset(secret, '*', strlen(secret));
+    return *word != NULL;
+}
+
+int options_read_secret(void *value, const char *path, struct error *err)
+{
+    enum { SECRET_FILE_LIMIT = 4096 };
+    auto_free char *text = NULL;
+    const int r = named_file_read(path, SECRET_FILE_LIMIT, &text, NULL, err);
+    if (r)
+        return r;
+    text[strcspn(text, "\r\n")] = 0;
+    if (!*text)
+        return error_set(err, EINVAL, "the first line of '%s' is empty", path);
+    const char **secret = value;
+    *secret = options_keep(text, "", "");
+    return *secret ? 0 : error_set(err, ENOMEM, "out of memory");
+}
+
+// Returns the value that getopt just found in *word, or NULL if out of memory. For a list, the
+// value is appended to `earlier`, the previous result for this option.
+static const char *options_take_value(const struct option_spec *option, char **word,
+                                      const char *earlier)
+{
+    if (option->is_secret) {
+        const ptrdiff_t offset = optarg - *word;
+        const size_t name = strchr(option->argument, '=') ? strcspn(optarg, "=") + 1 : 0;
+        return options_hide(word, optarg + strnlen(optarg, name)) ? *word + offset : NULL;
+    }
+    if (earlier && option->separator)
+        return options_keep(earlier, option->separator, optarg);
+    return optarg ?: "";
 }
 
 // Afterwards the arguments begin at argv[optind].
@@ -579,7 +621,7 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
         struct error err = {0};
         const ptrdiff_t row = option - command->options;
         given[row] = true;
-        texts[row] = options_join(option, texts[row], optarg ?: "");
+        texts[row] = options_take_value(option, &argv[optind - 1], texts[row]);
         if (!texts[row])
             return options_usage_error(command, "--%s: out of memory", option->name);
         if (options_set(values, option, texts[row], &err) != 0)
@@ -616,5 +658,10 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
     if (count > most)
         return options_usage_error(command, "unexpected argument '%s'", argv[optind + (int)most]);
     *arguments = argv + optind;
+    for (unsigned i = command->first_secret; i && i <= count; i++) {
+        char **word = *arguments + i - 1;
+        if (!options_hide(word, *word))
+            return options_usage_error(command, "out of memory");
+    }
     return OPTIONS_GO;
 }

@@ -63,6 +63,9 @@ struct option_spec {
     const char
         *separator; // the value is a list: repeated options count as one, joined by this text
     bool repeats;   // it can be given several times
+    // The parser overwrites the value in the process list, except for the NAME in NAME=VALUE. It's
+    // visible until then, so the command must also accept it from a file.
+    bool is_secret;
     enum option_scope scope;
     // An accepted option must have an effect. Each of these names another option of the command,
     // without the dashes. The parser enforces them, and the help mentions them.
@@ -156,6 +159,7 @@ struct subcommand {
     bool options_first;
     // The same from the second argument on, so options can be before and after the first one.
     bool takes_command;
+    unsigned first_secret; // arguments are secret from this one on, counting from 1; 0 for none
     // The order of the help; ends with {0}. Options that no group names come last. May be NULL.
     const struct option_group *groups;
     // If set, --help shows only these options and `examples`, and leaves the rest to --help-all.
@@ -196,6 +200,9 @@ int options_check_form(const struct subcommand *command, const bool *given, cons
 // Sets the value of one option. `text` must exist as long as `values`.
 int options_set(void *values, const struct option_spec *option, const char *text,
                 struct error *err);
+// A `call` function that points the `const char *` at `value` to the first line of the file `path`.
+// The text lasts as long as the process. Returns 0, or -errno if the file is unreadable or empty.
+int options_read_secret(void *value, const char *path, struct error *err);
 // Counts how many arguments the forms in command->arguments allow.
 void options_count_arguments(const struct subcommand *command, unsigned *least, unsigned *most);
 // Prints an error about the options as options_parse() does. Returns STATUS_USAGE.

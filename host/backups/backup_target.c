@@ -156,14 +156,10 @@ int backup_target_set_password(struct backup_target *target, const char *text, s
 
 static int target_read_password(struct backup_target *target, const char *path, struct error *err)
 {
-    auto_close int fd = named_file_open(path, err);
-    if (fd < 0)
-        return error_prefix(err, "reading the password");
     auto_free char *text = NULL;
     size_t length = 0;
-    int r = bounded_read(fd, BACKUP_ENVIRONMENT_SIZE, &text, &length);
-    if (r || !text)
-        return error_set_errno(err, -r, "reading the password from '%s'", path);
+    if (named_file_read(path, BACKUP_ENVIRONMENT_SIZE, &text, &length, err))
+        return error_prefix(err, "reading the password");
     return strlen(text) == length
                ? backup_target_set_password(target, text, err)
                : error_set(err, EINVAL, "the password in '%s' must be text in UTF-8", path);

@@ -65,6 +65,7 @@ static int api(const struct subcommand *command, void *values, struct error *err
 const struct subcommand command_api = {
     .name = "cluster api",
     .arguments = "[METHOD [PARAMETER=VALUE]...]",
+    .first_secret = 2, // some methods take tokens or passwords
     .summary = "Call a cluster API method, or list the methods",
     .details = "docs/reference/methods.md describes the methods. Objects and lists of objects are "
                "written as JSON. For a list of\n"

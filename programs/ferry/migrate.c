@@ -112,7 +112,9 @@ static const struct option_spec options[] = {
                 "by SSH: how the target's shell starts ferry, such as /opt/bin/ferry (ferry)",
                 .scope = OPTION_HERE),
     TEXT_OPTION("token", "TEXT", struct migrate_options, token,
-                "the token that `ferry receive` printed", .scope = OPTION_HERE),
+                "the token that `ferry receive` printed", .scope = OPTION_HERE, .is_secret = true),
+    MEMBER_CALL_OPTION("token-file", "FILE", options_read_secret, struct migrate_options, token,
+                       "Read the token from this file", .scope = OPTION_HERE, .excludes = "token"),
     TEXT_OPTION("tls-cert", "FILE", struct migrate_options, tls_certificate,
                 "for tls://: this host's certificate (PEM)", .scope = OPTION_HERE),
     TEXT_OPTION("tls-key", "FILE", struct migrate_options, tls_key, "the certificate's private key",
@@ -767,7 +769,7 @@ static int migrate_check_options(const struct subcommand *command, const struct 
     if (o->to && !ssh_target_is_meant(o->to))
         return options_check_form(command, given,
                                   "with an address: it needs a HOST that SSH reaches",
-                                  ANY_TARGET "token tls-cert tls-key tls-ca tls-name");
+                                  ANY_TARGET "token token-file tls-cert tls-key tls-ca tls-name");
     return options_check_form(command, given, "without a target at tcp:// or tls://",
                               ANY_TARGET
                               "to offline dry-run net disk vsock new-disks name ferry-path");

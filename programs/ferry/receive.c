@@ -53,7 +53,9 @@ static const struct option_spec options[] = {
     TEXT_OPTION("token", "TEXT|auto", struct receive_options, receiver.token,
                 "a secret that the source must give; it admits one machine. auto generates a token "
                 "and prints it",
-                .excludes = "insecure"),
+                .excludes = "insecure", .is_secret = true),
+    MEMBER_CALL_OPTION("token-file", "FILE", options_read_secret, struct receive_options,
+                       receiver.token, "Read the token from this file", .excludes = "token"),
     FLAG_OPTION("insecure", struct receive_options, receiver.insecure,
                 "listen without token or TLS: everyone who reaches the address can send a machine",
                 .excludes = "tls-cert"),
@@ -93,6 +95,8 @@ static int receive_check_options(const struct subcommand *command, const struct 
         return options_check_form(
             command, o->granted.common.given, "with --stdio",
             "stdio offline new-disks allow-images ram-margin sandbox runtime-dir");
+    if (receiver->token && receiver->insecure)
+        return options_usage_error(command, "--token-file has no effect with --insecure");
     if (receiver->allow_images && takes_no_disks)
         return options_usage_error(
             command, "--allow-images has no effect without new disks: add --new-disks DIR");

@@ -199,7 +199,8 @@ const struct option_spec command_line_options[] = {
     FLAG_OPTION("bootstrap", struct command_line, member.bootstrap,
                 "create a new cluster if DIR is empty", .heading = "Joining without a command"),
     TEXT_OPTION("join", "TOKEN@HOST:PORT", struct command_line, member.join,
-                "join a cluster if DIR is empty (`ferry cluster token` makes tokens)"),
+                "join a cluster if DIR is empty (`ferry cluster token` makes tokens)",
+                .is_secret = true),
     CALL_OPTION(
         "role", "ROLE", set_role,
         "member: keeps the store, and can vote. learner: keeps the store, and doesn't vote. "

@@ -98,7 +98,15 @@ garbage 7001
 garbage 7000
 check "garbage at its ports does nothing" on 1 cluster status
 
-check "a host joins by its token" on 2 cluster join "$token@$(member_address 1)"
+echo "$token" >"$work/token"
+kill -STOP "$(ferryd_pid 2)" # keeps the command waiting
+on 2 cluster join "$token@10.77.0.3:7001" >/dev/null 2>&1 &
+asking=$!
+is_hidden() { ps -eww -o args | grep -q "cluster join [*]" && ! ps -eww -o args | grep -qFf "$work/token"; }
+check "the token is hidden from the process list" await is_hidden
+kill -CONT "$(ferryd_pid 2)"
+wait $asking
+check "a host joins with a token from a file" on 2 cluster join --token-file "$work/token" "$(member_address 1)"
 check "and is alive at once" sees 2 h1 h2
 check "only once" refuses "a member of a cluster already" on 2 cluster join "$token@$(member_address 1)"
 check "the token is used up" refuses "token is wrong, used already, or expired" \

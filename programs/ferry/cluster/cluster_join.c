@@ -14,6 +14,7 @@
 struct join_options {
     struct common_options common;
     uint64_t timeout;
+    const char *token; // from --token-file
     struct etcd_location etcd;
 };
 
@@ -163,6 +164,8 @@ const struct subcommand cluster_init = {
 static const struct option_spec join_options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct join_options, timeout,
                    "how long to wait until the cluster knows this host (60s)"),
+    MEMBER_CALL_OPTION("token-file", "FILE", options_read_secret, struct join_options, token,
+                       "Read the token from this file, so that the argument is only HOST:PORT"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -172,6 +175,12 @@ static int join(const struct subcommand *command, void *values, struct error *er
 {
     const struct join_options *o = values;
     json_t *status = NULL;
+    if (o->token && (strchr(o->token, '@') || strchr(o->common.arguments[0], '@')))
+        return options_usage_error(
+            command, "with --token-file, put only the token in the file, and pass only HOST:PORT");
+    if (o->token)
+        json_object_set_new(o->common.params, "token",
+                            json_sprintf("%s@%s", o->token, o->common.arguments[0]));
     int r = daemon_call(&o->common, "cluster.join", json_incref(o->common.params), NULL, err);
     if (!r)
         r = await_here(o, &status, err);
@@ -183,6 +192,7 @@ static int join(const struct subcommand *command, void *values, struct error *er
 const struct subcommand cluster_join = {
     .name = "cluster join",
     .arguments = "TOKEN@HOST:PORT",
+    .first_secret = 1,
     .summary = "adds this host to a cluster",
     .details = "`ferry cluster token` on a host of the cluster prints the whole command. HOST:PORT "
                "is that host's\n"

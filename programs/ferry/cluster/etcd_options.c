@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/cleanup.h"
-#include "base/files/bounded_read.h"
 #include "base/files/named_file.h"
 #include "base/net/host_port.h"
 
@@ -20,12 +19,9 @@ static int etcd_options_read_text(json_t *location, const char *name, const char
     if (!path)
         return 0;
     auto_free char *text = NULL;
-    auto_close int fd = named_file_open(path, err);
-    if (fd < 0)
-        return fd;
-    int r = bounded_read(fd, FILE_MAX, &text, NULL);
+    const int r = named_file_read(path, FILE_MAX, &text, NULL, err);
     if (r)
-        return error_set_errno(err, -r, "'%s' can't be read", path);
+        return r;
     if (strcmp(name, "password") == 0)
         text[strcspn(text, "\r\n")] = 0;
     if (json_object_set_new(location, name, json_string(text)))

@@ -37,9 +37,9 @@ struct command_session {
     } outputs[2];
 };
 
-static int command_options_add(struct command_options *options, const char *text, struct error *err)
+int command_option_add_variable(void *options, const char *text, struct error *err)
 {
-    const char **list = options->environment;
+    const char **list = ((struct command_options *)options)->environment;
     const size_t length = strcspn(text, "=");
     size_t count = 0;
     while (list[count])
@@ -55,22 +55,6 @@ static int command_options_add(struct command_options *options, const char *text
     return 0;
 }
 
-// All users can read a process's arguments, and this process and its machine may run for months. So
-// the value is overwritten there.
-int command_option_add_variable(void *options, const char *text, struct error *err)
-{
-    struct command_options *o = options;
-    char *value = strchr(text, '=');
-    if (!value || o->variable_copy_count == COMMAND_VARIABLES_LIMIT)
-        return command_options_add(o, text, err);
-    char *copy = strdup(text);
-    if (!copy)
-        return error_set(err, ENOMEM, "out of memory");
-    o->variable_copies[o->variable_copy_count++] = copy;
-    memset(value + 1, '*', strlen(value + 1));
-    return command_options_add(o, copy, err);
-}
-
 static int command_option_add_file_variable(struct command_options *o, const char *line,
                                             struct error *err)
 {
@@ -79,7 +63,7 @@ static int command_option_add_file_variable(struct command_options *o, const cha
     while (place[later])
         later++;
     o->variable_file_asks[o->variable_file_count - 1] |= !strchr(line, '=');
-    int r = command_options_add(o, line, err);
+    int r = command_option_add_variable(o, line, err);
     const char *variable = place[later];
     if (r || !variable)
         return r;
@@ -133,8 +117,6 @@ int command_options_check(const struct command_options *options, struct error *e
 
 void command_options_free(struct command_options *options)
 {
-    while (options->variable_copy_count)
-        free(options->variable_copies[--options->variable_copy_count]);
     while (options->variable_file_count)
         free(options->variable_files[--options->variable_file_count]);
 }

@@ -17,8 +17,6 @@ struct command_options {
     ino_t variable_inodes[COMMAND_FILES_LIMIT];   // of the files that were read
     bool variable_file_asks[COMMAND_FILES_LIMIT]; // it has a name without a value
     unsigned variable_file_count;
-    char *variable_copies[COMMAND_VARIABLES_LIMIT]; // of the arguments of --env
-    unsigned variable_copy_count;
     unsigned variables_from_files; // they come first in `environment`, so that --env wins
     const char *user, *directory;
     const char *report, *image_digest; // for command_report.h; each may be NULL
@@ -48,7 +46,7 @@ struct command_options {
     MEMBER_CALL_OPTION("env", "NAME[=VALUE]", command_option_add_variable, type, member,           \
                        "an environment variable for the command; without a value, that of this "   \
                        "shell; can be repeated",                                                   \
-                       .letter = 'e'),                                                             \
+                       .letter = 'e', .is_secret = true),                                          \
         MEMBER_CALL_OPTION("env-file", "FILE", command_option_add_variables, type, member,         \
                            "the same for each line of this file"),                                 \
         TEXT_OPTION("workdir", "DIR", type, member.directory,                                      \

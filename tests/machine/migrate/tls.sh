@@ -146,4 +146,17 @@ for listen in 0.0.0.0 127.0.0.1; do
     says "without TLS a token is wanted" 2 "*tls://*--token*--insecure*" at a ferry receive --listen tcp://$listen:0
 done
 says "a token is for one machine" 2 "*one machine*" at a ferry receive --listen tcp://127.0.0.1:0 --keep --token auto
+
+# ---- tokens stay out of the process list ----
+is_listed() { ps -eww -o args | grep -qFf "$work/token"; }
+openssl rand -hex 16 >"$work/token"
+at a run hidden idle >/dev/null
+receive b --token="$(cat "$work/token")=padding"
+check "the receiver's token is hidden" not is_listed
+check "the source reads the token from a pipe" eval 'sed "s/$/=padding/" "$work/token" | at a ferry migrate hidden "$place" --token-file /dev/stdin'
+check "the machine that arrived doesn't show the token either" not is_listed
+receive a --token-file "$work/token"
+says "a receiver requires the token in its file" 1 "*token*" at b ferry migrate hidden "$place" --token wrong
+check "and accepts that token" at b ferry migrate hidden "$place" --token "$(cat "$work/token")"
+says "an empty token file is rejected" 2 "*--token-file*empty*" at a ferry receive --listen tcp://127.0.0.1:0 --token-file /dev/null
 finish
