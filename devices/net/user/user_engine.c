@@ -100,6 +100,7 @@ struct user_engine {
     const uint8_t *input;
     size_t input_length;
     struct user_frame input_frame;
+    int outgoing; // the socket for a SYN, until libslirp takes it; otherwise -1
 
     // The client that libslirp is accepting.
     int client;
@@ -190,24 +191,19 @@ static void user_engine_finish(struct user_engine *e, int fd)
         e->connections[fd].must_reset = true;
 }
 
-// libslirp connects only while it handles the guest's SYN, which therefore names the destination.
-static long user_engine_connect(struct user_engine *e, int fd)
+// libslirp connects only while it handles the guest's SYN, for which user_engine_admit() has
+// already obtained a socket. Returns that socket, which then belongs to libslirp.
+static int user_engine_hand_over(struct user_engine *e)
 {
-    struct user_call call = {.kind = USER_CALL_CONNECT, .ends = e->input_frame.ends};
-    if (!e->input || !user_engine_has_space(e, e->limit))
-        return -ECONNREFUSED;
-    auto_close int socket = user_engine_call(e, &call);
-    if (socket < 0)
-        return socket;
-    if (dup2(socket, fd) < 0)
-        return -errno;
+    const int fd = e->outgoing;
     struct user_connection *c = user_engine_open(e, fd, &e->input_frame.ends);
     c->syn = e->input_length <= USER_FRAME_SMALL ? malloc(sizeof(*c->syn)) : NULL;
     if (c->syn) {
         c->syn->length = e->input_length;
         memcpy(c->syn->bytes, e->input, e->input_length);
     }
-    return -EINPROGRESS;
+    e->outgoing = -1;
+    return fd;
 }
 
 static void user_engine_give_address(const struct user_engine *e, const long arguments[3])
@@ -222,12 +218,10 @@ static long user_engine_emulate(void *opaque, long number, const long arguments[
     struct user_engine *e = opaque;
     const int fd = (int)arguments[0], client = e->client;
     switch (number) {
-    case SYS_socket: { // a placeholder, until connect() replaces it
-        const int placeholder = dup(e->epoll);
-        return placeholder < 0 ? -errno : placeholder;
-    }
-    case SYS_connect:
-        return user_engine_connect(e, fd);
+    case SYS_socket: // a listener only needs a placeholder, which uses a spare descriptor
+        return e->outgoing >= 0 ? user_engine_hand_over(e) : dup(e->epoll);
+    case SYS_connect: // never ECONNREFUSED, after which libslirp 4.7 frees the SYN twice
+        return e->connections[fd].is_open ? -EINPROGRESS : -ENETUNREACH;
     case SYS_shutdown:
         if (arguments[1] != SHUT_WR)
             return user_engine_filter_shutdown(fd, (int)arguments[1]);
@@ -543,6 +537,28 @@ static bool user_engine_is_for_library(const struct user_frame *f, const uint8_t
     return f->protocol || (f->header && frame[f->header] == ROUTER_SOLICITATION);
 }
 
+// Obtains the socket for a SYN before libslirp sees it, because libslirp's error paths aren't safe.
+// Returns false after rejecting the connection.
+static bool user_engine_admit(struct user_engine *e, const uint8_t *frame, size_t length)
+{
+    uint8_t answer[USER_FRAME_SMALL];
+    const struct user_frame *f = &e->input_frame;
+    struct user_call call = {.kind = USER_CALL_CONNECT, .ends = f->ends};
+    struct user_connection *c = user_engine_find(e, f);
+    if (c && c->has_sent_fin && c->has_guest_fin) // the guest is reusing a closed connection's port
+        user_engine_drop(e, c);
+    if (c && c->is_open)
+        return true;
+    const int fd = user_engine_has_space(e, e->limit) ? user_engine_call(e, &call) : -ECONNREFUSED;
+    if (fd >= 0)
+        e->outgoing = fd;
+    else if (fd == -ECONNREFUSED)
+        user_engine_put(e, answer, user_frame_reset(frame, length, answer));
+    else
+        user_engine_put(e, answer, user_frame_write_error(&f->ends, -fd, frame, length, answer));
+    return fd >= 0;
+}
+
 static void user_engine_take_frame(struct user_engine *e, const uint8_t *frame, size_t length)
 {
     uint8_t answer[USER_FRAME_SMALL];
@@ -551,10 +567,13 @@ static void user_engine_take_frame(struct user_engine *e, const uint8_t *frame, 
         user_engine_put(e, answer, user_frame_answer_neighbour(frame, length, answer));
         return;
     }
+    if (e->input_frame.opens && !user_engine_admit(e, frame, length))
+        return;
     e->input = frame;
     e->input_length = length;
     library.slirp_input(e->slirp, frame, (int)length);
     e->input = NULL;
+    descriptor_close(&e->outgoing); // still open if libslirp discarded a malformed SYN
     user_engine_answer_neighbours(e);
     struct user_connection *c = user_engine_find(e, &e->input_frame);
     if (c)
@@ -805,6 +824,7 @@ int user_engine_run(const struct user_engine_options *options, struct error *err
     }
     e->calls = options->calls;
     e->epoll = polls[0];
+    e->outgoing = -1;
     e->limit = (unsigned)MIN(files.rlim_max, DESCRIPTORS) - SPARE_DESCRIPTORS;
     e->advertise_at_ms = INT64_MAX;
     user_stream_open(&e->relay, options->frames, NET_FRAME_LIMIT);

@@ -325,9 +325,8 @@ size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FR
                                   f.sequence + f.data_length + f.synchronizes, false, out);
 }
 
-// Writes "destination unreachable" for the errno `code`, about the guest's packet in `frame`.
-static size_t user_frame_write_error(const struct user_ends *ends, int code, const uint8_t *frame,
-                                     size_t length, uint8_t out[USER_FRAME_SMALL])
+size_t user_frame_write_error(const struct user_ends *ends, int code, const uint8_t *frame,
+                              size_t length, uint8_t out[USER_FRAME_SMALL])
 {
     const bool is_ipv4 = net_address_is_ipv4(ends->remote);
     const size_t size = ICMP_HEADER + MIN(length - ETH_HLEN, QUOTED);
@@ -338,6 +337,8 @@ static size_t user_frame_write_error(const struct user_ends *ends, int code, con
         icmp[1] = is_ipv4 ? 13 : 1;
     else if (code == ECONNREFUSED)
         icmp[1] = is_ipv4 ? 3 : 4;
+    else if (code == EHOSTUNREACH)
+        icmp[1] = is_ipv4 ? 1 : 3;
     memcpy(icmp + ICMP_HEADER, frame + ETH_HLEN, size - ICMP_HEADER);
     return user_frame_finish(out, icmp, size, 2);
 }

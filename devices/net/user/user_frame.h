@@ -82,6 +82,9 @@ size_t user_frame_write_probe(const struct user_ends *ends, uint32_t sequence,
                               uint32_t acknowledged, uint8_t out[USER_FRAME_SMALL]);
 // The reset that answers a TCP segment of the guest.
 size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_SMALL]);
+// The ICMP "destination unreachable" for the errno `code`, about the guest's packet in `frame`.
+size_t user_frame_write_error(const struct user_ends *ends, int code, const uint8_t *frame,
+                              size_t length, uint8_t out[USER_FRAME_SMALL]);
 // The ICMP message that a packet of the guest is prohibited, so that the guest doesn't wait.
 size_t user_frame_refuse(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_SMALL]);
 // The ICMP message that a datagram of the guest has failed with the errno `code`.

@@ -1,5 +1,6 @@
 """The cases of user_traffic.sh. Arguments: user_wire, and the names of cases to run instead of the usual ones."""
 
+import errno
 import fcntl
 import os
 import re
@@ -92,6 +93,9 @@ def pings_and_missing_routes():
         expect("pings are answered", [ping(guest, socket.AF_INET, socket.IPPROTO_ICMP, 8, PUBLIC),
                                       ping(guest, socket.AF_INET6, socket.IPPROTO_ICMPV6, 128, PEER6)], [b"hello"] * 2)
         expect("without a route on the host, IPv6 fails without a timeout", failure_of(guest.connect, "2001:db8::1", 7), OSError)
+        host.shell("ip route add unreachable 203.0.113.98")
+        with guest.bound(socket.SOCK_STREAM) as client:
+            expect("an unreachable host is reported as such", client.connect_ex(("203.0.113.98", 7)), errno.EHOSTUNREACH)
 
 
 def published_udp():
@@ -305,6 +309,49 @@ def limit_of_connections():
         expect("and there is space again later", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
 
 
+def limit_in_every_state():
+    def connecting():
+        client = guest.bound(socket.SOCK_STREAM)
+        client.setblocking(False)
+        client.connect_ex(("203.0.113.99", 7))  # never responds
+        return [client]
+
+    def established():
+        return [guest.connect(PUBLIC, 93), server.accept()[0]]
+
+    def closed_by(*sides, data=b""):
+        ends = established()
+        ends[0].sendall(data)
+        for side in sides:
+            ends[side].shutdown(socket.SHUT_WR)
+        return ends
+
+    def offered():
+        return [lan.connect(HOST4, 8080)]
+
+    buffers = host.shell("cat /proc/sys/net/ipv4/tcp_wmem")
+    host.shell("echo 4096 4096 4096 >/proc/sys/net/ipv4/tcp_wmem")
+    server = lan.listen(PUBLIC, 93)
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    with Guest(host, ["prlimit", "--nofile=132", *WIRE], "tcp=8080:80", mtu=1500) as guest:
+        guest.shell(f"ip route add blackhole {PEER4}")  # so that clients never receive a response
+        engine = guest.helpers()["ferry-slirp"]
+        idle = count_descriptors(engine)
+        login = guest.connect(PUBLIC, 7)
+        data = bytes(100000)  # the engine still holds some of this after both sides have closed
+        orphans = [closed_by(0, 1, data=data) for _ in range(4)]
+        kept = [state() for state in (offered, established, lambda: closed_by(0), lambda: closed_by(1)) for _ in range(10)]
+        expect("connections count in every state", eventually(lambda: count_descriptors(engine) == idle + 45))
+        kept += [connecting() for _ in range(55)]
+        eventually(lambda: count_descriptors(engine) == idle + 100)
+        expect("at the limit, every new connection is refused",
+               all(failure_of(guest.connect, PUBLIC, 7) == ConnectionRefusedError for _ in range(50)))
+        expect("existing connections keep working", talk(login), b"hello")
+        expect("closed connections deliver their data", all(served.makefile("rb").read() == data for _, served in orphans))
+        expect("and then free their slots", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
+    host.shell(f"echo {buffers.strip()} >/proc/sys/net/ipv4/tcp_wmem")
+
+
 def query(name, kind=1, flags=0x0100):
     return struct.pack("!6H", 1, flags, 1, 0, 0, 0) + bytes([len(name)]) + name + struct.pack("!BHH", 0, kind, 1)
 
@@ -394,7 +441,7 @@ def long_pause():
 
 
 USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
-         odd_addresses, transfers, limit_of_connections, names, confinement)
+         odd_addresses, transfers, limit_of_connections, limit_in_every_state, names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()
