@@ -19,6 +19,7 @@
 #include "base/control/descriptor_message.h"
 #include "base/library.h"
 #include "devices/net/net_backend.h"
+#include "devices/net/user/user_buffers.h"
 #include "devices/net/user/user_engine_filter.h"
 #include "devices/net/user/user_socket.h"
 #include "devices/net/user/user_stream.h"
@@ -37,8 +38,7 @@ static struct {
 } library;
 
 enum {
-    SPARE_DESCRIPTORS = 32,
-    DESCRIPTORS = USER_ENGINE_CONNECTIONS + SPARE_DESCRIPTORS,
+    DESCRIPTORS = USER_ENGINE_DESCRIPTORS,
     EVENTS = 32,
     ACCEPTS = 16,           // in one turn of the loop
     CONGESTED = 256 << 10,  // with a longer queue to the relay, the sockets must wait
@@ -54,14 +54,14 @@ enum {
 
 // What the engine knows about one of libslirp's descriptors.
 struct user_connection {
-    uint32_t turn;      // of the loop, in which libslirp has asked for `wanted`
-    uint8_t wanted;     // EPOLLIN and EPOLLOUT
-    uint8_t registered; // what epoll reports. It may be more, until such an event comes
-    uint8_t ready;      // what has happened in this turn
-    bool is_open;       // it is a socket from the relay
-    bool is_offered;    // a client's connection that the guest hasn't accepted yet
-    bool is_orphan;     // libslirp has closed its descriptor, and only `rest` is left
-    bool has_error;     // the socket has reported one, so the end of its data is no orderly end
+    uint32_t turn;       // of the loop, in which libslirp has asked for `wanted`
+    uint8_t wanted;      // EPOLLIN and EPOLLOUT
+    uint32_t registered; // what epoll reports. It may be more, until such an event comes
+    uint8_t ready;       // what has happened in this turn
+    bool is_open;        // it is a socket from the relay
+    bool is_offered;     // a client's connection that the guest hasn't accepted yet
+    bool is_orphan;      // libslirp has closed its descriptor, but the peer is still owed data
+    bool has_error;      // the socket has reported one, so the end of its data is no orderly end
     bool must_reset;
     bool is_cut_off; // the network has ended before the guest's FIN
     bool has_sent_fin, has_guest_fin;
@@ -87,11 +87,11 @@ struct user_engine {
     int calls, epoll;
     int drain[2]; // a socket pair for user_engine_take_rest()
     uint32_t turn;
-    unsigned count, limit; // of connections
-    int highest;           // of their descriptors
-    bool has_clients;      // they wait at the relay
-    bool has_reported_limit;
-    int64_t advertise_at_ms; // the next router advertisement
+    unsigned count, limit;      // of connections
+    int highest;                // of their descriptors
+    bool has_clients;           // they wait at the relay
+    unsigned reached, reported; // USER_LIMIT_* bits
+    int64_t advertise_at_ms;    // the next router advertisement
     int64_t probe_at_ms;
     int64_t library_time_ns;
     bool is_draining; // libslirp's time stands still, so that no timer closes a connection
@@ -139,13 +139,9 @@ static unsigned user_engine_limit_for_clients(const struct user_engine *e)
 
 static bool user_engine_has_space(struct user_engine *e, unsigned limit)
 {
-    const struct user_call call = {.kind = USER_CALL_AT_LIMIT};
-    if (e->count < limit)
-        return true;
-    if (!e->has_reported_limit)
-        send(e->calls, &call, sizeof(call), MSG_NOSIGNAL);
-    e->has_reported_limit = true;
-    return false;
+    if (e->count >= limit)
+        e->reached |= USER_LIMIT_CONNECTIONS;
+    return e->count < limit;
 }
 
 // With `resets`, closing the socket resets its connection, also if this process is killed.
@@ -162,6 +158,7 @@ static struct user_connection *user_engine_open(struct user_engine *e, int fd,
 {
     user_engine_set_linger(fd, true);
     e->connections[fd] = (struct user_connection){.is_open = true, .ends = *ends};
+    user_buffers_add(fd);
     e->count++;
     e->highest = MAX(e->highest, fd);
     return &e->connections[fd];
@@ -298,6 +295,8 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
     const bool answers_reset = f.resets && e->input && e->input_frame.resets;
     if (answers_reset || (c && !user_engine_note_segment(c, &f)))
         return (ssize_t)length;
+    if (c && !user_buffers_count((int)(c - e->connections), USER_RECEIVE, f.data_length))
+        e->reached |= USER_LIMIT_BUFFERS;
     if (answer.length && e->answer_count < NEIGHBOUR_ANSWERS)
         e->answers[e->answer_count++] = answer;
     else if (f.protocol == IPPROTO_UDP)
@@ -320,7 +319,7 @@ static void user_engine_answer_neighbours(struct user_engine *e)
 
 // ---- libslirp's descriptors ----
 
-static void user_engine_register(struct user_engine *e, int fd, uint8_t events)
+static void user_engine_register(struct user_engine *e, int fd, uint32_t events)
 {
     struct user_connection *c = &e->connections[fd];
     int operation = c->registered ? EPOLL_CTL_MOD : EPOLL_CTL_ADD;
@@ -359,10 +358,12 @@ static void user_engine_forget(struct user_engine *e, int fd)
     free(c->syn);
     byte_writer_free(&c->rest);
     *c = (struct user_connection){0};
+    user_buffers_remove(fd);
     e->count--;
 }
 
-// libslirp is about to close the descriptor. A copy stays until the guest's last bytes are written.
+// libslirp is about to close the descriptor. A copy stays until the peer has the guest's last
+// bytes, which would otherwise occupy the kernel without counting toward any limit.
 static void user_engine_unregister(int fd, void *opaque)
 {
     struct user_engine *e = opaque;
@@ -372,14 +373,19 @@ static void user_engine_unregister(int fd, void *opaque)
         return;
     if (c->is_offered && !(e->input && e->input_frame.resets)) // this ends the relay's flow
         user_engine_put(e, reset, user_frame_write_reset(&c->ends, 0, 0, false, reset));
-    const int copy = c->rest.length ? dup(fd) : -1;
+    int queued = 0;
+    if (c->is_shut_down && !c->must_reset)
+        ioctl(fd, SIOCOUTQ, &queued);
+    const int copy = c->rest.length || queued ? dup(fd) : -1;
     if (copy >= 0) {
         struct user_connection *orphan = user_engine_open(e, copy, &(struct user_ends){0});
         orphan->is_orphan = true;
         orphan->rest = c->rest;
         orphan->rest_written = c->rest_written;
         c->rest = (struct byte_writer){0};
-        user_engine_register(e, copy, EPOLLOUT);
+        user_engine_set_linger(copy, orphan->rest.length);
+        user_buffers_count(copy, USER_SEND, USER_BUFFER_MINIMUM); // charges the queued data
+        user_engine_register(e, copy, EPOLLIN | EPOLLOUT | EPOLLET);
     }
     user_engine_forget(e, fd);
 }
@@ -430,10 +436,25 @@ static void user_engine_write_rest(struct user_engine *e, int fd)
         c->must_reset = true;
     else if (!c->is_cut_off)
         user_engine_finish(e, fd);
-    if (c->is_orphan) {
-        user_engine_forget(e, fd);
-        close(fd);
-    }
+}
+
+// Returns whether the peer still has to take bytes of the guest. Otherwise closes the socket.
+static bool user_engine_deliver(struct user_engine *e, int fd)
+{
+    struct user_connection *c = &e->connections[fd];
+    union user_address peer;
+    int queued = 0;
+    if (c->rest.length)
+        user_engine_write_rest(e, fd);
+    // Nobody reads from an orphan, so incoming data must cause a reset, as it does after close().
+    if (!c->is_orphan || recv(fd, &(char){0}, 1, MSG_DONTWAIT | MSG_PEEK) <= 0)
+        ioctl(fd, SIOCOUTQ, &queued);
+    const bool is_connected = getpeername(fd, &peer.any, &(socklen_t){sizeof(peer)}) == 0;
+    if (is_connected && (c->rest.length || queued))
+        return true;
+    user_engine_forget(e, fd);
+    close(fd);
+    return false;
 }
 
 // Once both sides have sent their FIN, libslirp closes the socket, and drops the bytes that a slow
@@ -514,6 +535,8 @@ static void user_engine_take_event(struct user_engine *e, const struct epoll_eve
 static void user_engine_note_guest_segment(struct user_engine *e, struct user_connection *c,
                                            const struct user_frame *f)
 {
+    if (!user_buffers_count((int)(c - e->connections), USER_SEND, f->data_length))
+        e->reached |= USER_LIMIT_BUFFERS;
     c->is_silent = false;
     c->sent_acknowledged = f->acknowledged;
     if (f->finishes) {
@@ -672,6 +695,8 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
     for (int i = 0; i < count; i++) {
         if (events[i].data.fd == e->relay.fd) {
             has_frames = events[i].events & ~(uint32_t)EPOLLOUT;
+        } else if (e->connections[events[i].data.fd].is_orphan) {
+            user_engine_deliver(e, events[i].data.fd);
         } else {
             user_engine_take_event(e, &events[i]);
             has_sockets = true;
@@ -686,6 +711,10 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
     if (has_frames)
         user_engine_read_frames(e);
     user_engine_accept(e);
+    const struct user_call report = {.kind = USER_CALL_AT_LIMIT, .limits = e->reached};
+    if (e->reported != e->reached)
+        send(e->calls, &report, sizeof(report), MSG_NOSIGNAL);
+    e->reported = e->reached;
     const int64_t now_ms = user_engine_now_ms();
     // While there are connections, libslirp's own timer wakes the engine.
     if (e->count && now_ms >= e->probe_at_ms && user_stream_queued(&e->relay) <= CONGESTED) {
@@ -698,24 +727,6 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
 }
 
 // ---- the end ----
-
-// Returns whether the peer still has to take bytes of the guest. Otherwise closes the socket.
-static bool user_engine_deliver(struct user_engine *e, int fd)
-{
-    struct user_connection *c = &e->connections[fd];
-    union user_address peer;
-    int queued = 0;
-    if (c->rest.length)
-        user_engine_write_rest(e, fd);
-    if (!c->is_open)
-        return false;
-    const bool is_connected = getpeername(fd, &peer.any, &(socklen_t){sizeof(peer)}) == 0;
-    if (is_connected && (c->rest.length || (ioctl(fd, SIOCOUTQ, &queued) == 0 && queued)))
-        return true;
-    user_engine_forget(e, fd);
-    close(fd);
-    return false;
-}
 
 // The guest has seen its bytes acknowledged, so the peers get them before the FIN or the reset.
 // `idle` is an epoll set without events.
@@ -825,7 +836,7 @@ int user_engine_run(const struct user_engine_options *options, struct error *err
     e->calls = options->calls;
     e->epoll = polls[0];
     e->outgoing = -1;
-    e->limit = (unsigned)MIN(files.rlim_max, DESCRIPTORS) - SPARE_DESCRIPTORS;
+    e->limit = (unsigned)MIN(files.rlim_max, DESCRIPTORS) - (DESCRIPTORS - USER_ENGINE_CONNECTIONS);
     e->advertise_at_ms = INT64_MAX;
     user_stream_open(&e->relay, options->frames, NET_FRAME_LIMIT);
     e->slirp = user_engine_create_library(e, options->search);

@@ -10,7 +10,8 @@
 #include "devices/net/user/user_frame.h"
 
 enum {
-    USER_ENGINE_CONNECTIONS = 4096,     // at the same time
+    USER_ENGINE_CONNECTIONS = 4096, // at the same time
+    USER_ENGINE_DESCRIPTORS = USER_ENGINE_CONNECTIONS + 32,
     USER_ENGINE_DELIVERY_SECONDS = 120, // at the end, for peers to take the guest's last bytes
     USER_ENGINE_SEARCH_SIZE = 256,
     // A message of this size among the relay's frames says that a client waits at a published port.
@@ -22,8 +23,9 @@ struct user_call {
     enum user_call_kind {
         USER_CALL_CONNECT = 1, // to `ends.remote`; the answer has the socket
         USER_CALL_ACCEPT,      // the answer has a client's socket and `ends`
-        USER_CALL_AT_LIMIT,    // the engine has no space for further connections; has no answer
+        USER_CALL_AT_LIMIT,    // logs the `limits` that the guest reached; has no answer
     } kind;
+    enum { USER_LIMIT_CONNECTIONS = 1, USER_LIMIT_BUFFERS = 2 } limits;
     int error; // the errno of an answer without a socket
     struct user_ends ends;
 };

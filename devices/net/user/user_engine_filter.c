@@ -5,6 +5,7 @@
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <linux/sockios.h>
+#include <netinet/tcp.h>
 #include <signal.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -39,9 +40,10 @@ static void *emulator_opaque;
 #define ALLOW_VALUE(call, argument, value)                                                         \
     ONLY_IF(SYS_##call, 4), LOAD(args[argument]), ONLY_IF(value, 1), RETURN(SECCOMP_RET_ALLOW),    \
         REFUSE
-#define ALLOW_OPTION(call, option, otherwise)                                                      \
-    ONLY_IF(SYS_##call, 6), LOAD(args[1]), ONLY_IF(SOL_SOCKET, 3), LOAD(args[2]),                  \
-        ONLY_IF(option, 1), RETURN(SECCOMP_RET_ALLOW), RETURN(SECCOMP_RET_ERRNO | (otherwise))
+#define ALLOW_OPTION(level, option)                                                                \
+    BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_getsockopt, 1, 0), ONLY_IF(SYS_setsockopt, 6),         \
+        LOAD(args[1]), ONLY_IF(level, 3), LOAD(args[2]), ONLY_IF(option, 1),                       \
+        RETURN(SECCOMP_RET_ALLOW), LOAD(nr)
 
 // In a third argument, which shutdown() ignores. It is no secret: the call is harmless.
 enum { FROM_EMULATOR = 0x73687574 };
@@ -54,7 +56,7 @@ static const struct sock_filter filter[] = {
     RETURN(SECCOMP_RET_KILL_PROCESS),
     LOAD(nr),
     ALLOW_FLAGS(sendto, 3, MSG_DONTWAIT | MSG_NOSIGNAL),
-    ALLOW_FLAGS(recvfrom, 3, MSG_DONTWAIT),
+    ALLOW_FLAGS(recvfrom, 3, MSG_DONTWAIT | MSG_PEEK),
     ALLOW_FLAGS(recvmsg, 2, MSG_CMSG_CLOEXEC),
     ALLOW(epoll_wait),
     ALLOW(epoll_ctl),
@@ -64,8 +66,15 @@ static const struct sock_filter filter[] = {
     ALLOW(dup2),
     ALLOW(getpeername),
     ALLOW_VALUE(ioctl, 1, SIOCOUTQ),
-    ALLOW_OPTION(getsockopt, SO_ERROR, EPERM),
-    ALLOW_OPTION(setsockopt, SO_LINGER, 0),
+    ALLOW_OPTION(SOL_SOCKET, SO_ERROR),
+    ALLOW_OPTION(SOL_SOCKET, SO_LINGER),
+    ALLOW_OPTION(SOL_SOCKET, SO_SNDBUF),
+    ALLOW_OPTION(SOL_SOCKET, SO_RCVBUF),
+    ALLOW_OPTION(SOL_SOCKET, SO_RCVLOWAT),
+    ALLOW_OPTION(SOL_SOCKET, SO_BUF_LOCK),
+    ALLOW_OPTION(SOL_SOCKET, SO_MEMINFO),
+    ALLOW_OPTION(SOL_TCP, TCP_INFO),
+    IGNORE(setsockopt),
     ALLOW_FLAGS(mmap, 2, PROT_READ | PROT_WRITE),
     ALLOW_FLAGS(mremap, 3, MREMAP_MAYMOVE), // or realloc() would touch each page of a new buffer
     ALLOW(munmap),

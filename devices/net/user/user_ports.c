@@ -38,6 +38,9 @@ void user_ports_publish(struct user_ports *p, int fd, uint16_t guest_port)
 {
     struct epoll_event event = {.events = EPOLLIN,
                                 .data.u64 = (uint64_t)guest_port << 32 | (uint32_t)fd};
+    // Clients inherit a small buffer for their time in the backlog. A lock would cap their window.
+    setsockopt(fd, SOL_SOCKET, SO_RCVBUF, &(int){USER_BUFFER_MINIMUM / 2}, sizeof(int));
+    setsockopt(fd, SOL_SOCKET, SO_BUF_LOCK, &(int){0}, sizeof(int));
     int *listeners = reallocarray(p->listeners, p->listener_count + 1, sizeof(int));
     if (listeners)
         p->listeners = listeners;

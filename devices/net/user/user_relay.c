@@ -335,14 +335,18 @@ static int user_relay_connect(struct user_relay *r, const struct user_ends *ends
     return user_dns_is_server(ends) ? user_dns_connect(r) : user_socket_connect(&to, IPPROTO_TCP);
 }
 
-static void user_relay_report_limit(struct user_relay *r)
+static void user_relay_report_limits(struct user_relay *r, unsigned limits)
 {
-    if (!r->has_reported_limit)
+    if (limits & ~r->reported_limits & USER_LIMIT_CONNECTIONS)
         user_relay_tell_helper(
             r, USER_REQUEST_REPORT,
             "the guest has reached the limit of TCP connections for --net user, "
             "so new ones are refused or must wait; a named network has no limit");
-    r->has_reported_limit = true;
+    if (limits & ~r->reported_limits & USER_LIMIT_BUFFERS)
+        user_relay_tell_helper(r, USER_REQUEST_REPORT,
+                               "the guest reached the socket buffer limit for --net user, so its "
+                               "connections may slow down; use a named network to avoid this");
+    r->reported_limits |= limits;
 }
 
 static void user_relay_take_call(struct user_relay *r)
@@ -353,10 +357,9 @@ static void user_relay_take_call(struct user_relay *r)
         r->engine.is_broken |= n >= 0 || errno != EAGAIN;
         return;
     }
-    if (call.kind == USER_CALL_AT_LIMIT) {
-        user_relay_report_limit(r);
+    user_relay_report_limits(r, call.limits);
+    if (call.kind == USER_CALL_AT_LIMIT)
         return;
-    }
     auto_close int fd = call.kind == USER_CALL_ACCEPT ? user_ports_accept(r, &call.ends)
                                                       : user_relay_connect(r, &call.ends);
     call.error = fd < 0 ? -fd : 0;

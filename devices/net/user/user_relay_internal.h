@@ -20,9 +20,10 @@ struct user_relay {
     struct user_stream machine, engine;
     int calls;  // the socket for the engine's struct user_call, or -1
     int unread; // the socket of USER_REQUEST_UNREAD, or -1
-    bool has_refused, has_reported_limit;
-    bool has_former_hosts; // now or earlier; else all flows are its own
-    bool is_away;          // the machine has migrated away, and hasn't completed a return
+    bool has_refused;
+    unsigned reported_limits; // USER_LIMIT_* bits
+    bool has_former_hosts;    // now or earlier; else all flows are its own
+    bool is_away;             // the machine has migrated away, and hasn't completed a return
     struct user_guest guest;
     struct user_flows flows;
     struct host_addresses host;

@@ -36,6 +36,7 @@ void user_socket_prepare_tcp(int fd)
     const int on = 1, idle_seconds = 120;
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on)); // the guest has its own algorithm
     setsockopt(fd, SOL_SOCKET, SO_OOBINLINE, &on, sizeof(on));
+    setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){USER_BUFFER_NORMAL}, sizeof(int));
     // The guest's own probes end at the engine. These find dead peers, and keep NAT mappings open.
     setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof(on));
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_seconds, sizeof(idle_seconds));

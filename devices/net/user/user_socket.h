@@ -6,6 +6,8 @@
 
 #include "base/net/net_reach.h"
 
+enum { USER_BUFFER_MINIMUM = 32 << 10, USER_BUFFER_NORMAL = 128 << 10 }; // in bytes
+
 union user_address {
     struct sockaddr any;
     struct sockaddr_in ipv4;

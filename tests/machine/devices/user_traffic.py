@@ -352,6 +352,44 @@ def limit_in_every_state():
     host.shell(f"echo {buffers.strip()} >/proc/sys/net/ipv4/tcp_wmem")
 
 
+def socket_memory(field, selection):
+    """One field of `ss -m` for each selected socket on the host, in bytes."""
+    return [int(value) for value in re.findall(rf"[(,]{field}(\d+)", host.shell(f"ss -mnH {selection}"))]
+
+
+def socket_buffers():
+    server = lan.listen(PUBLIC, 93)
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    with Guest(host, WIRE, "tcp=8080:80", mtu=1500) as guest:
+        engine = guest.helpers()["ferry-slirp"]
+        idle = count_descriptors(engine)
+        with guest.connect(PUBLIC, 93) as client, server.accept()[0] as served:
+            data = os.urandom(20000)  # more than the peer's buffer holds
+            served.shutdown(socket.SHUT_WR)
+            client.recv(1)
+            client.sendall(data)
+            client.shutdown(socket.SHUT_WR)
+            eventually(lambda: not count_unacknowledged(client))
+            with guest.connect(PUBLIC, 7) as later:
+                talk(later)
+                expect("a closed connection counts until its data is delivered", count_descriptors(engine), idle + 2)
+            expect("and then closes cleanly", served.makefile("rb").read() == data)
+            expect("and no longer counts", eventually(lambda: count_descriptors(engine) == idle))
+        with lan.listen(PUBLIC, 94) as fast, guest.connect(PUBLIC, 94) as client, fast.accept()[0] as served:
+            sender = in_background(client.sendall, bytes(4 << 20))
+            served.makefile("rb").read(4 << 20)
+            sender.join()
+            fill(client)
+            unsent = re.findall(r"notsent:(\d+)", host.shell("ss -tinH dport = :94"))
+            expect("the host holds little for a peer that stops reading", sum(map(int, unsent)) < 256 << 10)
+            client.setsockopt(*ABORT)
+        expect("clients in a backlog have small buffers", set(socket_memory("rb", "-tl sport = :8080")), {32 << 10})
+        for port in range(10000, 10300):
+            with guest.udp(port=port) as one:
+                ask(one, (PUBLIC, 7))
+        expect("only 256 UDP flows have large buffers", sum(size > 32 << 10 for size in socket_memory("rb", "-u dport = :7")) <= 256)
+
+
 def query(name, kind=1, flags=0x0100):
     return struct.pack("!6H", 1, flags, 1, 0, 0, 0) + bytes([len(name)]) + name + struct.pack("!BHH", 0, kind, 1)
 
@@ -441,7 +479,7 @@ def long_pause():
 
 
 USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
-         odd_addresses, transfers, limit_of_connections, limit_in_every_state, names, confinement)
+         odd_addresses, transfers, limit_of_connections, limit_in_every_state, socket_buffers, names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()
