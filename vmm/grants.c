@@ -375,14 +375,6 @@ static int apply_disk(const struct grants *grants, const struct offered_disk *of
     return r ? r : grants_apply_format(grants, granted, offered->is_qcow2, disk, err);
 }
 
-// Only an option lets a guest reach this host.
-static bool reaches_the_usual(const struct net_config *net)
-{
-    struct net_reach reach;
-    struct error err;
-    return net_reach_parse(&reach, net->allow, &err) == 0 && net_reach_is_usual(&reach);
-}
-
 // Returns the "user" network for a card without an option: the recorded one, or one without ports.
 // Returns NULL if the machine would silently lose a port or a rule.
 static const struct net_config *grants_choose_user_net(const struct offered_card *offered,
@@ -393,7 +385,7 @@ static const struct net_config *grants_choose_user_net(const struct offered_card
     const char *allow = offered->allow.unchecked;
     if (allow && *allow && !port_forwards_cover(allow, net->allow)) // the record allows more
         return NULL;
-    return reaches_the_usual(net) &&
+    return net_reach_is_usual(net->allow) && // only an option lets a guest reach this host
                    port_forwards_cover(net->forwards, offered->forwards.unchecked) &&
                    port_forwards_cover(net->allow, offered->allow.unchecked)
                ? net

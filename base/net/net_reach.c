@@ -30,6 +30,7 @@ static const struct {
     {V4(169, 254, 0, 0, 16), SPECIAL},
     {V4(168, 63, 129, 16, 32), SPECIAL},   // Azure's
     {V4(100, 100, 100, 200, 32), SPECIAL}, // Alibaba's
+    {V4(100, 96, 0, 96, 32), SPECIAL},     // Volcengine's
     {V4(192, 0, 0, 0, 24), SPECIAL},       // Oracle's
     {V4(10, 0, 0, 0, 8), PRIVATE},
     {V4(100, 64, 0, 0, 10), PRIVATE},
@@ -41,15 +42,18 @@ static const struct {
     {{{0x00, 0x64, 0xff, 0x9b, 0x00, 0x01}, 48}, SPECIAL},
     {{{0}, 8}, NEVER}, // loopback, and IPv4 addresses in other forms
     {{{0xff}, 8}, NEVER},
-    {{{0xfe, 0x80}, 9}, SPECIAL},              // link-local and site-local
-    {{{0xfd, 0x00, 0x0e, 0xc2}, 32}, SPECIAL}, // Amazon's
-    {{{0xfd, 0x20, 0x00, 0xce}, 32}, SPECIAL}, // Google's
+    {{{0xfe, 0x80}, 9}, SPECIAL},                                  // link-local and site-local
+    {{{0xfd, 0x00, 0x0e, 0xc2}, 32}, SPECIAL},                     // Amazon's
+    {{{0xfd, 0x20, 0x00, 0xce}, 32}, SPECIAL},                     // Google's
+    {{{0xfd, 0x00, 0xa9, 0xfe, 0xa9, 0xfe}, 48}, SPECIAL},         // Akamai's
+    {{{0xfd, 0x00, 0x00, 0x42, [15] = 0x42}, 128}, SPECIAL},       // Scaleway's
+    {{{0xfd, 0x00, 0x00, 0xc1, [12] = 0xa9, 0xfe}, 112}, SPECIAL}, // Oracle's
+    {{{0xfd, 0x00, 0x01, 0x00, [12] = 1, 0, 2, 0}, 128}, SPECIAL}, // Alibaba's
     {{{0xfc}, 7}, PRIVATE},
     {{{0x20, 0x02}, 16}, SPECIAL}, // 6to4, with an IPv4 address in it
+    {{{0x20, 0x01}, 32}, SPECIAL}, // Teredo, likewise
     {{{0}, 0}, INTERNET},
 };
-
-const struct net_reach net_reach_default = {.internet = true, .private = true};
 
 void net_address_map(const uint8_t ipv4[4], uint8_t address[NET_ADDRESS_SIZE])
 {
@@ -60,6 +64,12 @@ void net_address_map(const uint8_t ipv4[4], uint8_t address[NET_ADDRESS_SIZE])
 bool net_address_is_ipv4(const uint8_t address[NET_ADDRESS_SIZE])
 {
     return memcmp(address, mapped_prefix, sizeof(mapped_prefix)) == 0;
+}
+
+const char *net_address_format(const uint8_t address[NET_ADDRESS_SIZE], char *text)
+{
+    return net_address_is_ipv4(address) ? inet_ntop(AF_INET, address + 12, text, INET_ADDRSTRLEN)
+                                        : inet_ntop(AF_INET6, address, text, INET6_ADDRSTRLEN);
 }
 
 static bool net_reach_is_in(const uint8_t *address, const struct net_range *range)
@@ -124,14 +134,17 @@ static bool net_reach_overlap(const struct net_range *a, const struct net_range 
     return a->bits < b->bits ? net_reach_is_in(b->address, a) : net_reach_is_in(a->address, b);
 }
 
-bool net_reach_is_usual(const struct net_reach *reach)
+bool net_reach_is_usual(const char *list)
 {
-    for (unsigned i = 0; i < reach->range_count; i++)
+    struct net_reach reach;
+    if (net_reach_parse(&reach, list, NULL) != 0)
+        return false;
+    for (unsigned i = 0; i < reach.range_count; i++)
         for (unsigned k = 0; k < sizeof(kinds) / sizeof(kinds[0]); k++)
             if ((kinds[k].kind == SPECIAL || kinds[k].kind == TRANSLATED) &&
-                net_reach_overlap(&reach->ranges[i], &kinds[k].range))
+                net_reach_overlap(&reach.ranges[i], &kinds[k].range))
                 return false;
-    return !reach->host;
+    return !reach.host;
 }
 
 static int add_range(struct net_reach *reach, const char *entry, struct error *err)
@@ -147,10 +160,10 @@ static int add_range(struct net_reach *reach, const char *entry, struct error *e
         *slash++ = 0;
     uint8_t ipv4[4];
     unsigned size = 0;
-    if (strlen(entry) < sizeof(text) && inet_pton(AF_INET, text, ipv4) == 1) {
+    if (inet_pton(AF_INET, text, ipv4) == 1) {
         size = 32;
         net_address_map(ipv4, range.address);
-    } else if (strlen(entry) < sizeof(text) && inet_pton(AF_INET6, text, range.address) == 1 &&
+    } else if (inet_pton(AF_INET6, text, range.address) == 1 &&
                !net_address_is_ipv4(range.address)) {
         size = 128;
     }
@@ -164,32 +177,50 @@ static int add_range(struct net_reach *reach, const char *entry, struct error *e
     return 0;
 }
 
-int net_reach_add(struct net_reach *reach, const char *entry, struct error *err)
-{
-    if (strcmp(entry, "internet") == 0)
-        reach->internet = true;
-    else if (strcmp(entry, "private") == 0)
-        reach->private = true;
-    else if (strcmp(entry, "host") == 0)
-        reach->host = true;
-    else if (strcmp(entry, "none") != 0)
-        return add_range(reach, entry, err);
-    return 0;
-}
-
 int net_reach_parse(struct net_reach *reach, const char *list, struct error *err)
 {
-    *reach = list && *list ? (struct net_reach){0} : net_reach_default;
+    *reach = list && *list ? (struct net_reach){0}
+                           : (struct net_reach){.internet = true, .private = true};
     while (list && *list) {
         char entry[NET_REACH_TEXT];
         size_t length = strcspn(list, ",");
         snprintf(entry, sizeof(entry), "%.*s", (int)length, list);
         if (length >= sizeof(entry))
             return error_set(err, EINVAL, "'%s...' is not a network", entry);
-        int r = net_reach_add(reach, entry, err);
+        int r = 0;
+        if (strcmp(entry, "internet") == 0)
+            reach->internet = true;
+        else if (strcmp(entry, "private") == 0)
+            reach->private = true;
+        else if (strcmp(entry, "host") == 0)
+            reach->host = true;
+        else if (strcmp(entry, "none") != 0)
+            r = add_range(reach, entry, err);
         if (r)
             return r;
         list += length + (list[length] == ',');
     }
     return 0;
+}
+
+bool net_reach_allows_port(const struct net_reach *reach, const json_t *closed,
+                           const uint8_t address[NET_ADDRESS_SIZE], const char *protocol,
+                           uint16_t port)
+{
+    uint8_t inner[NET_ADDRESS_SIZE];
+    char text[INET6_ADDRSTRLEN];
+    if (net_address_translate(address, inner))
+        address = inner;
+    for (unsigned i = 0; i < reach->range_count; i++)
+        if (reach->ranges[i].bits == 128 && net_reach_is_in(address, &reach->ranges[i]))
+            return true;
+    json_t *entries = closed ? json_object_get(closed, net_address_format(address, text)) : NULL;
+    for (void *at = json_object_iter(entries); at; at = json_object_iter_next(entries, at)) {
+        const char *key = json_object_iter_key(at);
+        uint16_t first, last;
+        if (strncmp(key, protocol, strlen(protocol)) == 0 &&
+            sscanf(key, NET_CLOSED_RANGE, &first, &last) == 2 && port >= first && port <= last)
+            return false;
+    }
+    return true;
 }

@@ -31,3 +31,9 @@ bool resolve_host(const char *host, const char *port, enum resolve_flags flags,
     freeaddrinfo(list);
     return found->count > 0;
 }
+
+bool resolve_format(const struct sockaddr *address, char out[INET6_ADDRSTRLEN])
+{
+    return address && getnameinfo(address, sizeof(struct sockaddr_in6), out, INET6_ADDRSTRLEN, NULL,
+                                  0, NI_NUMERICHOST) == 0;
+}

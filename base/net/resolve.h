@@ -32,3 +32,5 @@ struct resolved {
 // while it waits for a DNS server, so event loops use uv_getaddrinfo() instead.
 bool resolve_host(const char *host, const char *port, enum resolve_flags flags,
                   struct resolved *found);
+// Writes an address in numeric form. Returns false if it's NULL or isn't an IP address.
+bool resolve_format(const struct sockaddr *address, char out[INET6_ADDRSTRLEN]);

@@ -1,5 +1,6 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/agent_slot.h"
+#include "cluster/agent/closed_ports.h"
 #include "cluster/agent/host_report.h"
 #include "cluster/agent/hung_starts.h"
 #include "cluster/agent/lease_targets.h"
@@ -749,6 +750,7 @@ static bool agent_poll(struct agent_driver *driver)
         return true;
     learn(driver);
     lease_targets_publish_first(driver, &self);
+    closed_ports_update(driver);
     if (network_driver_apply(&driver->networks, &driver->view, driver->options->about.address))
         driver->facts_at = 0;
     host_report_prepare(driver);

@@ -37,7 +37,8 @@ struct agent_driver {
     struct shared_view *shared;
     struct record_client records;
     struct settings_record settings;
-    char clusters[PATH_MAX]; // directory with a subdirectory per other cluster (other_cluster.h)
+    char clusters[PATH_MAX];  // directory with a subdirectory per other cluster (other_cluster.h)
+    const char *listeners[4]; // --listen-peer, then each --listen-client; NULL if unused
     struct local_machines local;
     struct agent_counters counters;
 
@@ -56,6 +57,8 @@ struct agent_driver {
     struct host_storage storage;
     struct named_machines named;
     struct network_driver networks;
+    uint32_t addresses_sum; // of all hosts, when the closed ports were last updated
+    uint64_t ports_due_at;
     struct restore_report restore;
     char trouble[RECORD_TEXT_SIZE]; // the last error that was logged
 };

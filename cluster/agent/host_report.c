@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "base/files/free_space.h"
 #include "base/text/hex.h"
+#include "cluster/agent/closed_ports.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/other_cluster.h"
 
@@ -109,6 +110,7 @@ void host_report_prepare(struct agent_driver *driver)
         json_object_set(with_pools, "clusters", clusters);
     json_auto_t *whole = host_networks_add(with_pools);
     network_driver_add_facts(&driver->networks, whole);
+    closed_ports_add_facts(driver, whole);
     char *facts = json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
     if (facts) {
         free(driver->options->about.facts);

@@ -8,8 +8,10 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/data_dir.h"
 #include "base/files/directory_names.h"
 #include "base/files/replace_file.h"
+#include "base/net/net_reach.h"
 #include "cluster/store/wal/wal_names.h"
 
 int host_file_write(const char *directory, const char *name, const char *text, struct error *err)
@@ -110,6 +112,9 @@ int host_left_clear(const char *directory, struct error *err)
 {
     if (!host_file_exists(directory, HOST_LEFT_FILE))
         return 0;
+    char path[PATH_MAX];
+    if (data_dir_path(NET_CLOSED_PORTS_FILE, path, NULL) == 0)
+        unlink(path);
     int r = host_directory_remove_files(directory, ".", host_file_is_state, err);
     if (!r)
         r = host_directory_remove_files(directory, "tls", host_file_is_credential, err);

@@ -58,11 +58,10 @@ static void path_policy_visit_reach(struct visitor *visitor, const char *list)
     for (const char *at = list; at && *at;) {
         const size_t length = strcspn(at, ",");
         auto_free char *entry = strndup(at, length);
-        struct net_reach reach = {0};
         at += length + (at[length] == ',');
         if (!entry)
             visitor->result = -ENOMEM;
-        else if (net_reach_add(&reach, entry, &(struct error){0}) || !net_reach_is_usual(&reach))
+        else if (!net_reach_is_usual(entry))
             path_policy_visit_one(visitor, &entry, USE_REACH);
     }
 }

@@ -10,6 +10,7 @@
 
 #include "base/cleanup.h"
 #include "base/control/local_socket.h"
+#include "base/net/resolve.h"
 #include "base/retry.h"
 #include "base/text/text_list.h"
 #include "devices/net/net_tap.h"
@@ -89,14 +90,9 @@ static int trial_bind_other_addresses(const struct machine_trial *trial, struct 
     if (getifaddrs(&list) != 0)
         return error_set_errno(err, errno, "listing the addresses of this host");
     for (const struct ifaddrs *at = list; at && !r; at = at->ifa_next) {
-        const void *address = at->ifa_addr;
-        if (!address || at->ifa_addr->sa_family != family)
+        if (!resolve_format(at->ifa_addr, text) || at->ifa_addr->sa_family != family)
             continue;
-        if (family == AF_INET)
-            inet_ntop(family, &((const struct sockaddr_in *)address)->sin_addr, text, sizeof(text));
-        else
-            inet_ntop(family, &((const struct sockaddr_in6 *)address)->sin6_addr, text,
-                      sizeof(text));
+        text[strcspn(text, "%")] = 0; // the scope of a link-local address
         const struct trial_port one = {text, port.number, port.is_tcp, port.interface};
         if (trial_find_holding(trial, one) == PORT_NOT_HELD)
             r = trial_bind(one, err);

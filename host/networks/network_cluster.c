@@ -3,7 +3,6 @@
 #include <ctype.h>
 #include <ifaddrs.h>
 #include <net/ethernet.h>
-#include <netdb.h>
 #include <netpacket/packet.h>
 #include <string.h>
 
@@ -35,12 +34,6 @@ unsigned network_tunnel_overhead(bool is_encrypted)
     return is_encrypted ? WIREGUARD_OVERHEAD + VXLAN_OVERHEAD_IPV6 : VXLAN_OVERHEAD_IPV4;
 }
 
-static bool underlay_format(const struct sockaddr *address, char out[INET6_ADDRSTRLEN])
-{
-    return address && getnameinfo(address, sizeof(struct sockaddr_in6), out, INET6_ADDRSTRLEN, NULL,
-                                  0, NI_NUMERICHOST) == 0;
-}
-
 int network_find_underlay(const char *address, struct network_underlay *underlay, struct error *err)
 {
     struct host_port parsed;
@@ -56,7 +49,7 @@ int network_find_underlay(const char *address, struct network_underlay *underlay
     unsigned ipv4 = 0;
     while (ipv4 < found.count && found.addresses[ipv4].any.sa_family != AF_INET)
         ipv4++;
-    underlay_format(&found.addresses[ipv4 < found.count ? ipv4 : 0].any, underlay->address);
+    resolve_format(&found.addresses[ipv4 < found.count ? ipv4 : 0].any, underlay->address);
     // Debian's /etc/hosts gives the host's own name such an address.
     if (subnet_parse_address(underlay->address) >> 24 == IN_LOOPBACKNET &&
         !subnet_parse_address(host) && strcmp(host, "localhost") != 0)
@@ -68,7 +61,7 @@ int network_find_underlay(const char *address, struct network_underlay *underlay
     if (getifaddrs(&all) != 0)
         return error_set_errno(err, errno, "reading the addresses of this host");
     for (const struct ifaddrs *one = all; one; one = one->ifa_next)
-        if (underlay_format(one->ifa_addr, other) && strcmp(other, underlay->address) == 0 &&
+        if (resolve_format(one->ifa_addr, other) && strcmp(other, underlay->address) == 0 &&
             net_tap_mtu(one->ifa_name))
             underlay->mtu = net_tap_mtu(one->ifa_name);
     freeifaddrs(all);

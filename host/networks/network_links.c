@@ -223,16 +223,6 @@ int network_links_check_name(const struct network *network, struct error *err)
 
 // ---- the tunnel ----
 
-static int resolve(const char *peer, char address[SUBNET_ADDRESS_SIZE], struct error *err)
-{
-    struct resolved found;
-    if (!resolve_host(peer, NULL, RESOLVE_IPV4, &found))
-        return error_set(err, EHOSTUNREACH, "the peer '%s' has no IPv4 address: %s", peer,
-                         found.failure);
-    subnet_format_address(ntohl(found.addresses[0].ipv4.sin_addr.s_addr), address);
-    return 0;
-}
-
 static bool network_is_own_address(const struct ifaddrs *all, const char *text)
 {
     const uint32_t address = subnet_parse_address(text);
@@ -247,7 +237,7 @@ static bool network_is_own_address(const struct ifaddrs *all, const char *text)
 // after an error.
 static int network_resolve_peers(const struct network *network, json_t **peers, struct error *err)
 {
-    char address[SUBNET_ADDRESS_SIZE];
+    char address[INET6_ADDRSTRLEN];
     struct ifaddrs *all;
     int r = 0;
     *peers = json_array();
@@ -256,10 +246,14 @@ static int network_resolve_peers(const struct network *network, json_t **peers, 
     if (getifaddrs(&all) != 0)
         return error_set_errno(err, errno, "reading the addresses of this host");
     for (unsigned i = 0; !r && i < network->peer_count; i++) {
-        r = resolve(network->peers[i], address, err);
+        struct resolved found;
+        if (!resolve_host(network->peers[i], NULL, RESOLVE_IPV4, &found))
+            r = error_set(err, EHOSTUNREACH, "the peer '%s' has no IPv4 address: %s",
+                          network->peers[i], found.failure);
         // A tunnel to this host would return the guests' frames, and the bridge would then look
         // for its own guests behind the tunnel.
-        if (!r && !network_is_own_address(all, address))
+        if (!r && resolve_format(&found.addresses[0].any, address) &&
+            !network_is_own_address(all, address))
             json_array_append_new(*peers, json_string(address));
     }
     freeifaddrs(all);

@@ -5,6 +5,8 @@
 #include <string.h>
 
 #include "base/crc32c.h"
+#include "base/files/data_dir.h"
+#include "base/files/file_stamp.h"
 #include "base/json_fields.h"
 #include "base/net/net_reach.h"
 #include "base/text/text_list.h"
@@ -347,9 +349,10 @@ static void rules_write_bridge(FILE *out, const struct network *network, const j
 // What the rules depend on, besides the network's own settings.
 struct rules_surroundings {
     struct network_shields shields;
-    char outer_bridges[256]; // for a set of nft; only with shields.containers
-    bool routes_others;      // the user lets the host route for the bridge's other ports
-    char comment[32];        // identifies all this
+    char outer_bridges[256];     // for a set of nft; only with shields.containers
+    bool routes_others;          // the user lets the host route for the bridge's other ports
+    char closed_ports[PATH_MAX]; // the path of NET_CLOSED_PORTS_FILE
+    char comment[32];            // identifies all this
 };
 
 static struct rules_surroundings rules_read_surroundings(const struct network *network,
@@ -367,8 +370,10 @@ static struct rules_surroundings rules_read_surroundings(const struct network *n
     }
     found.routes_others =
         rules_share_bridge(network) && network_forwarding_is_users(network->bridge);
+    data_dir_path(NET_CLOSED_PORTS_FILE, found.closed_ports, NULL);
+    const uint32_t version = (uint32_t)file_stamp_read(found.closed_ports).mtime_ns;
     snprintf(found.comment, sizeof(found.comment), "host %d %d %d %08x", found.shields.containers,
-             found.shields.host, found.routes_others, crc32c(0, bridges, strlen(bridges)));
+             found.shields.host, found.routes_others, crc32c(version, bridges, strlen(bridges)));
     return found;
 }
 
@@ -458,6 +463,26 @@ static void rules_write_range(void *out, const struct net_range *range, bool is_
     fprintf(out, "ip daddr %s/%d %s\n", address, range->bits - 96, is_allowed ? "accept" : "drop");
 }
 
+static void rules_close_cluster_ports(FILE *out, const struct network *network, const char *path)
+{
+    json_auto_t *closed = json_load_file(path, 0, NULL);
+    const char *address, *text;
+    json_t *entries, *value;
+    uint16_t first, last;
+    fputs("chain cluster {\nct state established return\n", out);
+    json_object_foreach (closed, address, entries)
+        json_object_foreach (entries, text, value)
+            if (subnet_parse_address(address) && sscanf(text, NET_CLOSED_RANGE, &first, &last) == 2)
+                fprintf(out, "ip daddr %s meta l4proto %s th dport >= %u th dport <= %u drop\n",
+                        address, *text == 'u' ? "udp" : "tcp", first, last);
+    fputs("}\n", out);
+    if (!network->own_bridge && !rules_share_bridge(network))
+        return; // other hosts may be on this bridge, and can't be told apart from guests
+    rules_begin_hook(out, "to_cluster", "filter", "input", "filter");
+    fprintf(out, "iifname \"%s\" %sjump cluster\n}\n", network->bridge,
+            rules_match_guests(network));
+}
+
 // Writes the chain that decides which destinations the machines may reach through the host.
 static void rules_write_way_out(FILE *out, const struct network *network, const json_t *plan,
                                 const struct rules_surroundings *surroundings)
@@ -470,7 +495,7 @@ static void rules_write_way_out(FILE *out, const struct network *network, const 
                 subnet_format(&network->subnet, subnet));
     // After NAT, a guest's VXLAN packet would look like this host's own tunnel traffic.
     fprintf(out, "udp dport %d udp sport < 1024 drop\n", NETWORK_VXLAN_PORT);
-    fputs("ct direction reply accept\n", out);
+    fputs("ct direction reply accept\njump cluster\n", out);
     if (!network->nat) {
         fputs("drop\n}\n", out);
         return;
@@ -578,6 +603,7 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     if (rules_share_bridge(network))
         rules_collect_guests(out, network);
     if (network_may_route(network)) {
+        rules_close_cluster_ports(out, network, surroundings.closed_ports);
         rules_write_way_out(out, network, plan, &surroundings);
         rules_write_nat(out, network);
     }

@@ -93,7 +93,7 @@ int subnet_choose_address(const struct subnet *subnet, const char *mac, const js
     return error_set(err, ENOSPC, "all addresses of %s are in use", subnet_format(subnet, text));
 }
 
-bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet)
+static bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet)
 {
     for (unsigned i = 0; i < count; i++)
         if (subnet_overlaps(&taken[i], subnet))

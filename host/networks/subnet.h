@@ -32,7 +32,6 @@ int subnet_check_address(const struct subnet *subnet, uint32_t address, struct e
 int subnet_choose_address(const struct subnet *subnet, const char *mac, const json_t *taken,
                           uint32_t *address, struct error *err);
 
-bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet);
 // Chooses a /24 that overlaps none of `taken`. Returns 0, or -ENOSPC with a message.
 int subnet_choose(const struct subnet *taken, unsigned count, struct subnet *subnet,
                   struct error *err);

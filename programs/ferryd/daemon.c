@@ -398,6 +398,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon_format_receiver(&daemon->options, daemon->options.listen,
                            daemon->options.migration_ports, daemon->listen);
     daemon_format_receiver(&daemon->options, daemon->options.address, "", daemon->advertised);
+    memcpy(daemon->agent.listeners, daemon->options.listeners, sizeof(daemon->agent.listeners));
     daemon->agent.local.listen = daemon->listen;
     daemon->agent.local.advertised = daemon->advertised;
     daemon->agent.local.ports = daemon->options.migration_ports;

@@ -30,6 +30,7 @@ struct host_daemon_options {
     const char *trace;           // execution trace for tests (docs/internals/leases.md), or NULL
     const char *address;         // the address of this host's member for clients on other hosts
     const char *listen;          // the address at which the member listens for clients
+    const char *listeners[4];    // as in struct agent_driver
     const char *migration_ports; // ports for incoming migrations: "7100-7163", or "0"
     uint32_t cpus;               // 0: all CPUs of the host
     uint64_t memory;             // for machines; 0: three quarters of the host's memory

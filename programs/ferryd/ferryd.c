@@ -292,6 +292,8 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
     o->data = options->directory;
     o->address = options->advertise_client ? options->advertise_client : options->listen_client[0];
     o->listen = ferryd_find_listener(options, o->address);
+    o->listeners[0] = options->listen_peer;
+    memcpy(o->listeners + 1, options->listen_client, options->listen_client_count * sizeof(char *));
     o->election_max_ns = options->election_max_ns;
     o->certificate = options->tls_certificate;
     o->key = options->tls_key;

@@ -40,7 +40,13 @@ says "an address has one owner" 1 "*'shop_db' has the address 10.5.0.9*" stopped
 says "also a MAC address" 1 "*'shop_db' has the address*" stopped thief --net "shop,mac=$(machine_field shop_db 'cards[0].mac')"
 
 # ---- a client host joins later ----
+FERRY_DATA_DIR=$work/ferry1 python3 -B tests/cluster/guest_ports.py guest "$build/tests/machine/devices/user_wire" \
+    "$(cat "$work/init1")" >"$work/early" &
+early=$!
+require "a guest on the default network is already running" await test -s "$work/early"
 network_add 2
+inside 2 ip address add 10.77.0.102/24 dev eth0
+facts 2 --migration-ports 7200-7210 --listen-client 0.0.0.0:7005 --metrics 10.77.0.2:7002
 members=2
 host_boot 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
 require "a client host joins" await hosts_alive 2
@@ -56,6 +62,28 @@ check "ports are closed" on 1 set shop_db --net "net0,open=tcp:22@$(address_of e
 check "while the machine runs" await has_ports "tcp22 tcp-answer"
 says "no fragment replaces the flags of TCP" 0 "offset1400" sends fragments evil shop_db
 says "a wrong rule is refused" 2 "*is not a rule*" on 1 set shop_db --net net0,open=ssh
+
+# ---- the cluster's own ports ----
+as_guest() { nsenter --net="$(cat "$work/early")" python3 -B tests/cluster/guest_ports.py "$@"; }
+has_learned() { [ "$(as_guest closed 10.77.0.2 7100 7200)" = 7200 ]; }
+check "the new host's migration ports are closed to that guest" await has_learned
+says "as are its other cluster ports, but no others" 0 "7000 7001 7001/udp 7210" \
+    as_guest closed 10.77.0.2 7000 7001 7001/udp 7002 7210 7211 8080 8443
+says "a wildcard listener is closed on every address" 0 7005 as_guest closed 10.77.0.102 7001 7005
+require "a machine sends to its host's heartbeat port" net_guest mover user,allow=private,allow=host \
+    "mode=rtt peer=10.77.0.1 port=7001 seconds=3600 interval_us=100000" --host h1 --wait
+is_rejected_on() { grep -q "may not reach 10.77.0.1" "$work/run$1/$(machine_field mover uuid)/log"; }
+check "a broad allow= doesn't open that port" await is_rejected_on 1
+quiet on 1 vm set mover --any-host
+as_guest flood 10.77.0.2 7200 "$work/migrated" &
+flood=$!
+check "the machine migrates while the guest floods the target" on 1 vm migrate mover --to h2 --wait
+touch "$work/migrated"
+wait "$flood"
+check "none of those connections left the host" test $? = 0
+check "the port is still closed after the migration" await is_rejected_on 2
+quiet on 1 vm delete mover --wait
+kill "$early"
 
 # ---- tenants ----
 quiet on 1 cluster tenant set acme --networks internet,10.77.0.0/24
@@ -86,11 +114,13 @@ inside 1 nft 'table ip seen { counter hits { }; counter tunnel { }; counter trac
 routes() { # MACHINE NETWORK
     python3 tests/lib/forge_frames.py routed "$(card_of "$1")" \
         "$(cat "$work/inithub"),$(inside 1 ip -json link show "br-$2" | jq -r '.[0].address'),10.77.0.254" \
-        10.77.0.1:9 10.77.0.1:4789 10.7.0.1:9 "$(address_of evil):9" 10.77.0.2:9 10.77.0.2:4789 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9
+        10.77.0.1:9 10.77.0.1:4789 10.7.0.1:9 "$(address_of evil):9" 10.77.0.2:9 10.77.0.2:4789 10.77.0.2:7001 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9
 }
+has_rules() { inside 1 nft list chain ip ferry-shop cluster | grep -q 7200; }
+check "an existing network learns the new host's ports" await has_rules
 says "it reaches only what its tenant may, and no other host" 0 "203.0.113.1:9" routes acme/app acme
 says "nor its own host, or another network" 0 "*packets 0 *" inside 1 nft list counter ip seen hits
-says "other guests reach all but the hosts' tunnels" 0 "*10.77.0.2:9 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9" routes shop_db shop
+says "other guests reach all but the hosts' tunnels and cluster ports" 0 "*10.77.0.2:9 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9" routes shop_db shop
 says "also their host" 0 "*packets [1-9]*" inside 1 nft list counter ip seen hits
 says "but not its tunnels" 0 "*packets 0 *" inside 1 nft list counter ip seen tunnel
 quiet sends ports evil shop_db

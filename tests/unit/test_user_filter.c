@@ -20,7 +20,8 @@ typedef unsigned __int128 address_t; // IPv4 addresses are mapped
 #define NEVER "0.0.0.0/8,127.0.0.0/8,224.0.0.0/3,ff00::/8"
 #define SPECIAL                                                                                    \
     "169.254.0.0/16,168.63.129.16/32,100.100.100.200/32,192.0.0.0/24,fe80::/9,fd00:ec2::/32,"      \
-    "fd20:ce::/32,2002::/16,64:ff9b:1::/48"
+    "fd20:ce::/32,2002::/16,64:ff9b:1::/48,2001::/32,100.96.0.96/32,fd00:a9fe:a9fe::/48,"          \
+    "fd00:42::42/128,fd00:c1::a9fe:0/112,fd00:100::100:200/128"
 #define PRIVATE  "10.0.0.0/8,100.64.0.0/10,172.16.0.0/12,192.168.0.0/16,198.18.0.0/15,fc00::/7"
 #define RESERVED "::/8"
 #define NAT64    "64:ff9b::/96"
@@ -102,7 +103,7 @@ static bool model_names(const struct rule *rule, address_t address)
     return is_in(address, PRIVATE) ? rule->private : rule->internet;
 }
 
-static address_t addresses[500];
+static address_t addresses[600];
 static unsigned address_count;
 
 static void generate_addresses(void)
@@ -403,9 +404,11 @@ END_TEST
 
 START_TEST(a_rule_has_a_limited_number_of_networks)
 {
-    struct net_reach reach = {0};
+    struct net_reach reach;
+    char list[1024] = "none";
     for (unsigned i = 0; i <= NET_REACH_RANGES; i++)
-        ck_assert_int_eq(net_reach_add(&reach, "8.8.8.8", NULL), i < NET_REACH_RANGES ? 0 : -E2BIG);
+        ck_assert_int_eq(net_reach_parse(&reach, strcat(list, ",8.8.8.8"), NULL),
+                         i < NET_REACH_RANGES ? 0 : -E2BIG);
 }
 END_TEST
 
@@ -441,15 +444,34 @@ START_TEST(the_filter_of_a_tenants_network_has_the_same_rule)
 }
 END_TEST
 
+START_TEST(only_an_exact_address_opens_a_cluster_port)
+{
+    static const char *const lists[] = {"", "host,0.0.0.0/0,::/0", "10.5.0.2/31,fd05::2/127",
+                                        "10.5.0.2,fd05::2"};
+    const bool is_named = _i == 3;
+    const char *hosts = "10.5.0.2/32,fd05::2/128,64:ff9b::10.5.0.2/128";
+    start(lists[_i]);
+    json_auto_t *ports = json_pack("{s:b, s:b}", "tcp 7100-7163", true, "udp 7164-7164", true);
+    relay->closed = json_pack("{s:O, s:O}", "10.5.0.2", ports, "fd05::2", ports);
+    for (struct network each; next_network(&hosts, &each);) {
+        ck_assert_int_eq(engine_gets_socket(each.last, 7100), is_named);
+        ck_assert_int_eq(engine_gets_socket(each.last, 7163), is_named);
+        ck_assert(engine_gets_socket(each.last, 7099) && engine_gets_socket(each.last, 7164));
+        ck_assert_int_eq(engine_gets_socket(each.last + 1, 7100), !is_named);
+    }
+}
+END_TEST
+
 START_TEST(a_usual_rule_opens_no_special_address)
 {
     const char *list = SPECIAL "," NAT64;
     for (struct network each; next_network(&list, &each);) {
-        for (unsigned bits = is_ipv4(each.last) ? 96 : 0; bits <= 128; bits++) {
-            struct net_reach reach = {.range_count = 2,
-                                      .ranges = {{{0x30}, 8}, {.bits = (uint8_t)bits}}};
-            memcpy(reach.ranges[1].address, bytes_of(each.last), NET_ADDRESS_SIZE);
-            ck_assert_msg(!net_reach_is_usual(&reach), "%s/%u", text_of(each.last), bits);
+        for (unsigned bits = 0; bits <= (is_ipv4(each.last) ? 32 : 128); bits++) {
+            char address[INET6_ADDRSTRLEN], rule[128];
+            snprintf(rule, sizeof(rule), "3000::/8,%s/%u",
+                     net_address_format(bytes_of(each.last), address), bits);
+            ck_assert_int_eq(net_reach_parse(&(struct net_reach){0}, rule, NULL), 0);
+            ck_assert_msg(!net_reach_is_usual(rule), "%s", rule);
         }
     }
 }
@@ -475,6 +497,7 @@ int main(void)
     tcase_add_loop_test(tests, packets_go_where_the_model_says, 0, COUNT(rules));
     tcase_add_loop_test(tests, an_incoming_packet_allows_only_its_answers, 0, 2);
     tcase_add_loop_test(tests, the_filter_of_a_tenants_network_has_the_same_rule, 0, COUNT(rules));
+    tcase_add_loop_test(tests, only_an_exact_address_opens_a_cluster_port, 0, 4);
     tcase_add_test(tests, a_usual_rule_opens_no_special_address);
     tcase_add_test(tests, only_arp_needs_no_address);
     tcase_add_test(tests, a_refused_connection_opens_no_way);

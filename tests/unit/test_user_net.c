@@ -96,12 +96,8 @@ START_TEST(usual_rules)
     } rules[] = {{"", true},           {"internet", true},        {"none", true},
                  {"10.0.0.0/8", true}, {"host", false},           {"169.254.169.254", false},
                  {"0.0.0.0/0", false}, {"169.254.0.0/24", false}, {"::/0", false}};
-    struct net_reach reach;
-    struct error err = {0};
-    for (size_t i = 0; i < sizeof(rules) / sizeof(rules[0]); i++) {
-        ck_assert_int_eq(net_reach_parse(&reach, rules[i].rule, &err), 0);
-        ck_assert_msg(net_reach_is_usual(&reach) == rules[i].usual, "%s", rules[i].rule);
-    }
+    for (size_t i = 0; i < sizeof(rules) / sizeof(rules[0]); i++)
+        ck_assert_msg(net_reach_is_usual(rules[i].rule) == rules[i].usual, "%s", rules[i].rule);
 }
 END_TEST
 

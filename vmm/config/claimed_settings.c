@@ -68,24 +68,14 @@ void claimed_settings_apply_disk(const struct claimed_settings *claims, struct d
 
 // ---- cards ----
 
-static bool claimed_reach_is_usual(const char *allow)
-{
-    struct net_reach reach;
-    return net_reach_parse(&reach, allow, &(struct error){0}) == 0 && net_reach_is_usual(&reach);
-}
-
 // Returns the part of a card's "allow" that doesn't exceed the default, which is NULL.
 static char *claimed_card_narrow_reach(const char *allow, char out[ALLOW_SIZE])
 {
-    char entry[NET_REACH_TEXT];
+    auto_free char *copy = allow ? strdup(allow) : NULL;
     *out = 0;
-    for (const char *at = allow; at && *at;) {
-        const size_t length = strcspn(at, ",");
-        snprintf(entry, sizeof(entry), "%.*s", (int)length, at);
-        if (claimed_reach_is_usual(entry))
+    for (char *rest = copy, *entry; (entry = strsep(&rest, ","));)
+        if (net_reach_is_usual(entry))
             text_list_add(out, ALLOW_SIZE, ",", "%s", entry);
-        at += length + (at[length] == ',');
-    }
     if (!allow)
         return NULL;
     return *out ? out : strcpy(out, "none");
@@ -198,7 +188,7 @@ static void claimed_print_card(FILE *out, const struct net_config *card)
     struct net_config shown = *card;
     net_forwards_without_login(card->forwards, forwards);
     shown.forwards = *forwards ? forwards : NULL;
-    if (card->kind == NET_USER && !shown.forwards && claimed_reach_is_usual(card->allow))
+    if (card->kind == NET_USER && !shown.forwards && net_reach_is_usual(card->allow))
         return;
     net_config_format(&shown, text, sizeof(text));
     if (card->queues > 1)

@@ -165,11 +165,8 @@ bool machine_offer_plain_card(const struct machine_offer *offer, unsigned index,
                               struct net_config *net)
 {
     const struct net_config claimed = machine_offer_claimed_card(offer, index);
-    struct net_reach reach;
-    const bool reaches_the_usual =
-        net_reach_parse(&reach, claimed.allow, &(struct error){0}) == 0 &&
-        net_reach_is_usual(&reach);
-    if (claimed.kind != NET_NAMED && !(claimed.kind == NET_USER && reaches_the_usual))
+    if (claimed.kind != NET_NAMED &&
+        !(claimed.kind == NET_USER && net_reach_is_usual(claimed.allow)))
         return false;
     *net = claimed;
     net->forwards = NULL;

@@ -18,6 +18,8 @@
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/control/local_socket.h"
+#include "base/files/data_dir.h"
+#include "base/files/file_stamp.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/log.h"
@@ -52,6 +54,7 @@ struct user_net_arguments {
     char forwards[FORWARDS_SIZE];
     char allow[(NET_REACH_RANGES + 4) * NET_REACH_TEXT];
     char machine_path[LOCAL_SOCKET_PATH_LIMIT]; // "" if unknown
+    char closed_ports_path[PATH_MAX];
 };
 
 struct user_net_helper {
@@ -64,6 +67,7 @@ struct user_net_helper {
     int control;                       // to the machine's process; -1 while there is none
     int mark;                          // of port_forwards_mark()
     int machine_end;                   // a copy of the machine's socket to the relay, or -1
+    struct file_stamp closed_ports;    // the version of that file that the relay has
     // Where the last migration reached this host. The family is 0 after the address was used.
     struct sockaddr_in6 arrival;
 
@@ -245,6 +249,18 @@ static void helper_user_net_tell_relay(struct user_net_helper *h, enum user_requ
     helper_send(h->relay.socket, &request, sizeof(request), fd);
 }
 
+// The relay's sandbox can't open the data directory, so it receives each version of the file.
+static void helper_user_net_pass_closed_ports(struct user_net_helper *h)
+{
+    const struct user_request request = {.kind = USER_REQUEST_CLOSED_PORTS};
+    const struct file_stamp stamp = file_stamp_read(h->arguments->closed_ports_path);
+    if (file_stamp_equal(&stamp, &h->closed_ports))
+        return;
+    auto_close int fd = open(h->arguments->closed_ports_path, O_RDONLY | O_CLOEXEC);
+    if ((fd >= 0 || errno == ENOENT) && helper_user_net_send_relay(h, &request, fd) == 0)
+        h->closed_ports = stamp;
+}
+
 // Starts the engine, waits until it is confined, and connects it to the relay.
 static int helper_user_net_start_engine(struct user_net_helper *h, struct error *err)
 {
@@ -402,6 +418,8 @@ static bool helper_user_net_start_both(struct user_net_helper *h)
         helper_report(h->control, err.message);
         return false;
     }
+    h->closed_ports = (struct file_stamp){0};
+    helper_user_net_pass_closed_ports(h);
     if (!helper_user_net_connect(h, h->control))
         return false;
     helper_provide(h->control, h->machine_end);
@@ -704,7 +722,8 @@ static void helper_user_net_serve(struct user_net_helper *h)
                                           : "the time for this host's drain is over";
             return;
         }
-        poll(fds, 4, is_limited ? clock_poll_ms(h->limit_ns - elapsed) : -1);
+        poll(fds, 4, is_limited ? MIN(clock_poll_ms(h->limit_ns - elapsed), 1000) : 1000);
+        helper_user_net_pass_closed_ports(h);
         if (fds[0].revents && !helper_user_net_serve_relay(h))
             return;
         // Clients come last, so that they see all that the machine has done before.
@@ -787,6 +806,7 @@ int helper_user_net_start(const struct helper_user_net_options *o, int *socket, 
     snprintf(arguments.allow, sizeof(arguments.allow), "%s", o->allow ? o->allow : "");
     snprintf(arguments.machine_path, sizeof(arguments.machine_path), "%s",
              o->machine_path ? o->machine_path : "");
+    data_dir_path(NET_CLOSED_PORTS_FILE, arguments.closed_ports_path, NULL);
     int r = net_reach_parse(&arguments.reach, o->allow, err);
     if (r < 0)
         return r;

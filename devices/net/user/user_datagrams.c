@@ -237,7 +237,9 @@ bool user_datagrams_send(struct user_relay *r, const struct user_frame *f, const
         user_datagrams_answer_client(&flow->client, payload, length);
         return true;
     }
-    if (!user_relay_may_reach(r, f->ends.remote))
+    if (!user_relay_may_reach(r, f->ends.remote) ||
+        !net_reach_allows_port(&r->options->reach, r->closed, f->ends.remote, "udp",
+                               f->ends.remote_port))
         return false;
     flow = user_datagrams_find(&r->datagrams, &f->ends, kind);
     if (flow && may_open && user_datagrams_is_stale(r, flow)) {

@@ -13,6 +13,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
+#include "base/files/json_file.h"
 #include "devices/net/net_backend.h"
 #include "devices/net/user/user_engine.h"
 #include "devices/net/user/user_relay_internal.h"
@@ -153,12 +154,10 @@ static void user_relay_refuse(struct user_relay *r, const struct user_frame *f,
     if (!size || r->has_refused)
         return;
     r->has_refused = true;
-    bool old = net_address_is_ipv4(f->ends.remote);
-    inet_ntop(old ? AF_INET : AF_INET6, f->ends.remote + (old ? 12 : 0), address, sizeof(address));
     snprintf(text, sizeof(text),
              "the guest may not reach %s (--net user,allow=... changes it); later attempts are "
              "refused without a message",
-             address);
+             net_address_format(f->ends.remote, address));
     user_relay_tell_helper(r, USER_REQUEST_REPORT, text);
 }
 
@@ -183,7 +182,10 @@ static bool user_relay_resolves(const struct user_relay *r, const struct user_en
 
 static bool user_relay_may_connect(struct user_relay *r, const struct user_ends *ends)
 {
-    return user_relay_resolves(r, ends) || user_relay_may_reach(r, ends->remote);
+    const struct net_reach *reach = &r->options->reach;
+    return user_relay_resolves(r, ends) ||
+           (user_relay_may_reach(r, ends->remote) &&
+            net_reach_allows_port(reach, r->closed, ends->remote, "tcp", ends->remote_port));
 }
 
 // A new connection leaves from this host, whatever a former host has claimed.
@@ -513,6 +515,11 @@ static bool user_relay_take_request(struct user_relay *r)
     case USER_REQUEST_UDP_PORT:
         user_datagrams_publish(r, fd, (uint16_t)request.guest_port);
         break;
+    case USER_REQUEST_CLOSED_PORTS:
+        json_decref(r->closed);
+        r->closed = json_file_read(fd, 0, NULL);
+        cleanup_close(&fd);
+        break;
     default:
         user_links_take_request(r, &request, fd);
     }
@@ -631,6 +638,7 @@ void user_relay_free(struct user_relay *r)
     cleanup_close(&r->ports.epoll);
     cleanup_close(&r->host.socket);
     cleanup_close(&r->unread);
+    json_decref(r->closed);
     free(r->flows.entries);
     free(r);
 }

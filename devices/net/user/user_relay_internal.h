@@ -24,6 +24,7 @@ struct user_relay {
     unsigned reported_limits; // USER_LIMIT_* bits
     bool has_former_hosts;    // now or earlier; else all flows are its own
     bool is_away;             // the machine has migrated away, and hasn't completed a return
+    json_t *closed;           // the contents of NET_CLOSED_PORTS_FILE, or NULL
     struct user_guest guest;
     struct user_flows flows;
     struct host_addresses host;

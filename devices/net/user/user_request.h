@@ -32,6 +32,7 @@ enum user_request_kind {
     USER_REQUEST_ENGINE_CALLS, // after ENGINE, with the socket for struct user_call
     USER_REQUEST_TCP_PORT,     // with the socket of a published port, and `guest_port`
     USER_REQUEST_UDP_PORT,
+    USER_REQUEST_CLOSED_PORTS, // with NET_CLOSED_PORTS_FILE, unless it was deleted
 };
 
 // What a relay carries.
