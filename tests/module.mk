@@ -28,6 +28,7 @@ $(B)/tests/unit/test_image_fetch $(B)/defects/tests/unit/test_image_fetch: LDLIB
 
 $(B)/tests/unit/test_user_filter: LDLIBS += -Wl,--wrap=host_addresses_have,--wrap=user_dns_ask,--wrap=user_socket_connect
 $(B)/tests/unit/test_user_links $(B)/tests/fuzz/fuzz_user_net: LDLIBS += -Wl,--wrap=user_socket_connect
+$(B)/tests/fuzz/fuzz_user_net: LDLIBS += -Wl,--wrap=__sanitizer_cov_8bit_counters_init
 $(B)/tests/unit/test_backup_retention: LDLIBS += -Wl,--wrap=backup_open_for_writing,--wrap=backup_select \
     -Wl,--wrap=backup_check_file,--wrap=backup_route_open,--wrap=backup_route_run_restic
 $(B)/tests/unit/test_machine_changes: LDLIBS += -Wl,--wrap=machine_devices_find_disk,--wrap=virtio_blk_set_change_map \

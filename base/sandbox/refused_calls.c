@@ -94,7 +94,7 @@ static const unsigned short program_calls[] = {SYS_fork,
                                                SYS_open_by_handle_at,
                                                0};
 static const unsigned short exec_calls[] = {SYS_execve, SYS_execveat, 0};
-static const unsigned short socket_calls[] = {SYS_socket, SYS_connect, SYS_bind, SYS_listen, 0};
+static const unsigned short socket_calls[] = {SYS_socket, SYS_connect, SYS_bind, 0};
 static const unsigned short open_calls[] = {SYS_open, SYS_openat, 0};
 static const unsigned short write_calls[] = {
     SYS_unlink, SYS_unlinkat, SYS_rename, SYS_renameat,  SYS_renameat2, SYS_mkdir, SYS_mkdirat,
@@ -120,7 +120,8 @@ static const struct refused_group {
     {NEVER, EPERM, host_calls},
     {CALLS_PROGRAMS, EPERM, program_calls},
     {CALLS_EXEC, EPERM, exec_calls},
-    {CALLS_INTERNET, EPERM, socket_calls},
+    {CALLS_CONNECT, EPERM, socket_calls},
+    {CALLS_INTERNET, EPERM, (const unsigned short[]){SYS_listen, 0}},
     {CALLS_READ_FILES, EACCES, open_calls}, // libraries expect this error for optional files
     {CALLS_WRITE_FILES, EPERM, write_calls},
     {CALLS_PROTECT_FILES, EPERM, mode_calls},
@@ -206,9 +207,9 @@ static void refused_calls_add_arguments(struct sock_fprog *filter, unsigned allo
         {CALLS_SOCKETS, SYS_socketpair, 0, IS_NOT, AF_UNIX},
         {CALLS_SOCKETS, SYS_socketpair, 1, HAS_ANY, SOCK_DGRAM},
         // This flag connects a socket.
-        {CALLS_INTERNET, SYS_sendto, 3, HAS_ANY, MSG_FASTOPEN},
-        {CALLS_INTERNET, SYS_sendmsg, 2, HAS_ANY, MSG_FASTOPEN},
-        {CALLS_INTERNET, SYS_sendmmsg, 3, HAS_ANY, MSG_FASTOPEN},
+        {CALLS_CONNECT, SYS_sendto, 3, HAS_ANY, MSG_FASTOPEN},
+        {CALLS_CONNECT, SYS_sendmsg, 2, HAS_ANY, MSG_FASTOPEN},
+        {CALLS_CONNECT, SYS_sendmmsg, 3, HAS_ANY, MSG_FASTOPEN},
     };
     for (size_t i = 0; i < sizeof(rules) / sizeof(rules[0]); i++)
         if (rules[i].unless & ~allowed)

@@ -10,7 +10,8 @@ enum allowed_calls {
     CALLS_PROTECT_FILES = 1 << 7,                  // give files the mode 0400 or 0440
     // All of that, and links, special files, and any change of modes, owners and attributes.
     CALLS_FILES = 1 << 1 | CALLS_WRITE_FILES | CALLS_PROTECT_FILES,
-    CALLS_INTERNET = 1 << 2,                 // make sockets, except Unix sockets
+    CALLS_CONNECT = 1 << 8,                  // create, bind and connect sockets, except Unix ones
+    CALLS_INTERNET = 1 << 2 | CALLS_CONNECT, // also listen on them
     CALLS_SOCKETS = 1 << 3 | CALLS_INTERNET, // Unix sockets, too
     CALLS_EXEC = 1 << 4,                     // become another program
     // Start and end programs, which inherit the filter and may build sandboxes of their own.

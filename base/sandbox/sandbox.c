@@ -127,7 +127,7 @@ static int sandbox_create_ruleset(const struct sandbox_access *allowed, int vers
     if (version >= 3)
         handled.handled_files |= ACCESS_TRUNCATE;
     if (version >= 4) {
-        if (!allowed->is_peer)
+        if (!allowed->is_peer && !allowed->binds_ports)
             handled.handled_network = NET_BIND_TCP; // listening sockets were bound before
         if (allowed->tcp_ports)
             handled.handled_network |= NET_CONNECT_TCP;

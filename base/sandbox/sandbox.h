@@ -37,6 +37,7 @@ struct sandbox_access {
     bool keeps_network;
     // With keeps_network: it may bind TCP ports, and has its own directory, as a BitTorrent peer.
     bool is_peer;
+    bool binds_ports; // with keeps_network: it may bind TCP ports even if it isn't a peer
     // The only TCP ports to which it may connect, and a last 0 (since Linux 6.7). NULL: all.
     const uint16_t *tcp_ports;
     bool *has_own_root; // result: whether its namespaces hide all other files. May be NULL

@@ -1,11 +1,17 @@
 // A hostile guest and hostile peers against the relay and the real, confined engine. Neither may
 // end, and the relay may connect only where the rule `internet` allows.
 //
-// The input is a list of steps: u8 kind, u8 length, bytes. libslirp gives the fuzzer no coverage,
-// so most kinds make packets with valid checksums and nearly valid sequence numbers.
+// The input is a list of steps: u8 kind, u8 length, bytes. The fuzzer receives coverage from the
+// relay and the engine, but not from inside libslirp, so most kinds produce packets with valid
+// checksums and nearly valid sequence numbers. The connection limit is lowered so that a single
+// CROWD step can reach it.
 #include <assert.h>
 #include <errno.h>
+#include <signal.h>
 #include <string.h>
+#include <sys/mman.h>
+#include <sys/param.h>
+#include <sys/resource.h>
 #include <sys/wait.h>
 
 #include "base/bytes.h"
@@ -14,9 +20,44 @@
 #include "devices/net/user/user_engine.h"
 #include "devices/net/user/user_relay_internal.h"
 
-enum step { FRAME, PACKET, OPEN, SEGMENT, DATAGRAM, DHCP, PEER_SENDS, PEER_ENDS, CLIENT, STEPS };
-enum { FLOWS = 8, PEERS = 8, ETHERNET = 14, SYN = 2, ACK = 16, PUBLISHED = 80, DATA_LIMIT = 4000 };
+enum step {
+    FRAME,
+    PACKET,
+    OPEN,
+    SEGMENT,
+    DATAGRAM,
+    DHCP,
+    PEER_SENDS,
+    PEER_ENDS,
+    CLIENT,
+    CROWD,
+    STEPS
+};
+enum {
+    FLOWS = 8,
+    PEERS = 8,
+    ETHERNET = 14,
+    FIN = 1,
+    SYN = 2,
+    ACK = 16,
+    PUBLISHED = 80,
+    DATA_LIMIT = 4000
+};
 
+// This allows 48 connections. libslirp only frees its buffers once it has more than 30, so a much
+// lower limit would hide memory errors.
+enum { ENGINE_DESCRIPTORS = 80, CROWD_LIMIT = 128 };
+
+// The destination ports of a CROWD step, which decide what becomes of each connection.
+enum { CONNECTING = 1000, ESTABLISHED, GUEST_CLOSES, PEER_CLOSES, NO_PORT, NO_ROUTE, CROWD_END };
+
+// The coverage counters that the compiler adds to this program.
+static uint8_t *counters;
+static size_t counters_size;
+static uint8_t *engine_counters; // shared with the engine's process, which fills them as it exits
+
+static int crowd[CROWD_LIMIT]; // the peers of CROWD steps
+static unsigned crowd_count, crowd_attempts;
 static struct user_relay *relay;
 static struct user_stream guest;
 static int peers[PEERS]; // the other ends of the relay's sockets
@@ -30,24 +71,43 @@ static struct flow {
     uint32_t sequence, acknowledged;
 } flows[FLOWS];
 
+static void keep_crowd_peer(const int ends[2], uint16_t port)
+{
+    static const uint8_t filler[1 << 16];
+    crowd[crowd_count++] = ends[0];
+    if (port == PEER_CLOSES)
+        shutdown(ends[0], SHUT_WR);
+    if (port != CONNECTING)
+        return;
+    // To libslirp, a socket is connecting until it becomes writable.
+    send(ends[1], filler, sizeof(filler), 0);
+}
+
 static void keep_peer(int fd)
 {
     cleanup_close(&peers[peer_count % PEERS]);
     peers[peer_count++ % PEERS] = fd;
 }
 
-int __wrap_user_socket_connect(const union user_address *to, int protocol);
-int __wrap_user_socket_connect(const union user_address *to, int protocol)
+int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port);
+int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port)
 {
     uint8_t address[NET_ADDRESS_SIZE];
     int ends[2];
     const uint16_t port = user_address_read(to, address);
     const bool is_resolver = port == 53 && user_address_equals(address, USER_IPV4(127, 0, 0, 1));
     assert(is_resolver || net_reach_allows(&(struct net_reach){.internet = true}, address));
+    if (port == NO_PORT || port == NO_ROUTE)
+        return port == NO_PORT ? -EADDRINUSE : -EHOSTUNREACH;
     const int type = protocol == IPPROTO_TCP ? SOCK_STREAM : SOCK_DGRAM;
     if (socketpair(AF_UNIX, type | SOCK_NONBLOCK, 0, ends) != 0)
         return -errno;
-    keep_peer(ends[0]);
+    // With the smallest buffer, a few segments are enough to stall a connection.
+    setsockopt(ends[1], SOL_SOCKET, SO_SNDBUF, &(int){1}, sizeof(int));
+    if (port >= CONNECTING && port < CROWD_END && crowd_count < CROWD_LIMIT)
+        keep_crowd_peer(ends, port);
+    else
+        keep_peer(ends[0]);
     return ends[1];
 }
 
@@ -128,6 +188,24 @@ static void connect_client(void)
     keep_peer(fd);
 }
 
+// Opens one connection for each byte.
+static void open_crowd(struct flow flow, const uint8_t *bytes, size_t length)
+{
+    for (size_t i = 0; i < length && crowd_attempts < CROWD_LIMIT; i++) {
+        flow.ends.guest_port = (uint16_t)(5000 + crowd_attempts++);
+        flow.ends.remote_port = CONNECTING + bytes[i] % (CROWD_END - CONNECTING);
+        send_segment(&flow, (const uint8_t[6]){SYN | ACK}, 6);
+    }
+}
+
+static void complete_crowd_handshake(const struct user_frame *f)
+{
+    const struct flow flow = {f->ends, f->sequence + 1, f->acknowledged};
+    const uint16_t port = f->ends.remote_port;
+    if (f->synchronizes && port >= ESTABLISHED && port <= PEER_CLOSES)
+        send_segment(&flow, (const uint8_t[6]){port == GUEST_CLOSES ? FIN : 0}, 6);
+}
+
 static void take_step(uint8_t kind, const uint8_t *bytes, size_t length)
 {
     const unsigned index = kind / STEPS % FLOWS;
@@ -162,6 +240,9 @@ static void take_step(uint8_t kind, const uint8_t *bytes, size_t length)
         cleanup_close(&peers[index]);
         peers[index] = -1;
         break;
+    case CROWD:
+        open_crowd(*flow, bytes, length);
+        break;
     default:
         connect_client();
     }
@@ -194,6 +275,7 @@ static void serve_until_idle(void)
         for (const uint8_t *frame; (frame = user_stream_next(&guest, &length));) {
             const struct user_frame f = user_frame_read(frame, length, false);
             follow_numbers(&f);
+            complete_crowd_handshake(&f);
             is_answered |= !f.header && length >= 42 && memcmp(frame + 28, request + 38, 4) == 0;
         }
     }
@@ -219,7 +301,7 @@ static void begin_flows(void)
                NET_ADDRESS_SIZE);
         peers[i] = -1;
     }
-    peer_count = 0;
+    peer_count = crowd_attempts = 0;
 }
 
 static int listen_for_clients(void)
@@ -229,6 +311,32 @@ static int listen_for_clients(void)
     if (bind(fd, &published.any, sizeof(published.ipv4)) == 0 && listen(fd, 64) == 0)
         getsockname(fd, &published.any, &(socklen_t){sizeof(published)});
     return fd;
+}
+
+void __real___sanitizer_cov_8bit_counters_init(uint8_t *start, uint8_t *end);
+void __wrap___sanitizer_cov_8bit_counters_init(uint8_t *start, uint8_t *end);
+void __wrap___sanitizer_cov_8bit_counters_init(uint8_t *start, uint8_t *end)
+{
+    counters = start;
+    counters_size = (size_t)(end - start);
+    __real___sanitizer_cov_8bit_counters_init(start, end);
+}
+
+// Instrumenting this loop would slow down every input.
+__attribute__((no_sanitize("coverage", "address", "undefined"))) static void
+merge_counters(uint8_t *to, const uint8_t *from)
+{
+    for (size_t i = 0; i < counters_size; i++)
+        to[i] = MAX(to[i], from[i]);
+}
+
+static int run_engine(int frames, int calls)
+{
+    signal(SIGPIPE, SIG_IGN); // as in every helper process
+    setrlimit(RLIMIT_NOFILE, &(struct rlimit){ENGINE_DESCRIPTORS, ENGINE_DESCRIPTORS});
+    const int r = user_engine_run(&(struct user_engine_options){frames, calls, "a.example"}, NULL);
+    merge_counters(engine_counters, counters);
+    return -r;
 }
 
 // Each input has a new engine, so that it can be repeated. Returns the engine's process.
@@ -242,8 +350,7 @@ static pid_t start_engine(int *frames, int *calls)
     if (engine == 0) {
         close(streams[0]);
         close(packets[0]);
-        _exit(-user_engine_run(&(struct user_engine_options){streams[1], packets[1], "a.example"},
-                               NULL));
+        _exit(run_engine(streams[1], packets[1]));
     }
     close(streams[1]);
     close(packets[1]);
@@ -261,6 +368,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct user_relay_options options = {.helper = -1, .reach.internet = true};
     struct byte_reader input;
     int wire[2], calls, status;
+    engine_counters =
+        mmap(NULL, counters_size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    assert(engine_counters != MAP_FAILED);
     const pid_t engine = start_engine(&options.engine, &calls);
     const int r = socketpair(AF_UNIX, SOCK_STREAM, 0, wire);
     options.machine = wire[0];
@@ -284,7 +394,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     user_stream_close(&guest);
     for (unsigned i = 0; i < PEERS; i++)
         cleanup_close(&peers[i]);
+    while (crowd_count)
+        close(crowd[--crowd_count]);
     waitpid(engine, &status, 0);
     assert(status == 0);
+    merge_counters(counters, engine_counters);
+    munmap(engine_counters, counters_size);
     return 0;
 }

@@ -34,9 +34,10 @@ static const struct attempt {
     {CALLS_FILES, SYS_fchown, {-1}},
     {CALLS_FILES, SYS_symlinkat, {0}},
     {CALLS_WRITE_FILES, SYS_unlinkat, {-1}},
-    {CALLS_INTERNET, SYS_socket, {AF_INET, SOCK_STREAM}},
-    {CALLS_INTERNET, SYS_connect, {-1}},
-    {CALLS_INTERNET, SYS_sendto, {-1, 0, 0, MSG_FASTOPEN}},
+    {CALLS_CONNECT, SYS_socket, {AF_INET, SOCK_STREAM}},
+    {CALLS_CONNECT, SYS_connect, {-1}},
+    {CALLS_CONNECT, SYS_sendto, {-1, 0, 0, MSG_FASTOPEN}},
+    {CALLS_INTERNET, SYS_listen, {-1}},
     {CALLS_SOCKETS, SYS_socket, {AF_UNIX, SOCK_STREAM}},
     {CALLS_SOCKETS, SYS_socketpair, {AF_UNIX, SOCK_DGRAM}},
     {0, SYS_socketpair, {AF_UNIX, SOCK_STREAM}},
@@ -50,15 +51,10 @@ static const struct attempt {
 
 START_TEST(a_filter_allows_exactly_its_groups)
 {
-    static const unsigned groups[] = {0,
-                                      CALLS_READ_FILES,
-                                      CALLS_WRITE_FILES,
-                                      CALLS_PROTECT_FILES,
-                                      CALLS_FILES,
-                                      CALLS_INTERNET,
-                                      CALLS_SOCKETS,
-                                      CALLS_EXEC,
-                                      CALLS_PROGRAMS};
+    static const unsigned groups[] = {
+        0,           CALLS_READ_FILES, CALLS_WRITE_FILES, CALLS_PROTECT_FILES,
+        CALLS_FILES, CALLS_CONNECT,    CALLS_INTERNET,    CALLS_SOCKETS,
+        CALLS_EXEC,  CALLS_PROGRAMS};
     const struct attempt *attempt = &attempts[_i];
     const long *a = attempt->arguments;
     for (size_t i = 0; i < sizeof(groups) / sizeof(groups[0]); i++) {

@@ -19,12 +19,12 @@ static struct user_link other;
 
 static unsigned datagrams_sent; // from this host
 
-int __real_user_socket_connect(const union user_address *to, int protocol);
-int __wrap_user_socket_connect(const union user_address *to, int protocol);
-int __wrap_user_socket_connect(const union user_address *to, int protocol)
+int __real_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port);
+int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port);
+int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port)
 {
     datagrams_sent += protocol == IPPROTO_UDP;
-    return protocol == IPPROTO_UDP ? -EPERM : __real_user_socket_connect(to, protocol);
+    return protocol == IPPROTO_UDP ? -EPERM : __real_user_socket_connect(to, protocol, own_port);
 }
 
 static int connect_peer(struct user_stream *peer, int type)

@@ -18,6 +18,7 @@
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/control/local_socket.h"
+#include "base/crc32c.h"
 #include "base/files/data_dir.h"
 #include "base/files/file_stamp.h"
 #include "base/files/json_file.h"
@@ -100,13 +101,14 @@ static int relay_prepare(void *options, struct error *err)
     static const struct sandbox_readable places[] = {{"/", READ}, {0}};
     static const struct sandbox_readable few[] = {
         {RESOLVER_CONFIGURATION, LANDLOCK_ACCESS_FS_READ_FILE},
+        {"/proc/sys/net/ipv4", READ},
         {"/run", READ},
         {"/usr/lib", READ},
         {"/usr/lib64", READ},
         {0}};
     // Named networks keep this network's guests out by the owner of the relay's sockets.
     struct sandbox_access sandbox = {
-        .readable = places, .keeps_network = true, .file_user = NOBODY};
+        .readable = places, .keeps_network = true, .binds_ports = true, .file_user = NOBODY};
     struct error why = {0};
     int lock; // held until the process ends
     if (geteuid() == 0 && sandbox_user_take("relay", &sandbox.user, &lock, &why) < 0) {
@@ -131,7 +133,7 @@ static int relay_run(void *arguments, struct error *err)
     return 0;
 }
 
-HELPER_KIND(relay_helper, .name = "ferry-relay", .calls = CALLS_READ_FILES | CALLS_INTERNET,
+HELPER_KIND(relay_helper, .name = "ferry-relay", .calls = CALLS_READ_FILES | CALLS_CONNECT,
             .prepare = relay_prepare, .run = relay_run);
 
 // ---- the engine ----
@@ -342,10 +344,14 @@ static int helper_user_net_start_relay(struct user_net_helper *h, struct error *
     if (wire < 0)
         return error_set_errno(err, errno, "starting %s", relay_helper.name);
     json_auto_t *ports = helper_user_net_list_ports(h->arguments->forwards, &login);
+    // All of a machine's NICs use the same host ports, even after a restart.
+    const char *path = h->arguments->machine_path;
+    const uint32_t port_seed = *path ? crc32c(0, path, strlen(path)) : (uint32_t)getpid();
     const struct user_relay_options options = {.machine = RELAY_MACHINE,
                                                .engine = -1,
                                                .helper = HELPER_SOCKET,
                                                .reach = h->arguments->reach,
+                                               .port_seed = port_seed,
                                                .publishes_ports = json_array_size(ports) > 0};
     const struct helper_request request = {.kind = &relay_helper,
                                            .arguments = &options,
@@ -530,7 +536,7 @@ static void helper_user_net_serve_machine(struct user_net_helper *h)
     helper_send(h->relay.socket, &request, sizeof(request), fd);
 }
 
-// The relay's sandbox forbids binding. It gets one port for each migration to this host.
+// The relay's sandbox forbids listening. It gets one port for each migration to this host.
 static void helper_user_net_open_port(struct user_net_helper *h)
 {
     struct sockaddr_in6 address = h->arrival;

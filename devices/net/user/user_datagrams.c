@@ -80,7 +80,9 @@ static void user_datagrams_make_space(struct user_relay *r, bool is_incoming)
 {
     struct user_datagrams *d = &r->datagrams;
     struct user_datagram_flow *oldest = NULL;
-    if (d->counts[is_incoming] < USER_DATAGRAM_FLOWS)
+    // Idle flows must not fill a small port share, or DNS and new flows would fail for minutes.
+    const unsigned outgoing_limit = MIN(USER_DATAGRAM_FLOWS, r->port_share.count / 2);
+    if (d->counts[is_incoming] < (is_incoming ? USER_DATAGRAM_FLOWS : outgoing_limit))
         return;
     for (unsigned i = 0; i < USER_DATAGRAM_BUCKETS; i++)
         for (struct user_datagram_flow *flow = d->by_ends[i]; flow; flow = flow->next)
@@ -215,7 +217,7 @@ static bool user_datagrams_is_stale(struct user_relay *r, struct user_datagram_f
         return false;
     flow->check_at = r->now + UNANSWERED_SECONDS;
     const union user_address to = user_address_make(flow->ends.remote, flow->ends.remote_port);
-    auto_close int fresh = user_socket_connect(&to, IPPROTO_UDP);
+    auto_close int fresh = user_socket_connect(&to, IPPROTO_UDP, 0);
     for (int i = 0; i < 2; i++) {
         if (getsockname(i ? fresh : flow->fd, &own[i].any, &(socklen_t){sizeof(own[i])}) != 0)
             return false;
@@ -249,7 +251,7 @@ bool user_datagrams_send(struct user_relay *r, const struct user_frame *f, const
     int code = 0;
     if (!flow && may_open) {
         const union user_address to = user_address_make(f->ends.remote, f->ends.remote_port);
-        const int fd = user_socket_connect(&to, f->is_ping ? IPPROTO_ICMP : IPPROTO_UDP);
+        const int fd = user_port_share_connect(r, &to, f->is_ping ? IPPROTO_ICMP : IPPROTO_UDP);
         code = fd < 0 ? -fd : 0;
         flow = fd < 0 ? NULL : user_datagrams_add(r, kind, fd, &f->ends);
     }

@@ -1,6 +1,6 @@
 // UDP and pings of a guest with `--net user`.
 //
-// A flow that the guest begins has a connected socket of its own. So the kernel chooses its port on
+// A flow that the guest begins has a connected socket of its own. So the relay chooses its port on
 // the host, and only its peer can answer. Flows from outside begin only at published ports.
 #pragma once
 

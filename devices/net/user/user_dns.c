@@ -173,19 +173,19 @@ static ssize_t user_query_poll_server(struct user_query *q, unsigned index, uint
     return user_dns_peek(fd, is_tcp, buffer);
 }
 
-static void user_query_ask_next(struct user_dns *dns, struct user_query *q)
+static void user_query_ask_next(struct user_relay *r, struct user_query *q)
 {
     const bool is_tcp = q->client >= 0;
-    const int fd =
-        user_socket_connect(&q->servers[q->asked].address, is_tcp ? IPPROTO_TCP : IPPROTO_UDP);
+    const int fd = user_port_share_connect(r, &q->servers[q->asked].address,
+                                           is_tcp ? IPPROTO_TCP : IPPROTO_UDP);
     if (fd >= 0)
-        user_dns_watch(dns, fd, is_tcp ? EPOLLIN | EPOLLOUT : EPOLLIN);
+        user_dns_watch(&r->dns, fd, is_tcp ? EPOLLIN | EPOLLOUT : EPOLLIN);
     q->servers[q->asked].fd = fd;
     q->servers[q->asked++].has_query = false;
 }
 
 // Asks the servers in turn. Returns as user_dns_peek() does.
-static ssize_t user_query_find_answer(struct user_dns *dns, struct user_query *q, uint8_t *buffer)
+static ssize_t user_query_find_answer(struct user_relay *r, struct user_query *q, uint8_t *buffer)
 {
     const uint64_t age_ms = user_dns_now_ms() - q->began_ms;
     bool is_waiting = false; // for an earlier server
@@ -193,7 +193,7 @@ static ssize_t user_query_find_answer(struct user_dns *dns, struct user_query *q
         if (i == q->asked && is_waiting && age_ms < (uint64_t)i * NEXT_SERVER_MS)
             break;
         if (i == q->asked)
-            user_query_ask_next(dns, q);
+            user_query_ask_next(r, q);
         const ssize_t n = q->servers[i].fd < 0 ? -1 : user_query_poll_server(q, i, buffer);
         const unsigned code = n > 0 ? buffer[PREFIX + 3] & 15 : 0;
         const bool has_failed = code && code != NAME_ERROR && i + 1 < q->server_count;
@@ -224,7 +224,7 @@ static bool user_query_advance(struct user_relay *r, struct user_query *q)
                 !user_query_begin(r, q, buffer + PREFIX, (size_t)n))
                 return false;
         }
-        ssize_t n = user_query_find_answer(&r->dns, q, buffer);
+        ssize_t n = user_query_find_answer(r, q, buffer);
         if (n == 0)
             return true;
         if (n < 0) { // so that the guest doesn't wait for its timeout

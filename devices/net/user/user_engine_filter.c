@@ -136,8 +136,8 @@ int user_engine_filter_enter(user_engine_emulator *emulate, void *opaque, unsign
     emulator_opaque = opaque;
     int r = user_engine_filter_limit(RLIMIT_NOFILE, descriptors);
 #if !USER_ENGINE_IS_SANITIZED // which reserves terabytes
-    if (!r)                   // libslirp reserves up to 400 KiB for each connection
-        r = user_engine_filter_limit(RLIMIT_AS, (rlim_t)descriptors * (512 << 10));
+    if (!r)                   // per connection: 400 KiB in libslirp, 256 KiB left at its close
+        r = user_engine_filter_limit(RLIMIT_AS, (rlim_t)descriptors * (704 << 10));
 #endif
     if (r)
         return r;

@@ -366,7 +366,7 @@ static void user_links_follow_invitation(struct user_relay *r, const uint8_t *co
         user_address_make(contents, bytes_get_u16(contents + NET_ADDRESS_SIZE));
     if (user_links_find(&r->links, USER_LINK_DIRECT) || !user_relay_may_reach(r, contents))
         return;
-    const int fd = user_socket_connect(&to, IPPROTO_TCP);
+    const int fd = user_socket_connect(&to, IPPROTO_TCP, 0);
     if (fd < 0)
         return;
     user_links_announce_all(

@@ -334,7 +334,8 @@ static int user_relay_connect(struct user_relay *r, const struct user_ends *ends
     // A machine that has left can't open connections here, so its engine can't either.
     if (r->machine.fd < 0 || !user_relay_may_connect(r, ends))
         return -ECONNREFUSED;
-    return user_dns_is_server(ends) ? user_dns_connect(r) : user_socket_connect(&to, IPPROTO_TCP);
+    return user_dns_is_server(ends) ? user_dns_connect(r)
+                                    : user_port_share_connect(r, &to, IPPROTO_TCP);
 }
 
 static void user_relay_report_limits(struct user_relay *r, unsigned limits)

@@ -20,6 +20,7 @@ struct user_relay_options {
     struct net_reach reach;
     bool publishes_ports; // so there may be something to forward at any time
     const char *resolver_configuration;
+    uint32_t port_seed; // selects the guest's ports (user_port_share.h)
 };
 
 // Returns when the engine or the machine has ended. After the machine has migrated, returns when

@@ -5,6 +5,7 @@
 #include "devices/net/user/user_datagrams.h"
 #include "devices/net/user/user_dns.h"
 #include "devices/net/user/user_links.h"
+#include "devices/net/user/user_port_share.h"
 #include "devices/net/user/user_ports.h"
 #include "devices/net/user/user_relay.h"
 
@@ -32,6 +33,7 @@ struct user_relay {
     struct user_datagrams datagrams;
     struct user_ports ports;
     struct user_links links;
+    struct user_port_share port_share;
 };
 
 // Takes ownership of the sockets to the machine and to the engine. Returns NULL on failure.

@@ -42,7 +42,23 @@ void user_socket_prepare_tcp(int fd)
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_seconds, sizeof(idle_seconds));
 }
 
-int user_socket_connect(const union user_address *to, int protocol)
+// Returns 0 or -errno.
+static int user_socket_start(int fd, const union user_address *to, bool is_tcp, uint16_t port)
+{
+    const union user_address from = {
+        .ipv6 = {.sin6_family = to->any.sa_family, .sin6_port = htons(port)}};
+    // TCP connections share their port with those to other destinations, and with a host service
+    // that starts later. Datagram sockets must not, or they could receive each other's responses.
+    setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){is_tcp}, sizeof(int));
+    if (port && bind(fd, &from.any, user_address_size(&from)) != 0)
+        return -errno;
+    if (connect(fd, &to->any, user_address_size(to)) != 0 && errno != EINPROGRESS)
+        return -errno;
+    // Between bind() and connect(), the socket accepted datagrams from anyone.
+    return !is_tcp && recv(fd, &(char){0}, 1, 0) >= 0 ? -EADDRINUSE : 0;
+}
+
+int user_socket_connect(const union user_address *to, int protocol, uint16_t port)
 {
     const int type = protocol == IPPROTO_TCP ? SOCK_STREAM : SOCK_DGRAM;
     if (protocol == IPPROTO_ICMP && to->any.sa_family == AF_INET6)
@@ -50,14 +66,11 @@ int user_socket_connect(const union user_address *to, int protocol)
     int fd = socket(to->any.sa_family, type | SOCK_NONBLOCK | SOCK_CLOEXEC, protocol);
     if (fd < 0)
         return -errno;
-    if (protocol == IPPROTO_TCP) {
+    if (protocol == IPPROTO_TCP)
         user_socket_prepare_tcp(fd);
-        // A connection that has ended must not keep a service of the host from binding this port.
-        setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
-    }
-    if (connect(fd, &to->any, user_address_size(to)) == 0 || errno == EINPROGRESS)
+    const int r = user_socket_start(fd, to, protocol == IPPROTO_TCP, port);
+    if (r == 0)
         return fd;
-    const int code = errno;
     close(fd);
-    return -code;
+    return r;
 }

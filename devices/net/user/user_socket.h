@@ -20,8 +20,10 @@ union user_address user_address_make(const uint8_t address[NET_ADDRESS_SIZE], ui
 uint16_t user_address_read(const union user_address *from, uint8_t address[NET_ADDRESS_SIZE]);
 socklen_t user_address_size(const union user_address *address);
 
-// Opens a non-blocking socket, and begins to connect it. The kernel chooses its port. `protocol` is
-// IPPROTO_TCP, IPPROTO_UDP, or IPPROTO_ICMP for pings of both families. Returns it, or -errno.
-int user_socket_connect(const union user_address *to, int protocol);
+// Opens a non-blocking socket and starts connecting it from the local `port`, or from one that the
+// kernel chooses if `port` is 0. `protocol` is IPPROTO_TCP, IPPROTO_UDP, or IPPROTO_ICMP for pings
+// of both families. Returns the socket or -errno: -EADDRINUSE or -EADDRNOTAVAIL if the port is
+// taken.
+int user_socket_connect(const union user_address *to, int protocol, uint16_t port);
 // Sets the options of a TCP socket that carries a connection of the guest.
 void user_socket_prepare_tcp(int fd);

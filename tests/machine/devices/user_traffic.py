@@ -1,5 +1,6 @@
 """The cases of user_traffic.sh. Arguments: user_wire, and the names of cases to run instead of the usual ones."""
 
+import contextlib
 import errno
 import fcntl
 import os
@@ -390,6 +391,69 @@ def socket_buffers():
         expect("only 256 UDP flows have large buffers", sum(size > 32 << 10 for size in socket_memory("rb", "-u dport = :7")) <= 256)
 
 
+def limit_of_ports():
+    small, outside = make_host_and_lan()
+    # Without timestamps, the kernel never reuses a port in TIME_WAIT.
+    small.shell("""cd /proc/sys/net/ipv4; echo 40000 40074 >ip_local_port_range; echo 80,40003,40020-40029 >ip_local_reserved_ports
+        echo 0 >tcp_timestamps""")
+    usable = set(range(40000, 40075)) - {40003, *range(40020, 40030)}
+    share = len(usable) * 3 // 8
+    servers = {port: outside.listen("::", port) for port in range(80, 85)}
+
+    def nic_of(machine):
+        return Guest(small, ["env", f"MACHINE_PATH=/nonexistent/{machine}", *WIRE])
+
+    def use_up(guest, address, port):
+        """Opens and closes connections until several have been refused. Returns their host ports. A reset raises an exception."""
+        ports = []
+        for _ in range(share + 10):
+            with contextlib.suppress(ConnectionRefusedError), guest.connect(address, port) as client:
+                served, peer = servers[port].accept()
+                client.shutdown(socket.SHUT_WR)
+                read_to_end(served)
+                served.close()
+                read_to_end(client)
+                ports.append(peer[1])
+        return ports
+
+    with nic_of("a") as guest:
+        order = use_up(guest, PUBLIC, 80)
+        own = set(order)
+        expect("a guest uses three eighths of the unreserved ports, including TIME_WAIT", (len(order), own - usable), (share, set()))
+        expect("the log points to named networks", len(order) == share and b"named network" in guest.process.stderr.read(200))
+        again = use_up(guest, PUBLIC, 81)
+        expect("another destination gets the same ports in a different order", (set(again), again != order), (own, True))
+        eventually(lambda: "fd66" in guest.shell("ip -6 address"))
+        expect("IPv6 has the same limit", set(use_up(guest, PEER6, 80)), own)
+        server, seen = outside.udp(PUBLIC, 70), set()
+        for port in range(10000, 10100):
+            with guest.udp(port=port) as client:
+                client.sendto(b"hello", (PUBLIC, 70))
+                seen.add(server.recvfrom(100)[1][1])
+        expect("UDP stays within the share without running out of ports", seen - own, set())
+    with nic_of("a") as guest:
+        expect("a restart or another NIC adds no ports", set(use_up(guest, PUBLIC, 82)), own)
+        small.shell("echo 1 >/proc/sys/net/ipv4/tcp_timestamps")
+        expect("with timestamps, closed connections don't limit new ones", len(use_up(guest, PUBLIC, 83)), share + 10)
+        held = [(guest.connect(PUBLIC, 84), servers[84].accept()[0]) for _ in range(share // 2)]
+        held[0][0].shutdown(socket.SHUT_WR)
+        held[1][1].shutdown(socket.SHUT_WR)
+        busy = {served.getpeername()[1] for _, served in held}
+        expect("but open and half-closed ones keep their ports", busy & set(use_up(guest, PUBLIC, 84)), set())
+        small.shell("echo 0 >/proc/sys/net/ipv4/tcp_timestamps")
+    others = []
+    for machine in "bcdef":
+        with nic_of(machine) as guest:
+            others.append(use_up(guest, PUBLIC, 80))
+    expect("two busy guests leave ports for a third", all(others[:2]))
+    expect("all guests together use at most three quarters", len(own.union(*others)) <= 2 * share)
+    expect("the host can use the rest", failure_of(lambda: [small.connect(PUBLIC, 80) for _ in range(len(usable) // 4)]), None)
+    with nic_of("a") as guest:
+        guest.connect(PUBLIC, 83).close()
+        small.shell("echo 50000 50002 >/proc/sys/net/ipv4/ip_local_port_range")
+        expect("a running guest follows a change to a tiny range", eventually(lambda: {50001, 50002} & set(use_up(guest, PUBLIC, 81))) != set())
+
+
 def query(name, kind=1, flags=0x0100):
     return struct.pack("!6H", 1, flags, 1, 0, 0, 0) + bytes([len(name)]) + name + struct.pack("!BHH", 0, kind, 1)
 
@@ -479,7 +543,7 @@ def long_pause():
 
 
 USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
-         odd_addresses, transfers, limit_of_connections, limit_in_every_state, socket_buffers, names, confinement)
+         odd_addresses, transfers, limit_of_connections, limit_in_every_state, socket_buffers, limit_of_ports, names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()

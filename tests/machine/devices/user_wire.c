@@ -8,6 +8,8 @@
 //   computer's
 //                                     kernel can be the guest
 //   user_wire "" "" TAP SOCKET        the same for another program's SOCKET, instead of a relay
+//
+// Processes with the same MACHINE_PATH in their environment act as NICs of one machine.
 #include <arpa/inet.h>
 #include <poll.h>
 #include <pthread.h>
@@ -64,7 +66,8 @@ int main(int argc, char **argv)
     pthread_t thread;
     if (argc < 3 || argc > 5)
         return 2;
-    const struct helper_user_net_options options = {argv[1], argv[2], .at_once = true};
+    const struct helper_user_net_options options = {argv[1], argv[2], getenv("MACHINE_PATH"),
+                                                    .at_once = true};
     if (argc == 5) {
         wire = (int)strtol(argv[4], NULL, 10);
     } else if (helper_user_net_start(&options, &control, &err) < 0 ||
