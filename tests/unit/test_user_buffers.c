@@ -27,8 +27,8 @@ static int add_socket(void)
 // Returns false if the budget ran out.
 static bool transfer(int fd)
 {
-    user_buffers_count(fd, USER_SEND, BURST);
-    return user_buffers_count(fd, USER_RECEIVE, BURST);
+    user_buffers_count(fd, true, BURST);
+    return user_buffers_count(fd, false, BURST);
 }
 
 // Keeps all sockets busy until the budget runs out.

@@ -14,6 +14,7 @@ enum {
     SEND_HEADROOM = 512 << 10,  // covers the writes until the next review
     SEGMENT_OVERHEAD = 1 << 10, // the kernel's bookkeeping
     BYTES_PER_US = 4096,        // of round-trip time, which is enough for 16 Gbit/s
+    SLOW_GROWTH = 3 << 10,      // per review beyond that, so long transfers can absorb jitter
 };
 
 static struct user_buffer {
@@ -21,7 +22,7 @@ static struct user_buffer {
     bool sends;
     int size, borrowed, traffic; // in bytes; traffic is counted since the last review
     uint64_t reviewed_ns;
-} buffers[2 * USER_ENGINE_DESCRIPTORS]; // indexed by 2 * fd + direction
+} buffers[2 * USER_ENGINE_DESCRIPTORS]; // each descriptor's send buffer, then its receive buffer
 static int available = BUDGET;
 static uint64_t reclaimed_ns;
 
@@ -60,7 +61,8 @@ static void user_buffer_grow(struct user_buffer *b, int share)
 {
     struct tcp_info info = {0}; // tcpi_rcv_space is the most that we have read in one round trip
     getsockopt(b->fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof(info)});
-    const long useful = MIN(12L * info.tcpi_rcv_space, (long)BYTES_PER_US * info.tcpi_rtt);
+    const long ceiling = MAX((long)BYTES_PER_US * info.tcpi_rtt, b->size + SLOW_GROWTH);
+    const long useful = MIN(12L * info.tcpi_rcv_space, ceiling);
     const int size = (int)MIN(MAX(useful, 2L * USER_BUFFER_NORMAL), share);
     if (size <= b->size)
         return;
@@ -74,9 +76,9 @@ static void user_buffer_grow(struct user_buffer *b, int share)
     user_buffer_charge(b, 2 * granted, 0);
 }
 
-bool user_buffers_count(int fd, enum user_direction direction, unsigned bytes)
+bool user_buffers_count(int fd, bool sends, unsigned bytes)
 {
-    struct user_buffer *b = &buffers[2 * fd + direction];
+    struct user_buffer *b = &buffers[2 * fd + !sends];
     b->traffic += bytes ? (int)bytes + SEGMENT_OVERHEAD : 0;
     if (b->traffic < b->size / (b->sends ? 2 : 8))
         return true;

@@ -4,10 +4,8 @@
 
 #include <stdbool.h>
 
-enum user_direction { USER_SEND, USER_RECEIVE }; // as seen from the host's socket
-
 // Start and stop limiting a socket, which the caller still owns. Add it only after connect().
 void user_buffers_add(int fd);
 void user_buffers_remove(int fd);
-// Records `bytes` of traffic, and may resize the buffer. Returns false if the budget has run out.
-bool user_buffers_count(int fd, enum user_direction direction, unsigned bytes);
+// Records `bytes` sent or received, and may resize the buffer. Returns false if the budget ran out.
+bool user_buffers_count(int fd, bool sends, unsigned bytes);

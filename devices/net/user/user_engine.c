@@ -295,7 +295,7 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
     const bool answers_reset = f.resets && e->input && e->input_frame.resets;
     if (answers_reset || (c && !user_engine_note_segment(c, &f)))
         return (ssize_t)length;
-    if (c && !user_buffers_count((int)(c - e->connections), USER_RECEIVE, f.data_length))
+    if (c && !user_buffers_count((int)(c - e->connections), false, f.data_length))
         e->reached |= USER_LIMIT_BUFFERS;
     if (answer.length && e->answer_count < NEIGHBOUR_ANSWERS)
         e->answers[e->answer_count++] = answer;
@@ -384,7 +384,7 @@ static void user_engine_unregister(int fd, void *opaque)
         orphan->rest_written = c->rest_written;
         c->rest = (struct byte_writer){0};
         user_engine_set_linger(copy, orphan->rest.length);
-        user_buffers_count(copy, USER_SEND, USER_BUFFER_MINIMUM); // charges the queued data
+        user_buffers_count(copy, true, USER_BUFFER_MINIMUM); // charges the queued data
         user_engine_register(e, copy, EPOLLIN | EPOLLOUT | EPOLLET);
     }
     user_engine_forget(e, fd);
@@ -535,7 +535,7 @@ static void user_engine_take_event(struct user_engine *e, const struct epoll_eve
 static void user_engine_note_guest_segment(struct user_engine *e, struct user_connection *c,
                                            const struct user_frame *f)
 {
-    if (!user_buffers_count((int)(c - e->connections), USER_SEND, f->data_length))
+    if (!user_buffers_count((int)(c - e->connections), true, f->data_length))
         e->reached |= USER_LIMIT_BUFFERS;
     c->is_silent = false;
     c->sent_acknowledged = f->acknowledged;
