@@ -3,6 +3,8 @@
 #include <errno.h>
 #include <string.h>
 
+#include "base/cleanup.h"
+
 static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 void base64_encode(const uint8_t *bytes, size_t length, char *out)
@@ -17,6 +19,15 @@ void base64_encode(const uint8_t *bytes, size_t length, char *out)
         *out++ = left > 2 ? digits[group & 63] : '=';
     }
     *out = 0;
+}
+
+json_t *base64_to_json(const void *bytes, size_t length)
+{
+    auto_free char *text = malloc(BASE64_SIZE(length) + 1);
+    if (!text)
+        return NULL;
+    base64_encode(bytes, length, text);
+    return json_string(text);
 }
 
 int base64_decode(uint8_t *text, size_t *length)

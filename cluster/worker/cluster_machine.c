@@ -194,15 +194,6 @@ int cluster_machine_choose_directory(const struct cluster_machine *machine, char
 
 // ---- the seed ----
 
-static json_t *cluster_machine_encode(const char *data, size_t length)
-{
-    auto_free char *text = malloc(BASE64_SIZE(length) + 1);
-    if (!text)
-        return NULL;
-    base64_encode((const uint8_t *)data, length, text);
-    return json_string(text);
-}
-
 static int add_user_data(json_t *seed, const char *path, struct error *err)
 {
     auto_free char *data = NULL;
@@ -215,7 +206,7 @@ static int add_user_data(json_t *seed, const char *path, struct error *err)
                       "user data '%s': a cluster keeps at most %d KiB: let cloud-init download the "
                       "rest (#include)",
                       path, USER_DATA_LIMIT >> 10);
-    else if (json_object_set_new(seed, "user_data", cluster_machine_encode(data, length)) != 0)
+    else if (json_object_set_new(seed, "user_data", base64_to_json(data, length)) != 0)
         r = error_set(err, ENOMEM, "out of memory");
     return r;
 }

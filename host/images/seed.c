@@ -290,14 +290,10 @@ bool seed_is_credential(const char *text)
 // Formats io.systemd.credential.binary:NAME=BASE64.
 static char *make_credential(const char *name, const char *value)
 {
-    size_t length = value ? strlen(value) : 0;
-    char *encoded = malloc(BASE64_SIZE(length) + 1), *credential = NULL;
-    if (value && encoded) {
-        base64_encode((const uint8_t *)value, length, encoded);
-        if (asprintf(&credential, "%s%s", name, encoded) < 0)
-            credential = NULL;
-    }
-    free(encoded);
+    json_auto_t *encoded = value ? base64_to_json(value, strlen(value)) : NULL;
+    char *credential;
+    if (!encoded || asprintf(&credential, "%s%s", name, json_string_value(encoded)) < 0)
+        return NULL;
     return credential;
 }
 
@@ -318,15 +314,11 @@ static char *join_keys(const char *const *keys)
 static char *make_host_key_lines(const struct seed *seed)
 {
     static const char path[] = "/etc/ssh/ssh_host_ed25519_key";
-    size_t length = strlen(seed->host_key);
-    char *encoded = malloc(BASE64_SIZE(length) + 1), *lines = NULL;
-    if (!encoded)
+    json_auto_t *encoded = base64_to_json(seed->host_key, strlen(seed->host_key));
+    char *lines;
+    if (!encoded || asprintf(&lines, "f+~ %s 0600 root root - %s\nf+ %s.pub 0644 root root - %s\n",
+                             path, json_string_value(encoded), path, seed->public_host_key) < 0)
         return NULL;
-    base64_encode((const uint8_t *)seed->host_key, length, encoded);
-    if (asprintf(&lines, "f+~ %s 0600 root root - %s\nf+ %s.pub 0644 root root - %s\n", path,
-                 encoded, path, seed->public_host_key) < 0)
-        lines = NULL;
-    free(encoded);
     return lines;
 }
 

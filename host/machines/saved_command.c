@@ -155,11 +155,7 @@ json_t *saved_command_export(const char *runtime_dir, const char *name)
     auto_close int fd = regular_file_open(AT_FDCWD, path);
     if (fd < 0 || bounded_read(fd, EXPORT_LIMIT, &bytes, &length) != 0)
         return NULL;
-    auto_free char *text = malloc(BASE64_SIZE(length) + 1);
-    if (!text)
-        return NULL;
-    base64_encode((const uint8_t *)bytes, length, text);
-    return json_string(text);
+    return base64_to_json(bytes, length);
 }
 
 int saved_command_import(const char *runtime_dir, const char *name, const json_t *exported,

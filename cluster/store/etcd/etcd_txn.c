@@ -20,16 +20,12 @@ static json_t *etcd_txn_encode(const char *prefix, struct store_bytes bytes)
 {
     size_t before = strlen(prefix), length = before + bytes.length;
     auto_free uint8_t *whole = malloc(length + 1);
-    auto_free char *text = malloc(4 * (length / 3 + 1) + 1);
-    json_t *value = NULL;
-    if (whole && text) {
-        memcpy(whole, prefix, before);
-        if (bytes.length)
-            memcpy(whole + before, bytes.data, bytes.length);
-        base64_encode(whole, length, text);
-        value = json_string(text);
-    }
-    return value;
+    if (!whole)
+        return NULL;
+    memcpy(whole, prefix, before);
+    if (bytes.length)
+        memcpy(whole + before, bytes.data, bytes.length);
+    return base64_to_json(whole, length);
 }
 
 json_t *etcd_key(const char *prefix, struct store_bytes key)
