@@ -9,6 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/control/control_subscribers.h"
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
@@ -28,8 +29,8 @@ struct connection {
     int fd;
     char *input; // received bytes that are not handled yet
     size_t input_length, input_capacity, input_scanned;
-    char *output;
-    size_t output_length, output_capacity, output_sent;
+    struct byte_writer output;
+    size_t output_sent;
     int fds[CONTROL_FDS_LIMIT];
     unsigned fd_count;
     struct control_request *requests; // requests without an answer
@@ -78,29 +79,19 @@ static void connection_append(struct connection *connection, const char *bytes, 
     if (connection->dead)
         return;
     if (connection->output_sent) {
-        connection->output_length -= connection->output_sent;
-        memmove(connection->output, connection->output + connection->output_sent,
-                connection->output_length);
+        connection->output.length -= connection->output_sent;
+        memmove(connection->output.data, connection->output.data + connection->output_sent,
+                connection->output.length);
         connection->output_sent = 0;
     }
-    size_t needed = connection->output_length + length;
-    if (needed > CONTROL_OUTPUT_LIMIT) {
+    if (connection->output.length + length > CONTROL_OUTPUT_LIMIT) {
         log_warning("disconnected a control client that stopped reading");
         connection_fail(connection);
         return;
     }
-    if (needed > connection->output_capacity) {
-        size_t capacity = needed < 4096 ? 4096 : needed * 2;
-        char *grown = realloc(connection->output, capacity);
-        if (!grown) {
-            connection_fail(connection);
-            return;
-        }
-        connection->output = grown;
-        connection->output_capacity = capacity;
-    }
-    memcpy(connection->output + connection->output_length, bytes, length);
-    connection->output_length += length;
+    byte_writer_bytes(&connection->output, bytes, length);
+    if (connection->output.failed)
+        connection_fail(connection);
 }
 
 static void on_connection(uv_poll_t *poll, int status, int events);
@@ -110,7 +101,7 @@ static void on_connection(uv_poll_t *poll, int status, int events);
 static void connection_watch(struct connection *connection)
 {
     int events = UV_PRIORITIZED;
-    if (connection->output_length > connection->output_sent)
+    if (connection->output.length > connection->output_sent)
         events |= UV_WRITABLE;
     if (!connection->input_ended && !connection->broken &&
         connection->request_count < CONTROL_REQUESTS_LIMIT)
@@ -123,10 +114,10 @@ static void connection_watch(struct connection *connection)
 
 static void control_connection_send(struct connection *connection)
 {
-    while (!connection->dead && connection->output_sent < connection->output_length) {
+    while (!connection->dead && connection->output_sent < connection->output.length) {
         ssize_t n =
-            send(connection->fd, connection->output + connection->output_sent,
-                 connection->output_length - connection->output_sent, MSG_NOSIGNAL | MSG_DONTWAIT);
+            send(connection->fd, connection->output.data + connection->output_sent,
+                 connection->output.length - connection->output_sent, MSG_NOSIGNAL | MSG_DONTWAIT);
         if (n < 0 && errno == EINTR)
             continue;
         if (n < 0) {
@@ -135,7 +126,7 @@ static void control_connection_send(struct connection *connection)
         }
         connection->output_sent += (size_t)n;
     }
-    connection->output_sent = connection->output_length = 0;
+    connection->output_sent = connection->output.length = 0;
     if (connection->broken ||
         (connection->input_ended && !connection->requests && !connection->subscribed))
         connection->dead = true;
@@ -145,7 +136,7 @@ static void control_server_connection_free(uv_handle_t *handle)
 {
     struct connection *connection = handle->data;
     free(connection->input);
-    free(connection->output);
+    byte_writer_free(&connection->output);
     free(connection);
 }
 
@@ -618,7 +609,7 @@ static void control_server_drain_check(struct control_server *server)
     if (!server->drained)
         return;
     for (struct connection *c = server->connections; c; c = c->next) {
-        if (!c->dead && c->output_length > c->output_sent &&
+        if (!c->dead && c->output.length > c->output_sent &&
             uv_is_active((uv_handle_t *)&server->drain_timer))
             return;
     }

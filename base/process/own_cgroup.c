@@ -3,6 +3,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text/text_list.h"
+
 // Finds the mount point of a hierarchy in /proc/self/mountinfo, by its type and, for version 1, by
 // the controller among its options.
 static bool own_cgroup_find_mount(int version, const char *controller, char *out, size_t size)
@@ -16,14 +18,10 @@ static bool own_cgroup_find_mount(int version, const char *controller, char *out
         if (!rest || sscanf(line, "%*s %*s %*s %*s %1023s", point) != 1 ||
             sscanf(rest, " - %63s %*s %1023s", type, options) != 2)
             continue;
-        if (version == 2) {
+        if (version == 2)
             found = strcmp(type, "cgroup2") == 0;
-        } else if (strcmp(type, "cgroup") == 0) {
-            char *save;
-            for (char *o = strtok_r(options, ",", &save); o && !found;
-                 o = strtok_r(NULL, ",", &save))
-                found = strcmp(o, controller) == 0;
-        }
+        else if (strcmp(type, "cgroup") == 0)
+            found = text_list_has(options, ',', controller);
         if (found)
             snprintf(out, size, "%s", point);
     }
@@ -45,13 +43,7 @@ static bool own_cgroup_find_name(int version, const char *controller, char *out,
             continue;
         *path++ = 0;
         names++;
-        if (version == 2) {
-            found = *names == 0;
-        } else {
-            char *save;
-            for (char *o = strtok_r(names, ",", &save); o && !found; o = strtok_r(NULL, ",", &save))
-                found = strcmp(o, controller) == 0;
-        }
+        found = version == 2 ? *names == 0 : text_list_has(names, ',', controller);
         if (found)
             snprintf(out, size, "%s", strcmp(path, "/") == 0 ? "" : path);
     }

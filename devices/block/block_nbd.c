@@ -27,8 +27,6 @@ static struct block_nbd *nbd_from_backend(struct block_backend *backend)
 
 // ---- connections ----
 
-static void connection_ready(void *opaque);
-
 void nbd_watch_connection(struct block_nbd *n)
 {
     if (!n->watch)

@@ -1,6 +1,7 @@
 #include "devices/screen/vdagent.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 enum {
     CLIENT_PORT = 1,
@@ -19,11 +20,6 @@ enum {
 
 // A guest can ask again and again without reading, so these are bits and not a list.
 enum { DUE_GREETING = 1, DUE_CAPABILITIES = 2, DUE_GRAB = 4, DUE_REQUEST = 8 };
-
-static size_t vdagent_smaller(uint64_t a, uint64_t b)
-{
-    return (size_t)(a < b ? a : b);
-}
 
 void vdagent_begin(struct vdagent *a)
 {
@@ -88,7 +84,7 @@ static bool vdagent_add(struct vdagent *a, const uint8_t *bytes, size_t length, 
 {
     if (a->message_got < sizeof(a->message))
         memcpy(a->message + a->message_got, bytes,
-               vdagent_smaller(length, sizeof(a->message) - a->message_got));
+               MIN(length, sizeof(a->message) - a->message_got));
     a->message_got += length;
     if (a->message_got < VDAGENT_MESSAGE_HEAD)
         return true;
@@ -108,7 +104,7 @@ bool vdagent_receive(struct vdagent *a, const uint8_t *bytes, size_t length)
     bool is_new = false, is_valid = true;
     for (size_t at = 0, n; at < length && is_valid; at += n) {
         if (a->chunk_left) {
-            n = vdagent_smaller(length - at, a->chunk_left);
+            n = MIN(length - at, a->chunk_left);
             a->chunk_left -= (uint32_t)n;
             is_valid = vdagent_add(a, bytes + at, n, &is_new);
             continue;
@@ -139,7 +135,7 @@ static void vdagent_make(struct vdagent *a, uint32_t type, uint32_t number, cons
     bytes_put_u32(head + 20, number);
     byte_writer_init_fixed(&w, a->output, sizeof(a->output));
     for (size_t at = 0, before = sizeof(head); before || at < length; before = 0) {
-        size_t n = vdagent_smaller(length - at, CHUNK_LIMIT - before);
+        size_t n = MIN(length - at, CHUNK_LIMIT - before);
         byte_writer_u32(&w, CLIENT_PORT);
         byte_writer_u32(&w, (uint32_t)(before + n));
         byte_writer_bytes(&w, head, before);

@@ -6,7 +6,9 @@
 #include <sys/socket.h>
 
 #include "base/bytes.h"
+#include "base/clock.h"
 #include "base/control/descriptor_message.h"
+#include "base/wait_ready.h"
 #include "devices/virtio/pci_transport.h"
 
 enum {
@@ -63,12 +65,9 @@ static int vhost_user_ask(int socket, enum request request, uint64_t *number, st
     if (r)
         return r;
     while (length < sizeof(message)) {
-        struct pollfd fd = {.fd = socket, .events = POLLIN};
-        int ready = poll(&fd, 1, ANSWER_MS);
-        if (ready < 0 && errno == EINTR)
-            continue;
-        if (ready <= 0)
-            return lost(ready < 0 ? errno : ETIMEDOUT, err);
+        r = wait_ready(socket, POLLIN, clock_monotonic_ns() + ANSWER_MS * NSEC_PER_MSEC);
+        if (r)
+            return lost(-r, err);
         ssize_t n = recv(socket, message + length, sizeof(message) - length, MSG_DONTWAIT);
         if (n < 0 && (errno == EINTR || errno == EAGAIN))
             continue;

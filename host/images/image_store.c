@@ -125,8 +125,7 @@ static int count_user(const char *entry, void *opaque)
     char *end = strrchr(target, '/');
     if (end)
         *end = 0;
-    const char *machine = strrchr(target, '/');
-    snprintf(found->first, NAME_MAX + 1, "%.*s", NAME_MAX, machine ? machine + 1 : target);
+    snprintf(found->first, NAME_MAX + 1, "%.*s", NAME_MAX, basename(target));
     return 0;
 }
 

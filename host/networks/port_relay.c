@@ -12,6 +12,7 @@
 #include <sys/ioctl.h>
 #include <sys/resource.h>
 
+#include "base/background.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/data_dir.h"
@@ -191,8 +192,6 @@ static void *relay_serve_connection(void *opaque)
 static bool relay_start_connection(struct relay *relay, int client, int guest)
 {
     struct relay_connection *connection = calloc(1, sizeof(*connection));
-    pthread_attr_t attributes;
-    pthread_t thread;
     if (!connection)
         return false;
     connection->relay = relay;
@@ -200,11 +199,7 @@ static bool relay_start_connection(struct relay *relay, int client, int guest)
     connection->flows[0].to = connection->flows[1].from = guest;
     relay_enable(client, IPPROTO_TCP, TCP_NODELAY);
     relay_enable(guest, IPPROTO_TCP, TCP_NODELAY);
-    pthread_attr_init(&attributes);
-    pthread_attr_setstacksize(&attributes, STACK_SIZE);
-    pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
-    const int failure = pthread_create(&thread, &attributes, relay_serve_connection, connection);
-    pthread_attr_destroy(&attributes);
+    const int failure = background_start_thread(relay_serve_connection, connection, STACK_SIZE);
     if (failure)
         free(connection);
     else

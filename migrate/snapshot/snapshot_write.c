@@ -4,6 +4,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -63,11 +64,6 @@ static const struct convergence first_convergence = {
     .force_on_timeout = true,
     .throttle_limit = CONVERGENCE_STRONG_THROTTLE,
 };
-
-static uint64_t align_up(uint64_t v, uint64_t to)
-{
-    return (v + to - 1) / to * to;
-}
 
 static int snapshot_writer_write(struct snapshot_writer *s, const void *bytes, size_t length,
                                  uint64_t offset, struct error *err)
@@ -159,11 +155,11 @@ static void snapshot_writer_lay_out(struct snapshot_writer *s)
     uint64_t at = SNAPSHOT_METADATA_OFFSET + SNAPSHOT_METADATA_LIMIT;
     for (unsigned i = 0; i < 2; i++) {
         s->layout.image_offset[i] = at;
-        at = align_up(at + s->description.image_size[i], GUEST_PAGE_SIZE);
+        at = roundup(at + s->description.image_size[i], GUEST_PAGE_SIZE);
     }
     s->layout.region_count = memory->count;
     for (unsigned i = 0; i < memory->count; i++) {
-        at = align_up(at, SNAPSHOT_RAM_ALIGN);
+        at = roundup(at, SNAPSHOT_RAM_ALIGN);
         s->layout.regions[i] =
             (struct snapshot_region){memory->regions[i].gpa, memory->regions[i].size, at};
         at += memory->regions[i].size;

@@ -123,8 +123,7 @@ int boot_multiboot_check(const struct boot_images *images, const struct multiboo
 // would shift the options, so they are replaced.
 static void join_command_line(const struct boot_images *images, char *out, size_t size)
 {
-    const char *slash = strrchr(images->kernel_name, '/');
-    const char *name = slash ? slash + 1 : images->kernel_name;
+    const char *name = basename(images->kernel_name);
     int length = snprintf(out, size, "%.255s", name);
     for (int i = 0; i < length; i++)
         if (out[i] == ' ' || out[i] == '\t')

@@ -1,5 +1,6 @@
 #include "vmm/helpers/nbd_tls.h"
 
+#include <endian.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -10,6 +11,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/clock.h"
 #include "base/net/byte_pump.h"
 #include "base/tls/gnutls_library.h"
@@ -147,12 +149,6 @@ static int open_session(struct nbd_tls *t, const struct block_nbd_endpoint *endp
 
 // ---- STARTTLS ----
 
-static void put_u32(uint8_t *bytes, uint32_t value)
-{
-    for (unsigned i = 0; i < 4; i++)
-        bytes[i] = (uint8_t)(value >> (24 - 8 * i));
-}
-
 // Asks the server for TLS. Its greeting is kept for the machine.
 static int nbd_tls_negotiate(struct nbd_tls *t, uint64_t deadline, struct error *err)
 {
@@ -165,9 +161,9 @@ static int nbd_tls_negotiate(struct nbd_tls *t, uint64_t deadline, struct error 
         return error_set(err, EPROTO, "TLS: its server is not an NBD server with TLS support");
     greeting[16] = 0;
     greeting[17] &= KNOWN_FLAGS;
-    put_u32(request, greeting[17]);
+    bytes_put_u32(request, htobe32(greeting[17]));
     memcpy(request + CLIENT_FLAGS, option_magic, MAGIC_LENGTH);
-    put_u32(request + CLIENT_FLAGS + 8, STARTTLS);
+    bytes_put_u32(request + CLIENT_FLAGS + 8, htobe32(STARTTLS));
     if (tls_stream_write(&t->server, request, sizeof(request), deadline) < 0)
         return error_set(err, EIO, "TLS: its server has closed the connection");
     // Nothing after the reply is read here, so no plain text can be taken for data of the session.
@@ -186,7 +182,7 @@ static int nbd_tls_confirm(struct nbd_tls *t, uint64_t deadline)
 {
     uint8_t request[OPTION] = {0}, reply[REPLY], text;
     memcpy(request, option_magic, MAGIC_LENGTH);
-    put_u32(request + 8, STARTTLS);
+    bytes_put_u32(request + 8, htobe32(STARTTLS));
     int r = tls_stream_write(&t->server, request, sizeof(request), deadline);
     if (r == 0)
         r = tls_stream_read_all(&t->server, reply, REPLY, deadline);

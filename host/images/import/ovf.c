@@ -127,8 +127,7 @@ static int ovf_copy_path(const struct xml_node *file, char *path, struct error *
 // "ovf:/disk/vmdisk1" names a disk, and "ovf:/file/file1" a file.
 static const char *ovf_resource_id(const char *resource)
 {
-    const char *slash = strrchr(resource, '/');
-    return slash ? slash + 1 : resource;
+    return basename(resource);
 }
 
 // Disks are sorted by the type of their controller, by that controller, and by their port.

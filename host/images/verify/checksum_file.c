@@ -39,8 +39,7 @@ int checksum_parse(const char *text, struct checksum *checksum)
 // Compares the last part of a path, such as "./disk.img".
 static bool checksums_is_file(const char *path, const char *file)
 {
-    const char *slash = strrchr(path, '/');
-    return strcmp(slash ? slash + 1 : path, file) == 0;
+    return strcmp(basename(path), file) == 0;
 }
 
 // "SHA256 (NAME) = DIGITS"

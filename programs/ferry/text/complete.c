@@ -217,8 +217,7 @@ int complete(const struct subcommand *const *commands, int count, char **words)
     alarm(PATIENCE_SECONDS);
     if (count < 2)
         return STATUS_USAGE;
-    const char *program = strrchr(words[0], '/');
-    if (strcmp(program ? program + 1 : words[0], "ferryd") == 0) {
+    if (strcmp(basename(words[0]), "ferryd") == 0) {
         complete_command(&ferryd, count - 1, words + 1);
         return STATUS_OK;
     }
