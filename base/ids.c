@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/random.h>
+#include <unistd.h>
 
 #include "base/text/hex.h"
 
@@ -13,9 +14,7 @@ int random_bytes(void *out, size_t length)
 {
     uint8_t *p = out;
     while (length > 0) {
-        ssize_t n = getrandom(p, length, 0);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(getrandom(p, length, 0));
         if (n < 0)
             return -errno;
         p += n;

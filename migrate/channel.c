@@ -281,10 +281,7 @@ ssize_t channel_receive_some(struct channel *channel, void *out, size_t length)
 {
     if (channel->tls)
         return channel_tls_receive(channel->tls, out, length);
-    ssize_t n;
-    do
-        n = recv(channel->fd, out, length, MSG_DONTWAIT);
-    while (n < 0 && errno == EINTR);
+    const ssize_t n = TEMP_FAILURE_RETRY(recv(channel->fd, out, length, MSG_DONTWAIT));
     return n < 0 ? -errno : n;
 }
 

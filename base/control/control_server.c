@@ -115,11 +115,9 @@ static void connection_watch(struct connection *connection)
 static void control_connection_send(struct connection *connection)
 {
     while (!connection->dead && connection->output_sent < connection->output.length) {
-        ssize_t n =
+        ssize_t n = TEMP_FAILURE_RETRY(
             send(connection->fd, connection->output.data + connection->output_sent,
-                 connection->output.length - connection->output_sent, MSG_NOSIGNAL | MSG_DONTWAIT);
-        if (n < 0 && errno == EINTR)
-            continue;
+                 connection->output.length - connection->output_sent, MSG_NOSIGNAL | MSG_DONTWAIT));
         if (n < 0) {
             connection->dead = errno != EAGAIN;
             return;

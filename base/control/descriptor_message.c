@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 ssize_t descriptor_message_send(int socket, const void *message, size_t length, const int *fds,
                                 unsigned count, int flags)
@@ -23,10 +24,7 @@ ssize_t descriptor_message_send(int socket, const void *message, size_t length, 
                                           .cmsg_type = SCM_RIGHTS};
         memcpy(CMSG_DATA(&control.header), fds, count * sizeof(int));
     }
-    ssize_t n;
-    do
-        n = sendmsg(socket, &m, flags | MSG_NOSIGNAL);
-    while (n < 0 && errno == EINTR);
+    const ssize_t n = TEMP_FAILURE_RETRY(sendmsg(socket, &m, flags | MSG_NOSIGNAL));
     return n < 0 ? -errno : n;
 }
 
@@ -41,11 +39,8 @@ ssize_t descriptor_message_receive(int socket, void *message, size_t length, int
                        .msg_iovlen = 1,
                        .msg_control = &control,
                        .msg_controllen = sizeof(control)};
-    ssize_t n;
     *fd = -1;
-    do
-        n = recvmsg(socket, &m, flags | MSG_CMSG_CLOEXEC);
-    while (n < 0 && errno == EINTR);
+    const ssize_t n = TEMP_FAILURE_RETRY(recvmsg(socket, &m, flags | MSG_CMSG_CLOEXEC));
     if (n < 0)
         return -errno;
     const struct cmsghdr *c = CMSG_FIRSTHDR(&m);

@@ -53,10 +53,7 @@ static int path_open_without_links(int top, const char *path, int flags, mode_t 
     const struct open_how how = {.flags = (uint64_t)flags,
                                  .mode = flags & O_CREAT ? mode : 0,
                                  .resolve = RESOLVE_NO_SYMLINKS};
-    int fd;
-    do
-        fd = (int)syscall(SYS_openat2, top, path, &how, sizeof(how));
-    while (fd < 0 && errno == EINTR);
+    const int fd = (int)TEMP_FAILURE_RETRY(syscall(SYS_openat2, top, path, &how, sizeof(how)));
     if (fd < 0 && errno == ENOSYS)
         return path_open_stepwise(top, path, flags, mode);
     return fd < 0 ? -errno : fd;

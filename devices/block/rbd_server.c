@@ -87,9 +87,7 @@ struct flight {
 static bool rbd_server_receive(int fd, void *buffer, size_t length)
 {
     for (char *to = buffer; length > 0;) {
-        ssize_t n = recv(fd, to, length, MSG_WAITALL);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(recv(fd, to, length, MSG_WAITALL));
         if (n <= 0)
             return false;
         to += n;
@@ -103,9 +101,7 @@ static bool transmit(int fd, const void *head, size_t head_length, const void *d
     struct iovec parts[2] = {{(void *)head, head_length}, {(void *)data, length}};
     struct msghdr message = {.msg_iov = parts, .msg_iovlen = 2};
     while (parts[0].iov_len + parts[1].iov_len > 0) {
-        ssize_t n = sendmsg(fd, &message, MSG_NOSIGNAL);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(sendmsg(fd, &message, MSG_NOSIGNAL));
         if (n < 0)
             return false;
         for (unsigned i = 0; i < 2; i++) {

@@ -81,10 +81,8 @@ static void drop_client(struct virtio_serial *s)
 static void read_client(struct virtio_serial *s)
 {
     while (s->client_fd >= 0 && s->input_length < INPUT_SIZE) {
-        ssize_t n = recv(s->client_fd, s->input + s->input_length, INPUT_SIZE - s->input_length,
-                         MSG_DONTWAIT);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(recv(s->client_fd, s->input + s->input_length,
+                                            INPUT_SIZE - s->input_length, MSG_DONTWAIT));
         if (n < 0 && errno == EAGAIN)
             break;
         if (n <= 0)
@@ -142,10 +140,9 @@ static bool virtio_serial_put_out(struct virtio_serial *s)
     for (unsigned i = 0; i < s->chain.out_count; i++) {
         const struct iovec *part = &s->chain.iov[i];
         while (s->client_fd >= 0 && skip < part->iov_len) {
-            ssize_t n = send(s->client_fd, (const uint8_t *)part->iov_base + skip,
-                             part->iov_len - skip, MSG_DONTWAIT | MSG_NOSIGNAL);
-            if (n < 0 && errno == EINTR)
-                continue;
+            ssize_t n =
+                TEMP_FAILURE_RETRY(send(s->client_fd, (const uint8_t *)part->iov_base + skip,
+                                        part->iov_len - skip, MSG_DONTWAIT | MSG_NOSIGNAL));
             if (n < 0 && errno == EAGAIN)
                 return false;
             if (n < 0) {

@@ -145,10 +145,7 @@ static bool deliver_data(struct vsock_connection *c)
     capacity = capacity < credit ? capacity : credit;
     capacity = capacity < VSOCK_PACKET ? capacity : VSOCK_PACKET;
     unsigned count = virtqueue_chain_slice(&v->chain, true, VSOCK_HEADER_SIZE, capacity, iov);
-    ssize_t n;
-    do
-        n = readv(c->fd, iov, (int)count);
-    while (n < 0 && errno == EINTR);
+    const ssize_t n = TEMP_FAILURE_RETRY(readv(c->fd, iov, (int)count));
     if (n > 0) {
         c->sent += (uint32_t)n;
         deliver_for(c, VIRTIO_VSOCK_OP_RW, 0, (uint32_t)n);

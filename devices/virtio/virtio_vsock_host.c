@@ -95,10 +95,7 @@ static void count_forwarded(struct vsock_connection *c, uint32_t bytes)
 static ssize_t send_parts(int fd, const struct iovec *iov, unsigned count)
 {
     const struct msghdr message = {.msg_iov = (struct iovec *)iov, .msg_iovlen = count};
-    ssize_t n;
-    do
-        n = sendmsg(fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT);
-    while (n < 0 && errno == EINTR);
+    const ssize_t n = TEMP_FAILURE_RETRY(sendmsg(fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT));
     return n < 0 ? -errno : n;
 }
 
@@ -198,9 +195,7 @@ static bool read_connect_line(struct vsock_connection *c)
 {
     for (;;) {
         char byte;
-        ssize_t n = read(c->fd, &byte, 1);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(read(c->fd, &byte, 1));
         if (n < 0)
             return errno == EAGAIN;
         if (n == 0)

@@ -265,10 +265,7 @@ static void restart(const struct supervisor_task *task, enum supervisor_report e
 static enum supervisor_report supervisor_receive(int socket)
 {
     uint8_t report;
-    ssize_t n;
-    do
-        n = recv(socket, &report, sizeof(report), 0);
-    while (n < 0 && errno == EINTR);
+    const ssize_t n = TEMP_FAILURE_RETRY(recv(socket, &report, sizeof(report), 0));
     return n == 1 ? report : 0;
 }
 

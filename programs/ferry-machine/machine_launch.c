@@ -106,10 +106,7 @@ static int await_report(int fd, pid_t child, const struct start_request *request
                         struct error *err)
 {
     struct start_report report;
-    ssize_t n;
-    do
-        n = read(fd, &report, sizeof(report));
-    while (n < 0 && errno == EINTR);
+    const ssize_t n = TEMP_FAILURE_RETRY(read(fd, &report, sizeof(report)));
     if (n != sizeof(report)) {
         int how = 0;
         waitpid(child, &how, 0);

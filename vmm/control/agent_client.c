@@ -89,9 +89,7 @@ static int send_all(struct agent_client *c, const char *bytes, size_t length, ui
                     struct error *err)
 {
     while (length) {
-        ssize_t n = send(c->fd, bytes, length, MSG_NOSIGNAL | MSG_DONTWAIT);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(send(c->fd, bytes, length, MSG_NOSIGNAL | MSG_DONTWAIT));
         if (n < 0 && errno != EAGAIN)
             return agent_client_connection_ended(err);
         if (n > 0) {

@@ -243,10 +243,8 @@ static void client_send(struct client *client)
     while (client->queue_length) {
         size_t to_end = CLIENT_QUEUE_SIZE - client->queue_start;
         size_t length = client->queue_length < to_end ? client->queue_length : to_end;
-        ssize_t n = send(client->fd, client->queue + client->queue_start, length,
-                         MSG_NOSIGNAL | MSG_DONTWAIT);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(send(client->fd, client->queue + client->queue_start, length,
+                                            MSG_NOSIGNAL | MSG_DONTWAIT));
         if (n < 0 && errno != EAGAIN)
             client_hang_up(client);
         if (n < 0)

@@ -79,9 +79,7 @@ static int helper_vsock_run(void *path, struct error *err)
     struct virtio_vsock_connect request;
     helper_leave_directory(path);
     for (;;) {
-        ssize_t n = recv(HELPER_SOCKET, &request, sizeof(request), 0);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(recv(HELPER_SOCKET, &request, sizeof(request), 0));
         if (n != (ssize_t)sizeof(request))
             return 0;
         int fd = connect_port(path, request.port);
