@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/units.h"
 #include "migrate/protocol.h"
 #include "vmm/boot/firmware_files.h"
@@ -155,12 +156,10 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
         complete = false;
     if (d->has_holes && json_object_set_new(object, "ballooned", json_true()) != 0)
         complete = false;
-    char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
+    auto_free char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     if (text)
         byte_writer_bytes(w, text, strlen(text));
-    int rc = !text || w->failed ? error_set_errno(err, ENOMEM, "describing the machine") : 0;
-    free(text);
-    return rc;
+    return !text || w->failed ? error_set_errno(err, ENOMEM, "describing the machine") : 0;
 }
 
 // `there` is 0 if it is unknown.

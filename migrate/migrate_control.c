@@ -373,7 +373,7 @@ static void on_snapshot_done(void *opaque, const struct snapshot_result *result,
     struct migrate_control *mc = opaque;
     struct control_request *request = mc->snapshot_request;
     mc->snapshot_request = NULL;
-    json_t *files = json_array();
+    json_auto_t *files = json_array();
     for (unsigned i = 0; i < result->disks->count; i++)
         json_array_append_new(
             files, json_pack("{s:I, s:I, s:s}", "size", (json_int_t)result->disks->files[i].size,
@@ -386,7 +386,6 @@ static void on_snapshot_done(void *opaque, const struct snapshot_result *result,
                               json_pack("{s:I, s:I, s:b, s:O}", "bytes", (json_int_t)result->bytes,
                                         "paused_ns", (json_int_t)result->paused_ns, "running",
                                         result->was_running, "files", files));
-    json_decref(files);
     if (mc->listener.ended)
         mc->listener.ended(mc->listener.opaque);
 }

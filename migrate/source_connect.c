@@ -225,7 +225,7 @@ static int open_boot_file(struct migration_source *s, unsigned which, uint64_t *
 
 static int send_description(struct migration_source *s, struct error *err)
 {
-    struct migrate_description *d = calloc(1, sizeof(*d));
+    auto_free struct migrate_description *d = calloc(1, sizeof(*d));
     struct description_call call = {.source = s, .description = d, .err = err};
     struct byte_writer w;
     byte_writer_init(&w);
@@ -247,7 +247,6 @@ static int send_description(struct migration_source *s, struct error *err)
         rc = send_image(s, i, i ? initrd : kernel, d->image_size[i], err);
     byte_writer_free(&w);
     machine_config_free(&d->config);
-    free(d);
     return rc;
 }
 

@@ -516,10 +516,8 @@ void machine_destroy(struct machine *m)
     machine_lease_close(m);
     m->wake_up->data = NULL;
     uv_close((uv_handle_t *)m->wake_up, free_wake_up);
-    if (m->stats_fd >= 0)
-        close(m->stats_fd);
-    if (m->statm_fd >= 0)
-        close(m->statm_fd);
+    cleanup_close(&m->stats_fd);
+    cleanup_close(&m->statm_fd);
     // This comes last because KVM (since Linux 6.12) has threads of its own in this process. They
     // stay in the vCPUs' control group until the VM is closed.
     cpu_control_destroy(&m->cpu);

@@ -245,16 +245,14 @@ static void remove_device(struct machine *m, struct device *d)
     if (disk >= 0) {
         machine_disk_close(m, (unsigned)disk);
         machine_changes_remove(m, (unsigned)disk);
-        if (m->files.epoch_fds[disk] >= 0)
-            close(m->files.epoch_fds[disk]);
+        cleanup_close(&m->files.epoch_fds[disk]);
         machine_config_remove_disk(&m->config, (unsigned)disk);
         forget_descriptor(m->lock_fds, (unsigned)disk);
         forget_descriptor(m->map_fds, (unsigned)disk);
         forget_descriptor(m->base_fds, (unsigned)disk);
         forget_descriptor(m->files.epoch_fds, (unsigned)disk);
         for (unsigned layer = 0; layer < DISK_BACKING_LIMIT; layer++) {
-            if (m->files.backing_fds[layer][disk] >= 0)
-                close(m->files.backing_fds[layer][disk]);
+            cleanup_close(&m->files.backing_fds[layer][disk]);
             forget_descriptor(m->files.backing_fds[layer], (unsigned)disk);
         }
         memmove(&m->disks[disk], &m->disks[disk + 1],

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "vmm/machine_agent.h"
 #include "vmm/machine_clock.h"
@@ -277,13 +278,11 @@ static int machine_state_put(struct progress *p, const struct machine_gap *gap, 
 int machine_state_load(struct machine *m, struct byte_reader *reader, const struct machine_gap *gap,
                        struct error *err)
 {
-    struct progress *p = calloc(1, sizeof(*p));
+    auto_free struct progress *p = calloc(1, sizeof(*p));
     if (p)
         p->vcpus = calloc(m->vcpus.count, sizeof(p->vcpus[0]));
-    if (!p || !p->vcpus) {
-        free(p);
+    if (!p || !p->vcpus)
         return error_set_errno(err, ENOMEM, "loading the machine's state");
-    }
     p->machine = m;
     p->is_migration = gap->kind == MACHINE_GAP_MEASURED;
     int r = load_parts(p, reader, err);
@@ -298,6 +297,5 @@ int machine_state_load(struct machine *m, struct byte_reader *reader, const stru
     for (unsigned i = 0; i < m->vcpus.count; i++)
         vcpu_state_free(&p->vcpus[i]);
     free(p->vcpus);
-    free(p);
     return r;
 }

@@ -277,8 +277,7 @@ void control_client_close(struct control_client *client)
 {
     if (!client)
         return;
-    if (client->fd >= 0)
-        close(client->fd);
+    cleanup_close(&client->fd);
     tls_stream_close(client->stream);
     free(client->input);
     json_decref(client->features);

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "base/control/control_subscribers.h"
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
@@ -170,7 +171,7 @@ static void connection_settle(struct connection *connection)
 // Returns false if the message is too long for a line.
 static bool append_line(struct connection *connection, const json_t *message)
 {
-    char *text = message ? json_dumps(message, MESSAGE_FORMAT) : NULL;
+    auto_free char *text = message ? json_dumps(message, MESSAGE_FORMAT) : NULL;
     size_t length = text ? strlen(text) : 0;
     if (!text) {
         connection_fail(connection);
@@ -178,7 +179,6 @@ static bool append_line(struct connection *connection, const json_t *message)
         text[length] = '\n'; // replaces the terminating zero
         connection_append(connection, text, length + 1);
     }
-    free(text);
     return length <= CONTROL_LINE_LIMIT;
 }
 
@@ -195,8 +195,7 @@ static void request_free(struct control_request *request)
         connection->request_count--;
     }
     for (unsigned i = 0; i < request->fd_count; i++) {
-        if (request->fds[i] >= 0)
-            close(request->fds[i]);
+        cleanup_close(&request->fds[i]);
     }
     json_decref(request->message);
     json_decref(request->id);

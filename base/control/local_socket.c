@@ -190,12 +190,11 @@ static bool user_has_a_name(uid_t uid)
 {
     unsigned first, outside, count;
     bool found = false;
-    FILE *map = fopen("/proc/self/uid_map", "re");
+    auto_fclose FILE *map = fopen("/proc/self/uid_map", "re");
     if (!map)
         return true;
     while (!found && fscanf(map, "%u %u %u", &first, &outside, &count) == 3)
         found = uid >= first && uid - first < count;
-    fclose(map);
     return found;
 }
 

@@ -140,8 +140,7 @@ static bool path_is_private(int directory)
         close(at);
         at = next;
     }
-    if (at >= 0)
-        close(at);
+    cleanup_close(&at);
     return found || !top;
 }
 

@@ -105,8 +105,7 @@ static int open_alone(int dir, const char *name)
                 return fd;
             r = -errno;
         }
-        if (fd >= 0)
-            close(fd);
+        cleanup_close(&fd);
         // Otherwise its last owner renamed or removed the file after it was opened here. Try again.
         if (r < 0)
             return r;

@@ -3,13 +3,14 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/text/text_list.h"
 
 // Finds the mount point of a hierarchy in /proc/self/mountinfo, by its type and, for version 1, by
 // the controller among its options.
 static bool own_cgroup_find_mount(int version, const char *controller, char *out, size_t size)
 {
-    FILE *mounts = fopen("/proc/self/mountinfo", "re");
+    auto_fclose FILE *mounts = fopen("/proc/self/mountinfo", "re");
     char line[4096];
     bool found = false;
     while (mounts && !found && fgets(line, sizeof(line), mounts)) {
@@ -25,15 +26,13 @@ static bool own_cgroup_find_mount(int version, const char *controller, char *out
         if (found)
             snprintf(out, size, "%s", point);
     }
-    if (mounts)
-        fclose(mounts);
     return found;
 }
 
 // Finds this process's group in /proc/self/cgroup: "0::/path" or "3:cpu,cpuacct:/path".
 static bool own_cgroup_find_name(int version, const char *controller, char *out, size_t size)
 {
-    FILE *groups = fopen("/proc/self/cgroup", "re");
+    auto_fclose FILE *groups = fopen("/proc/self/cgroup", "re");
     char line[4096];
     bool found = false;
     while (groups && !found && fgets(line, sizeof(line), groups)) {
@@ -47,8 +46,6 @@ static bool own_cgroup_find_name(int version, const char *controller, char *out,
         if (found)
             snprintf(out, size, "%s", strcmp(path, "/") == 0 ? "" : path);
     }
-    if (groups)
-        fclose(groups);
     return found;
 }
 

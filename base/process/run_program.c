@@ -185,8 +185,7 @@ static int program_run(const char *const *arguments, const char *package, int li
         r = run_program_await_end(child, arguments[0], limit_ms, &status, err);
     if (!r)
         r = check_status(arguments[0], status, errors, err);
-    if (errors >= 0)
-        close(errors);
+    cleanup_close(&errors);
     return r;
 }
 

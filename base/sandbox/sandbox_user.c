@@ -27,11 +27,9 @@ static bool is_mapped(uid_t user)
 {
     unsigned first, outside, count;
     bool found = false;
-    FILE *map = fopen("/proc/self/uid_map", "re");
+    auto_fclose FILE *map = fopen("/proc/self/uid_map", "re");
     while (map && !found && fscanf(map, "%u %u %u", &first, &outside, &count) == 3)
         found = user >= first && user - first < count;
-    if (map)
-        fclose(map);
     return found;
 }
 

@@ -390,10 +390,9 @@ enum store_status member_request_host_renew(struct member *member, const struct 
         return STORE_DENIED;
     if (!member_client_may_renew(request->client))
         return STORE_BUSY;
-    char *text = strndup((const char *)csr, length);
+    auto_free char *text = strndup((const char *)csr, length);
     enum store_status status =
         text ? member_ca_sign_host(member, &record, text, &certificate) : STORE_BUSY;
-    free(text);
     if (status != STORE_OK)
         return status;
     struct byte_writer *w = member_begin_answer(member);

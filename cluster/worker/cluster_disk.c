@@ -120,7 +120,7 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
     };
     if (!seed.name || !name_is_valid(seed.name) || !seed.user || !seed_user_is_valid(seed.user))
         return error_set(err, EINVAL, "\"image\": its \"seed\" must have \"name\" and \"user\"");
-    const char **keys = list_keys(json_object_get(object, "keys"));
+    auto_free const char **keys = list_keys(json_object_get(object, "keys"));
     auto_free char *data = encoded ? strdup(encoded) : NULL;
     size_t length = data ? strlen(data) : 0;
     int r = !keys || (encoded && !data) ? error_set(err, ENOMEM, "out of memory") : 0;
@@ -131,7 +131,6 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
     seed.user_data_length = length;
     if (!r)
         r = seed_write(&seed, path, err);
-    free(keys);
     return r;
 }
 

@@ -134,13 +134,12 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
         return error_set(err, EINVAL,
                          "'%s' can't be a base, because it has only the changes to a base itself",
                          base);
-    int base_fd = block_image_open(base, &read_only, err);
+    auto_close int base_fd = block_image_open(base, &read_only, err);
     if (base_fd < 0)
         return base_fd;
     int r = block_image_lock(base_fd, base, true, err);
     if (r == 0)
         r = begin_as(fd, path, base_fd, base, size, marks, err);
-    close(base_fd);
     return r;
 }
 
@@ -165,7 +164,8 @@ static int create(const char *path, const char *base, uint64_t size, bool marks,
     char unfinished[PATH_MAX];
     if (snprintf(unfinished, sizeof(unfinished), "%s.ferry-new", path) >= (int)sizeof(unfinished))
         return error_set(err, ENAMETOOLONG, "disk image '%s'", path);
-    int fd = path_open(unfinished, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
+    auto_close int fd =
+        path_open(unfinished, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)
         return error_set_errno(err, -fd, "disk image '%s' can't be created", path);
     int r = block_image_lock(fd, unfinished, false, err);
@@ -175,7 +175,6 @@ static int create(const char *path, const char *base, uint64_t size, bool marks,
         if (r < 0)
             path_remove(unfinished);
     }
-    close(fd);
     return r == 0 ? create : r;
 }
 

@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
 
@@ -490,8 +491,7 @@ void block_file_destroy(struct block_backend *backend)
 {
     struct block_file *f = block_file_from_backend(backend);
     for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++)
-        if (f->fds[i] >= 0)
-            close(f->fds[i]);
+        cleanup_close(&f->fds[i]);
     free(f);
 }
 

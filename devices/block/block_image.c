@@ -110,7 +110,7 @@ static bool process_holds(const char *pid, const struct stat *st, bool read_only
 {
     char path[600];
     snprintf(path, sizeof(path), "/proc/%s/fdinfo", pid);
-    DIR *directory = opendir(path);
+    auto_closedir DIR *directory = opendir(path);
     if (!directory)
         return false;
     bool found = false;
@@ -127,7 +127,6 @@ static bool process_holds(const char *pid, const struct stat *st, bool read_only
             found = line_has_lock(line, st, read_only);
         fclose(file);
     }
-    closedir(directory);
     return found;
 }
 
@@ -137,7 +136,7 @@ static void block_image_find_holder(int fd, bool read_only, char *out, size_t si
 {
     struct stat st;
     out[0] = 0;
-    DIR *proc = fstat(fd, &st) == 0 ? opendir("/proc") : NULL;
+    auto_closedir DIR *proc = fstat(fd, &st) == 0 ? opendir("/proc") : NULL;
     if (!proc)
         return;
     struct dirent *entry;
@@ -156,7 +155,6 @@ static void block_image_find_holder(int fd, bool read_only, char *out, size_t si
         }
         snprintf(out, size, "process %.10s (%s)", entry->d_name, command);
     }
-    closedir(proc);
 }
 
 // QEMU takes only shared locks: on one byte for each thing that it does, and on one for each thing

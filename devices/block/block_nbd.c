@@ -10,6 +10,7 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/log.h"
@@ -84,8 +85,7 @@ static int begin_handshake(struct block_nbd *n, int fd)
     n->socket = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     n->handle = n->socket < 0 ? NULL : nbd_library.nbd_create();
     if (!n->handle) {
-        if (n->socket >= 0)
-            close(n->socket);
+        cleanup_close(&n->socket);
         close(fd);
         return -ENOMEM;
     }
@@ -380,8 +380,7 @@ static void free_nbd(struct block_nbd *n)
 {
     nbd_disconnect(n);
     nbd_requests_free(n);
-    if (n->timer_fd >= 0)
-        close(n->timer_fd);
+    cleanup_close(&n->timer_fd);
     connection_state_destroy(&n->connection);
     free(n->address);
     free(n);

@@ -44,8 +44,7 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
         return error_set_errno(err, -r, "'%s'", name);
     int fd = path_open(name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     r = fd < 0 ? fd : block_map_write_header(fd, &header);
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     if (r == 0)
         r = sync_directory_of(name);
     return r < 0 ? error_set_errno(err, -r, "'%s' can't be created", name) : 0;

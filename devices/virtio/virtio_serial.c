@@ -8,6 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "devices/virtio/pci_transport.h"
 
 enum {
@@ -71,8 +72,7 @@ static void drop_client(struct virtio_serial *s)
         return;
     io_thread_unwatch(s->watch);
     s->watch = NULL;
-    close(s->client_fd);
-    s->client_fd = -1;
+    descriptor_close(&s->client_fd);
     s->output_waits = false;
     s->options.changed(s->options.opaque);
 }
@@ -510,8 +510,7 @@ static int virtio_serial_load(struct virtio_device *d, struct byte_reader *reade
 static void virtio_serial_destroy(struct virtio_device *d)
 {
     struct virtio_serial *s = virtio_serial_from_virtio(d);
-    if (s->client_fd >= 0)
-        close(s->client_fd);
+    cleanup_close(&s->client_fd);
     free(s);
 }
 

@@ -8,6 +8,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/ids.h"
 #include "devices/virtio/pci_transport.h"
 #include "devices/virtio/virtio_vsock_parts.h"
@@ -497,10 +498,8 @@ static int vsock_load(struct virtio_device *d, struct byte_reader *reader, struc
 
 static void close_host(struct vsock *v)
 {
-    if (v->listen_fd >= 0)
-        close(v->listen_fd);
-    if (v->connector_fd >= 0)
-        close(v->connector_fd);
+    cleanup_close(&v->listen_fd);
+    cleanup_close(&v->connector_fd);
 }
 
 static void vsock_destroy(struct virtio_device *d)

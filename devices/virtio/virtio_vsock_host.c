@@ -6,6 +6,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/control/descriptor_message.h"
 #include "devices/virtio/virtio_vsock_parts.h"
 
@@ -72,8 +73,7 @@ void vsock_connection_free(struct vsock_connection *c)
     unlink_from_bucket(c);
     unlink_from_ready(c);
     io_thread_unwatch(c->watch);
-    if (c->fd >= 0)
-        close(c->fd);
+    cleanup_close(&c->fd);
     free(c->kept);
     free(c);
     atomic_store_explicit(&v->count, count - 1, memory_order_relaxed);
@@ -328,8 +328,7 @@ static void virtio_vsock_host_take_answer(struct vsock *v,
 {
     struct vsock_connection *c = find_asked(v, answer->id);
     if (!c) { // the guest has closed the connection in the meantime
-        if (fd >= 0)
-            close(fd);
+        cleanup_close(&fd);
         return;
     }
     c->fd = fd;
@@ -349,8 +348,7 @@ static void connector_gone(struct vsock *v)
 {
     io_thread_unwatch(v->connector_watch);
     v->connector_watch = NULL;
-    close(v->connector_fd);
-    v->connector_fd = -1;
+    descriptor_close(&v->connector_fd);
     for (unsigned i = 0; i < VSOCK_BUCKETS; i++)
         for (struct vsock_connection *c = v->buckets[i]; c; c = c->next)
             if (c->state == VSOCK_CONNECTING)

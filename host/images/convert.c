@@ -170,8 +170,7 @@ static int unpack(const struct image_work *work, const struct unpacker *unpacker
     }
     if (!r && renameat(work->fd, "unpacked", work->fd, "source") != 0)
         r = error_set_errno(err, errno, "unpacking");
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     work_box_close(work, box);
     return r;
 }
@@ -467,8 +466,7 @@ static int convert_in_box(const struct image_work *work, enum image_format forma
         r = error_set(err, EIO, "qemu-img produced an incomplete disk");
     if (!r && renameat(box, "disk", work->fd, "disk") != 0)
         r = error_set_errno(err, errno, "converting");
-    if (c->disk >= 0)
-        close(c->disk);
+    cleanup_close(&c->disk);
     work_box_close(work, box);
     return r;
 }
@@ -534,8 +532,7 @@ int convert_find_format(int fd, bool has_any_content, enum image_format *format,
 static int convert_open_source(const struct image_work *work, struct conversion *c,
                                enum image_format *format, struct error *err)
 {
-    if (c->source >= 0)
-        close(c->source);
+    cleanup_close(&c->source);
     c->source = openat(work->fd, "source", O_RDWR | O_NOFOLLOW | O_CLOEXEC);
     return c->source < 0 ? error_set_errno(err, errno, "reading the image")
                          : convert_find_format(c->source, c->request->has_any_content, format, err);

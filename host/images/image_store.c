@@ -312,8 +312,7 @@ static int visit_image(const char *entry, void *opaque)
         return 0;
     int lock = image_store_lock(listing->store, NULL);
     int r = image_store_open_image(listing->store, entry, &image, NULL, NULL);
-    if (lock >= 0)
-        close(lock);
+    cleanup_close(&lock);
     if (r) // it was removed in the meantime, or is damaged
         return 0;
     r = listing->named == (image.name[0] != 0) ? listing->visit(&image, listing->opaque) : 0;

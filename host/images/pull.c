@@ -76,7 +76,7 @@ static int check_signature(struct pull *pull, char **text, size_t *length, struc
 {
     static const char inline_mark[] = "-----BEGIN PGP SIGNED MESSAGE-----";
     const struct published_image *published = pull->published;
-    char *signature = NULL;
+    auto_free char *signature = NULL;
     size_t signature_length = 0;
     if (!published->is_signed)
         return 0;
@@ -88,7 +88,6 @@ static int check_signature(struct pull *pull, char **text, size_t *length, struc
     if (!r)
         r = signature_verify(&pull->work, published, text, length, signature, signature_length,
                              err);
-    free(signature);
     return r;
 }
 
@@ -97,7 +96,7 @@ static int find_checksum(struct pull *pull, struct error *err)
 {
     const struct published_image *published = pull->published;
     struct checksum checksum;
-    char *text = NULL;
+    auto_free char *text = NULL;
     size_t length;
     if (*published->checksum) {
         snprintf(pull->checksum, sizeof(pull->checksum), "%s", published->checksum);
@@ -112,7 +111,6 @@ static int find_checksum(struct pull *pull, struct error *err)
     if (!r)
         snprintf(pull->checksum, sizeof(pull->checksum), "%s:%s",
                  checksum.kind == CHECKSUM_SHA512 ? "sha512" : "sha256", checksum.digits);
-    free(text);
     return r;
 }
 
@@ -437,8 +435,7 @@ static int pull_import_again(struct pull *pull, struct image_record *record, str
     r = fd < 0 ? -ENOENT
                : image_store_import_file(pull->store, fd, "", pull->limit, &pull->report, record,
                                          image, NULL);
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     image_release(&present);
     return r;
 }

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "base/files/file_range.h"
 
 enum { BLOCK = 4096, PIECE = 1 << 20 };
@@ -55,7 +56,7 @@ int sparse_copy(int from, struct sparse_writer *w)
     w->offset = (uint64_t)st.st_size;
     if (ioctl(w->fd, FICLONE, from) == 0)
         return sparse_end(w);
-    char *piece = malloc(PIECE);
+    auto_free char *piece = malloc(PIECE);
     int r = piece ? 0 : -ENOMEM;
     for (uint64_t at = 0, length;
          !r && (length = file_range_find_data(from, &at, (uint64_t)st.st_size)); at += length) {
@@ -76,14 +77,13 @@ int sparse_copy(int from, struct sparse_writer *w)
             data += n > 0 ? n : 0;
         }
     }
-    free(piece);
     w->offset = (uint64_t)st.st_size;
     return r ? r : sparse_end(w);
 }
 
 int sparse_dig(int fd)
 {
-    char *piece = malloc(PIECE);
+    auto_free char *piece = malloc(PIECE);
     off_t offset = 0;
     ssize_t n = piece ? 1 : -1;
     int r = piece ? 0 : -ENOMEM;
@@ -97,6 +97,5 @@ int sparse_dig(int fd)
                 r = -errno;
         offset += n > 0 ? n : 0;
     }
-    free(piece);
     return r == -EOPNOTSUPP ? 0 : r;
 }

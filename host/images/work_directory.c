@@ -91,8 +91,7 @@ static int claim_work(const struct image_store *store, struct image_work *work, 
         r = -ESTALE;
     if (!r)
         return 0;
-    if (work->lock >= 0)
-        close(work->lock);
+    cleanup_close(&work->lock);
     close(work->fd);
     return r;
 }

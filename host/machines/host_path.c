@@ -305,7 +305,7 @@ static int host_path_check_vsock_ports(const char *socket, struct error *err)
     const char *name = basename(socket);
     const int length = (int)(name - socket);
     snprintf(path, sizeof(path), "%.*s.", length, socket);
-    DIR *directory = opendir(path);
+    auto_closedir DIR *directory = opendir(path);
     if (!directory)
         return 0;
     int r = 0;
@@ -314,7 +314,6 @@ static int host_path_check_vsock_ports(const char *socket, struct error *err)
         if (strncmp(entry->d_name, name, strlen(name)) == 0 && entry->d_name[strlen(name)] == '_')
             r = path_links_resolve(path, resolved, NULL, err);
     }
-    closedir(directory);
     return r;
 }
 

@@ -313,7 +313,7 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
 {
     struct seed_network networks[MACHINE_NETS_LIMIT];
     struct seed_share shares[MACHINE_SHARES_LIMIT];
-    char *user_data = NULL;
+    auto_free char *user_data = NULL;
     size_t length = 0;
     int r =
         options->user_data ? login_read_user_data(options->user_data, &user_data, &length, err) : 0;
@@ -336,7 +336,6 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
     r = seed_write(&seed, path, err);
     if (!r)
         r = login_add_credentials(config, &seed, files->directory, err);
-    free(user_data);
     return r;
 }
 
@@ -391,15 +390,14 @@ static void replace_port(struct machine_config *config, uint16_t from, uint16_t 
 
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err)
 {
-    char *text;
+    auto_free char *text = NULL;
     int r = login_read_file(directory, "ssh_config", &text, err);
     if (r)
         return r;
     const char *line = strstr(text, " User ");
     if (!line || sscanf(line, " User %39s", user) != 1)
-        r = error_set(err, EINVAL, "'%s/ssh_config' names no user", directory);
-    free(text);
-    return r;
+        return error_set(err, EINVAL, "'%s/ssh_config' names no user", directory);
+    return 0;
 }
 
 // Chooses another port if the current one is taken.
@@ -506,7 +504,7 @@ int login_import(struct machine_config *config, const char *directory, const jso
     host = json_string_value(json_object_get(login, "ssh_host_key.pub"));
     if (!user || !seed_user_is_valid(user) || !key || !public_key || !host)
         return error_set(err, EPROTO, "the source sent incomplete SSH keys for the machine");
-    char *line = strndup(host, strcspn(host, "\n"));
+    auto_free char *line = strndup(host, strcspn(host, "\n"));
     struct login_files files = {.directory = directory, .suffix = suffix, .public_host_key = line};
     int r = line ? 0 : error_set(err, ENOMEM, "out of memory");
     if (former_port && port_is_for_login(login_find_port(config)))
@@ -527,6 +525,5 @@ int login_import(struct machine_config *config, const char *directory, const jso
         r = write_known_hosts(config, &files, err);
     if (!r)
         r = login_write_user(&files, user, err);
-    free(line);
     return r;
 }

@@ -64,8 +64,7 @@ static int macvtap_make_node(struct error *err)
     if (directory >= 0 && mknodat(directory, "tap", S_IFCHR | 0600, makedev(major, minor)) == 0)
         return directory;
     const int r = error_set_errno(err, errno, "making its device node");
-    if (directory >= 0)
-        close(directory);
+    cleanup_close(&directory);
     return r;
 }
 

@@ -248,8 +248,7 @@ static int network_remove_files(const char *directory, struct error *err)
         r = remove_cluster_names(fd);
     if (!r && unlinkat(fd, "hosts", AT_REMOVEDIR) != 0 && errno != ENOENT)
         r = -errno;
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     if (!r && rmdir(directory) != 0)
         r = -errno;
     return r ? error_set_errno(err, -r, "removing '%s'", directory) : 0;
@@ -334,8 +333,7 @@ int network_open(const char *name, bool waits, struct network *network, char dir
         r = lock < 0 ? lock : read_network(name, network, directory, err);
     if (!r)
         return lock;
-    if (lock >= 0)
-        close(lock);
+    cleanup_close(&lock);
     return r;
 }
 

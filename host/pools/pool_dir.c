@@ -292,8 +292,7 @@ int pool_make_directory_of(const char *path, const struct uuid *uuid, struct err
                                      name);
     int directory = path_open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW, 0);
     r = directory < 0 ? directory : touch(directory, mark);
-    if (directory >= 0)
-        close(directory);
+    cleanup_close(&directory);
     if (!r)
         r = sync_directory_of(name);
     return r ? error_set_errno(err, -r, "the directory '%s' for the machine's disk", name) : 0;

@@ -873,8 +873,7 @@ int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,
     if (!r && launch(opaque, err) != 0)
         r = restore_give_up(restore, &former, err);
     for (size_t i = 0; i < former.count; i++)
-        if (former.fds[i] >= 0)
-            close(former.fds[i]);
+        cleanup_close(&former.fds[i]);
     return r;
 }
 

@@ -45,8 +45,7 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
 void snapshot_source_close(struct snapshot_source *source)
 {
     snapshot_tree_unlock(source->lock);
-    if (source->snapshots >= 0)
-        close(source->snapshots);
+    cleanup_close(&source->snapshots);
     json_decref(source->record);
     machine_config_free(&source->then);
     machine_config_free(&source->next);
@@ -155,10 +154,8 @@ struct source_overlay {
 
 static void source_overlay_close(struct source_overlay *overlay)
 {
-    if (overlay->map >= 0)
-        close(overlay->map);
-    if (overlay->base_fd >= 0)
-        close(overlay->base_fd);
+    cleanup_close(&overlay->map);
+    cleanup_close(&overlay->base_fd);
 }
 #define auto_overlay __attribute__((cleanup(source_overlay_close)))
 

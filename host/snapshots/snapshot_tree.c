@@ -70,8 +70,8 @@ json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
         error_set(err, EINVAL, "'%s' is damaged: %s", path, why.text);
     if (file)
         fclose(file);
-    else if (fd >= 0)
-        close(fd);
+    else
+        cleanup_close(&fd);
     return snapshot_record_check(record, path, err);
 }
 

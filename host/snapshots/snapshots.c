@@ -500,8 +500,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
     }
     if (r && copy->fd >= 0)
         image_remove_tree(copy->snapshots, SNAPSHOT_PARTIAL);
-    if (copy->fd >= 0)
-        close(copy->fd);
+    cleanup_close(&copy->fd);
     janitor_dismiss(&copy->janitor);
     snapshot_tree_unlock(copy->layers);
     snapshot_tree_unlock(copy->snapshots);

@@ -193,7 +193,7 @@ static int write_metadata(struct snapshot_writer *s, struct error *err)
 static int snapshot_writer_write_image(struct snapshot_writer *s, unsigned which, struct error *err)
 {
     enum { CHUNK = 1 << 20 };
-    uint8_t *buffer = malloc(CHUNK);
+    auto_free uint8_t *buffer = malloc(CHUNK);
     uint64_t size = s->description.image_size[which];
     int rc = buffer ? 0 : error_set_errno(err, ENOMEM, "writing the snapshot");
     for (uint64_t done = 0; done < size && rc == 0;) {
@@ -204,7 +204,6 @@ static int snapshot_writer_write_image(struct snapshot_writer *s, unsigned which
             rc = snapshot_writer_write(s, buffer, n, s->layout.image_offset[which] + done, err);
         done += n;
     }
-    free(buffer);
     return rc;
 }
 

@@ -11,6 +11,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "programs/ferry-guest/children.h"
 #include "programs/ferry-guest/login_session.h"
@@ -129,9 +130,7 @@ static bool command_open_streams(struct command *c)
 
 static void command_close_stream(struct command *c, int stream)
 {
-    if (c->ours[stream] >= 0)
-        close(c->ours[stream]);
-    c->ours[stream] = -1;
+    descriptor_close(&c->ours[stream]);
 }
 
 // Writes a byte to `failure` if the program can't be executed.

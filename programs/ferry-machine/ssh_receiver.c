@@ -36,7 +36,7 @@ static void ssh_receiver_wipe(void *memory)
 // of that key.
 static json_t *ssh_receiver_read_request(struct error *err)
 {
-    char *line = malloc(REQUEST_LIMIT);
+    auto_free char *line = malloc(REQUEST_LIMIT);
     json_t *request = NULL;
     size_t length = 0;
     json_set_alloc_funcs(malloc, ssh_receiver_wipe);
@@ -52,7 +52,6 @@ static json_t *ssh_receiver_read_request(struct error *err)
     }
     if (line)
         explicit_bzero(line, length);
-    free(line);
     if (!request)
         error_set(err, EPROTO, "--stdio is for `ferry migrate`, which gives it certificates");
     return request;

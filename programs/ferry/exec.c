@@ -135,7 +135,7 @@ static void print_output(const json_t *status, const char *key, const char *trun
 {
     const json_t *data = json_object_get(status, key);
     size_t length = json_string_length(data);
-    uint8_t *bytes = length ? (uint8_t *)strdup(json_string_value(data)) : NULL;
+    auto_free uint8_t *bytes = length ? (uint8_t *)strdup(json_string_value(data)) : NULL;
     if (!bytes)
         return;
     if (base64_decode(bytes, &length) != 0) {
@@ -146,7 +146,6 @@ static void print_output(const json_t *status, const char *key, const char *trun
     guest_text_print(&text, bytes, length, stream);
     guest_text_end(&text, stream);
     fflush(stream);
-    free(bytes);
     if (json_field_flag(status, truncated))
         fprintf(stderr, "warning: the agent keeps only the first 16 MiB of the output\n");
 }

@@ -8,6 +8,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "host/machines/host_path.h"
 #include "host/machines/login.h"
 #include "host/machines/run_record.h"
@@ -159,7 +160,7 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
     size_t length = 0;
     while (words[length])
         length++;
-    const char **call = calloc(length + args.count + passed.count + 5, sizeof(*call));
+    auto_free const char **call = calloc(length + args.count + passed.count + 5, sizeof(*call));
     if (!call)
         return error_set(err, ENOMEM, "out of memory");
     snprintf(host, sizeof(host), "%s.ferry", name);
@@ -172,9 +173,7 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
         words++;
     for (; *words; words++)
         call[count++] = *words;
-    r = ssh_execute(call, err);
-    free(call);
-    return r;
+    return ssh_execute(call, err);
 }
 
 static int ssh_pass_option(void *args, const char *option, const char *text, struct error *err)

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/log.h"
@@ -192,8 +193,7 @@ static void proxied_free(struct proxied *one)
 {
     if (one->connection)
         connection_close(one->connection);
-    if (one->fd >= 0)
-        close(one->fd);
+    cleanup_close(&one->fd);
     LIST_REMOVE(one, link);
     free(one);
 }
@@ -641,8 +641,7 @@ void client_host_free(struct client_host *host)
     if (!host)
         return;
     member_tls_free_retired(&host->retired);
-    if (host->proxy_fd >= 0)
-        close(host->proxy_fd);
+    cleanup_close(&host->proxy_fd);
     client_host_poll_free(&host->poll);
     client_host_lists_free(&host->lists);
     tls_credentials_free(host->tls);

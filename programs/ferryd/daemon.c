@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/bounded_read.h"
@@ -722,10 +723,8 @@ void host_daemon_free(struct host_daemon *daemon)
     placement_cache_free(&daemon->placement);
     if (daemon->agent.local.dir.fd >= 0)
         local_close(&daemon->agent.local);
-    if (daemon->lock_fd >= 0)
-        close(daemon->lock_fd);
-    if (daemon->identity_fd >= 0)
-        close(daemon->identity_fd);
+    cleanup_close(&daemon->lock_fd);
+    cleanup_close(&daemon->identity_fd);
     json_decref(daemon->options.facts);
     json_decref(daemon->agent.local.cluster);
     free(daemon->metrics.text);

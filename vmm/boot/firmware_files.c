@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "vmm/boot/boot_disk.h"
@@ -125,8 +126,7 @@ int firmware_check_installed(enum firmware firmware, struct error *err)
         return 0;
     int fd = open_firmware(is_bios ? firmware_find_file(bios_files) : choose_uefi()->code,
                            is_bios ? "seabios" : "ovmf", err);
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     return fd < 0 ? fd : 0;
 }
 
@@ -185,8 +185,7 @@ static void find_loaders(const struct machine_config *config, struct loaders *lo
         if (size > 0 && uefi_loader_find(&loaders->list[loaders->count], (uint64_t)size,
                                          boot_disk_read_fd, &fd))
             loaders->count++;
-        if (fd >= 0)
-            close(fd);
+        cleanup_close(&fd);
     }
 }
 
@@ -274,10 +273,8 @@ int firmware_files_open(const struct machine_config *config, bool lock, int *cod
     if (r == 0)
         r = firmware_uefi_open(config, code_fd, vars_fd, err);
     if (r < 0) {
-        if (*code_fd >= 0)
-            close(*code_fd);
-        if (*vars_fd >= 0)
-            close(*vars_fd);
+        cleanup_close(code_fd);
+        cleanup_close(vars_fd);
         *code_fd = *vars_fd = -1;
     }
     return r;

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 
 // The FAT file system (Microsoft's specification 1.03). Only short names are read: firmware finds
 // files by them, too.
@@ -224,9 +225,7 @@ bool uefi_loader_find(struct uefi_loader *loader, uint64_t size, boot_disk_read 
                       .opaque = opaque,
                       .start = disk.efi.first * disk.sector_size,
                       .end = (disk.efi.last + 1) * disk.sector_size};
-    struct directory *directories = malloc(2 * sizeof(*directories));
+    auto_free struct directory *directories = malloc(2 * sizeof(*directories));
     *loader = (struct uefi_loader){.partition = disk.efi};
-    bool found = directories && open_fat(&fat) && find_loader(&fat, directories, loader->path);
-    free(directories);
-    return found;
+    return directories && open_fat(&fat) && find_loader(&fat, directories, loader->path);
 }

@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/control/local_socket.h"
 #include "base/log.h"
 
@@ -622,9 +623,7 @@ void console_hub_destroy(struct console_hub *hub)
         uv_poll_stop(&hub->listener);
         close(hub->listen_fd);
     }
-    if (hub->log_fd >= 0)
-        close(hub->log_fd);
-    if (hub->earlier_fd >= 0)
-        close(hub->earlier_fd);
+    cleanup_close(&hub->log_fd);
+    cleanup_close(&hub->earlier_fd);
     close_handles(hub);
 }

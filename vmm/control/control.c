@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/control_server.h"
 #include "base/control/control_subscribers.h"
@@ -387,12 +388,10 @@ static void cpu(void *opaque, struct control_request *request, json_t *params)
 
 static json_t *hex_string(const uint8_t *bytes, size_t length)
 {
-    char *text = malloc(2 * length + 1);
+    auto_free char *text = malloc(2 * length + 1);
     if (!text)
         return NULL;
-    json_t *string = json_string(hex_format(bytes, length, text));
-    free(text);
-    return string;
+    return json_string(hex_format(bytes, length, text));
 }
 
 static void control_memory_read(void *opaque, struct control_request *request, json_t *params)

@@ -167,8 +167,7 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
             rc = error_set_errno(err, -rc, "disk '%s'", c->one_disk.disks[0].path);
     }
     if (rc < 0) {
-        if (c->socket >= 0)
-            close(c->socket);
+        cleanup_close(&c->socket);
         machine_config_free(&c->one_disk);
         free(c);
         return rc;

@@ -9,6 +9,7 @@
 #include <sys/ioctl.h>
 #include <sys/param.h>
 
+#include "base/cleanup.h"
 #include "base/tsc.h"
 #include "vmm/cpu/msr.h"
 
@@ -202,36 +203,30 @@ static void cpuid_complete(struct cpuid_table *table)
 
 int cpuid_get_supported(int kvm_fd, struct cpuid_table *table, struct error *err)
 {
-    struct kvm_cpuid2 *raw = calloc(1, sizeof(*raw) + sizeof(table->entries));
+    auto_free struct kvm_cpuid2 *raw = calloc(1, sizeof(*raw) + sizeof(table->entries));
     if (!raw)
         return error_set_errno(err, ENOMEM, "asking KVM for its CPUID");
     raw->nent = CPUID_ENTRIES_LIMIT;
-    int r = 0;
-    if (ioctl(kvm_fd, KVM_GET_SUPPORTED_CPUID, raw) < 0) {
-        r = error_set_errno(err, errno, "asking KVM for its CPUID");
-    } else {
-        table->count = raw->nent;
-        memcpy(table->entries, raw->entries, raw->nent * sizeof(raw->entries[0]));
-        cpuid_complete(table);
-        table->tsc_khz = 0;
-        table->knows_arch_capabilities =
-            msr_read(kvm_fd, MSR_IA32_ARCH_CAPABILITIES, &table->arch_capabilities) == 0;
-    }
-    free(raw);
-    return r;
+    if (ioctl(kvm_fd, KVM_GET_SUPPORTED_CPUID, raw) < 0)
+        return error_set_errno(err, errno, "asking KVM for its CPUID");
+    table->count = raw->nent;
+    memcpy(table->entries, raw->entries, raw->nent * sizeof(raw->entries[0]));
+    cpuid_complete(table);
+    table->tsc_khz = 0;
+    table->knows_arch_capabilities =
+        msr_read(kvm_fd, MSR_IA32_ARCH_CAPABILITIES, &table->arch_capabilities) == 0;
+    return 0;
 }
 
 int cpuid_set(int vcpu_fd, const struct cpuid_table *table)
 {
     size_t size = table->count * sizeof(table->entries[0]);
-    struct kvm_cpuid2 *raw = calloc(1, sizeof(*raw) + size);
+    auto_free struct kvm_cpuid2 *raw = calloc(1, sizeof(*raw) + size);
     if (!raw)
         return -ENOMEM;
     raw->nent = table->count;
     memcpy(raw->entries, table->entries, size);
-    int r = ioctl(vcpu_fd, KVM_SET_CPUID2, raw) < 0 ? -errno : 0;
-    free(raw);
-    return r;
+    return ioctl(vcpu_fd, KVM_SET_CPUID2, raw) < 0 ? -errno : 0;
 }
 
 void cpuid_remove_hypercalls(struct cpuid_table *supported)

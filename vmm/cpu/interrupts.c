@@ -6,6 +6,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/log.h"
 #include "vmm/layout.h"
 
@@ -24,7 +25,8 @@ static struct kvm_irq_routing_entry pin_route(uint32_t gsi, uint32_t chip, uint3
 static int write_routes(struct interrupts *irqs)
 {
     unsigned most = LAYOUT_IOAPIC_PINS + PIC_PINS + irqs->vector_count;
-    struct kvm_irq_routing *table = calloc(1, sizeof(*table) + most * sizeof(table->entries[0]));
+    auto_free struct kvm_irq_routing *table =
+        calloc(1, sizeof(*table) + most * sizeof(table->entries[0]));
     if (!table)
         return -ENOMEM;
     for (uint32_t gsi = 0; gsi < LAYOUT_IOAPIC_PINS; gsi++) {
@@ -50,9 +52,7 @@ static int write_routes(struct interrupts *irqs)
                       .data = v->data},
         };
     }
-    int r = kvm_vm_ioctl(irqs->kvm, KVM_SET_GSI_ROUTING, table);
-    free(table);
-    return r;
+    return kvm_vm_ioctl(irqs->kvm, KVM_SET_GSI_ROUTING, table);
 }
 
 static int set_irqfd(struct interrupts *irqs, int vector, bool attach)

@@ -11,6 +11,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
@@ -538,12 +539,9 @@ static void destroy_vcpu(struct vcpu *v)
     vcpu_state_free(&v->reset_state);
     if (v->run)
         munmap(v->run, v->all->kvm->run_size);
-    if (v->fd >= 0)
-        close(v->fd);
-    if (v->schedstat_fd >= 0)
-        close(v->schedstat_fd);
-    if (v->stats_fd >= 0)
-        close(v->stats_fd);
+    cleanup_close(&v->fd);
+    cleanup_close(&v->schedstat_fd);
+    cleanup_close(&v->stats_fd);
 }
 
 int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count,

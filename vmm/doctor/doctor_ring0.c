@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "vmm/cpu/cpuid.h"
 #include "vmm/doctor/doctor.h"
@@ -40,10 +41,8 @@ static void probe_close(struct probe *probe)
 {
     if (probe->run)
         munmap(probe->run, probe->run_size);
-    if (probe->vcpu_fd >= 0)
-        close(probe->vcpu_fd);
-    if (probe->vm_fd >= 0)
-        close(probe->vm_fd);
+    cleanup_close(&probe->vcpu_fd);
+    cleanup_close(&probe->vm_fd);
     if (probe->memory)
         munmap(probe->memory, MEMORY_SIZE);
 }

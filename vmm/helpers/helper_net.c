@@ -44,8 +44,7 @@ static int connect_path(const char *path)
     if (fd >= 0 && connect(fd, (struct sockaddr *)&address, sizeof(address)) == 0)
         return fd;
     int code = errno;
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     return -code;
 }
 
@@ -155,8 +154,7 @@ static int helper_net_serve(struct net_helper h)
         int fd = helper_net_obtain(&h, control);
         if (fd >= 0 && helper_provide(control, fd) == 0)
             helper_net_await_end(&h, control, &fd);
-        if (fd >= 0)
-            close(fd);
+        cleanup_close(&fd);
         // Pause before the next attempt, so that attempts that fail at once do not use a whole CPU.
         if (!helper_wait(control, -1, 0, HELPER_PAUSE_MS))
             return 0;

@@ -76,16 +76,14 @@ static int find_parents(int version, struct cpu_cgroup_mounts *parents, struct e
 
 static int cpu_cgroup_write_file(int dir_fd, const char *file, const char *text)
 {
-    int fd = openat(dir_fd, file, O_WRONLY | O_CLOEXEC);
+    auto_close int fd = openat(dir_fd, file, O_WRONLY | O_CLOEXEC);
     if (fd < 0)
         return -errno;
     size_t length = strlen(text);
     ssize_t n = write(fd, text, length);
-    int r = 0;
     if (n != (ssize_t)length)
-        r = n < 0 ? -errno : -EIO;
-    close(fd);
-    return r;
+        return n < 0 ? -errno : -EIO;
+    return 0;
 }
 
 static int write_number(int dir_fd, const char *file, long long number)
@@ -99,8 +97,7 @@ static bool cpu_cgroup_read_file(int dir_fd, const char *file, char *out, size_t
 {
     int fd = openat(dir_fd, file, O_RDONLY | O_CLOEXEC);
     ssize_t n = fd < 0 ? -1 : read(fd, out, size - 1);
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     if (n < 0)
         return false;
     out[n] = 0;
@@ -222,8 +219,7 @@ int cpu_cgroup_usable(int version, struct error *err)
         has_word(controllers, "cpu");
     bool shared =
         has_cpu && cpu_cgroup_must_be_emptied(fd) && cpu_cgroup_has_strangers(parents.cpu, fd, -1);
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     if (!has_cpu)
         return error_set(err, ENOTSUP, "the cpu controller isn't delegated to '%s'", parents.cpu);
     return shared ? error_set(err, ENOTSUP, "%s", shared_group_message(parents.cpu, message)) : 0;
@@ -258,13 +254,11 @@ static void remove_group(int parent_fd, const char *name, unsigned limit_ms)
 // does not reap processes.
 static bool has_ended(int pid)
 {
-    int fd = pidfd_open(pid, 0);
+    auto_close int fd = pidfd_open(pid, 0);
     if (fd < 0)
         return errno == ESRCH;
     struct pollfd end = {.fd = fd, .events = POLLIN};
-    bool ended = poll(&end, 1, 0) > 0;
-    close(fd);
-    return ended;
+    return poll(&end, 1, 0) > 0;
 }
 
 // Removes the groups of processes that were killed. A group with threads in it cannot be removed.
@@ -281,8 +275,8 @@ static void remove_stale_groups(int parent_fd)
     }
     if (dir)
         closedir(dir);
-    else if (fd >= 0)
-        close(fd);
+    else
+        cleanup_close(&fd);
 }
 
 static int make_group(int parent_fd, const char *name)
@@ -476,10 +470,8 @@ int cpu_cgroup_give(const struct cpu_cgroup *g, uid_t user, struct error *err)
 static void destroy_hierarchy(struct cpu_cgroup *g, struct hierarchy *h)
 {
     for (unsigned i = 0; i < CPU_SETTINGS_VCPUS; i++)
-        if (h->vcpu_fds[i] >= 0)
-            close(h->vcpu_fds[i]);
-    if (h->machine_fd >= 0)
-        close(h->machine_fd);
+        cleanup_close(&h->vcpu_fds[i]);
+    cleanup_close(&h->machine_fd);
     if (h->parent_fd < 0)
         return;
     if (g->version == 2) // moves the process back, so that the group is empty

@@ -13,6 +13,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/retry.h"
@@ -703,8 +704,7 @@ int run_queue_open(struct run_queue **out, int fd, const struct sched_cpus *cpus
 {
     struct run_queue *q = calloc(1, sizeof(*q));
     if (!q) {
-        if (fd >= 0)
-            close(fd);
+        cleanup_close(&fd);
         return error_set_errno(err, ENOMEM, "opening the shared run queue");
     }
     q->fd = fd;
@@ -723,8 +723,7 @@ int run_queue_open(struct run_queue **out, int fd, const struct sched_cpus *cpus
         return 0;
     }
     unmap(q);
-    if (fd >= 0)
-        close(fd);
+    cleanup_close(&fd);
     free(q);
     return r;
 }
@@ -739,7 +738,6 @@ void run_queue_close(struct run_queue *q)
     run_queue_grant_all(q, SCHED_NONE);
     run_queue_unlock(q);
     unmap(q);
-    if (q->fd >= 0)
-        close(q->fd); // releases the lock on the member's byte
+    cleanup_close(&q->fd); // releases the lock on the member's byte
     free(q);
 }

@@ -23,7 +23,7 @@ enum { KEY_LIMIT = 8 << 20, STATUS_SIZE = 4096 };
 static int add_key(int ring, const char *name, struct error *err)
 {
     size_t length = 0;
-    char *file = NULL;
+    auto_free char *file = NULL;
     const char *text = *name == '/' ? NULL : catalogue_key(name, &length);
     if (*name == '/') {
         int r = work_file_read(AT_FDCWD, name, KEY_LIMIT, &file, &length);
@@ -39,7 +39,6 @@ static int add_key(int ring, const char *name, struct error *err)
     int r = n < 0 ? (int)n : file_stream_write(ring, binary, (size_t)n);
     if (r)
         error_set_errno(err, -r, "reading the key '%s'", name);
-    free(file);
     return r;
 }
 

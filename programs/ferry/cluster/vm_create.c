@@ -95,7 +95,7 @@ static void add_own_keys(struct login_options *login)
 static int request_image(struct cluster_machine *machine, json_t *params, struct error *err)
 {
     struct login_options *login = &machine->options.login;
-    char *data = NULL;
+    auto_free char *data = NULL;
     size_t length = 0;
     int r = login_check(login, NULL, err);
     if (!r && login->user_data)
@@ -113,7 +113,6 @@ static int request_image(struct cluster_machine *machine, json_t *params, struct
                             json_integer((json_int_t)machine->options.disk_size));
     if (data && json_object_set_new(params, "user_data", json_stringn(data, length)))
         r = error_set(err, EINVAL, "user data '%s': it isn't valid UTF-8", login->user_data);
-    free(data);
     return r;
 }
 

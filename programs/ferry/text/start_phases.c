@@ -195,11 +195,10 @@ static void remember_answer(const struct view *v)
     char path[PATH_MAX];
     if (runtime_dir_path(v->dir, v->name, "ssh-answer", path) != 0)
         return;
-    int fd = open(path, O_WRONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
+    auto_close int fd = open(path, O_WRONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
     if (fd < 0)
         return; // the next command asks again
     futimens(fd, NULL);
-    close(fd);
 }
 
 static void connect_ssh(struct view *v)
@@ -344,10 +343,8 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
     int r = start_phases_follow(&v, err);
     if (!r || r == -ECONNREFUSED)
         status_line_erase(&v.line);
-    if (v.ssh >= 0)
-        close(v.ssh);
-    if (v.console >= 0)
-        close(v.console);
+    cleanup_close(&v.ssh);
+    cleanup_close(&v.console);
     return r;
 }
 
