@@ -267,8 +267,7 @@ int tls_signer_sign(int socket, bool is_hash, gnutls_sign_algorithm_t algorithm,
     if (sendmsg(socket, &message, MSG_NOSIGNAL) < 0)
         return GNUTLS_E_PK_SIGN_FAILED;
     struct pollfd answered = {.fd = socket, .events = POLLIN};
-    while (poll(&answered, 1, ANSWER_MS) < 0 && errno == EINTR)
-        continue;
+    TEMP_FAILURE_RETRY(poll(&answered, 1, ANSWER_MS));
     ssize_t n = recv(socket, &answer, sizeof(answer), MSG_DONTWAIT);
     size_t header = offsetof(struct answer, signature);
     if (n < (ssize_t)header)

@@ -186,8 +186,7 @@ int image_store_open_image(const struct image_store *store, const char *digest, 
                          digest, store->path, digest);
     }
     // A shared lock. image_store_remove() needs the exclusive lock.
-    while (flock(image->lock, LOCK_SH) != 0 && errno == EINTR)
-        continue;
+    TEMP_FAILURE_RETRY(flock(image->lock, LOCK_SH));
     image_store_read_record(json, image);
     snprintf(image->digest, sizeof(image->digest), "%s", digest);
     image->stored = (uint64_t)st.st_blocks * 512;

@@ -85,8 +85,7 @@ static json_t *run_record_open(struct control_client *machine, int lock, int *fd
     *fd = open(path, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
     if (*fd < 0)
         return NULL;
-    while (flock(*fd, lock) != 0 && errno == EINTR)
-        continue;
+    TEMP_FAILURE_RETRY(flock(*fd, lock));
     json_auto_t *record = json_file_read(*fd, JSON_DISABLE_EOF_CHECK, NULL);
     // A process may have failed to write its record, so the file may belong to an earlier process
     // with the same name. PIDs can only be compared within one PID namespace.

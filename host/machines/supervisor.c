@@ -119,8 +119,7 @@ static void wait_ms(uint64_t ms)
 {
     struct timespec pause = {.tv_sec = (time_t)(ms / 1000),
                              .tv_nsec = (long)(ms % 1000 * NSEC_PER_MSEC)};
-    while (nanosleep(&pause, &pause) != 0 && errno == EINTR)
-        continue;
+    TEMP_FAILURE_RETRY(nanosleep(&pause, &pause));
 }
 
 // The file RESTART_LOCK, which is held until this process ends.
