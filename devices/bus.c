@@ -177,13 +177,13 @@ static void to_bytes(uint64_t value, uint8_t *bytes, unsigned length)
         bytes[i] = (uint8_t)(value >> (8 * i));
 }
 
-static void read_piece(struct bus *bus, uint64_t address, uint8_t *data, unsigned length)
+void bus_read(struct bus *bus, uint64_t address, void *data, unsigned length)
 {
     struct bus_range range;
     bool found = bus_find(bus, address, &range);
     if (length > 1 && (!found || !bus_fits(&range, address, length))) {
         for (unsigned i = 0; i < length; i++)
-            read_piece(bus, address + i, data + i, 1);
+            bus_read(bus, address + i, (uint8_t *)data + i, 1);
         return;
     }
     uint64_t value = UINT64_MAX;
@@ -192,25 +192,15 @@ static void read_piece(struct bus *bus, uint64_t address, uint8_t *data, unsigne
     to_bytes(value, data, length);
 }
 
-static void bus_write_piece(struct bus *bus, uint64_t address, const uint8_t *data, unsigned length)
+void bus_write(struct bus *bus, uint64_t address, const void *data, unsigned length)
 {
     struct bus_range range;
     bool found = bus_find(bus, address, &range);
     if (length > 1 && (!found || !bus_fits(&range, address, length))) {
         for (unsigned i = 0; i < length; i++)
-            bus_write_piece(bus, address + i, data + i, 1);
+            bus_write(bus, address + i, (const uint8_t *)data + i, 1);
         return;
     }
     if (found && range.handler->write)
         range.handler->write(range.opaque, address - range.start, length, from_bytes(data, length));
-}
-
-void bus_read(struct bus *bus, uint64_t address, void *data, unsigned length)
-{
-    read_piece(bus, address, data, length);
-}
-
-void bus_write(struct bus *bus, uint64_t address, const void *data, unsigned length)
-{
-    bus_write_piece(bus, address, data, length);
 }

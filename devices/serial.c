@@ -144,7 +144,7 @@ static void serial_update_line(struct serial *serial)
 // Passes output from the transmitter to the sink until the sink is full. Called without the lock.
 // Bytes leave the transmitter only after the sink has accepted them. So when a guest sees an empty
 // transmitter, its output has arrived.
-static void serial_drain(struct serial *serial)
+void serial_drain(struct serial *serial)
 {
     pthread_mutex_lock(&serial->lock);
     if (serial->draining || serial->quiesced) {
@@ -168,7 +168,7 @@ static void serial_drain(struct serial *serial)
             if (taken > 0 && serial->transmitter.count == 0)
                 serial->transmitter_interrupt = true;
             if (taken < offer.count)
-                break; // the sink calls serial_output_ready() later
+                break; // the sink calls serial_drain() later
         }
     } while (serial->drain_again && !serial->quiesced);
     serial->draining = false;
@@ -384,11 +384,6 @@ static void serial_write(void *opaque, uint64_t offset, unsigned length, uint64_
 }
 
 static const struct bus_handler handler = {.read = serial_read, .write = serial_write};
-
-void serial_output_ready(struct serial *serial)
-{
-    serial_drain(serial);
-}
 
 size_t serial_input(struct serial *serial, const uint8_t *bytes, size_t length)
 {

@@ -5,10 +5,10 @@
 // Transmission takes no time: a byte counts as sent when the sink has it. Received bytes below the
 // FIFO's trigger level raise the timeout interrupt at once.
 //
-// Threads: register accesses on vCPU threads; serial_input() and serial_output_ready() on any
+// Threads: register accesses on vCPU threads; serial_input() and serial_drain() on any
 // thread. One mutex guards all state; irq_line is called under it. The sink's functions are called
 // without the mutex (write: by one thread at a time), so they may take locks under which others
-// call serial_input() or serial_output_ready(). Between quiesce and resume no sink function is
+// call serial_input() or serial_drain(). Between quiesce and resume no sink function is
 // called and no input is accepted.
 #pragma once
 
@@ -27,7 +27,7 @@ struct serial_config {
     uint16_t port;
     uint32_t gsi;
     // Accepts output without blocking. Returns how many bytes it accepted. After a partial accept,
-    // call serial_output_ready() when the sink has capacity again.
+    // call serial_drain() when the sink has capacity again.
     size_t (*write)(void *opaque, const uint8_t *bytes, size_t length);
     // Input can be accepted again, after serial_input() did not accept everything. May be NULL.
     void (*input_ready)(void *opaque);
@@ -40,7 +40,7 @@ int serial_create(struct serial **serial, struct machine_bus *machine, struct bu
 struct device *serial_device(struct serial *serial);
 
 // The sink has capacity again: waiting output is passed to it.
-void serial_output_ready(struct serial *serial);
+void serial_drain(struct serial *serial);
 // Input for the guest. Returns how many bytes the receiver accepted (0 to `length`).
 size_t serial_input(struct serial *serial, const uint8_t *bytes, size_t length);
 // Whether the guest waits for input by an interrupt, as a kernel does while the port is open.

@@ -104,7 +104,7 @@ static int pull_timeout(gnutls_transport_ptr_t opaque, unsigned milliseconds)
 
 // ---- the session ----
 
-static int handshake_step(struct channel_tls *t, struct error *err)
+int channel_tls_shake(struct channel_tls *t, struct error *err)
 {
     int code;
     t->shaking = true;
@@ -158,7 +158,7 @@ int channel_tls_open(struct channel_tls **out, int fd, const struct tls_credenti
     if (make_session(&t, fd, credentials, server, peer_name) < 0)
         return error_set_errno(err, ENOMEM, "TLS");
     t->deadline_ns = deadline_ns;
-    int rc = handshake_step(t, err);
+    int rc = channel_tls_shake(t, err);
     if (rc < 0)
         channel_tls_close(t);
     else
@@ -172,11 +172,6 @@ int channel_tls_begin(struct channel_tls **out, int fd, const struct tls_credent
     if (rc == 0)
         (*out)->polled = true;
     return rc;
-}
-
-int channel_tls_shake(struct channel_tls *t, struct error *err)
-{
-    return handshake_step(t, err);
 }
 
 void channel_tls_wait(struct channel_tls *t)

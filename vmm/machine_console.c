@@ -38,7 +38,7 @@ static size_t virtio_output(void *opaque, const void *bytes, size_t length)
 static void hub_output_ready(void *opaque)
 {
     struct machine *m = opaque;
-    serial_output_ready(m->serial);
+    serial_drain(m->serial);
     if (m->virtio_console)
         virtio_console_output_ready(m->virtio_console);
 }

@@ -184,7 +184,7 @@ static bool append_line(struct connection *connection, const json_t *message)
 
 // ---- answers ----
 
-static void request_free(struct control_request *request)
+void control_request_drop(struct control_request *request)
 {
     struct connection *connection = request->connection;
     if (connection) {
@@ -219,7 +219,7 @@ static void request_answer(struct control_request *request, const char *key, jso
     } else {
         json_decref(answer);
     }
-    request_free(request);
+    control_request_drop(request);
     if (connection && !connection->is_handling)
         connection_watch(connection); // continues with waiting requests
 }
@@ -230,11 +230,6 @@ void control_request_reply(struct control_request *request, json_t *result)
         request_answer(request, "result", result);
     else
         control_request_fail(request, "no-memory", "out of memory");
-}
-
-void control_request_drop(struct control_request *request)
-{
-    request_free(request);
 }
 
 void control_request_fail(struct control_request *request, const char *code, const char *format,
@@ -523,8 +518,8 @@ static void on_connection(uv_poll_t *poll, int status, int events)
 }
 
 // Adds a connection. On success the server owns the descriptor.
-static int connection_add(struct control_server *server, int fd,
-                          const struct control_service *service, void (*gone)(void *opaque))
+int control_server_adopt(struct control_server *server, int fd,
+                         const struct control_service *service, void (*gone)(void *opaque))
 {
     struct connection *connection = NULL;
     if (server->connection_count < CONTROL_CLIENTS_LIMIT)
@@ -550,18 +545,12 @@ static int connection_add(struct control_server *server, int fd,
     return 0;
 }
 
-int control_server_adopt(struct control_server *server, int fd,
-                         const struct control_service *service, void (*gone)(void *opaque))
-{
-    return connection_add(server, fd, service, gone);
-}
-
 static void control_server_on_listener(uv_poll_t *poll, int status, int events)
 {
     struct control_server *server = poll->data;
     int fd;
     while ((fd = local_socket_accept(server->listen_fd)) >= 0)
-        if (connection_add(server, fd, server->service, NULL) != 0)
+        if (control_server_adopt(server, fd, server->service, NULL) != 0)
             close(fd);
 }
 

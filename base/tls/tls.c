@@ -207,7 +207,7 @@ void tls_credentials_end_signing(struct tls_credentials *c)
     c->signer = -1;
 }
 
-static int make_credentials(struct tls_credentials **out, struct error *err)
+int tls_credentials_none(struct tls_credentials **out, struct error *err)
 {
     int r = gnutls_library_load(err);
     if (r < 0)
@@ -231,7 +231,7 @@ int tls_credentials_load(struct tls_credentials **out, struct tls_source certifi
                          struct tls_source key, struct tls_source ca, struct error *err)
 {
     struct tls_credentials *c;
-    int r = make_credentials(&c, err);
+    int r = tls_credentials_none(&c, err);
     if (r < 0)
         return r;
     r = ca.name ? use_ca(c, &ca, err) : 0;
@@ -248,7 +248,7 @@ int tls_credentials_load_signed(struct tls_credentials **out, struct tls_source 
                                 int signer, struct tls_source ca, struct error *err)
 {
     struct tls_credentials *c;
-    int r = make_credentials(&c, err);
+    int r = tls_credentials_none(&c, err);
     if (r < 0)
         return r;
     r = use_ca(c, &ca, err);
@@ -262,11 +262,6 @@ int tls_credentials_load_signed(struct tls_credentials **out, struct tls_source 
     c->signer = signer;
     *out = c;
     return 0;
-}
-
-int tls_credentials_none(struct tls_credentials **out, struct error *err)
-{
-    return make_credentials(out, err);
 }
 
 // The purpose that a certificate must have. A certificate without a list of purposes is valid for

@@ -242,7 +242,7 @@ bool virtio_transport_accept_features(struct virtio_device *d)
     return true;
 }
 
-static void transport_start(struct virtio_device *d)
+void virtio_transport_start(struct virtio_device *d)
 {
     if (d->started)
         return;
@@ -279,11 +279,6 @@ static void stop_and_cancel(struct virtio_device *d)
     transport_stop(d);
     if (d->holding && d->ops->cancel)
         io_thread_call(d->io_thread, cancel_on_thread, d);
-}
-
-void virtio_transport_start(struct virtio_device *d)
-{
-    transport_start(d);
 }
 
 static void disable_queue(struct virtio_queue *q)
@@ -337,7 +332,7 @@ void virtio_transport_enable_queue(struct virtio_device *d, struct virtio_queue 
     if (q->ring.size > q->size_maximum || virtqueue_enable(&q->ring) < 0)
         virtio_device_fail(d, "a queue has a wrong size, or rings that are misplaced");
     if (running)
-        transport_start(d);
+        virtio_transport_start(d);
 }
 
 void virtio_transport_reset_queue(struct virtio_device *d, struct virtio_queue *q)
@@ -348,7 +343,7 @@ void virtio_transport_reset_queue(struct virtio_device *d, struct virtio_queue *
     stop_and_cancel(d);
     disable_queue(q);
     if (running)
-        transport_start(d);
+        virtio_transport_start(d);
 }
 
 // Device configuration
@@ -405,7 +400,7 @@ static void device_resume(struct device *device)
     struct virtio_device *d = transport_from_device(device);
     pthread_mutex_lock(&d->lock);
     if (atomic_load(&d->status) & VIRTIO_CONFIG_S_DRIVER_OK)
-        transport_start(d);
+        virtio_transport_start(d);
     pthread_mutex_unlock(&d->lock);
 }
 

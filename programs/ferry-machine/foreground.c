@@ -144,7 +144,7 @@ static void foreground_pass_input(struct foreground *f)
     const uint8_t *bytes;
     const size_t length = typed_input_peek(&f->typed, &bytes);
     if (length)
-        typed_input_advance(&f->typed, console_hub_foreground_input(f->hub, bytes, length));
+        typed_input_advance(&f->typed, console_hub_input(f->hub, bytes, length));
 }
 
 // The reader doesn't touch `input` until input_length is 0, so its bytes need no lock.
@@ -207,7 +207,7 @@ static void foreground_on_wake(uv_async_t *wake)
     foreground_take_input(f);
     if (f->output_refused) {
         f->output_refused = false;
-        console_hub_foreground_ready(f->hub);
+        console_hub_pump(f->hub);
     }
     flush_check(f);
 }

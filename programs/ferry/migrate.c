@@ -617,7 +617,7 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
     else if (r == 0 && by_ssh)
         r = migrate_await_connection(*client, err);
     if (r == 0 && o->vm.offline && !o->detach)
-        ssh_target_await_end(&target);
+        ssh_target_log_out(&target);
     ssh_target_close(&target);
     return r;
 }

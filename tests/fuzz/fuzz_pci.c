@@ -256,7 +256,7 @@ static void run(struct machine *m, const uint8_t *p)
         struct device *device = m->devices[address % 3];
         if (address & 4)
             device->ops->reset(device);
-        serial_output_ready(m->serial);
+        serial_drain(m->serial);
         acpi_pm_power_button(m->pm);
         return;
     }

@@ -150,7 +150,7 @@ START_TEST(input_comes_from_everybody)
     run_loop();
     ck_assert_int_eq(write(b, "two", 3), 3);
     run_loop();
-    ck_assert_uint_eq(console_hub_foreground_input(hub, (const uint8_t *)"three", 5), 5);
+    ck_assert_uint_eq(console_hub_input(hub, (const uint8_t *)"three", 5), 5);
     ck_assert_uint_eq(guest_length, 11);
     ck_assert_mem_eq(guest_received, "onetwothree", 11);
     close(a);
@@ -192,12 +192,12 @@ START_TEST(foreground_holds_the_guest_back)
     ck_assert_uint_eq(console_hub_write(hub, block, 10), 0);
     ck_assert_uint_eq(output_ready_calls, 0);
     foreground_room = 100;
-    console_hub_foreground_ready(hub);
+    console_hub_pump(hub);
     ck_assert_uint_eq(foreground_length, 100);
     ck_assert_uint_eq(output_ready_calls, 1);
     ck_assert_uint_eq(console_hub_write(hub, block, 200), 100);
     foreground_room = SIZE_MAX;
-    console_hub_foreground_ready(hub);
+    console_hub_pump(hub);
     run_loop();
     ck_assert_uint_eq(foreground_length, CONSOLE_RING_SIZE + 100);
     ck_assert_uint_eq(output_ready_calls, 2);
@@ -364,11 +364,11 @@ START_TEST(drain_waits_for_the_last_byte)
     run_loop();
     ck_assert(!done);
     foreground_room = 4;
-    console_hub_foreground_ready(hub);
+    console_hub_pump(hub);
     run_loop();
     ck_assert(!done);
     foreground_room = 100;
-    console_hub_foreground_ready(hub);
+    console_hub_pump(hub);
     ck_assert(done);
     ck_assert_mem_eq(foreground_received, "last words", 10);
 }
@@ -450,7 +450,7 @@ START_TEST(threads_lose_nothing)
         size_t before = foreground_length;
         AWAIT_WHILE (foreground_length == before) {
             foreground_room = 5000;
-            console_hub_foreground_ready(hub);
+            console_hub_pump(hub);
             uv_run(&loop, UV_RUN_NOWAIT);
         }
     }

@@ -571,7 +571,7 @@ static void talk_serial(struct world *w)
     const unsigned what = draw(w, 12), offset = draw(w, 3) ? draw(w, 8) : 0;
     if (what == 0) {
         w->rig.output_capacity = bytes[0] % 3;
-        serial_output_ready(w->rig.serial);
+        serial_drain(w->rig.serial);
     } else if (what == 1) {
         see_number(w, "accepted input", (int64_t)serial_input(w->rig.serial, bytes, sizeof(bytes)));
     } else {

@@ -140,32 +140,32 @@ START_TEST(back_pressure)
     in(&f, 2);
     ck_assert(!f.fake.lines[GSI]);
     f.capacity = 5;
-    serial_output_ready(f.serial);
+    serial_drain(f.serial);
     ck_assert_uint_eq(f.out_length, 8);
     ck_assert_uint_eq(in(&f, 5), 0);
     ck_assert(!f.fake.lines[GSI]);
     f.capacity = SIZE_MAX;
-    serial_output_ready(f.serial);
+    serial_drain(f.serial);
     ck_assert_mem_eq(f.out, "0123456789", 10);
     ck_assert_uint_eq(in(&f, 5), 0x60);
     ck_assert(f.fake.lines[GSI]);
     // Nothing waits: the sink isn't asked.
     unsigned calls = f.calls;
-    serial_output_ready(f.serial);
+    serial_drain(f.serial);
     ck_assert_uint_eq(f.calls, calls);
     // A guest that doesn't look overwrites the last of sixteen; clearing drops what waits.
     f.capacity = 0;
     for (unsigned i = 0; i < 20; i++)
         out(&f, 0, (uint8_t)('a' + i));
     f.capacity = SIZE_MAX;
-    serial_output_ready(f.serial);
+    serial_drain(f.serial);
     ck_assert_mem_eq(f.out + 10, "abcdefghijklmnot", 16);
     f.capacity = 0;
     out(&f, 0, 'x');
     out(&f, 2, 0x05);
     ck_assert_uint_eq(in(&f, 5), 0x60);
     f.capacity = SIZE_MAX;
-    serial_output_ready(f.serial);
+    serial_drain(f.serial);
     ck_assert_uint_eq(f.out_length, 26);
     close_fixture(&f);
 }
@@ -254,7 +254,7 @@ START_TEST(quiesce_holds_still)
     out(&f, 0, 'a');
     f.device->ops->quiesce(f.device);
     f.capacity = SIZE_MAX;
-    serial_output_ready(f.serial);
+    serial_drain(f.serial);
     ck_assert_uint_eq(f.out_length, 0);
     ck_assert_uint_eq(serial_input(f.serial, &byte, 1), 0);
     f.device->ops->resume(f.device);
@@ -312,7 +312,7 @@ START_TEST(state_round_trip)
             in(&g, reg);
         g.out_length = 0;
         out(&g, 0, 'x');
-        serial_output_ready(g.serial);
+        serial_drain(g.serial);
         serial_input(g.serial, w.data, 40);
     }
     byte_writer_free(&w);

@@ -263,7 +263,7 @@ static void client_send(struct client *client)
     }
 }
 
-static size_t guest_input(struct console_hub *hub, const uint8_t *bytes, size_t length)
+size_t console_hub_input(struct console_hub *hub, const uint8_t *bytes, size_t length)
 {
     return hub->guest ? hub->guest->input(hub->guest_opaque, bytes, length) : length;
 }
@@ -271,8 +271,8 @@ static size_t guest_input(struct console_hub *hub, const uint8_t *bytes, size_t 
 static void client_offer_input(struct client *client)
 {
     if (client_has_input(client))
-        client->input_start += guest_input(client->hub, client->input + client->input_start,
-                                           client->input_end - client->input_start);
+        client->input_start += console_hub_input(client->hub, client->input + client->input_start,
+                                                 client->input_end - client->input_start);
 }
 
 static void client_receive(struct client *client)
@@ -442,7 +442,7 @@ static bool ring_is_empty(const struct console_hub *hub)
 
 static void on_collect_timer(uv_timer_t *timer);
 
-static void pump(struct console_hub *hub)
+void console_hub_pump(struct console_hub *hub)
 {
     size_t moved = 0, piece;
     while (moved < PUMP_LIMIT && (piece = pump_piece(hub)))
@@ -467,7 +467,7 @@ static void on_collect_timer(uv_timer_t *timer)
     atomic_store(&hub->collecting, false);
     // Bytes written before the flag was seen are forwarded now. A later producer wakes the loop.
     atomic_thread_fence(memory_order_seq_cst);
-    pump(hub);
+    console_hub_pump(hub);
 }
 
 static void offer_input(struct console_hub *hub)
@@ -486,7 +486,7 @@ static void console_hub_on_wake(uv_async_t *wake)
     struct console_hub *hub = wake->data;
     if (atomic_exchange(&hub->input_ready, false))
         offer_input(hub);
-    pump(hub);
+    console_hub_pump(hub);
 }
 
 // ---- draining at the end ----
@@ -540,16 +540,6 @@ void console_hub_set_foreground(struct console_hub *hub,
     hub->foreground = foreground;
     hub->foreground_opaque = opaque;
     uv_async_send(&hub->wake);
-}
-
-void console_hub_foreground_ready(struct console_hub *hub)
-{
-    pump(hub);
-}
-
-size_t console_hub_foreground_input(struct console_hub *hub, const uint8_t *bytes, size_t length)
-{
-    return guest_input(hub, bytes, length);
 }
 
 // ---- creation and end ----

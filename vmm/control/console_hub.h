@@ -42,7 +42,7 @@ struct console_guest {
 
 // The terminal or pipe of a foreground run, where every byte must arrive.
 struct console_foreground {
-    // Returns how many bytes were accepted. After a partial accept, console_hub_foreground_ready()
+    // Returns how many bytes were accepted. After a partial accept, console_hub_pump()
     // says when to try again.
     size_t (*output)(void *opaque, const uint8_t *bytes, size_t length);
     // Input that the guest did not accept can be offered again.
@@ -81,9 +81,9 @@ void console_hub_set_guest(struct console_hub *hub, const struct console_guest *
 // Connects the foreground. NULL disconnects it.
 void console_hub_set_foreground(struct console_hub *hub,
                                 const struct console_foreground *foreground, void *opaque);
-void console_hub_foreground_ready(struct console_hub *hub);
+void console_hub_pump(struct console_hub *hub);
 // Passes input from the foreground to the guest. Returns how many bytes were accepted.
-size_t console_hub_foreground_input(struct console_hub *hub, const uint8_t *bytes, size_t length);
+size_t console_hub_input(struct console_hub *hub, const uint8_t *bytes, size_t length);
 
 // Forwards the rest of the ring after the guest has stopped. Then calls `done` once: when the
 // foreground has accepted the last byte and the clients have received their data. Waits at most a

@@ -16,7 +16,7 @@ struct store_bytes etcd_change_key(void)
 
 // ---- to etcd ----
 
-static json_t *etcd_txn_encode(const char *prefix, struct store_bytes bytes)
+json_t *etcd_txn_encode(const char *prefix, struct store_bytes bytes)
 {
     size_t before = strlen(prefix), length = before + bytes.length;
     auto_free uint8_t *whole = malloc(length + 1);
@@ -26,11 +26,6 @@ static json_t *etcd_txn_encode(const char *prefix, struct store_bytes bytes)
     if (bytes.length)
         memcpy(whole + before, bytes.data, bytes.length);
     return base64_to_json(whole, length);
-}
-
-json_t *etcd_key(const char *prefix, struct store_bytes key)
-{
-    return etcd_txn_encode(prefix, key);
 }
 
 json_t *etcd_prefix_end(const char *prefix)
@@ -43,7 +38,7 @@ json_t *etcd_prefix_end(const char *prefix)
 json_t *etcd_change_request(const char *prefix)
 {
     return json_from_fields((struct json_field[]){
-        {"key", etcd_key(prefix, etcd_change_key())},
+        {"key", etcd_txn_encode(prefix, etcd_change_key())},
         {NULL, NULL},
     });
 }

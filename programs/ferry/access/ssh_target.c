@@ -73,8 +73,7 @@ static int ssh_target_start(struct ssh_target *t, struct error *err)
     return r ? error_set_errno(err, -r, "starting ssh") : 0;
 }
 
-// Returns the exit status of ssh, or -1.
-static int ssh_target_log_out(struct ssh_target *t)
+int ssh_target_log_out(struct ssh_target *t)
 {
     int status = 0;
     descriptor_close(&t->stream);
@@ -254,11 +253,6 @@ int ssh_target_open(struct ssh_target *t, const struct ssh_login *login, json_t 
     if (!r)
         r = ssh_target_exchange(t, request, err);
     return r ? r : ssh_target_find_way(t, err);
-}
-
-void ssh_target_await_end(struct ssh_target *t)
-{
-    ssh_target_log_out(t);
 }
 
 void ssh_target_close(struct ssh_target *t)

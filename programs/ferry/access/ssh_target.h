@@ -49,8 +49,8 @@ bool ssh_target_is_meant(const char *to);
 // in either case.
 int ssh_target_open(struct ssh_target *target, const struct ssh_login *login, json_t *details,
                     struct error *err);
-// After an offline migration: waits until the machine has ended on the target, so that it can
-// start.
-void ssh_target_await_end(struct ssh_target *target);
+// Logs out, and returns ssh's exit status or -1. After an offline migration, this waits until the
+// machine's process on the target has exited, so that the machine can start.
+int ssh_target_log_out(struct ssh_target *target);
 // Ends the login, as soon as the tunnel has no connections. A machine that has arrived runs on.
 void ssh_target_close(struct ssh_target *target);
