@@ -210,6 +210,10 @@ static int confined_program_follow(struct confined_program *p, const struct pipe
                 confined_program_read_errors(p, bytes, (size_t)n);
             else if (n > 0 && p->output)
                 r = p->output(bytes, (size_t)n, p->opaque);
+            else if (n > 0 && p->collected.fixed)
+                byte_writer_bytes(&p->collected, bytes, (size_t)n);
+            if (p->collected.failed)
+                return -EMSGSIZE;
         }
     }
     return r;

@@ -11,6 +11,7 @@
 #include <stdint.h>
 #include <sys/types.h>
 
+#include "base/bytes.h"
 #include "base/error.h"
 #include "base/sandbox/sandbox.h"
 
@@ -31,6 +32,8 @@ struct confined_program {
     // Receives what it writes to standard output. Returns 0, or -errno to end the program. May be
     // NULL.
     int (*output)(const void *bytes, size_t length, void *opaque);
+    // Instead of output(), a fixed buffer can collect standard output. Overflow gives -EMSGSIZE.
+    struct byte_writer collected;
     // Called several times a second while it runs. Returns 0, or -errno to end the program. May be
     // NULL.
     int (*tick)(void *opaque);

@@ -22,7 +22,6 @@ struct torrent {
     char outputs[FILES_LIMIT][2 * MEMBER_FILE_SIZE + 16];
     unsigned count;
     char listing[1 << 20];
-    size_t length;
 };
 
 static struct confined_program torrent_program(struct torrent *t, const char *const *arguments)
@@ -36,16 +35,6 @@ static struct confined_program torrent_program(struct torrent *t, const char *co
 }
 
 // ---- the list of files ----
-
-static int torrent_take_listing(const void *bytes, size_t length, void *opaque)
-{
-    struct torrent *t = opaque;
-    if (length >= sizeof(t->listing) - t->length)
-        return -EMSGSIZE;
-    memcpy(t->listing + t->length, bytes, length);
-    t->length += length;
-    return 0;
-}
 
 // Each file has two lines: "  1|./folder/name" and "   |1.0MiB (1,048,576)".
 static int torrent_read_line(struct torrent *t, const char *line, struct error *err)
@@ -77,7 +66,7 @@ static int torrent_list_files(struct torrent *t, struct error *err)
 {
     static const char *const arguments[] = {ARIA2C, "--no-conf", "--show-files", "torrent", NULL};
     struct confined_program program = torrent_program(t, arguments);
-    program.output = torrent_take_listing;
+    byte_writer_init_fixed(&program.collected, t->listing, sizeof(t->listing) - 1);
     int r = confined_program_run(&program, err);
     if (r == -ENOENT)
         return error_set(err, ENOENT, "torrents need aria2c: install the package aria2");

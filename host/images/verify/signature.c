@@ -78,38 +78,23 @@ struct signed_data {
     bool is_missing;  // the data isn't here yet, so the signature can't match
 };
 
-struct status {
-    char text[STATUS_SIZE];
-    size_t length;
-};
-
-static int signature_read_status(const void *bytes, size_t length, void *opaque)
-{
-    struct status *status = opaque;
-    if (length >= sizeof(status->text) - status->length)
-        return -EMSGSIZE;
-    memcpy(status->text + status->length, bytes, length);
-    status->length += length;
-    return 0;
-}
-
 // Reads gpgv's status lines (doc/DETAILS of GnuPG). Its exit status is no use if there are several
 // signatures and only some of their keys are known.
 static int signature_judge(const struct published_image *image, const struct signed_data *data,
-                           const struct status *status, struct error *err)
+                           const char *status, struct error *err)
 {
     static const char good[] = "[GNUPG:] GOODSIG ", unknown[] = "[GNUPG:] NO_PUBKEY ";
-    const char *key = strstr(status->text, unknown);
+    const char *key = strstr(status, unknown);
     const char *what = data->what;
-    if (strstr(status->text, "[GNUPG:] BADSIG "))
+    if (strstr(status, "[GNUPG:] BADSIG "))
         return data->is_missing ? 0
                                 : error_set(err, EBADMSG,
                                             "the signature of the %s of '%s' is wrong: the %s were "
                                             "changed after they were signed",
                                             what, image->name, what);
-    if (strstr(status->text, good))
+    if (strstr(status, good))
         return 0;
-    if (strstr(status->text, "[GNUPG:] EXPKEYSIG ") || strstr(status->text, "[GNUPG:] REVKEYSIG "))
+    if (strstr(status, "[GNUPG:] EXPKEYSIG ") || strstr(status, "[GNUPG:] REVKEYSIG "))
         return error_set(err, EBADMSG,
                          "the %s of '%s' are signed with a key that has expired or was "
                          "revoked: name the new key in the catalogue",
@@ -130,15 +115,14 @@ static int run_gpgv(int box, const struct published_image *image, const struct s
                                  "./keys", "signature",   data->file, NULL};
     const char *const within[] = {GPGV,       "--status-fd", "1",    "--keyring", "./keys",
                                   "--output", "signed",      "text", NULL};
-    struct status status = {0};
+    char status[STATUS_SIZE] = "";
     struct confined_program program = {.arguments = data->file ? apart : within,
                                        .directory = box,
                                        .input = data->input,
                                        .memory = UINT64_C(1) << 30,
                                        .file_size = 1 << 26,
-                                       .cpu_seconds = data->input < 0 ? 60 : 3600,
-                                       .output = signature_read_status,
-                                       .opaque = &status};
+                                       .cpu_seconds = data->input < 0 ? 60 : 3600};
+    byte_writer_init_fixed(&program.collected, status, sizeof(status) - 1);
     int r = confined_program_run(&program, err);
     if (r == -ENOENT)
         return error_set(err, ENOENT, "the signature of '%s' needs gpgv: install the package gpgv",
@@ -147,7 +131,7 @@ static int run_gpgv(int box, const struct published_image *image, const struct s
         return r == -EMSGSIZE
                    ? error_set(err, EBADMSG, "the signature of '%s' is malformed", image->name)
                    : r;
-    return signature_judge(image, data, &status, err);
+    return signature_judge(image, data, status, err);
 }
 
 int signature_verify(const struct image_work *work, const struct published_image *image,
